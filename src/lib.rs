@@ -4,7 +4,8 @@
 //!   - With an *outbox*, each row becomes the record of Debezium's Outbox Event Router. `comparison` verifies
 //!     that Kafka has these events, and recovers them from the table if the slot is lost.
 //!   - With *change events*, the inserts, updates and deletes of ordinary tables become Debezium's envelopes.
-//!     Incremental snapshots publish a table's rows again while the stream continues.
+//!     Incremental snapshots publish a table's rows again while the stream continues, and `drift` compares
+//!     the topics with the tables.
 //! - A *sink* applies each event from Kafka once to a read model in Postgres, through an inbox table.
 //! - A *reconciliation* ([`reconcile`]) compares business rows, events and the read model.
 //!
@@ -46,6 +47,7 @@ mod sink;
 
 // Layer 5, operations: what an operator asks for, through the CLI or the REST API.
 mod admin;
+mod drift;
 pub mod dry_run;
 
 // Layer 6, interfaces: the server, the command line and the Rust API.

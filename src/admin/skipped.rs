@@ -8,7 +8,7 @@ use crate::comparison::recovery::Facts;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
-    Decision, Gap, MUST_REBUILD, Mode, OffsetStore, Policy, SlotFate, SnapshotState,
+    Decision, Gap, MUST_VERIFY, Mode, OffsetStore, Policy, SlotFate, SnapshotState,
 };
 use crate::postgres::ServerIdentity;
 use crate::source::SlotState;
@@ -48,7 +48,7 @@ impl SkipCheck {
             Mode::Outbox => {
                 "to publish the rows that Kafka lacks, run \"walpost recover\" before starting the connector"
             }
-            Mode::ChangeEvents => MUST_REBUILD,
+            Mode::ChangeEvents => MUST_VERIFY,
         };
         match self.skipped(connector, store).await {
             Ok(None) => {}
@@ -68,6 +68,9 @@ impl SkipCheck {
         let policy = Policy::for_source(connector);
         let delivered = delivered(&facts, &policy)?;
         facts.stored = store.load().await?;
+        // An outbox has no deletes to miss.
+        let replaces_slot = Mode::of(connector) == Mode::ChangeEvents
+            && !matches!(facts.gap(&policy)?, (_, SlotFate::Keep(_)));
         Ok(match (delivered, next_start(&facts, &policy)) {
             (Delivered::UpTo(from), Some(to)) if to > from => Some(format!(
                 "the next start skips any events between {from} and {to} ({} bytes of WAL)",
@@ -76,6 +79,9 @@ impl SkipCheck {
             (Delivered::Unknown(why), Some(to)) => Some(format!(
                 "the next start may skip events before {to}, because {why}"
             )),
+            (Delivered::UpTo(_) | Delivered::Unknown(_), None) if replaces_slot => {
+                Some("the next start takes a snapshot with a new slot".to_owned())
+            }
             _ => None,
         })
     }

@@ -52,6 +52,13 @@ pub(crate) async fn verify(
     repairs: bool,
 ) -> Result<Verified, Failure> {
     let configured = config.single_source("verify")?;
+    if configured.change_events.is_some() {
+        return Err(Failure::config(format!(
+            "connector {:?}: this way to verify is not available with change.events=true, because change \
+             events have no event id; run the command \"walpost verify\"",
+            configured.name
+        )));
+    }
     let (session, connector) = connect(config, configured, "verify").await?;
     let newer = if repairs {
         Some(NewerRecords::watch(&connector).await?)

@@ -9,7 +9,7 @@ use super::{Error, TimeUnit};
 const INVALID: Error = Error("the Avro schema is invalid");
 
 /// A parsed schema.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Schema {
     types: Vec<Type>,
     root: TypeId,
@@ -22,7 +22,7 @@ pub struct Schema {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TypeId(usize);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum Type {
     Null,
     Boolean,
@@ -57,14 +57,14 @@ pub(crate) enum Logical {
     Duration,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Record {
     /// Name and aliases, without namespaces.
     pub(crate) names: Vec<String>,
     pub(crate) fields: Vec<Field>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Field {
     pub(crate) name: String,
     pub(crate) aliases: Vec<String>,

@@ -19,12 +19,14 @@ Exit codes:
 
 pub(super) const VERIFY_CODES: &str = "\
 Exit codes:
-  0  no event was found missing, or all were repaired; the last line says what was verified
+  0  nothing was found missing or different, or all was repaired; the last line says what was verified
   1  internal error: please report it
-  2  configuration error, or a missing privilege or ACL
-  3  events are missing, the slot has a gap, or --repair has overwritten a newer record
-  4  Kafka has rejected an event that --repair sent
-  5  Postgres or Kafka is unreachable";
+  2  configuration error, a missing privilege or ACL, or no table can be compared
+  3  events are missing, topics differ from their tables, the slot has a gap, or --repair has
+     overwritten a newer record
+  4  Kafka has rejected an outbox event that --repair sent
+  5  Postgres or Kafka is unreachable; with change events, also if the connector does not stream
+     or is taking a snapshot";
 
 pub(super) const LOCATE_CODES: &str = "\
 Exit codes:
@@ -66,18 +68,40 @@ impl Recover {
 pub(crate) struct Verify {
     #[command(flatten)]
     pub(crate) file: OneFile,
-    /// Compare the rows since this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago.
+    /// Compare the outbox rows since this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago.
+    /// Change events are always compared whole.
     #[arg(long, value_name = "TIME", value_parser = moment, default_value = "1h", conflicts_with = "all")]
     since: i64,
     /// Compare all rows, regardless of age.
     #[arg(long)]
     all: bool,
-    /// Publish the missing events, with a `resend` header.
+    /// Publish the missing outbox events, with a `resend` header. With change events, the running
+    /// connector publishes the rows and deletes that the topics lack.
     #[arg(long)]
-    repair: bool,
+    pub(crate) repair: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
     pub(crate) format: LetterFormat,
+    #[command(flatten)]
+    pub(crate) changes: VerifyChanges,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+#[command(next_help_heading = "Change events")]
+pub(crate) struct VerifyChanges {
+    /// Only the tables that match this regular expression for schema.table. Repeat it for more.
+    #[arg(long = "table", value_name = "TABLE")]
+    pub(crate) tables: Vec<String>,
+    /// The most deletes that --repair may publish [default: 100].
+    #[arg(long, value_name = "N", requires = "repair")]
+    pub(crate) max_deletes: Option<u64>,
+    /// Compare nothing, and clear the warning that topics may differ from their tables.
+    #[arg(long, conflicts_with_all = ["repair", "tables"])]
+    pub(crate) dismiss: bool,
+    /// The listener of the running walpost, for a repair and to clear its warning [default: from
+    /// `listeners`]. With authentication, use http://user:password@host:8083.
+    #[arg(long)]
+    pub(crate) url: Option<String>,
 }
 
 impl Verify {

@@ -9,6 +9,7 @@ use clap::Parser;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use super::delivery::{Verify, VerifyChanges};
 use super::{Cli, Command, Dlq, Offsets, ReferenceFormat, manual};
 use crate::admin;
 use crate::cli::commands;
@@ -147,10 +148,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             ))?)
         }),
         Command::Verify(options) => with(load(&options.file.request())?, |loaded| {
-            let request = options.request();
-            let format = options.format.into();
-            let (text, code) =
-                block_on(commands::delivery::verify(&loaded.config, request, format))?;
+            let (text, code) = block_on(verify(&loaded.config, &options))?;
             answer(&text).map(|()| code)
         }),
         Command::Locate(options) => with(load_processes(&options.request())?, |loaded| {
@@ -194,6 +192,20 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 }
             })
         }
+    }
+}
+
+/// Returns the output and the exit code.
+async fn verify(config: &Config, options: &Verify) -> Result<(String, u8), Failure> {
+    let format = options.format.into();
+    if config.single_source("verify")?.change_events.is_some() {
+        commands::verify_changes::verify(config, &options.changes, options.repair, format).await
+    } else if options.changes == VerifyChanges::default() {
+        commands::delivery::verify(config, options.request(), format).await
+    } else {
+        Err(Failure::config(
+            "--table, --max-deletes, --dismiss and --url need a connector with change.events=true",
+        ))
     }
 }
 

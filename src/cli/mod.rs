@@ -204,8 +204,9 @@ pub(crate) enum Command {
     /// another cluster.
     #[command(after_help = delivery::RECOVER_CODES)]
     Recover(delivery::Recover),
-    /// Compare outbox rows with Kafka, and report the missing events.
+    /// Compare outbox rows, or the tables of change events, with Kafka.
     ///
+    /// Reports the missing events of an outbox, and the missing, stale and orphaned keys of change events.
     /// Safe under load: events in flight do not count as missing. Changes nothing without `--repair`.
     #[command(after_help = delivery::VERIFY_CODES)]
     Verify(delivery::Verify),

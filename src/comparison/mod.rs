@@ -57,7 +57,7 @@ use decision::MAX_ZONE_OFFSET_MS;
 pub(crate) use letters::blocked_aggregates;
 pub use locate::Target;
 pub(crate) use locate::{LocateRequest, LocatedEvent, Locator, may_publish_to};
-pub(crate) use progress::log_progress;
+pub(crate) use progress::{log_progress, log_reading};
 pub(crate) use report::Report;
 pub(crate) use rows::id_header;
 use rows::{Row, RowRouter};

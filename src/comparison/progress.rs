@@ -28,7 +28,7 @@ pub(crate) fn log_progress(log: impl Fn(u64) + Send + 'static) -> DropGuard {
 }
 
 /// Logs how many rows and records a comparison has read, until the result is dropped.
-pub(super) fn log_reading(rows: Arc<AtomicU64>, records: Arc<AtomicU64>) -> DropGuard {
+pub(crate) fn log_reading(rows: Arc<AtomicU64>, records: Arc<AtomicU64>) -> DropGuard {
     log_progress(move |seconds| {
         let rows_read = rows.load(Relaxed);
         let records_read = records.load(Relaxed);

@@ -22,6 +22,8 @@ pub(super) struct Comparisons {
     /// `None` unless this process is the one that verifies.
     verification: Option<Verification>,
     pub(super) loss_causes: Vec<LossCause>,
+    /// Those of change events, which the offset has.
+    pub(super) drift_causes: Vec<LossCause>,
     /// `None` until this process has begun to mark rows.
     pub(super) marking: Option<MarkProgress>,
     pub(super) recent: Recent,
@@ -105,6 +107,10 @@ impl Comparisons {
         });
     }
 
+    pub(super) fn all_loss_causes(&self) -> Vec<LossCause> {
+        [&self.loss_causes[..], &self.drift_causes].concat()
+    }
+
     /// Forgets the verification once another process may be the one that verifies.
     pub(super) fn enter(&mut self, state: &State) {
         if matches!(state, State::Standby { .. } | State::Stopped { .. }) {
@@ -113,6 +119,7 @@ impl Comparisons {
         if matches!(state, State::Standby { .. }) {
             // The active process finds them in the offset.
             self.loss_causes.retain(|cause| !cause.is_clearable);
+            self.drift_causes.clear();
         }
         match state {
             State::Retrying { error, .. } => self.recent.add_error(None, error),

@@ -63,17 +63,25 @@ pub(crate) struct SnapshotReceipt {
     pub(crate) refused: Vec<String>,
 }
 
-pub(crate) type SnapshotCall = (SnapshotRequest, oneshot::Sender<SnapshotReceipt>);
+/// What a client asks of a stream of change events.
+#[derive(Debug)]
+pub(crate) enum StreamRequest {
+    Snapshot(SnapshotRequest),
+    /// Removes the warning that topics may differ from their tables; with an id, only if it still has that id.
+    ClearDrift(Option<String>),
+}
+
+pub(crate) type StreamCall = (StreamRequest, oneshot::Sender<SnapshotReceipt>);
 
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     tables: Vec<TableSnapshot>,
     /// Closed while the connector does not stream.
-    calls: Option<mpsc::Sender<SnapshotCall>>,
+    calls: Option<mpsc::Sender<StreamCall>>,
 }
 
 impl Snapshots {
-    fn open_calls(&self) -> Option<&mpsc::Sender<SnapshotCall>> {
+    fn open_calls(&self) -> Option<&mpsc::Sender<StreamCall>> {
         self.calls.as_ref().filter(|calls| !calls.is_closed())
     }
 }
@@ -99,7 +107,7 @@ impl Reporter {
 impl Telemetry {
     /// The stream takes requests until it drops the receiver. Also returns the snapshots that have ended
     /// without a failure; the offset has the others.
-    pub(crate) fn accept_snapshots(&self) -> (mpsc::Receiver<SnapshotCall>, Vec<TableSnapshot>) {
+    pub(crate) fn accept_snapshots(&self) -> (mpsc::Receiver<StreamCall>, Vec<TableSnapshot>) {
         let (sender, receiver) = mpsc::channel(16);
         let mut snapshots = self.reporter.snapshots();
         snapshots.calls = Some(sender);
@@ -117,7 +125,7 @@ impl Telemetry {
 
 impl Observability {
     /// `None` unless this process streams the change events of connector `name`.
-    pub(crate) fn snapshot_calls(&self, name: &str) -> Option<mpsc::Sender<SnapshotCall>> {
+    pub(crate) fn snapshot_calls(&self, name: &str) -> Option<mpsc::Sender<StreamCall>> {
         let reporters = self.connectors();
         let mut own = reporters.iter().filter(|it| it.about.name == name);
         own.find_map(|reporter| reporter.snapshots().open_calls().cloned())

@@ -484,7 +484,7 @@ impl Series<'_> {
             "walpost_loss_causes",
             "Causes that may have lost events, and that no comparison has cleared",
             None,
-            Some(comparisons.loss_causes.len() as u64),
+            Some(comparisons.all_loss_causes().len() as u64),
         );
         if let Some(verification) = comparisons.verification(board.current_state(), now) {
             self.verification(&verification);

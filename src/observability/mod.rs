@@ -44,7 +44,9 @@ pub(crate) use exposition::Format;
 pub(crate) use familiar::Standing;
 pub(crate) use health::{Health, summary};
 // Public only for the binary.
-pub(crate) use incremental::{SnapshotCall, SnapshotPhase, SnapshotReceipt, TableSnapshot};
+pub(crate) use incremental::{
+    SnapshotPhase, SnapshotReceipt, StreamCall, StreamRequest, TableSnapshot,
+};
 #[doc(hidden)]
 pub use log_queue::{flush_log, queue_logs, write_log};
 pub use loggers::{Logger, loggers, set_logger};

@@ -359,7 +359,7 @@ impl Way {
             verification: comparisons
                 .verification(board.current_state(), now)
                 .map(Box::new),
-            loss_causes: list_causes(&comparisons.loss_causes, now),
+            loss_causes: list_causes(&comparisons.all_loss_causes(), now),
             marking: comparisons
                 .marking
                 .as_ref()

@@ -329,6 +329,14 @@ impl Telemetry {
         self.reporter.comparisons().verified(proof, Now::read());
     }
 
+    pub(crate) fn forget_skipped_events(&self) {
+        self.reporter.skipped.store(0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn drift_causes(&self, causes: Vec<LossCause>) {
+        self.reporter.comparisons().drift_causes = causes;
+    }
+
     pub(crate) fn loss_causes(&self, causes: Vec<LossCause>) {
         self.reporter.comparisons().loss_causes = causes;
     }

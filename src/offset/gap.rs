@@ -3,9 +3,9 @@
 use super::Mode;
 use crate::common::lsn::{Lsn, ResumePoint};
 
-/// The consequence of a gap in change events. Tables hold no history, so no snapshot can close it.
-pub(crate) const MUST_REBUILD: &str = "deletes and key changes in the gap are missing, also after a \
-    snapshot, so consumers must rebuild their state";
+/// The last step after a gap in change events. A snapshot has only the rows that still exist.
+pub(crate) const MUST_VERIFY: &str = "deletes and key changes in the gap are missing, also after a \
+    snapshot; once the connector streams, publish them with \"walpost verify --repair\"";
 
 /// The server setting behind an `invalidation_reason`.
 pub(crate) fn invalidating_setting(reason: &str) -> &'static str {
@@ -42,7 +42,7 @@ pub(crate) enum Gap {
 
 impl Gap {
     /// What an operator can do.
-    pub(super) fn remedy(&self, mode: Mode) -> String {
+    pub(crate) fn remedy(&self, mode: Mode) -> String {
         if mode == Mode::Outbox {
             return self.outbox_remedy().to_owned();
         }
@@ -63,7 +63,7 @@ impl Gap {
                  the next start takes a snapshot if it has to create the slot"
             }
         };
-        format!("{remedy}; {MUST_REBUILD}")
+        format!("{remedy}; {MUST_VERIFY}")
     }
 
     fn outbox_remedy(&self) -> &'static str {

@@ -3,6 +3,7 @@
 //! This module owns the offset stores and the startup decision. It never touches Kafka's data
 //! topics or the slot.
 
+mod drift;
 mod file;
 mod gap;
 mod horizon;
@@ -19,8 +20,9 @@ use std::sync::OnceLock;
 
 use serde_json::{Map, Value};
 
+pub(crate) use drift::{Drift, DriftCause, DriftMark};
 use file::FileStore;
-pub(crate) use gap::{Gap, MUST_REBUILD, invalidating_setting};
+pub(crate) use gap::{Gap, MUST_VERIFY, invalidating_setting};
 pub(crate) use horizon::{
     Baseline, Checkpoint, ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon,
     HorizonTracker, LateJoin, LogHistory, MissingEvents, NewestRow, OpenCause, ReadLog,
@@ -164,6 +166,27 @@ impl OffsetStore {
         self.metadata.ownership = ownership;
         let members = stored.and(self.loaded.as_ref());
         self.metadata.snapshots = SnapshotLog::recalled(members, stored.filter(same).is_some());
+        self.metadata.drift = Drift::recalled(members);
+    }
+
+    /// Whether topics may differ from their tables, from [`OffsetStore::recall`] on.
+    pub(crate) fn drift(&self) -> &Drift {
+        &self.metadata.drift
+    }
+
+    /// The same in the offset that [`OffsetStore::load`] has read.
+    pub(crate) fn loaded_drift(&self) -> Option<DriftMark> {
+        Drift::recalled(self.loaded.as_ref()).mark()
+    }
+
+    /// An operator replaces the loaded offset with one at `to`, which may skip changes.
+    fn note_move(&self, to: Option<ResumePoint>) {
+        let Some(Ok(loaded)) = self.loaded.as_ref().map(StoredOffset::decode) else {
+            return;
+        };
+        if to.map(ResumePoint::lsn) > loaded.position.map(ResumePoint::lsn) {
+            self.metadata.drift.raise(DriftCause::Gap);
+        }
     }
 
     /// The state of incremental snapshots, from [`OffsetStore::recall`] on.
@@ -397,6 +420,7 @@ impl OffsetStore {
     /// The offset may not be stored.
     pub async fn set(&mut self, at: Lsn) -> Result<(), Failure> {
         let at = ResumePoint::restored(at, None);
+        self.note_move(Some(at));
         // What is kept lets a verification find the events that the new offset skips.
         let loaded = self
             .loaded
@@ -439,6 +463,7 @@ impl OffsetStore {
         self.metadata
             .mode
             .verify(Mode::of_offset(&members), &self.connector)?;
+        self.note_move(offset.position);
         // An offset that was read from this server and edited keeps the part of its horizon that holds.
         if offset.identity == self.metadata.identity {
             let at = offset.position.map(ResumePoint::lsn);

@@ -3,7 +3,7 @@
 //! The decision is pure: it uses no connection and no clock. Each row of the table in
 //! docs/architecture.md has a test here.
 
-use super::gap::{Gap, MUST_REBUILD};
+use super::gap::{Gap, MUST_VERIFY};
 use super::{Mode, Partial, SnapshotState, StoredOffset};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -418,8 +418,7 @@ impl StartupState<'_> {
             let mut reason = "the last snapshot did not finish; it starts again".to_owned();
             // A slot that is kept provides the deletes of rows that the first try has published.
             if self.mode == Mode::ChangeEvents && !matches!(slot, SlotFate::Keep(_)) {
-                reason += " with a new slot; if it had published rows, their deletes and key changes since \
-                           then are missing, so consumers must rebuild their state";
+                reason += &format!(" with a new slot; if it had published rows, {MUST_VERIFY}");
             }
             return Ok(Decision::SnapshotAgain { slot, reason });
         }
@@ -517,7 +516,7 @@ impl StartupState<'_> {
         if self.policy.snapshot == SnapshotMode::WhenNeeded || self.always_snapshots() {
             let mut reason = format!("{what}; taking a new snapshot (snapshot.mode)");
             if self.mode == Mode::ChangeEvents {
-                reason = format!("{reason}; {MUST_REBUILD}");
+                reason = format!("{reason}; {MUST_VERIFY}");
             }
             let slot = self.slot_fate();
             return Ok(Decision::SnapshotAgain { slot, reason });

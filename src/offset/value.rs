@@ -6,6 +6,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::drift::Drift;
 use super::horizon::{Horizon, HorizonTracker};
 use super::mode::Mode;
 use super::ownership;
@@ -81,6 +82,7 @@ pub(super) struct OffsetMetadata {
     pub(super) ownership: Ownership,
     pub(super) horizon: HorizonTracker,
     pub(super) snapshots: SnapshotLog,
+    pub(super) drift: Drift,
 }
 
 /// The connector's record key. It must match Connect's byte for byte, because the bytes decide the
@@ -239,6 +241,7 @@ pub(super) fn add_metadata(
         metadata
             .snapshots
             .add_to_offset(members, at.map(ResumePoint::lsn));
+        metadata.drift.add_to_offset(members);
     }
     let horizon = at.and_then(|at| metadata.horizon.encode_for_offset(at.lsn()));
     match horizon.filter(|_| metadata.mode == Mode::Outbox) {

@@ -15,13 +15,15 @@ use super::retry::Reason;
 use super::slot_reader::SlotReader;
 use super::startup::{Prepared, Start, prepare};
 use super::stream::RunningStream;
-use super::{Recovered, catch_up, publication, slot_creation, snapshot};
+use super::{Recovered, catch_up, drift, publication, slot_creation, snapshot};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::{begin_with_snapshot, begin_with_stream};
 use crate::config::internal::SourceConnector;
 use crate::config::{Slot, SnapshotMode, Worker};
-use crate::offset::{Decision, Horizon, MUST_REBUILD, Mode, Partial, Scope, SlotFate, Stored};
+use crate::offset::{
+    Decision, DriftCause, Horizon, MUST_VERIFY, Mode, Partial, Scope, SlotFate, Stored,
+};
 use crate::postgres::{ServerIdentity, is_missing_publication};
 use crate::producer::{BatchSize, Producer, ProducerOptions};
 use crate::records::route_table;
@@ -203,9 +205,10 @@ impl<'c> Attempt<'c> {
         adopt_tables(&ready, false).await?;
         let report = publication::prepare(self.context, &ready, false).await?;
         if resumes && report.created {
+            drift::raise(&ready.store, &self.context.telemetry, DriftCause::Gap);
             let remedy = match Mode::of(connector) {
                 Mode::Outbox => "insert them again if they are needed",
-                Mode::ChangeEvents => MUST_REBUILD,
+                Mode::ChangeEvents => MUST_VERIFY,
             };
             warn!(
                 statements = report.statements.join("; "),

@@ -12,6 +12,7 @@ mod commit;
 mod context;
 mod counters;
 mod dead_letters;
+mod drift;
 mod forced_commits;
 mod heartbeat;
 mod incremental;
@@ -36,7 +37,7 @@ mod timer;
 
 pub(crate) use attempt::producer_options;
 pub(crate) use counters::announce_change_events;
-pub(crate) use incremental::listing_in;
+pub(crate) use incremental::{has_same_lists, listing_in, queued_tables, snapshot_exclusion};
 pub(crate) use recovery::Recovered;
 pub(crate) use startup::{combine_failures, identity};
 pub(crate) use supervisor::{about, recover, run};

@@ -7,6 +7,7 @@ use tracing::warn;
 use super::attempt::open_producer;
 use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
 use super::context::{Context, Learned};
+use super::drift;
 use super::heartbeat::HeartbeatTask;
 use super::observers::EventObserver;
 use super::ownership;
@@ -327,6 +328,9 @@ async fn load_and_decide(
     }
     let policy = policy(context, learned);
     let decision = facts.decide(&policy);
+    if !held {
+        drift::on_start(store, &context.telemetry, &facts, (&policy, &decision));
+    }
     let late_tables = context.late_tables(connector, facts.server.version);
     let command = context.recover_once;
     let recovery =

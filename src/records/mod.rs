@@ -45,9 +45,9 @@ mod tests;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-pub(crate) use changes::{ChangeRecords, Op, SOURCE_VERSION, delete_refusal};
+pub(crate) use changes::{ChangeRecords, KeyPart, Op, SOURCE_VERSION, ValueLayout, delete_refusal};
 pub(crate) use columns::UnchangedToast;
-pub(crate) use convert::avro::Pending;
+pub(crate) use convert::avro::{Pending, SchemaRequest};
 pub(crate) use exposed::exposed_columns;
 pub(crate) use names::is_topic;
 pub(crate) use omitted::{incomplete_key, omission_warnings, unknown_type_remedy};

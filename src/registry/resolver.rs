@@ -5,10 +5,13 @@ use std::time::Duration;
 use tracing::debug;
 
 use super::client::Client;
+use crate::avro::Registered;
 use crate::common::error::{Class, Failure};
 use crate::common::record::Record;
 use crate::config::Converters;
-use crate::records::{ChangeRecords, Conversion, Item, Outcome, Pending, Poison, RecordBuilder};
+use crate::records::{
+    ChangeRecords, Conversion, Item, Outcome, Pending, Poison, RecordBuilder, SchemaRequest,
+};
 use crate::source::row::Details;
 
 pub(crate) struct Resolver {
@@ -84,6 +87,14 @@ impl Resolver {
         Ok(Ok(converted))
     }
 
+    /// Asks the registry. A rejection is poison.
+    pub(crate) async fn fetch(&mut self, request: &SchemaRequest) -> Result<Registered, Failure> {
+        let client = request.side.pick(&mut self.key, &mut self.value).as_mut();
+        let client = client
+            .ok_or_else(|| Failure::internal("a schema request without an Avro converter"))?;
+        Box::pin(client.for_writing(&request.subject, &request.text, &request.scrubbed)).await
+    }
+
     /// Writes the pending key and value into `record`. Cancel-safe.
     pub(crate) async fn complete(
         &mut self,
@@ -98,16 +109,7 @@ impl Resolver {
                 Ok(None) => break,
                 Err(reason) => return pending.verdict(&record.topic, reason).map(Err),
             };
-            let client = request.side.pick(&mut self.key, &mut self.value).as_mut();
-            let client = client
-                .ok_or_else(|| Failure::internal("a schema request without an Avro converter"))?;
-            let response = match Box::pin(client.for_writing(
-                &request.subject,
-                &request.text,
-                &request.scrubbed,
-            ))
-            .await
-            {
+            let response = match self.fetch(&request).await {
                 Ok(registered) => {
                     debug!(
                         subject = request.subject.name,

@@ -204,14 +204,14 @@ pub(crate) async fn verify(
 }
 
 /// For the configuration's only connector.
-fn command(config: &Config, words: &[&str]) -> String {
+pub(super) fn command(config: &Config, words: &[&str]) -> String {
     let connector = config.connectors.first();
     connector.map_or_else(String::new, |connector| {
         shell::command(config, connector, words)
     })
 }
 
-fn advice(purpose: &str, command: &str) -> String {
+pub(super) fn advice(purpose: &str, command: &str) -> String {
     format!("{purpose}, run:\n  {command}\n")
 }
 
@@ -224,7 +224,7 @@ fn slot_state(fate: SlotFate, is_active: bool) -> &'static str {
     }
 }
 
-fn line(label: &str, value: &str) -> String {
+pub(super) fn line(label: &str, value: &str) -> String {
     format!("{label:<15}{value}\n")
 }
 
@@ -320,7 +320,7 @@ fn overtaken_lines(report: &Report) -> String {
     text
 }
 
-fn id_lines(what: &str, ids: &[String], total: u64) -> String {
+pub(super) fn id_lines(what: &str, ids: &[String], total: u64) -> String {
     let shown = ids.iter().take(SHOWN_IDS);
     let mut text: String = shown
         .map(|id| format!("{what}: {}\n", printable(id)))

@@ -1,5 +1,6 @@
 //! What an operator runs once: the first file, checks, positions, dead letters, comparisons.
 
+mod connector_api;
 pub(crate) mod delivery;
 pub(crate) mod dlq;
 mod init;
@@ -9,6 +10,7 @@ pub(crate) mod reconcile;
 pub(crate) mod snapshot;
 mod snapshot_keys;
 pub(crate) mod status;
+pub(crate) mod verify_changes;
 
 pub use crate::admin::Finding;
 pub use crate::admin::dlq::LetterFilter;

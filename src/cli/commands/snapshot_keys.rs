@@ -5,7 +5,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::snapshot::{INCOMPLETE, post, render, wait};
+use super::connector_api::ConnectorApi;
+use super::snapshot::{INCOMPLETE, render};
 use crate::cli::snapshot::Snapshot;
 use crate::common::error::Failure;
 use crate::config::key_list::{self, KeyColumn, ListedKey, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS};
@@ -14,6 +15,7 @@ const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// Returns the output and the exit code.
 pub(super) async fn snapshot_keys(
+    api: &ConnectorApi,
     options: &Snapshot,
     path: &Path,
 ) -> Result<(String, u8), Failure> {
@@ -24,7 +26,7 @@ pub(super) async fn snapshot_keys(
         let body = json!({
             "tables": options.tables, "keys": keys, "max_deletes": max_deletes, "dry_run": dry_run,
         });
-        let answer = post(options, &body).await?;
+        let answer = api.post("snapshots", &body).await?;
         let invalid = answer.body["key_index"].as_u64();
         match invalid.and_then(|index| batch.get(index as usize)) {
             Some((line, _)) => {
@@ -58,7 +60,10 @@ pub(super) async fn snapshot_keys(
     for batch in batches {
         let allowed = options.max_deletes.saturating_sub(count(&total, "deletes"));
         send(batch, allowed, false).await?;
-        let ended = wait(options, std::slice::from_ref(&table)).await?.remove(0);
+        let ended = api
+            .wait_for_snapshots(std::slice::from_ref(&table))
+            .await?
+            .remove(0);
         for member in ["rows", "deletes"] {
             total[member] = (count(&total, member) + count(&ended, member)).into();
         }
@@ -72,7 +77,7 @@ pub(super) async fn snapshot_keys(
     Ok((render(&[total]), 0))
 }
 
-fn count(object: &Value, member: &str) -> u64 {
+pub(super) fn count(object: &Value, member: &str) -> u64 {
     object[member].as_u64().unwrap_or(0)
 }
 
@@ -92,7 +97,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// Splits the keys into the largest requests.
-fn batches(mut keys: &[ListedKey]) -> Result<Vec<&[ListedKey]>, String> {
+pub(super) fn batches(mut keys: &[ListedKey]) -> Result<Vec<&[ListedKey]>, String> {
     let mut batches = Vec::new();
     while let Some((line, _)) = keys.first() {
         let mut bytes = 0;

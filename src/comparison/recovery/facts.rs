@@ -9,9 +9,9 @@ use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
-    Decision, Gap, Horizon, Mode, OffsetStore, Ownership, Policy, ServerFacts, SlotFacts, SlotFate,
-    SnapshotMembers, StoredOffset, decide_in_mode, decide_without_publication, find_gap,
-    verify_takeover,
+    Decision, DriftMark, Gap, Horizon, Mode, OffsetStore, Ownership, Policy, ServerFacts,
+    SlotFacts, SlotFate, SnapshotMembers, StoredOffset, decide_in_mode, decide_without_publication,
+    find_gap, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{Replication, ReplicationSlot, Server, SlotState, slot_lacks_publication};
@@ -27,7 +27,9 @@ pub(crate) struct Facts {
     lacks_publication: bool,
     mode: Mode,
     /// Only [`Facts::read`] sets it.
-    snapshots: SnapshotMembers,
+    pub(crate) snapshots: SnapshotMembers,
+    /// Only [`Facts::read`] sets it.
+    pub(crate) drift: Option<DriftMark>,
 }
 
 impl Facts {
@@ -55,6 +57,7 @@ impl Facts {
             lacks_publication: false,
             mode: Mode::of(connector),
             snapshots: SnapshotMembers::default(),
+            drift: None,
         })
     }
 
@@ -69,11 +72,16 @@ impl Facts {
             Some(store) => (store.load().await?, store.loaded_horizon()),
             None => (None, Horizon::default()),
         };
+        let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
         let snapshots = store.map(|it| it.loaded_snapshots()).unwrap_or_default();
         let server = Server::new(session).identify(&connector.database).await?;
         let slot = ReplicationSlot::of(session, connector).state().await?;
         let facts = Self::new(connector, offset, slot, server).await?;
-        Ok(Self { snapshots, ..facts })
+        Ok(Self {
+            snapshots,
+            drift,
+            ..facts
+        })
     }
 
     /// Fails if the connector cannot start on this server yet, or would change its records.

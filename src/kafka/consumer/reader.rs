@@ -120,6 +120,14 @@ impl TopicReader {
         Ok(list(Offset::Beginning)?.into_iter().map(scanned).collect())
     }
 
+    /// The high watermarks of those `topics` that exist.
+    pub(crate) fn end_offsets(&self, topics: &[String]) -> Result<Offsets, Failure> {
+        let topics = topics.iter().map(String::as_str).collect();
+        let attempt = describe_attempt(&topics);
+        let partitions = self.readable_partitions(&topics, &attempt)?;
+        self.list(&partitions, Offset::End, &attempt)
+    }
+
     /// The timestamp of the first retained record of each partition that has one. The record may
     /// belong to an open or aborted transaction, since it only shows how far back the log reaches.
     pub(crate) fn first_timestamps(

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::IncrementalSnapshots;
 use super::queue::Job;
+use super::{IncrementalSnapshots, SnapshotCall};
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::record::TableIndex;
-use crate::observability::{SnapshotCall, SnapshotPhase};
+use crate::observability::{SnapshotPhase, StreamRequest};
 use crate::source::incremental::Wanted;
 
 /// How long the stream runs alone after a chunk has waited in vain for its topic or schema.
@@ -106,6 +106,10 @@ impl Drop for IncrementalSnapshots {
     fn drop(&mut self) {
         self.incoming.close();
         let unread = std::iter::from_fn(|| self.incoming.try_recv().ok());
+        let unread = unread.filter_map(|call| match call {
+            (StreamRequest::Snapshot(request), reply) => Some((request, reply)),
+            (StreamRequest::ClearDrift(_), _) => None,
+        });
         let calls = self.calls.drain(..).chain(unread);
         self.handover.state().stops = calls.filter(|(request, _)| request.is_stop).collect();
     }

@@ -52,12 +52,6 @@ impl Known {
         losses: &[Loss],
     ) -> Self {
         let rules = &connector.routing.columns;
-        let filter = &connector.tables;
-        let lists = [&filter.schemas, &filter.tables].map(|names| {
-            [&names.include, &names.exclude]
-                .map(|list| Vec::from_iter(list.iter().map(|it| it.as_str())))
-        });
-        let text = serde_json::json!([lists, filter.partitions]).to_string();
         let tables = captured.tables.iter();
         let tables = tables.filter(|table| loss_of(table, losses).is_none());
         let with_changes = tables.clone().filter(|table| !table.is_outbox);
@@ -69,7 +63,7 @@ impl Known {
             Vec::from_iter(partitions.chain([entry(&table.origin, table.origin.renamed)]))
         });
         Self {
-            lists: hash(0, &text),
+            lists: hash_of_lists(connector),
             tables: fingerprints.collect(),
             newest_oid: captured.newest_oid,
             columns: columns.collect(),
@@ -125,6 +119,10 @@ impl Known {
         self.tables.contains_key(&table.origin.oid)
     }
 
+    pub(super) fn has_lists_of(&self, connector: &SourceConnector) -> bool {
+        self.lists == hash_of_lists(connector)
+    }
+
     pub(super) fn has_same_tables(&self, other: &Self) -> bool {
         self.tables == other.tables
     }
@@ -175,6 +173,16 @@ pub(super) fn loss_of<'l>(table: &CapturedTable, losses: &'l [Loss]) -> Option<&
     losses.iter().find(|loss| loss.sender == table.origin.oid)
 }
 
+fn hash_of_lists(connector: &SourceConnector) -> u32 {
+    let filter = &connector.tables;
+    let lists = [&filter.schemas, &filter.tables].map(|names| {
+        [&names.include, &names.exclude]
+            .map(|list| Vec::from_iter(list.iter().map(|it| it.as_str())))
+    });
+    let text = serde_json::json!([lists, filter.partitions]).to_string();
+    hash(0, &text)
+}
+
 fn hash(seed: u32, text: &str) -> u32 {
     text.bytes().fold(seed, |hash, byte| {
         hash.wrapping_mul(16_777_619) ^ u32::from(byte)
@@ -182,7 +190,7 @@ fn hash(seed: u32, text: &str) -> u32 {
 }
 
 /// What rules out an automatic snapshot of the table.
-pub(super) fn exclusion(
+pub(crate) fn exclusion(
     connector: &SourceConnector,
     table: &CapturedTable,
 ) -> Option<&'static str> {

@@ -23,6 +23,7 @@ use tokio_util::sync::DropGuard;
 use tracing::info;
 
 use super::context::Context;
+use super::drift;
 use super::heartbeat::LastWarning;
 use super::startup::Prepared;
 use super::timer::Timer;
@@ -31,7 +32,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, SnapshotRequest};
-use crate::observability::{SnapshotCall, SnapshotReceipt, Telemetry};
+use crate::observability::{SnapshotReceipt, StreamCall, StreamRequest, Telemetry};
 use crate::offset::OffsetStore;
 use crate::records::route_table;
 use crate::source::LastListing;
@@ -41,11 +42,14 @@ use crate::source::incremental::{
 };
 use events::Outgoing;
 pub(super) use handover::Handover;
+pub(crate) use known::exclusion as snapshot_exclusion;
 use known::{Known, exclusion};
-use queue::{Queue, decode, encode};
+use queue::{Queue, Work, decode, encode};
 
 /// How many requests of clients may wait for the list of tables.
 const MAX_CALLS: usize = 16;
+
+type SnapshotCall = (SnapshotRequest, oneshot::Sender<SnapshotReceipt>);
 
 /// Before the stream starts: records the published tables as those that need no incremental snapshot.
 /// Unless `replaces`, an offset that names such tables stays as it is. Returns the tables that are not
@@ -100,10 +104,21 @@ pub(crate) fn listing_in(known: Option<&str>) -> LastListing {
     decode::<Known>(known).map_or_else(LastListing::default, |it| it.listing())
 }
 
+/// Whether an offset's known tables, if it has any, were selected by the lists of `connector`.
+pub(crate) fn has_same_lists(known: Option<&str>, connector: &SourceConnector) -> bool {
+    decode::<Known>(known).is_none_or(|it| it.has_lists_of(connector))
+}
+
+/// The `schema.table` of each unfinished snapshot in an offset.
+pub(crate) fn queued_tables(work: Option<&str>) -> Vec<String> {
+    let jobs = decode::<Work>(work).unwrap_or_default().jobs;
+    jobs.into_iter().map(|job| job.table).collect()
+}
+
 /// What [`IncrementalSnapshots::next_input`] has waited for.
 pub(super) enum Input {
     Answer(Option<Result<Answer, Failure>>),
-    Call(SnapshotCall),
+    Call(StreamCall),
     CatalogChange,
     Retry,
 }
@@ -169,7 +184,7 @@ pub(super) struct IncrementalSnapshots {
     must_list: bool,
     /// `None` before the first listing.
     listed: Option<Arc<CapturedTables>>,
-    incoming: mpsc::Receiver<SnapshotCall>,
+    incoming: mpsc::Receiver<StreamCall>,
     calls: Vec<SnapshotCall>,
     /// Each is sent once the state with its number is durable.
     receipts: Vec<(u64, oneshot::Sender<SnapshotReceipt>, SnapshotReceipt)>,
@@ -270,7 +285,14 @@ impl IncrementalSnapshots {
         match input {
             Input::Answer(Some(answer)) => self.on_answer(answer),
             Input::Answer(None) => return Err(Failure::internal("the snapshot thread has ended")),
-            Input::Call(call) => self.calls.push(call),
+            Input::Call((StreamRequest::Snapshot(request), reply)) => {
+                self.calls.push((request, reply));
+            }
+            Input::Call((StreamRequest::ClearDrift(id), reply)) => {
+                let receipt = drift::clear(&self.store, &self.telemetry, id.as_deref());
+                self.receipts.push((u64::MAX, reply, receipt));
+                self.is_dirty = true;
+            }
             Input::CatalogChange => self.must_list = true,
             Input::Retry => {
                 self.retry_at = None;

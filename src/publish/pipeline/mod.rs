@@ -27,6 +27,7 @@ use super::commit::{Committer, Position, committer};
 use super::context::{Context, Learned};
 use super::counters::DropReporter;
 use super::dead_letters::Unpublishable;
+use super::drift;
 use super::observers::EventObserver;
 use super::progress::BatchCommits;
 use super::publication::TableLog;
@@ -34,7 +35,7 @@ use super::timer::Timer;
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record, wall_clock_ms};
-use crate::offset::{OffsetStore, Ownership};
+use crate::offset::{DriftCause, OffsetStore, Ownership};
 use crate::producer::Producer;
 use crate::records::{Conversion, Item, Pending, RecordBuilder};
 use crate::registry::Resolver;
@@ -116,6 +117,7 @@ pub(super) struct Pipeline {
     pub(super) unpublished_events: u64,
     position: Position,
     committer: Box<dyn Committer>,
+    store: Arc<OffsetStore>,
     /// For the next commit, and the end of a replay's pause.
     timer: Timer,
     observer: EventObserver,
@@ -166,7 +168,8 @@ impl Pipeline {
             open_transaction_events: 0,
             unpublished_events: 0,
             position: Position::default(),
-            committer: committer(context, store, &learned.plan.forced_commits),
+            committer: committer(context, Arc::clone(&store), &learned.plan.forced_commits),
+            store,
             timer: Timer::new(),
             observer,
         }
@@ -322,6 +325,7 @@ impl Pipeline {
             }
         } else {
             self.unpublished_events += 1;
+            drift::raise(&self.store, &self.sender.telemetry, DriftCause::SkippedRow);
         }
         match end {
             // No offset may precede the end of a snapshot.

@@ -6,6 +6,7 @@
 mod envelope;
 mod identity;
 mod key;
+mod layout;
 mod message;
 mod template;
 #[cfg(test)]
@@ -22,6 +23,7 @@ pub(crate) use envelope::VERSION as SOURCE_VERSION;
 pub(super) use envelope::{Blocks, Body, Envelope, Metadata, SOURCE_SCHEMA, TableSchemas};
 pub(crate) use identity::delete_refusal;
 pub(super) use key::with_record_key;
+pub(crate) use layout::{KeyPart, ValueLayout};
 use template::Template;
 pub(super) use unavailable::ToastGaps;
 

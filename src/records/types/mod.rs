@@ -6,6 +6,7 @@ mod binary;
 pub(super) mod calendar;
 mod decode;
 mod describe;
+mod inverse;
 mod literal;
 mod measure;
 mod missing;

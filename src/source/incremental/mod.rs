@@ -17,6 +17,8 @@
 //!   a tie would skip rows.
 
 mod attached;
+mod connection;
+mod cursor;
 #[cfg(test)]
 mod model;
 mod order;
@@ -28,8 +30,10 @@ mod tables;
 mod visibility;
 mod window;
 
+pub(crate) use connection::is_transient;
+pub(crate) use cursor::{Step, TableCursor};
 pub(crate) use plan::Plan;
-pub(crate) use reader::{Answer, ChunkReader, Command, is_transient};
+pub(crate) use reader::{Answer, ChunkReader, Command};
 pub(crate) use scan::{Publishable, Scan};
 pub(crate) use spelling::{KeySpeller, Spelling};
 pub(crate) use tables::{CapturedTable, CapturedTables, Origin, Renamed, captured_tables};

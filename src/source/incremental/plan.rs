@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use super::order::ColumnOrder;
 use super::tables::{CapturedTable, Exposure, usable_key};
-use super::{Key, Range, Wanted};
+use super::{Key, Range, Wanted, key_of};
 use crate::common::error::Failure;
 use crate::config::internal::{Database, SourceConnector};
-use crate::postgres::row::{Cell, Column, OwnedTuple};
+use crate::postgres::row::{Cell, Column, OwnedTuple, Tuple};
 use crate::postgres::{Connection, Doing, Purpose, Session, identifier, literal};
 use crate::source::catalog::changes::shows_all_rows;
 use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
@@ -75,7 +75,7 @@ pub(super) fn gone() -> Failure {
 
 impl Plan {
     /// `None` if the table must be listed again.
-    pub(super) async fn new(
+    pub(crate) async fn new(
         session: &Session,
         connector: &SourceConnector,
         captured: &CapturedTable,
@@ -205,6 +205,11 @@ impl Plan {
             self.key_list(""),
             parts.join(", ")
         )
+    }
+
+    /// The key of one of its rows.
+    pub(crate) fn key_of(&self, row: Tuple<'_>) -> Option<Key> {
+        key_of(row, &self.key_positions)
     }
 
     /// Whether the stream's rows of `relation` have the same cells as a chunk's.

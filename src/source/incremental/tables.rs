@@ -75,6 +75,10 @@ pub(crate) struct CapturedTables {
     pub(crate) newest_oid: u32,
     pub(crate) restrictions: Restrictions,
     pub(crate) attached: AttachedPartitions,
+    /// The `schema.table` of the selected tables that the publication lacks.
+    pub(crate) unpublished: Vec<String>,
+    /// The publication has inserts, updates and deletes.
+    pub(crate) has_all_changes: bool,
 }
 
 /// Lists them without the signal table, whose rows are no data.
@@ -107,11 +111,11 @@ pub(crate) async fn captured_tables(
     tables.extend(catalog.tables(&leaves).await?);
     let options = connector.change_events.as_ref();
     let signals = options.and_then(|it| it.signals.as_ref());
-    tables.retain(|it| {
-        publication.sends(it) && !signals.is_some_and(|s| s.is(&it.name.0, &it.name.1))
-    });
+    tables.retain(|it| !signals.is_some_and(|s| s.is(&it.name.0, &it.name.1)));
     // A child by `INHERITS` must not write to the topic of its parent.
     tables.retain(|table| table.listed_parent.is_none());
+    let unpublished = tables.extract_if(.., |table| !publication.sends(table));
+    let unpublished = unpublished.map(|table| table.label()).collect();
     let members = tables.iter().flat_map(Table::with_partitions);
     let sql = HISTORIES.replace("$1", &oid_array(members.map(|table| table.oid)));
     let sql = sql.replace("$2", &literal(&publication.name));
@@ -157,6 +161,8 @@ pub(crate) async fn captured_tables(
         newest_oid,
         restrictions,
         attached: AttachedPartitions::read(session, &publication, &tables).await?,
+        unpublished,
+        has_all_changes: publication.inserts && publication.updates && publication.deletes,
     })
 }
 

@@ -222,6 +222,10 @@ impl Rows {
     /// the stream has published what became of the key.
     pub(super) fn absent_keys(&self) -> impl Iterator<Item = &Key> {
         let is_absent = |state: &KeyState| state.row.is_none() && !state.is_changed;
+        #[cfg(feature = "sabotage")]
+        let is_absent = move |state: &KeyState| {
+            is_absent(state) || crate::common::sabotage::is("delete-live-row")
+        };
         let index = self.index.iter();
         index.filter_map(move |(key, at)| is_absent(&self.states[*at]).then_some(key))
     }

@@ -1,4 +1,4 @@
-//! Passes a request for incremental snapshots to the connector's stream.
+//! Passes requests to a connector's stream of change events.
 
 use serde_json::value::RawValue;
 use tokio::sync::{mpsc, oneshot};
@@ -10,7 +10,7 @@ use super::{Herder, PATIENCE, Refusal};
 use crate::admin::named_keys::{Lookup, look_up};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Connector;
-use crate::observability::{SnapshotCall, SnapshotReceipt};
+use crate::observability::{SnapshotReceipt, StreamCall, StreamRequest};
 
 impl Herder {
     /// The worker that runs the connector, if that is another one of the cluster.
@@ -23,7 +23,7 @@ impl Herder {
         Ok((!is_here).then(|| worker.clone()))
     }
 
-    async fn snapshot_calls(&self, name: &str) -> Result<mpsc::Sender<SnapshotCall>, Refusal> {
+    async fn snapshot_calls(&self, name: &str) -> Result<mpsc::Sender<StreamCall>, Refusal> {
         let Some(calls) = self.observability().snapshot_calls(name) else {
             return Err(match self.connector(name).await?.1 {
                 Connector::Source(source) if source.change_events.is_some() => Refusal::Exists(
@@ -66,15 +66,7 @@ impl Herder {
         let is_stop = request.is_stop;
         let tables = request.tables.join(",");
         tracing::info!(connector = name, by, tables, is_stop, "snapshot request");
-        let (reply, receipt) = oneshot::channel();
-        let stored = timeout(PATIENCE, async {
-            calls.send((request, reply)).await.ok()?;
-            receipt.await.ok()
-        });
-        let receipt = stored.await.ok().flatten().ok_or_else(|| {
-            let text = "the connector has not stored the request, which may still take effect; check its status";
-            Refusal::Starting(text.to_owned())
-        })?;
+        let receipt = call(&calls, StreamRequest::Snapshot(request)).await?;
         if is_stop || !receipt.tables.is_empty() {
             Ok(receipt)
         } else {
@@ -84,4 +76,44 @@ impl Herder {
             )))
         }
     }
+
+    /// Returns once the offset is stored without the warning that topics may differ from their tables.
+    pub(crate) async fn clear_drift(
+        &self,
+        name: &str,
+        id: Option<String>,
+        by: String,
+    ) -> Result<(), Refusal> {
+        let calls = self.snapshot_calls(name).await?;
+        let reason = id.as_ref().map_or("dismissed", |_| "verified");
+        tracing::info!(
+            connector = name,
+            by,
+            reason,
+            "request to clear the warning of missing changes"
+        );
+        match call(&calls, StreamRequest::ClearDrift(id))
+            .await?
+            .refused
+            .pop()
+        {
+            Some(cause) => Err(Refusal::Exists(cause)),
+            None => Ok(()),
+        }
+    }
+}
+
+async fn call(
+    calls: &mpsc::Sender<StreamCall>,
+    request: StreamRequest,
+) -> Result<SnapshotReceipt, Refusal> {
+    let (reply, receipt) = oneshot::channel();
+    let stored = timeout(PATIENCE, async {
+        calls.send((request, reply)).await.ok()?;
+        receipt.await.ok()
+    });
+    stored.await.ok().flatten().ok_or_else(|| {
+        let text = "the connector has not stored the request, which may still take effect; check its status";
+        Refusal::Starting(text.to_owned())
+    })
 }

@@ -1,4 +1,4 @@
-//! Incremental snapshots. Connect has no such paths.
+//! Requests to a stream of change events. Connect has no such paths.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -31,6 +31,7 @@ pub(super) fn routes() -> Router<Herder> {
             get(list).post(change::<false>),
         )
         .route("/connectors/{name}/snapshots/stop", post(change::<true>))
+        .route("/connectors/{name}/drift/clear", post(clear_drift))
 }
 
 #[derive(Default, Deserialize)]
@@ -91,25 +92,14 @@ async fn change<const IS_STOP: bool>(
     }
     let mut request = SnapshotRequest::new(IS_STOP, selection.tables, selection.condition)
         .map_err(|cause| invalid(&cause))?;
-    if let Some(worker) = herder
-        .other_worker(&name)?
-        .filter(|_| !query.says("forward", "false"))
-    {
-        let action = if IS_STOP { "/stop" } else { "" };
-        let path = format!(
-            "connectors/{}/snapshots{action}?forward=false",
-            encoded(&name)
-        );
-        let login = headers.get(header::AUTHORIZATION).cloned();
-        let (code, body) = peers
-            .post(&worker, &path, body.0, login)
-            .await
-            .map_err(|error| Refusal::Failed(format!("the connector's worker {worker} {error}")))?;
-        let json = [(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/json"),
-        )];
-        return Ok((code, json, body).into_response());
+    let route = if IS_STOP {
+        "snapshots/stop"
+    } else {
+        "snapshots"
+    };
+    let forwarding = forward(&herder, &peers, (&name, route), (&query, &headers), body);
+    if let Some(response) = forwarding.await? {
+        return Ok(response);
     }
     if let Some(keys) = selection.keys {
         let max_deletes = selection.max_deletes.unwrap_or(DEFAULT_MAX_DELETES);
@@ -151,6 +141,65 @@ async fn change<const IS_STOP: bool>(
     };
     let answer = json!({ "message": message, "tables": tables, "refused": refused });
     Ok((code, Json(answer)).into_response())
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Clearance {
+    id: Option<String>,
+}
+
+async fn clear_drift(
+    State(herder): State<Herder>,
+    Extension(peers): Extension<Peers>,
+    Of(name): Of<String>,
+    (query, headers): (Query, HeaderMap),
+    user: Option<Extension<LoggedIn>>,
+    body: Body,
+) -> Result<Response, Refusal> {
+    let Clearance { id } = match body.0.trim_ascii() {
+        b"" => Clearance::default(),
+        json => serde_json::from_slice(json)
+            .map_err(|_| invalid(r#"the body must be empty, or {"id": "…"}"#))?,
+    };
+    let forwarding = forward(
+        &herder,
+        &peers,
+        (&name, "drift/clear"),
+        (&query, &headers),
+        body,
+    );
+    if let Some(response) = forwarding.await? {
+        return Ok(response);
+    }
+    herder.clear_drift(&name, id, requester(user)).await?;
+    let message = "the status no longer warns that changes may be missing";
+    Ok(Json(json!({ "message": message })).into_response())
+}
+
+/// The response of the connector's worker, if that is another one.
+async fn forward(
+    herder: &Herder,
+    peers: &Peers,
+    (name, route): (&str, &str),
+    (query, headers): (&Query, &HeaderMap),
+    body: Body,
+) -> Result<Option<Response>, Refusal> {
+    let worker = herder.other_worker(name)?;
+    let Some(worker) = worker.filter(|_| !query.says("forward", "false")) else {
+        return Ok(None);
+    };
+    let path = format!("connectors/{}/{route}?forward=false", encoded(name));
+    let login = headers.get(header::AUTHORIZATION).cloned();
+    let (code, body) = peers
+        .post(&worker, &path, body.0, login)
+        .await
+        .map_err(|error| Refusal::Failed(format!("the connector's worker {worker} {error}")))?;
+    let json = [(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    )];
+    Ok(Some((code, json, body).into_response()))
 }
 
 fn invalid(cause: &str) -> Refusal {

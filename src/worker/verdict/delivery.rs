@@ -120,7 +120,7 @@ impl Proof {
         const OFF: &str = "verification is off; set verify.interval.ms to turn it on";
         let why = match &figures.verification {
             _ if figures.has_change_events() => {
-                "change events cannot be compared with their tables"
+                "change events are compared with their tables by “walpost verify”"
             }
             None if figures.snapshot.is_some() => "the snapshot is not complete",
             None if figures.state == "stopped" => "the connector has stopped",

@@ -18,9 +18,9 @@ const LATE: f64 = 60.0;
 /// A slot that reaches its limit within this many seconds needs attention.
 const NEAR: f64 = 4.0 * 3600.0;
 
-/// What is left to do about change events that Kafka lacks.
-const REBUILD: &str = "Change events cannot be resent. If consumers need them, rebuild their state from a \
-                       new snapshot. A restart of the connector clears this.";
+/// What to do about change events that Kafka lacks.
+const VERIFY: &str = "Run “walpost verify --repair” with the connector's file. This stays until a comparison \
+                      ends with “verified”, or until you run “walpost verify --dismiss”.";
 
 const TROUBLESHOOTING: &str = "troubleshooting.md#symptoms";
 
@@ -270,7 +270,7 @@ fn losses(figures: &Figures) -> impl Iterator<Item = Note> {
     let lost = figures.dead_letters.lost;
     let skipped = (skipped > 0).then(|| {
         let remedy = if figures.has_change_events() {
-            REBUILD.to_owned()
+            VERIFY.to_owned()
         } else {
             format!("Resend the events if needed; a restart of the connector clears this. {CAVEAT}")
         };
@@ -371,9 +371,13 @@ fn verification(figures: &Figures) -> impl Iterator<Item = Note> {
 fn loss_cause(cause: &LossCause, figures: &Figures) -> Note {
     const COMPARES: &str = "The connector compares the outbox with Kafka, and then clears this or \
                             reports the missing events.";
+    if figures.has_change_events() {
+        let title = "Topics may differ from their tables";
+        let note = Note::new(title, VERIFY, "verify-changes.md#after-a-lost-slot");
+        return note.caused_by(Some(&cause.cause)).since(cause.seconds);
+    }
     let why = cause.why_not.as_deref();
     let remedy = match (cause.clearable, why) {
-        _ if figures.has_change_events() => REBUILD.to_owned(),
         (true, None) => COMPARES.to_owned(),
         (true, Some(error)) => format!("{COMPARES} Its last attempt has failed: {error}."),
         (false, _) => format!(

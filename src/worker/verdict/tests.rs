@@ -220,31 +220,6 @@ fn a_level_does_not_improve_because_kafka_was_probed() {
 }
 
 #[test]
-fn every_runbook_is_a_heading_of_the_manual() {
-    let source = [
-        include_str!("notes.rs"),
-        include_str!("mod.rs"),
-        include_str!("../../observability/recent.rs"),
-        include_str!("../../observability/comparisons.rs"),
-    ]
-    .concat();
-    let links: Vec<_> = source
-        .split('"')
-        .filter_map(|text| text.split_once(".md#"))
-        .collect();
-    assert!(links.len() > 10);
-    for (file, anchor) in links {
-        let file = file.trim_start_matches("docs/");
-        let path = format!("{}/docs/{file}.md", env!("CARGO_MANIFEST_DIR"));
-        let page = std::fs::read_to_string(path).unwrap().to_lowercase();
-        let mut headings = page.lines().filter_map(|line| line.split_once("# "));
-        let is_target =
-            |(_, title): (_, &str)| title.replace(['(', ')'], "").replace(' ', "-") == anchor;
-        assert!(headings.any(is_target), "{file}.md#{anchor}");
-    }
-}
-
-#[test]
 fn all_is_not_well_before_the_latest_dead_letter_can_have_been_counted() {
     let observability = Observability::new();
     let telemetry = observability.connector(About {

@@ -15,6 +15,7 @@ mod status;
 mod switch;
 mod takeover;
 mod transforms;
+mod verify;
 
 use serde_json::Value;
 

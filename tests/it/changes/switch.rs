@@ -140,7 +140,6 @@ fn what_needs_an_event_id_is_rejected_by_name() {
     for command in [
         &["recover"][..],
         &["recover", "--dry-run"],
-        &["verify"],
         &["locate", "--id", "1"],
         &["dlq", "list"],
     ] {
@@ -272,7 +271,7 @@ fn the_line_in_a_worker_file_spares_a_connector_with_an_outbox_offset() {
     assert!(summary(tail(&scene, "orders").at_least(1)).ends_with('1'));
     walpost.stop();
     run_files(&["verify"], &covering, &[&outbox]).says(&[SPARED, "verdict"]);
-    run_files(&["verify"], &covering, &[&orders])
+    run_files(&["recover"], &covering, &[&orders])
         .expect(2)
         .says(&["no event id"]);
     // An export has always skipped it.
@@ -374,7 +373,7 @@ fn a_lost_slot_stops_or_takes_a_snapshot_and_says_that_deletes_are_missing() {
 
     let consequence = [
         "deletes and key changes in the gap are missing",
-        "consumers must rebuild",
+        "walpost verify --repair",
     ];
     let mut walpost = Walpost::start(&worker, &[&file]);
     walpost.expect_exit(3, &consequence);

@@ -117,7 +117,7 @@ fn a_repeated_snapshot_follows_the_deletes_since_the_first() {
             .allowing("no offset is stored");
         walpost.wait_streaming();
         assert_eq!(summary(tail(&scene, "orders").complete()), expected);
-        assert_eq!(walpost.log().contains("consumers must rebuild"), !has_slot);
+        assert_eq!(walpost.log().contains("walpost verify --repair"), !has_slot);
         walpost.stop();
     }
 }

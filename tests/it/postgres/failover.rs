@@ -32,7 +32,7 @@ fn to(scene: &Scene, servers: &[&Postgres]) -> Connector {
 }
 
 /// Waits until the standby has replayed all that the primary has written.
-fn wait_replayed(scene: &mut Scene, standby: &Postgres) {
+pub(crate) fn wait_replayed(scene: &mut Scene, standby: &Postgres) {
     let position = scene.position();
     let mut there = standby.connect("postgres");
     let replayed = "select (pg_last_wal_replay_lsn() - '0/0')::bigint";

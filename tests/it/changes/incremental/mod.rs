@@ -114,7 +114,7 @@ fn fold(records: &[Record]) -> Vec<String> {
 }
 
 /// Returns the records.
-fn assert_fold_is_table(scene: &mut Scene, table: &str) -> Vec<Record> {
+pub(super) fn assert_fold_is_table(scene: &mut Scene, table: &str) -> Vec<Record> {
     let records = tail(scene, table).complete().to_vec();
     let rows = scene
         .client()

@@ -162,6 +162,25 @@ fn no_slot_synchronization_with_change_events() {
     shop.scene.sql("insert into orders values (4, 'new')");
     shop.catch_up();
     assert_eq!(change_events(&shop), "r1 r2 r1 r3 c4");
+    page.replace(
+        "--repair",
+        format!("--repair --url 127.0.0.1:{}", walpost.port()),
+    );
+    page.run(4, &shop);
+    assert_eq!(change_events(&shop), "r1 r2 r1 r3 c4 d2 -2");
+
+    let mut page = Procedure::open("docs/verify-changes.md", "Verify and repair change events");
+    page.replace(
+        "' verify ",
+        format!("' verify --url 127.0.0.1:{} ", walpost.port()),
+    );
+    shop.scene
+        .sql("truncate orders; insert into orders values (1, 'old'), (3, 'new')");
+    shop.catch_up();
+    shop.scene
+        .sql("alter table orders add state text default 'open'");
+    page.run_with_exit_code(1, &shop, 3);
+    page.run(2, &shop);
 }
 
 #[test]

@@ -1,0 +1,164 @@
+//! `walpost verify` for change events.
+
+mod output;
+mod repair;
+
+use hyper::StatusCode;
+use serde_json::{Value, json};
+
+use super::ListFormat;
+use super::connector_api::ConnectorApi;
+use super::status::text;
+use crate::cli::delivery::VerifyChanges;
+use crate::common::error::{Class, Failure};
+use crate::config::internal::Config;
+use crate::config::{Listener, SnapshotRequest};
+use crate::drift::{Comparison, Report, Selection, Verdict};
+use output::{Outcome, Warning};
+
+/// Returns the output and the exit code.
+pub(crate) async fn verify(
+    config: &Config,
+    options: &VerifyChanges,
+    repairs: bool,
+    format: ListFormat,
+) -> Result<(String, u8), Failure> {
+    let connector = config.single_source("verify")?;
+    let api = || {
+        let url = options
+            .url
+            .clone()
+            .or_else(|| local_url(&config.worker.listeners));
+        let cause = "listeners has no fixed port; name the running walpost with --url";
+        let url = url.ok_or_else(|| Failure::config(cause))?;
+        Ok::<_, Failure>(ConnectorApi::new(&url, &connector.name))
+    };
+    if options.dismiss {
+        let answer = clear_warning(&api()?, None).await?;
+        return Ok(match format {
+            ListFormat::Text => (text(&answer, "message") + "\n", 0),
+            ListFormat::Json => (format!("{answer}\n"), 0),
+        });
+    }
+    let selection = match &options.tables[..] {
+        [] => Selection::All,
+        tables => {
+            let request = SnapshotRequest::new(false, tables.to_vec(), None);
+            Selection::Matching(request.map_err(|it| Failure::config(format!("--table: {it}")))?)
+        }
+    };
+    let comparison = match Comparison::open(&config.worker, connector).await {
+        Err(failure) if failure.class() == Class::Gap => {
+            return Ok((output::gap(&failure, format), Class::Gap.exit_code()));
+        }
+        opened => opened?,
+    };
+    if repairs {
+        verify_accepts_requests(&api()?)
+            .await
+            .map_err(with_url_hint)?;
+    }
+    let mut report = comparison.compare(&selection).await?;
+    verify_any_compared(&report)?;
+    let found = output::Findings::of(&report);
+    let mut repaired = None;
+    if repairs {
+        let max_deletes = options.max_deletes;
+        repaired = Some(repair::repair(&api()?, &comparison, &mut report, max_deletes).await?);
+    }
+    let is_proven = report.verdict() == Verdict::Verified && options.tables.is_empty();
+    let warning = match &comparison.mark {
+        None => Warning::None,
+        Some(_) if !comparison.has_same_tables => {
+            let cause = "this file has other table lists than the running connector";
+            Warning::Stays(Some(Failure::config(cause)))
+        }
+        Some(id) if is_proven => match async { clear_warning(&api()?, Some(id)).await }.await {
+            Ok(_) => Warning::Cleared,
+            Err(failure) => Warning::Stays(Some(failure)),
+        },
+        Some(_) => Warning::Stays(None),
+    };
+    let outcome = Outcome {
+        found,
+        repaired,
+        report,
+        warning,
+    };
+    let text = match format {
+        ListFormat::Text => outcome.text(config, options),
+        ListFormat::Json => format!("{}\n", outcome.json()),
+    };
+    Ok((text, outcome.exit_code()))
+}
+
+/// A wrong URL, a read-only listener or a standby must not show only after hours of reading.
+async fn verify_accepts_requests(api: &ConnectorApi) -> Result<(), Failure> {
+    let for_no_table = json!({ "tables": ["(?!)"], "keys": [], "dry_run": true });
+    let answer = api.post("snapshots", &for_no_table).await?;
+    match answer.status {
+        StatusCode::BAD_REQUEST => Ok(()),
+        _ => answer.into_body().map(drop),
+    }
+}
+
+fn verify_any_compared(report: &Report) -> Result<(), Failure> {
+    let refusals = report.tables.iter();
+    let refusals = refusals.map(|(table, it)| Some(format!("{table}: {}", it.refusal.as_ref()?)));
+    match Option::<Vec<_>>::from_iter(refusals) {
+        None => Ok(()),
+        Some(all) if all.is_empty() => Err(Failure::config("no table is selected")),
+        Some(all) => Err(Failure::config(format!(
+            "no table can be compared: {}",
+            all.join("; ")
+        ))),
+    }
+}
+
+async fn clear_warning(api: &ConnectorApi, id: Option<&str>) -> Result<Value, Failure> {
+    let answer = api.post("drift/clear", &json!({ "id": id })).await;
+    answer.map_err(with_url_hint)?.into_body()
+}
+
+fn with_url_hint(failure: Failure) -> Failure {
+    Failure::new(
+        failure.class(),
+        format!("{failure}; --url names the walpost that runs the connector"),
+    )
+}
+
+/// The address of a process that runs with these listeners on this machine.
+fn local_url(listeners: &[Listener]) -> Option<String> {
+    let fixed = listeners.iter().filter(|it| it.port != 0);
+    let listener = fixed.min_by_key(|it| it.tls)?;
+    let scheme = if listener.tls { "https" } else { "http" };
+    let host = match listener.host.trim_matches(['[', ']']) {
+        "" | "0.0.0.0" | "::" => "localhost".to_owned(),
+        host if host.contains(':') => format!("[{host}]"),
+        host => host.to_owned(),
+    };
+    Some(format!("{scheme}://{host}:{}", listener.port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_url_prefers_a_listener_without_tls() {
+        let url = |listeners: &[(&str, u16, bool)]| {
+            let listener = |&(host, port, tls): &(&str, u16, bool)| Listener {
+                host: host.to_owned(),
+                port,
+                tls,
+            };
+            local_url(&Vec::from_iter(listeners.iter().map(listener)))
+        };
+        assert_eq!(
+            url(&[("a", 1, true), ("", 2, false)]).unwrap(),
+            "http://localhost:2"
+        );
+        assert_eq!(url(&[("::1", 1, true)]).unwrap(), "https://[::1]:1");
+        assert_eq!(url(&[("a", 0, false)]), None);
+    }
+}

@@ -1,0 +1,329 @@
+//! The result of `walpost verify` for change events, as text or JSON.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use super::repair::Repaired;
+use crate::cli::commands::ListFormat;
+use crate::cli::commands::delivery::{advice, command, id_lines, line};
+use crate::cli::delivery::VerifyChanges;
+use crate::common::error::{Class, Failure};
+use crate::common::text::counted;
+use crate::config::internal::Config;
+use crate::config::printable;
+use crate::drift::{Report, State, TableReport, Verdict};
+
+/// The states whose keys are listed.
+const LISTED: [State; 5] = [
+    State::Missing,
+    State::Stale,
+    State::Orphaned,
+    State::Poison,
+    State::Incomplete,
+];
+
+/// What the first comparison has found, which a repair then changes.
+pub(super) struct Findings {
+    text: String,
+    json: Map<String, Value>,
+    differences: u64,
+}
+
+/// The connector's warning that topics may differ from their tables.
+pub(super) enum Warning {
+    None,
+    Cleared,
+    /// With the error, if it was to be cleared.
+    Stays(Option<Failure>),
+}
+
+pub(super) struct Outcome {
+    pub(super) found: Findings,
+    pub(super) repaired: Option<Repaired>,
+    /// After any repair.
+    pub(super) report: Report,
+    pub(super) warning: Warning,
+}
+
+pub(super) fn gap(failure: &Failure, format: ListFormat) -> String {
+    match format {
+        ListFormat::Text => line("gap", &failure.to_string()) + "verdict: the slot has a gap\n",
+        ListFormat::Json => format!(
+            "{}\n",
+            json!({ "verdict": "gap", "gap": failure.to_string() })
+        ),
+    }
+}
+
+fn counts(count: impl Fn(State) -> u64) -> Map<String, Value> {
+    let member = |state: State| (state.label().to_owned(), count(state).into());
+    State::ALL.into_iter().map(member).collect()
+}
+
+impl Findings {
+    pub(super) fn of(report: &Report) -> Self {
+        let total = |state| report.count(|it| it == state);
+        let lines = State::ALL.map(|state| line(state.label(), &total(state).to_string()));
+        let compared = report.tables.values().filter(|it| it.refusal.is_none());
+        let tables = format!("{} of {}", compared.count(), report.tables.len());
+        let details = report
+            .tables
+            .iter()
+            .map(|(name, table)| table_text(name, table));
+        let mut json = counts(total);
+        let members = report
+            .tables
+            .iter()
+            .map(|(name, table)| table_json(name, table));
+        json.insert("tables".to_owned(), members.collect());
+        Self {
+            text: lines.concat() + &line("tables", &tables) + &String::from_iter(details),
+            json,
+            differences: report.count(State::is_difference),
+        }
+    }
+}
+
+fn table_text(name: &str, table: &TableReport) -> String {
+    let name = printable(name);
+    let mut text = String::new();
+    for state in LISTED {
+        let what = format!("{name}: {}", state.label());
+        let total = table.count(|it| it == state);
+        let columns = table.columns.iter().filter(|((of, _), _)| *of == state);
+        let columns =
+            columns.map(|((_, column), count)| format!("{} ({count})", printable(column)));
+        let columns = Vec::from_iter(columns).join(", ");
+        if !columns.is_empty() {
+            text += &format!("{what} columns: {columns}\n");
+        }
+        text += &id_lines(
+            &what,
+            table.keys.get(&state).map_or(&[], Vec::as_slice),
+            total,
+        );
+    }
+    text
+}
+
+fn table_json(name: &str, table: &TableReport) -> Value {
+    let mut json = Map::from_iter([
+        ("table".to_owned(), json!(name)),
+        ("topic".to_owned(), json!(table.topic)),
+        ("refused".to_owned(), json!(table.refusal)),
+        ("lost_start".to_owned(), json!(table.has_lost_start)),
+    ]);
+    json.extend(counts(|state| table.count(|it| it == state)));
+    for state in [State::Stale, State::Incomplete] {
+        let columns = table.columns.iter().filter(|((of, _), _)| *of == state);
+        let columns = BTreeMap::from_iter(columns.map(|((_, column), count)| (column, count)));
+        json.insert(format!("{}_columns", state.label()), json!(columns));
+    }
+    for state in LISTED {
+        let keys = table.keys.get(&state).cloned().unwrap_or_default();
+        json.insert(format!("{}_keys", state.label()), json!(keys));
+    }
+    Value::Object(json)
+}
+
+impl Outcome {
+    pub(super) fn exit_code(&self) -> u8 {
+        match self.report.verdict() {
+            Verdict::Different => Class::Gap.exit_code(),
+            Verdict::PartlyVerified | Verdict::Verified => 0,
+        }
+    }
+
+    /// Its label, and a sentence.
+    fn verdict(&self) -> (&'static str, String) {
+        let keys = |count| counted(count, "key", "keys");
+        let repaired = match self.found.differences {
+            0 => String::new(),
+            count => format!("{} repaired; ", counted(count, "key was", "keys were")),
+        };
+        match self.report.verdict() {
+            Verdict::Different => {
+                let count = keys(self.report.count(State::is_difference));
+                (
+                    "different",
+                    format!("the topics differ from their tables in {count}"),
+                )
+            }
+            Verdict::PartlyVerified => {
+                let text = "no key differs, but not everything could be compared";
+                (
+                    "partly_verified",
+                    format!("partly verified: {repaired}{text}"),
+                )
+            }
+            Verdict::Verified => {
+                let label = if repaired.is_empty() {
+                    "verified"
+                } else {
+                    "repaired"
+                };
+                (
+                    label,
+                    format!("verified: {repaired}the topics equal their tables"),
+                )
+            }
+        }
+    }
+
+    /// Each with its table.
+    fn limits(&self) -> Vec<(&String, String)> {
+        let tables = self.report.tables.iter();
+        let limits =
+            tables.flat_map(|(name, it)| it.limits().into_iter().map(move |text| (name, text)));
+        limits.collect()
+    }
+
+    /// Why keys were not repaired, each with its table.
+    fn unrepaired(&self) -> Vec<(&String, String)> {
+        let mut causes = Vec::new();
+        for (name, table) in &self.report.tables {
+            let refused = table.repair.refused.iter();
+            causes.extend(refused.map(|(cause, count)| {
+                (
+                    name,
+                    format!("{} refused: {cause}", counted(count, "key is", "keys are")),
+                )
+            }));
+        }
+        let failures = self.repaired.iter().flat_map(|it| &it.failures);
+        causes.extend(
+            failures.map(|(table, cause)| (table, format!("a repair has not completed: {cause}"))),
+        );
+        causes
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let listed = |causes: Vec<(&String, String)>| {
+            Value::from_iter(
+                causes
+                    .iter()
+                    .map(|(table, cause)| json!({ "table": table, "cause": cause })),
+            )
+        };
+        let repair = self.repaired.as_ref().map(|repaired| {
+            json!({
+                "rows": repaired.rows, "deletes": repaired.deletes,
+                "needed_max_deletes": repaired.needed_deletes, "unrepaired": listed(self.unrepaired()),
+                "remaining": counts(|state| self.report.count(|it| it == state)),
+            })
+        });
+        let (warning, error) = match &self.warning {
+            Warning::None => (None, None),
+            Warning::Cleared => (Some("cleared"), None),
+            Warning::Stays(failure) => (Some("stays"), failure.as_ref().map(Failure::to_string)),
+        };
+        let mut json = Value::Object(self.found.json.clone());
+        json["limits"] = listed(self.limits());
+        json["repaired"] = json!(self.repaired.as_ref().map_or(0, |it| it.rows + it.deletes));
+        json["repair"] = json!(repair);
+        json["warning"] = json!(warning);
+        json["warning_error"] = json!(error);
+        json["gap"] = Value::Null;
+        json["verdict"] = json!(self.verdict().0);
+        json
+    }
+
+    pub(super) fn text(&self, config: &Config, options: &VerifyChanges) -> String {
+        let mut text = self.found.text.clone();
+        if let Some(repaired) = &self.repaired {
+            let rows = counted(repaired.rows, "row", "rows");
+            text += &format!(
+                "published {rows} and {}\n",
+                counted(repaired.deletes, "delete", "deletes")
+            );
+        }
+        for (table, cause) in self.unrepaired().into_iter().chain(self.limits()) {
+            text += &format!("{}: {cause}\n", printable(table));
+        }
+        text + &self.advice(config, options) + &format!("verdict: {}\n", self.verdict().1)
+    }
+
+    fn advice(&self, config: &Config, options: &VerifyChanges) -> String {
+        let url = options.url.as_deref().map(without_password);
+        let again = |tables: &[String], more: &[&str]| {
+            let mut words = vec!["verify"];
+            words.extend(tables.iter().flat_map(|table| ["--table", table]));
+            words.extend(url.iter().flat_map(|url| ["--url", url]));
+            command(config, &[&words, more].concat())
+        };
+        let mut repairs = self.report.tables.values().map(|it| &it.repair);
+        let has_more = repairs.any(|it| !it.is_empty());
+        let mut text = match self.repaired.as_ref().map(|it| it.needed_deletes) {
+            None if has_more => advice(
+                "to repair the topics",
+                &again(&options.tables, &["--repair"]),
+            ),
+            Some(Some(needed)) => {
+                let keys = counted(needed, "key has", "keys have");
+                let doubt = if self.repaired.as_ref().is_some_and(|it| it.may_be_shared) {
+                    "and their records could be another connector's; unless one writes to these \
+                     topics, or"
+                } else {
+                    "more than --max-deletes allows; unless"
+                };
+                let purpose = format!(
+                    "no delete was published: {keys} no row, {doubt} consumers are meant to keep these rows"
+                );
+                let more = ["--repair", "--max-deletes", &needed.to_string()];
+                advice(&purpose, &again(&options.tables, &more))
+            }
+            Some(None) if has_more && self.repaired.iter().all(|it| it.failures.is_empty()) => {
+                advice(
+                    "to repair the keys that have been found since",
+                    &again(&options.tables, &["--repair"]),
+                )
+            }
+            _ => String::new(),
+        };
+        let mut tables = self.report.tables.values();
+        if tables
+            .any(|it| it.counts.contains_key(&State::Orphaned) && !it.repair.refused.is_empty())
+        {
+            text += "for refused keys, see docs/verify-changes-reference.md#limits-of-a-repair\n";
+        }
+        text += &match &self.warning {
+            Warning::Cleared => {
+                "the connector's status no longer warns of missing changes\n".to_owned()
+            }
+            Warning::Stays(Some(failure)) => format!("the connector's warning stays: {failure}\n"),
+            Warning::Stays(None) if !options.tables.is_empty() => advice(
+                "to clear the connector's warning, compare all tables",
+                &again(&[], &[]),
+            ),
+            Warning::Stays(None) if self.report.verdict() == Verdict::PartlyVerified => advice(
+                "to accept that, and clear the connector's warning",
+                &again(&[], &["--dismiss"]),
+            ),
+            Warning::Stays(None) | Warning::None => String::new(),
+        };
+        text
+    }
+}
+
+fn without_password(url: &str) -> String {
+    let Some((credentials, address)) = url.rsplit_once('@') else {
+        return url.to_owned();
+    };
+    let scheme = credentials.split_once("://").map_or("http", |it| it.0);
+    format!("{scheme}://USER:PASSWORD@{address}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_has_no_password() {
+        assert_eq!(
+            without_password("https://a:b@c@host:1"),
+            "https://USER:PASSWORD@host:1"
+        );
+        assert_eq!(without_password("host:1"), "host:1");
+    }
+}

@@ -1,0 +1,149 @@
+//! Hands the suspects of a comparison to the running connector, and compares their tables again.
+
+use std::collections::BTreeSet;
+
+use hyper::StatusCode;
+use serde_json::{Value, json};
+use tracing::info;
+
+use crate::cli::commands::connector_api::ConnectorApi;
+use crate::cli::commands::snapshot_keys::{batches, count};
+use crate::cli::commands::status::text;
+use crate::common::error::Failure;
+use crate::config::key_list::DEFAULT_MAX_DELETES;
+use crate::drift::{Comparison, Report, Selection, State};
+use crate::source::incremental::Key;
+
+/// What the connector has published.
+#[derive(Debug, Default)]
+pub(super) struct Repaired {
+    pub(super) rows: u64,
+    pub(super) deletes: u64,
+    /// `--max-deletes` would have to be this large, so no delete was asked for.
+    pub(super) needed_deletes: Option<u64>,
+    /// A topic with orphaned keys may have another connector's records, so no default applies.
+    pub(super) may_be_shared: bool,
+    /// Why requests have failed, each with its table.
+    pub(super) failures: BTreeSet<(String, String)>,
+}
+
+/// Leaves the result of the last comparison of each table in `report`.
+pub(super) async fn repair(
+    api: &ConnectorApi,
+    comparison: &Comparison<'_>,
+    report: &mut Report,
+    max_deletes: Option<u64>,
+) -> Result<Repaired, Failure> {
+    let mut repairer = Repairer {
+        api,
+        max_deletes: max_deletes.unwrap_or(DEFAULT_MAX_DELETES),
+        done: Repaired::default(),
+    };
+    let needed = needed_deletes(report);
+    let mut repairs = report.tables.values().map(|it| &it.repair);
+    let may_be_shared = repairs.any(|it| it.may_be_shared && !it.deletes.is_empty());
+    let is_allowed = needed <= repairer.max_deletes && (max_deletes.is_some() || !may_be_shared);
+    repairer.done.needed_deletes = (!is_allowed).then_some(needed);
+    repairer.done.may_be_shared = may_be_shared;
+    let suspects = |report: &Report| report.count(|it| it.is_difference() || it.needs_row());
+    loop {
+        let before = suspects(report);
+        let is_cut = report.tables.values().any(|it| it.repair.is_cut);
+        let tables = repairer.request(report).await?;
+        if tables.is_empty() {
+            break;
+        }
+        info!(tables = tables.len(), "comparing the repaired tables again");
+        let again = comparison.compare(&Selection::Named(tables)).await?;
+        report.tables.extend(again.tables);
+        if !is_cut || suspects(report) >= before {
+            break;
+        }
+    }
+    Ok(repairer.done)
+}
+
+/// Also counts the orphaned keys that only a later comparison will list.
+fn needed_deletes(report: &Report) -> u64 {
+    let tables = report.tables.values();
+    let needed = tables.map(|table| match &table.repair {
+        repair if repair.is_cut => table.count(|it| it == State::Orphaned),
+        repair => repair.deletes.len() as u64,
+    });
+    needed.sum()
+}
+
+struct Repairer<'a> {
+    api: &'a ConnectorApi,
+    max_deletes: u64,
+    done: Repaired,
+}
+
+impl Repairer<'_> {
+    /// Returns the tables that must be compared again.
+    async fn request(&mut self, report: &mut Report) -> Result<BTreeSet<String>, Failure> {
+        let mut tables = BTreeSet::new();
+        let mut has_asked = false;
+        for (table, found) in &mut report.tables {
+            let repair = &mut found.repair;
+            let mut keys = std::mem::take(&mut repair.deletes);
+            if self.done.needed_deletes.is_some() {
+                keys.clear();
+            }
+            keys.append(&mut repair.rows);
+            let is_asked = repair.needs_snapshot || !keys.is_empty();
+            if is_asked {
+                info!(
+                    table,
+                    keys = keys.len(),
+                    all_rows = repair.needs_snapshot,
+                    "repairing"
+                );
+            }
+            if repair.needs_snapshot {
+                self.snapshot(table, json!({})).await?;
+            }
+            self.named_keys(table, keys).await?;
+            tables.extend((is_asked || repair.is_cut).then(|| table.clone()));
+            has_asked |= is_asked;
+        }
+        Ok(if has_asked { tables } else { BTreeSet::new() })
+    }
+
+    async fn named_keys(&mut self, table: &str, keys: Vec<Key>) -> Result<(), Failure> {
+        let keys = Vec::from_iter((1..).zip(keys));
+        for batch in batches(&keys).map_err(|_| Failure::config("a key is longer than 48 KiB"))? {
+            let keys = Vec::from_iter(batch.iter().map(|(_, key)| key));
+            let allowed = self.max_deletes.saturating_sub(self.done.deletes);
+            self.snapshot(table, json!({ "keys": keys, "max_deletes": allowed }))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// A refusal or a failure concerns only this request, so the others go on.
+    async fn snapshot(&mut self, table: &str, mut body: Value) -> Result<(), Failure> {
+        // An exact name would accept that the table has lost what hid its values.
+        let expression = format!("(?-i){}", fancy_regex::escape(table).replace('"', "\\x22"));
+        body["tables"] = json!([expression]);
+        let answer = self.api.post("snapshots", &body).await?;
+        if answer.status == StatusCode::BAD_REQUEST {
+            self.done
+                .failures
+                .insert((table.to_owned(), text(&answer.body, "message")));
+            return Ok(());
+        }
+        answer.into_body()?;
+        for ended in self.api.wait_for_snapshots(&[table.into()]).await? {
+            self.done.rows += count(&ended, "rows");
+            self.done.deletes += count(&ended, "deletes");
+            if ended["state"] != "completed" {
+                let cause = format!("{} {}", text(&ended, "state"), text(&ended, "cause"));
+                self.done
+                    .failures
+                    .insert((table.to_owned(), cause.trim_end().to_owned()));
+            }
+        }
+        Ok(())
+    }
+}

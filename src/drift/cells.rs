@@ -1,0 +1,38 @@
+//! Hashes of keys and values. A *cell* has 31 bits of a value's hash, and one bit for whether it can be
+//! omitted: in a record, it may stand for an unchanged TOAST value; in a row, it may be such a value.
+
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+
+/// Keyed at random, so that a hash on disk reveals nothing and a collision does not repeat.
+#[derive(Clone, Default)]
+pub(super) struct Hashes([RandomState; 2]);
+
+impl Hashes {
+    pub(super) fn key(&self, table: u32, key: &[u8]) -> u128 {
+        let [high, low] = self.0.each_ref().map(|state| {
+            let mut hasher = state.build_hasher();
+            hasher.write_u32(table);
+            hasher.write(key);
+            hasher.finish()
+        });
+        u128::from(high) << 64 | u128::from(low)
+    }
+
+    pub(super) fn encoding(&self, bytes: &[u8]) -> u32 {
+        let mut hasher = self.0[0].build_hasher();
+        hasher.write(bytes);
+        hasher.finish() as u32
+    }
+
+    pub(super) fn cell(&self, value: &str, can_be_omitted: bool) -> u32 {
+        self.encoding(value.as_bytes()) << 1 | u32::from(can_be_omitted)
+    }
+}
+
+pub(super) fn can_be_omitted(cell: u32) -> bool {
+    cell & 1 == 1
+}
+
+pub(super) fn have_same_value(one: u32, other: u32) -> bool {
+    one >> 1 == other >> 1
+}

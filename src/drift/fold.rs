@@ -1,0 +1,280 @@
+//! Folds the records of each key as a consumer would, and compares the result with the key's row. Pure.
+
+use smallvec::SmallVec;
+
+use super::cells::{can_be_omitted, have_same_value};
+use super::report::State;
+use super::scratch::{Entry, Kind};
+use crate::common::record::FastMap;
+
+/// The keys of one bucket.
+#[derive(Default)]
+pub(super) struct Fold {
+    keys: FastMap<u128, Key>,
+}
+
+#[derive(Default)]
+struct Key {
+    table: u32,
+    /// Its kind, and the cells of each of its encodings.
+    row: Option<(Kind, Vec<u32>)>,
+    logs: SmallVec<[Log; 1]>,
+    /// `Some` if it has records from during the comparison: for each column, whether all of them omit it.
+    later: Option<Vec<bool>>,
+}
+
+/// A key's last record in one partition and with one encoding. Compaction keeps each of these.
+struct Log {
+    encoding: u32,
+    kind: Kind,
+    position: (i32, i64),
+    /// For each column, its cell and the last one that was certainly a value.
+    cells: Vec<[u32; 2]>,
+}
+
+/// The result for one key.
+#[derive(Debug, PartialEq)]
+pub(super) struct Finding {
+    pub(super) table: u32,
+    pub(super) key: u128,
+    pub(super) state: State,
+    /// The stale or incomplete ones.
+    pub(super) columns: Vec<usize>,
+    /// Of the last record in each of its logs.
+    pub(super) positions: SmallVec<[(i32, i64); 1]>,
+}
+
+impl Fold {
+    fn key(&mut self, entry: &Entry<'_>) -> &mut Key {
+        let key = self.keys.entry(entry.key).or_default();
+        key.table = entry.table;
+        key
+    }
+
+    pub(super) fn add_row(&mut self, entry: &Entry<'_>) {
+        let row = &mut self.key(entry).row;
+        let (_, cells) = row.get_or_insert((entry.kind, Vec::new()));
+        cells.extend_from_slice(entry.cells);
+    }
+
+    /// A record from before the comparison, in the order of its partition.
+    pub(super) fn add_record(&mut self, entry: &Entry<'_>) {
+        let logs = &mut self.key(entry).logs;
+        let mut log = Log {
+            encoding: entry.encoding,
+            kind: entry.kind,
+            position: entry.position,
+            cells: entry.cells.iter().map(|cell| [*cell; 2]).collect(),
+        };
+        let is_same =
+            |it: &&mut Log| (it.position.0, it.encoding) == (entry.position.0, entry.encoding);
+        let Some(earlier) = logs.iter_mut().find(is_same) else {
+            return logs.push(log);
+        };
+        for ([last, known], [_, before]) in log.cells.iter_mut().zip(&earlier.cells) {
+            if can_be_omitted(*last) {
+                *known = *before;
+            }
+        }
+        *earlier = log;
+    }
+
+    /// A record that has arrived during the comparison.
+    pub(super) fn add_later_record(&mut self, entry: &Entry<'_>) {
+        let later = &mut self.key(entry).later;
+        let omitted = later.get_or_insert_with(|| vec![true; entry.cells.len()]);
+        omitted.truncate(entry.cells.len());
+        for (is_omitted, cell) in omitted.iter_mut().zip(entry.cells) {
+            *is_omitted &= can_be_omitted(*cell);
+        }
+    }
+
+    /// Empties the fold. `has_every_row` says whether a table's topic should have a record for each row.
+    pub(super) fn drain(
+        &mut self,
+        has_every_row: impl Fn(u32) -> bool,
+    ) -> impl Iterator<Item = Finding> {
+        self.keys.drain().filter_map(move |(hash, key)| {
+            let (state, columns) = key.judge(has_every_row(key.table));
+            let is_deleted = state == State::Equal && key.row.is_none();
+            (!is_deleted).then(|| Finding {
+                table: key.table,
+                key: hash,
+                state,
+                columns,
+                positions: key.logs.iter().map(|log| log.position).collect(),
+            })
+        })
+    }
+}
+
+impl Key {
+    fn judge(&self, has_every_row: bool) -> (State, Vec<usize>) {
+        if let Some(omitted) = &self.later {
+            return self.judge_changed(omitted);
+        }
+        let mut results = self.logs.iter().map(|log| self.judge_log(log));
+        let Some(first) = results.next() else {
+            let state = match self.row {
+                _ if !has_every_row => State::Expired,
+                Some((Kind::Unusable, _)) => State::Poison,
+                _ => State::Missing,
+            };
+            return (state, Vec::new());
+        };
+        // The order of the logs does not matter if all are right, or all are wrong.
+        let agrees =
+            |other: State| other == first.0 || (other.is_difference() && first.0.is_difference());
+        if results.all(|(state, _)| agrees(state)) {
+            first
+        } else {
+            (State::Unordered, Vec::new())
+        }
+    }
+
+    /// The later records have the key's present state, except for the values that all of them omit.
+    fn judge_changed(&self, omitted: &[bool]) -> (State, Vec<usize>) {
+        if let ([log], Some((_, row))) = (&self.logs[..], &self.row)
+            && let (State::Stale, mut columns) = self.judge_log(log)
+        {
+            columns.retain(|at| omitted.get(*at) == Some(&true) && can_be_omitted(row[*at]));
+            if !columns.is_empty() {
+                return (State::Stale, columns);
+            }
+        }
+        (State::Changed, Vec::new())
+    }
+
+    fn judge_log(&self, log: &Log) -> (State, Vec<usize>) {
+        let state = match (&self.row, log.kind) {
+            (_, Kind::Unusable) => State::Foreign,
+            (None, Kind::Live) => State::Orphaned,
+            (None, Kind::Deleted) => State::Equal,
+            (Some((Kind::Unusable, _)), _) => State::Poison,
+            (Some(_), Kind::Deleted) => State::Missing,
+            (Some((_, row)), Kind::Live) => return compare(row, &log.cells),
+        };
+        (state, Vec::new())
+    }
+}
+
+/// `row` has one cell for each column, once for each of its encodings.
+fn compare(row: &[u32], record: &[[u32; 2]]) -> (State, Vec<usize>) {
+    let mut stale = Vec::new();
+    let mut incomplete = Vec::new();
+    for (at, &[last, known]) in record.iter().enumerate() {
+        let mut encodings = row[at..].iter().step_by(record.len());
+        if encodings.any(|cell| have_same_value(*cell, last)) {
+            continue;
+        }
+        if !can_be_omitted(last) || !can_be_omitted(row[at]) {
+            stale.push(at);
+        } else if can_be_omitted(known) {
+            incomplete.push(at);
+        } else if !have_same_value(known, row[at]) {
+            stale.push(at);
+        }
+    }
+    if !stale.is_empty() {
+        (State::Stale, stale)
+    } else if !incomplete.is_empty() {
+        (State::Incomplete, incomplete)
+    } else {
+        (State::Equal, Vec::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Words such as `1aB`: partition 1, or 2 for another encoding, and a letter for each column.
+    /// A capital can be omitted, `-` is a
+    /// delete, and `!` is unusable.
+    fn add(words: &str, mut add: impl FnMut(&Entry<'_>)) {
+        for (offset, word) in words.split_whitespace().enumerate() {
+            let columns = word.trim_start_matches(|it: char| it.is_ascii_digit());
+            let cell = |it: u8| {
+                u32::from(it.to_ascii_lowercase()) << 1 | u32::from(it.is_ascii_uppercase())
+            };
+            let (kind, cells) = match columns {
+                "-" => (Kind::Deleted, Vec::new()),
+                "!" => (Kind::Unusable, Vec::new()),
+                _ => (Kind::Live, columns.bytes().map(cell).collect()),
+            };
+            add(&Entry {
+                key: 1,
+                table: 0,
+                kind,
+                position: (i32::from(word.starts_with('1')), offset as i64),
+                encoding: u32::from(word.starts_with('2')),
+                cells: &cells,
+            });
+        }
+    }
+
+    fn judge(row: &str, records: &str, later: &str, has_every_row: bool) -> String {
+        let mut fold = Fold::default();
+        add(row, |entry| fold.add_row(entry));
+        add(records, |entry| fold.add_record(entry));
+        add(later, |entry| fold.add_later_record(entry));
+        let finding = fold.drain(|_| has_every_row).next();
+        finding.map_or(String::new(), |it| {
+            let columns = it.columns.iter().map(usize::to_string);
+            it.state.label().to_owned() + &String::from_iter(columns)
+        })
+    }
+
+    #[test]
+    fn each_history_has_its_state() {
+        // `P` is a placeholder, and `N` a null that may be one.
+        for (row, records, later, expected) in [
+            ("ab", "xy ab", "", "equal"),
+            ("ab", "ab ax", "", "stale1"),
+            ("ab", "", "", "missing"),
+            ("ab", "ab -", "", "missing"),
+            ("", "ab", "", "orphaned"),
+            ("", "ab - -", "", ""),
+            ("ab ax", "ax", "", "equal"),
+            ("aB", "xb yP aP", "", "equal"),
+            ("aB", "xb ay aP", "", "stale1"),
+            ("aB", "aP", "", "incomplete1"),
+            ("aB", "xP", "", "stale0"),
+            ("aB", "ab - aP", "", "incomplete1"),
+            ("aP", "ab aP", "", "equal"),
+            ("an", "ab aN", "", "equal"),
+            ("ab", "ab aN", "", "stale1"),
+            ("!", "", "", "poison"),
+            ("!", "ab", "", "poison"),
+            ("ab", "ab !", "", "foreign"),
+            ("", "!", "", "foreign"),
+            ("ab", "! ab", "", "equal"),
+            ("ab", "0ab 1ab", "", "equal"),
+            ("ab", "0xy 1ab", "", "unordered"),
+            ("", "0ab 1-", "", "unordered"),
+            ("", "ab 2-", "", "unordered"),
+            ("", "0ab 1xy", "", "orphaned"),
+            ("ab", "0xb 1-", "", "stale0"),
+            ("ab", "", "ab", "changed"),
+            ("", "ab", "-", "changed"),
+            ("aB", "xy", "ab aP", "changed"),
+            ("aB", "xy", "- aP", "changed"),
+            ("an", "xy", "aN", "changed"),
+            ("aB", "xb", "aP", "changed"),
+            ("aB", "xy", "zP aP", "stale1"),
+        ] {
+            assert_eq!(
+                judge(row, records, later, true),
+                expected,
+                "{row} | {records} | {later}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_key_without_any_record_can_have_expired() {
+        let states = [("ab", ""), ("!", ""), ("ab", "-"), ("", "ab")];
+        let states = states.map(|(row, records)| judge(row, records, "", false));
+        assert_eq!(states, ["expired", "expired", "missing", "orphaned"]);
+    }
+}

@@ -1,0 +1,209 @@
+//! Compares the topics of change events with their tables, beside the streaming connector.
+//!
+//! It only finds suspects. The connector repairs them from the table's current state, so a wrong suspect costs
+//! one redundant record, and no repair overtakes a change.
+//!
+//! 1. Note the topics' end offsets, and follow them from there (`topics`).
+//! 2. Wait until queries see every commit that precedes those offsets (`waits`).
+//! 3. Read the tables through the connector's chain (`rows`), and the topics up to those offsets.
+//! 4. Wait until Kafka has every commit that the rows show.
+//! 5. Fold each key, and compare it unless it has a later record (`fold`).
+//!
+//! A key without a later record has not changed between steps 1 and 3, so a difference is real.
+
+mod cells;
+mod decoder;
+mod encoder;
+mod fold;
+mod format;
+mod json;
+mod repair;
+mod report;
+mod round;
+mod rows;
+mod scratch;
+mod tables;
+mod tally;
+mod topics;
+mod waits;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+#[cfg(feature = "fuzzing")]
+pub use decoder::check_change_keys;
+pub(crate) use report::{Report, State, TableReport, Verdict};
+use round::{Round, blocking};
+pub(crate) use tables::Selection;
+use tables::{Inspection, Prepared, former_partitions, is_partition};
+
+use crate::common::error::Failure;
+use crate::comparison::recovery::Facts;
+use crate::config::Worker;
+use crate::config::internal::SourceConnector;
+use crate::kafka::TopicReader;
+use crate::offset::{Mode, Policy, SnapshotState};
+use crate::postgres::Session;
+use crate::publish::{has_same_lists, listing_in, queued_tables};
+use crate::records::route_table;
+use crate::source::incremental::captured_tables;
+
+/// How often a table is compared if its definition keeps changing.
+const MAX_ROUNDS: usize = 3;
+
+const UNPUBLISHED: &str = "it is not in the publication, or has just been dropped or renamed";
+const UNSTEADY: &str = "it was altered, rewritten or truncated during each try";
+
+pub(crate) struct Comparison<'w> {
+    worker: &'w Worker,
+    /// For one server.
+    connector: SourceConnector,
+    reader: Arc<TopicReader>,
+    /// The running connector has the same table lists, as far as its offset shows.
+    pub(crate) has_same_tables: bool,
+    /// The id of the warning that a `verified` result clears, if the offset has one.
+    pub(crate) mark: Option<String>,
+}
+
+impl<'w> Comparison<'w> {
+    /// # Errors
+    /// `Gap` if the slot is lost, and `Retriable` if the connector does not stream.
+    pub(crate) async fn open(
+        worker: &'w Worker,
+        configured: &SourceConnector,
+    ) -> Result<Self, Failure> {
+        let session = Session::open(&configured.database, "verify").await?;
+        let connector = configured.at(session.host());
+        let facts = Facts::read(worker, &connector, &session).await?;
+        verify_streaming(&connector, &facts)?;
+        let has_same_tables = has_same_lists(facts.known_tables(), &connector);
+        let reader = TopicReader::open(&connector.delivery.producer, "walpost-verify")?;
+        Ok(Self {
+            worker,
+            connector,
+            reader: Arc::new(reader),
+            has_same_tables,
+            mark: facts.drift.map(|mark| mark.id),
+        })
+    }
+
+    /// Reading can take hours, so each step has a session of its own.
+    async fn session(&self) -> Result<Session, Failure> {
+        Session::open(&self.connector.database, "verify").await
+    }
+
+    pub(crate) async fn compare(&self, selection: &Selection) -> Result<Report, Failure> {
+        let mut report = Report::default();
+        let mut outdated = self.compare_once(selection, &mut report).await?;
+        for _ in 1..MAX_ROUNDS {
+            if !outdated.is_empty() {
+                let again = Selection::Named(outdated);
+                outdated = self.compare_once(&again, &mut report).await?;
+            }
+        }
+        let unsteady = outdated.into_iter();
+        report
+            .tables
+            .extend(unsteady.map(|label| (label, TableReport::refused(UNSTEADY))));
+        Ok(report)
+    }
+
+    /// Returns the tables whose definition has changed meanwhile, and adds the others to `report`.
+    async fn compare_once(
+        &self,
+        selection: &Selection,
+        report: &mut Report,
+    ) -> Result<BTreeSet<String>, Failure> {
+        let connector = &self.connector;
+        let session = self.session().await?;
+        let facts = Facts::read(self.worker, connector, &session).await?;
+        let listing = listing_in(facts.known_tables());
+        let captured = captured_tables(&session, connector, route_table).await?;
+        let (selected, unpublished) = selection.apply(connector, &captured)?;
+        let queued = queued_tables(facts.snapshots.work.as_deref());
+        if let Some(table) = selected.iter().find(|it| queued.contains(&it.label)) {
+            return Err(Failure::retriable(format!(
+                "the connector is taking a snapshot of {}; try again once it is complete",
+                table.label
+            )));
+        }
+        let mut refuse = |label: &str, cause: &str| {
+            report
+                .tables
+                .insert(label.to_owned(), TableReport::refused(cause));
+        };
+        for label in &unpublished {
+            refuse(label, UNPUBLISHED);
+        }
+        if !matches!(selection, Selection::Named(_)) && selected.iter().any(|it| is_partition(it)) {
+            let reader = Arc::clone(&self.reader);
+            let topics = blocking(move || reader.topic_names()).await?;
+            for (root, cause) in former_partitions(connector, &captured, &selected, &topics) {
+                refuse(root, &cause);
+            }
+        }
+        let inspection = Inspection::new(connector, &captured, &listing);
+        let mut candidates = Vec::new();
+        for table in selected {
+            match inspection.topic(table) {
+                Ok(topic) => candidates.push((table, topic)),
+                Err(cause) => refuse(&table.label, &cause),
+            }
+        }
+        if candidates.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+
+        // A plan lists the table's writers, so it must be made after this.
+        let names = Vec::from_iter(candidates.iter().map(|(_, topic)| topic.clone()));
+        let reader = Arc::clone(&self.reader);
+        let ends = blocking(move || reader.end_offsets(&names)).await?;
+        let mut tables = Vec::new();
+        let mut outdated = BTreeSet::new();
+        for (table, topic) in candidates {
+            match inspection.prepare(&session, table, topic).await? {
+                Prepared::Table(table) => tables.push(*table),
+                Prepared::Refused(cause) => refuse(&table.label, &cause),
+                Prepared::Outdated => _ = outdated.insert(table.label.clone()),
+            }
+        }
+        if tables.is_empty() {
+            return Ok(outdated);
+        }
+        let writers = Vec::from_iter(tables.iter().flat_map(|it| it.plan.writers.clone()));
+        waits::wait_for_writers(&session, &writers).await?;
+        drop(session);
+
+        for (label, result) in Round::new(self, tables, ends).run().await? {
+            match result {
+                Some(result) => _ = report.tables.insert(label, result),
+                None => _ = outdated.insert(label),
+            }
+        }
+        Ok(outdated)
+    }
+}
+
+fn verify_streaming(connector: &SourceConnector, facts: &Facts) -> Result<(), Failure> {
+    let stored = facts.stored.as_ref();
+    if stored.is_some_and(|it| it.snapshot == SnapshotState::Unfinished) {
+        return Err(Failure::retriable(
+            "the connector has not completed its snapshot; try again once it streams",
+        ));
+    }
+    if let (Some(gap), _) = facts.gap(&Policy::for_source(connector))? {
+        let at = stored.and_then(|it| it.position);
+        let what = gap.explain(&connector.slot.name, facts.server.wal_position, at);
+        return Err(Failure::gap(format!(
+            "{what}; {}",
+            gap.remedy(Mode::ChangeEvents)
+        )));
+    }
+    if !facts.is_slot_active() {
+        return Err(Failure::retriable(format!(
+            "the connector does not stream from slot {:?}; start it, and try again",
+            connector.slot.name
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! Decides what the connector is asked for. It publishes nothing.
+
+use std::time::Duration;
+
+use super::cells::Hashes;
+use super::decoder::key_parts;
+use super::encoder::Image;
+use super::report::{State, TableReport};
+use super::tables::ComparedTable;
+use super::tally::MAX_SUSPECTS;
+use crate::common::error::{Class, Failure};
+use crate::common::record::FastMap;
+use crate::config::internal::SourceConnector;
+use crate::config::key_list::MAX_REQUEST_KEYS;
+use crate::config::{Converter, JsonConverter};
+use crate::kafka::{Role, Settings};
+use crate::postgres::Session;
+use crate::records::{RecordBuilder, raw_topic};
+use crate::registry::Resolver;
+use crate::source::incremental::{Key, KeySpeller, Spelling};
+
+const FOREIGN: &str = "the topic has records of another producer, whose rows a delete could hit";
+const OTHER_BYTES: &str =
+    "the connector would encode the key differently, so its delete would not replace the record";
+const OTHER_PARTITION: &str =
+    "a delete would go to another partition than its record, or replace only one of several";
+const POISON: &str = "its row cannot be published";
+
+/// The last record of an orphaned key.
+pub(super) struct Orphan {
+    pub(super) decoded_key: Box<[u8]>,
+    /// The hash of the key's bytes, as those of table 0.
+    pub(super) key_hash: u128,
+    /// `None` if the key has live records elsewhere too.
+    pub(super) partition: Option<i32>,
+}
+
+pub(super) struct Planner<'a> {
+    pub(super) session: &'a Session,
+    pub(super) connector: &'a SourceConnector,
+    pub(super) hashes: &'a Hashes,
+}
+
+impl Planner<'_> {
+    /// Completes the `report`'s repair, which has the keys of the rows. The topic has `partitions`.
+    pub(super) async fn plan(
+        &self,
+        table: &ComparedTable<'_>,
+        partitions: usize,
+        orphans: &[Orphan],
+        report: &mut TableReport,
+    ) -> Result<(), Failure> {
+        let [orphaned, poison, foreign] = [State::Orphaned, State::Poison, State::Foreign]
+            .map(|state| report.count(|it| it == state));
+        let rows = report.count(State::needs_row);
+        let repair = &mut report.repair;
+        repair.refuse(POISON, poison);
+        if rows + orphaned == 0 {
+            return Ok(());
+        }
+        // A snapshot would also publish rows that are not wanted.
+        let may_take_snapshot = table.without_snapshot.is_none();
+        let opening = KeySpeller::open(self.session, self.connector, table.captured);
+        let mut speller = match opening.await {
+            Err(failure) if failure.class() == Class::Config => {
+                repair.rows.clear();
+                repair.needs_snapshot = rows > 0 && may_take_snapshot;
+                let refused = orphaned + if may_take_snapshot { 0 } else { rows };
+                repair.refuse(&failure.to_string(), refused);
+                return Ok(());
+            }
+            speller => speller?,
+        };
+        if rows > MAX_SUSPECTS as u64 && may_take_snapshot {
+            repair.rows.clear();
+            repair.needs_snapshot = true;
+        }
+        repair.is_cut = !repair.needs_snapshot && rows > repair.rows.len() as u64;
+        if foreign > 0 {
+            repair.refuse(FOREIGN, orphaned);
+            return Ok(());
+        }
+        repair.is_cut |= orphaned > orphans.len() as u64;
+        repair.may_be_shared = orphans.iter().any(|it| !self.shows_owner(table, it))
+            || self.has_several_row_filters(table).await?;
+        let mut deletes = Deletes::new(self.connector, table)?;
+        for orphans in orphans.chunks(MAX_REQUEST_KEYS) {
+            let guesses = orphans.iter().filter_map(|it| self.guess_key(table, it));
+            let by_bytes = orphans.iter().map(|it| (it.key_hash, it.partition));
+            let mut by_bytes = FastMap::from_iter(by_bytes);
+            for key in spell(&mut speller, guesses.collect()).await? {
+                let Some(bytes) = deletes.key_bytes(table, &key).await? else {
+                    continue;
+                };
+                match by_bytes.remove(&self.hashes.key(0, &bytes)) {
+                    Some(found)
+                        if found.is_some() && found == deletes.partition(&bytes, partitions) =>
+                    {
+                        repair.deletes.push(key);
+                    }
+                    Some(_) => repair.refuse(OTHER_PARTITION, 1),
+                    None => {}
+                }
+            }
+            repair.refuse(OTHER_BYTES, by_bytes.len() as u64);
+        }
+        Ok(())
+    }
+
+    /// Whether the topic's name, the value or the key's schema is specific to this connector.
+    fn shows_owner(&self, table: &ComparedTable<'_>, orphan: &Orphan) -> bool {
+        let (schema, name) = &table.captured.name;
+        let has_schema = match &self.connector.routing.converters.key {
+            Converter::Json(options) => options.schemas,
+            converter => converter.avro().is_some(),
+        };
+        // Only the schema of a struct has a name.
+        (has_schema && orphan.decoded_key.starts_with(b"{"))
+            || table.format.names_connector()
+            || table.topic == raw_topic(self.connector, schema, name)
+    }
+
+    /// Connectors that split a table by row filters can write the very same records.
+    async fn has_several_row_filters(&self, table: &ComparedTable<'_>) -> Result<bool, Failure> {
+        // Postgres 14 has no such column.
+        let sql = format!(
+            "SELECT count(*) FROM pg_publication_rel r WHERE prrelid = {} AND to_jsonb(r) ->> 'prqual' IS NOT NULL",
+            table.plan.oid
+        );
+        let filters: u64 = self.session.number("look for row filters", &sql).await?;
+        Ok(filters > 1)
+    }
+
+    fn guess_key(&self, table: &ComparedTable<'_>, orphan: &Orphan) -> Option<Key> {
+        let parts = key_parts(&self.connector.routing.converters.key, &orphan.decoded_key)?;
+        let plan = &table.plan;
+        table
+            .encoder
+            .builder
+            .key_texts(plan.relation.oid, &parts, &plan.key_positions)
+    }
+}
+
+/// The keys as Postgres spells them, without those that it rejects.
+async fn spell(speller: &mut KeySpeller, keys: Vec<Key>) -> Result<Vec<Key>, Failure> {
+    let mut spelled = Vec::new();
+    let mut parts = vec![keys.as_slice()];
+    while let Some(part) = parts.pop() {
+        match speller.spell(part).await? {
+            Spelling::Valid(keys, _) => spelled.extend(keys),
+            Spelling::Invalid(index) => parts.extend([&part[..index], &part[index + 1..]]),
+        }
+    }
+    Ok(spelled)
+}
+
+/// What the connector's deletes of a table would look like.
+struct Deletes {
+    builder: RecordBuilder,
+    resolver: Resolver,
+    producer: Settings,
+}
+
+impl Deletes {
+    fn new(connector: &SourceConnector, table: &ComparedTable<'_>) -> Result<Self, Failure> {
+        let mut connector = connector.clone();
+        connector.routing.transaction_topic = None;
+        // The value's Avro schema may not be registered yet.
+        connector.routing.converters.value = Converter::Json(JsonConverter {
+            schemas: false,
+            decimal_numeric: false,
+            null_to_default: true,
+        });
+        let mut builder = RecordBuilder::for_run(&connector, "");
+        builder.bind_resolved(&table.plan.relation, &table.plan.resolved)?;
+        Ok(Self {
+            builder,
+            resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
+            producer: Settings::translate(&connector.delivery.producer, Role::Producer, "")?,
+        })
+    }
+
+    async fn key_bytes(
+        &mut self,
+        table: &ComparedTable<'_>,
+        key: &Key,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let old = table.plan.deleted_row(key);
+        let (item, details) = Image::Deleted(old.as_tuple()).event(&table.plan.relation);
+        let converting = self
+            .resolver
+            .change_records_of(&mut self.builder, &item, &details, 0);
+        let last = converting.await?.ok().and_then(|mut it| it.records.pop());
+        Ok(last.and_then(|it| Some(it.record.key?.into_owned())))
+    }
+
+    /// `None` if it could be any.
+    fn partition(&self, key: &[u8], partitions: usize) -> Option<i32> {
+        if partitions == 1 {
+            return Some(0);
+        }
+        let ignores_keys = self.producer.get("partitioner") == Some("random");
+        let hash = self
+            .producer
+            .key_partitioner()
+            .hash(key)
+            .filter(|_| !ignores_keys)?;
+        (hash as usize).checked_rem(partitions)?.try_into().ok()
+    }
+}

@@ -1,0 +1,201 @@
+//! What a comparison has found, and what follows from it. Pure.
+
+use std::collections::BTreeMap;
+
+use crate::source::incremental::Key;
+
+/// How many keys of each state a table's report lists.
+const LISTED_KEYS: usize = 1_000;
+
+/// The result for a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum State {
+    Equal,
+    /// It got a record during the comparison.
+    Changed,
+    /// It has a row, and no live record.
+    Missing,
+    Stale,
+    /// It has a live record, and no row.
+    Orphaned,
+    /// Its row cannot become a record.
+    Poison,
+    /// Its records have only a placeholder for a column.
+    Incomplete,
+    /// It has no record, in a topic that need not have every row.
+    Expired,
+    /// Its records in different partitions, or with different encodings of the key, disagree.
+    Unordered,
+    /// Its last record is of another producer, or in another format.
+    Foreign,
+}
+
+impl State {
+    pub(crate) const ALL: [Self; 10] = [
+        Self::Equal,
+        Self::Changed,
+        Self::Missing,
+        Self::Stale,
+        Self::Orphaned,
+        Self::Poison,
+        Self::Incomplete,
+        Self::Expired,
+        Self::Unordered,
+        Self::Foreign,
+    ];
+
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Equal => "equal",
+            Self::Changed => "changed",
+            Self::Missing => "missing",
+            Self::Stale => "stale",
+            Self::Orphaned => "orphaned",
+            Self::Poison => "poison",
+            Self::Incomplete => "incomplete",
+            Self::Expired => "expired",
+            Self::Unordered => "unordered",
+            Self::Foreign => "foreign",
+        }
+    }
+
+    /// Whether the topic is certainly wrong.
+    pub(crate) fn is_difference(self) -> bool {
+        matches!(
+            self,
+            Self::Missing | Self::Stale | Self::Orphaned | Self::Poison
+        )
+    }
+
+    /// Whether publishing the key's row repairs it.
+    pub(crate) fn needs_row(self) -> bool {
+        matches!(self, Self::Missing | Self::Stale | Self::Incomplete)
+    }
+
+    /// Why such keys are not proven either way.
+    fn doubt(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Incomplete => "have only a placeholder for a TOAST value",
+            Self::Expired => "have no record, which may have expired or never have been published",
+            Self::Unordered => {
+                "have different records in several partitions, or with several key schemas"
+            }
+            Self::Foreign => "have a last record of another producer, or in another format",
+            _ => return None,
+        })
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct TableReport {
+    pub(crate) topic: Option<String>,
+    /// Why the table was not compared.
+    pub(crate) refusal: Option<String>,
+    /// Retention has removed records, and with them any sign of an orphaned key.
+    pub(crate) has_lost_start: bool,
+    /// Why the topic need not have the rows from before the connector.
+    pub(crate) without_snapshot: Option<String>,
+    pub(crate) counts: BTreeMap<State, u64>,
+    /// In how many keys each column is stale or incomplete.
+    pub(crate) columns: BTreeMap<(State, String), u64>,
+    /// Some keys, as their records have them.
+    pub(crate) keys: BTreeMap<State, Vec<String>>,
+    pub(crate) repair: Repair,
+}
+
+/// What the connector is to be asked for.
+#[derive(Debug, Default)]
+pub(crate) struct Repair {
+    pub(crate) rows: Vec<Key>,
+    /// The rows are too many to name, or their keys cannot be named.
+    pub(crate) needs_snapshot: bool,
+    pub(crate) deletes: Vec<Key>,
+    /// Nothing shows that the orphaned keys are not another connector's.
+    pub(crate) may_be_shared: bool,
+    /// How many keys cannot be repaired, by cause.
+    pub(crate) refused: BTreeMap<String, u64>,
+    /// It lacks keys, which the next comparison will list.
+    pub(crate) is_cut: bool,
+}
+
+impl Repair {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.deletes.is_empty() && !self.needs_snapshot
+    }
+
+    pub(crate) fn refuse(&mut self, cause: &str, keys: u64) {
+        if keys > 0 {
+            *self.refused.entry(cause.to_owned()).or_default() += keys;
+        }
+    }
+}
+
+impl TableReport {
+    pub(super) fn refused(cause: impl Into<String>) -> Self {
+        Self {
+            refusal: Some(cause.into()),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn count(&self, is_counted: impl Fn(State) -> bool) -> u64 {
+        let counts = self.counts.iter().filter(|(state, _)| is_counted(**state));
+        counts.map(|(_, count)| count).sum()
+    }
+
+    pub(super) fn list_key(&mut self, state: State, key: &[u8]) {
+        let keys = self.keys.entry(state).or_default();
+        if keys.len() < LISTED_KEYS {
+            keys.push(String::from_utf8_lossy(key).into_owned());
+        }
+    }
+
+    /// What keeps a table without differences from being verified.
+    pub(crate) fn limits(&self) -> Vec<String> {
+        let mut limits =
+            Vec::from_iter(self.refusal.iter().map(|it| format!("not compared: {it}")));
+        if self.has_lost_start {
+            let text = "the topic has lost its start, so orphaned keys whose records have expired cannot be found";
+            limits.push(text.to_owned());
+        }
+        for (state, count) in &self.counts {
+            limits.extend(
+                state
+                    .doubt()
+                    .map(|doubt| format!("{count} of its keys {doubt}")),
+            );
+        }
+        let has_expired = self.counts.contains_key(&State::Expired);
+        limits.extend(self.without_snapshot.clone().filter(|_| has_expired));
+        limits
+    }
+}
+
+/// By `schema.table`.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    pub(crate) tables: BTreeMap<String, TableReport>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Different,
+    PartlyVerified,
+    Verified,
+}
+
+impl Report {
+    pub(crate) fn count(&self, is_counted: impl Fn(State) -> bool) -> u64 {
+        self.tables.values().map(|it| it.count(&is_counted)).sum()
+    }
+
+    pub(crate) fn verdict(&self) -> Verdict {
+        if self.count(State::is_difference) > 0 {
+            Verdict::Different
+        } else if self.tables.values().any(|it| !it.limits().is_empty()) {
+            Verdict::PartlyVerified
+        } else {
+            Verdict::Verified
+        }
+    }
+}

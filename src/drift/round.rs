@@ -1,0 +1,299 @@
+//! One comparison of tables whose plans are made: reads both sides, folds them, and names the suspects.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::repair::{Orphan, Planner};
+use super::report::{State, TableReport};
+use super::rows::{EncodedRow, read_rows};
+use super::scratch::ScratchWriter;
+use super::tables::ComparedTable;
+use super::tally::{Evidence, Extent, TableTally, Tally};
+use super::topics::Topics;
+use super::{Comparison, waits};
+use crate::common::error::Failure;
+use crate::common::lsn::Lsn;
+use crate::comparison::log_reading;
+use crate::comparison::recovery::Facts;
+use crate::kafka::{Offsets, ScannedPartition};
+use crate::postgres::Session;
+use crate::records::route_table;
+use crate::source::ReplicationSlot;
+use crate::source::incremental::{CapturedTable, captured_tables};
+
+/// Runs blocking work on another thread.
+pub(super) fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> impl Future<Output = Result<T, Failure>> {
+    let task: JoinHandle<_> = tokio::task::spawn_blocking(work);
+    async {
+        let failed =
+            |error| Failure::internal("a thread of the comparison has failed").caused_by(error);
+        task.await.map_err(failed)?
+    }
+}
+
+pub(super) struct Round<'a, 'c> {
+    comparison: &'a Comparison<'a>,
+    /// An entry's table number is an index into these.
+    tables: Vec<ComparedTable<'c>>,
+    topics: Arc<Topics>,
+    rows_read: Arc<AtomicU64>,
+}
+
+impl<'a, 'c> Round<'a, 'c> {
+    /// `ends` are the topics' end offsets from before the plans were made.
+    pub(super) fn new(
+        comparison: &'a Comparison<'a>,
+        tables: Vec<ComparedTable<'c>>,
+        ends: Offsets,
+    ) -> Self {
+        let numbered = (0..).zip(&tables);
+        let formats =
+            numbered.map(|(number, it)| (it.topic.clone(), (number, Arc::clone(&it.format))));
+        let topics = Topics {
+            reader: Arc::clone(&comparison.reader),
+            names: tables.iter().map(|it| it.topic.clone()).collect(),
+            formats: formats.collect(),
+            ends,
+            converters: comparison.connector.routing.converters.clone(),
+            hashes: Default::default(),
+            records_read: Arc::default(),
+            runtime: tokio::runtime::Handle::current(),
+            cancel: CancellationToken::new(),
+        };
+        Self {
+            comparison,
+            tables,
+            topics: Arc::new(topics),
+            rows_read: Arc::default(),
+        }
+    }
+
+    /// Returns each table's name and report; `None` if its definition has changed.
+    pub(super) async fn run(mut self) -> Result<Vec<(String, Option<TableReport>)>, Failure> {
+        let _threads = self.topics.cancel.clone().drop_guard();
+        let _progress = log_reading(
+            Arc::clone(&self.rows_read),
+            Arc::clone(&self.topics.records_read),
+        );
+        let finish = CancellationToken::new();
+        let following = blocking({
+            let topics = Arc::clone(&self.topics);
+            let finish = finish.clone();
+            move || topics.follow(&finish)
+        });
+        let (evidence, lsn) = self.read().await?;
+        let evidence = Arc::new(evidence);
+        let tally = |later: Option<_>| {
+            let evidence = Arc::clone(&evidence);
+            blocking(move || evidence.tally(later.as_ref()))
+        };
+        // If every key is equal, nothing that is in flight matters.
+        let mut found = tally(None).await?;
+        let mut regrouped = BTreeSet::new();
+        if found.is_none() {
+            let session = self.comparison.session().await?;
+            waits::wait_for_connector(lsn, async || self.delivered(&session).await).await?;
+            finish.cancel();
+            found = tally(Some(following.await?)).await?;
+            regrouped = self.with_other_partitions(&session).await?;
+        }
+        let tally = found.ok_or_else(|| Failure::internal("a comparison has no result"))?;
+        self.report(tally, evidence.tables.clone(), &regrouped)
+            .await
+    }
+
+    /// Also returns an LSN after all changes that the rows show.
+    async fn read(&mut self) -> Result<(Evidence, Lsn), Failure> {
+        let topics = Arc::clone(&self.topics);
+        let history = blocking(move || topics.read_history());
+        let rows = async {
+            let mut scratch = ScratchWriter::create()?;
+            let mut lsns = Vec::new();
+            let mut cells = Vec::new();
+            for (number, table) in (0..).zip(&mut self.tables) {
+                let hashes = &self.topics.hashes;
+                let on_row =
+                    |row: &EncodedRow<'_>| scratch.push(&row.entry(number, hashes, &mut cells));
+                lsns.push(read_rows(table, &self.rows_read, on_row).await?);
+            }
+            Ok((scratch.finish()?, lsns))
+        };
+        let ((history, partitions), (rows, lsns)) = tokio::try_join!(history, rows)?;
+        let extents = self.tables.iter().zip(&lsns).map(|(table, lsn)| Extent {
+            is_read: lsn.is_some(),
+            has_every_row: table.without_snapshot.is_none(),
+            ..Extent::default()
+        });
+        let mut tables = Vec::from_iter(extents);
+        self.note_starts(&partitions, &mut tables);
+        let lsn = lsns.into_iter().flatten().max().unwrap_or(Lsn::MIN);
+        let evidence = Evidence {
+            rows,
+            history,
+            tables,
+        };
+        Ok((evidence, lsn))
+    }
+
+    fn note_starts(&self, partitions: &[ScannedPartition], extents: &mut [Extent]) {
+        for scanned in partitions {
+            let extent = &mut extents[self.topics.formats[&scanned.topic].0 as usize];
+            extent.starts.insert(scanned.partition, scanned.log_start);
+            extent.has_every_row &= scanned.log_start == 0;
+        }
+    }
+
+    /// The LSN before which Kafka has all changes.
+    async fn delivered(&self, session: &Session) -> Result<Option<Lsn>, Failure> {
+        let connector = &self.comparison.connector;
+        if !connector.confirm_to_slot {
+            return Ok(Facts::read(self.comparison.worker, connector, session)
+                .await?
+                .offset());
+        }
+        let slot = ReplicationSlot::of(session, connector).state().await?;
+        Ok(slot.and_then(|slot| slot.confirmed))
+    }
+
+    /// The tables that have gained or lost a partition, which changes their rows without a record.
+    async fn with_other_partitions(&self, session: &Session) -> Result<BTreeSet<String>, Failure> {
+        if self
+            .tables
+            .iter()
+            .all(|it| it.captured.partitions.is_empty())
+        {
+            return Ok(BTreeSet::new());
+        }
+        let parts =
+            |table: &CapturedTable| BTreeSet::from_iter(table.partitions.iter().map(|it| it.oid));
+        let now = captured_tables(session, &self.comparison.connector, route_table).await?;
+        let differs = |before: &&CapturedTable| {
+            let mut tables = now.tables.iter();
+            tables.any(|it| it.label == before.label && parts(it) != parts(before))
+        };
+        let tables = self.tables.iter().map(|it| it.captured);
+        Ok(tables.filter(differs).map(|it| it.label.clone()).collect())
+    }
+
+    /// Compaction may have removed a tombstone during the scan, and then also the record before it. So each
+    /// orphan is read again. Returns them by table, and counts the others as changed.
+    async fn confirm_orphans(
+        &self,
+        tally: &mut Tally,
+        extents: &mut [Extent],
+    ) -> Result<Vec<Vec<Orphan>>, Failure> {
+        let suspected = std::mem::take(&mut tally.orphans);
+        let mut unconfirmed = vec![0; self.tables.len()];
+        for ((table, _), _) in &suspected {
+            unconfirmed[*table as usize] += 1;
+        }
+        let topics = Arc::clone(&self.topics);
+        let orphans = blocking(move || {
+            let mut orphans = Vec::from_iter(topics.names.iter().map(|_| Vec::new()));
+            if suspected.is_empty() {
+                return Ok((orphans, Vec::new()));
+            }
+            let positions = Vec::from_iter(suspected.iter().map(|it| it.0));
+            let partitions = topics.read_again(&positions, |position, key| {
+                let (table, (partition, _)) = position;
+                let is_in_one = suspected.binary_search(&(position, false)).is_ok();
+                orphans[table as usize].push(Orphan {
+                    decoded_key: key.decoded.into(),
+                    key_hash: topics.hashes.key(0, key.bytes),
+                    partition: is_in_one.then_some(partition),
+                });
+            })?;
+            Ok((orphans, partitions))
+        });
+        let (orphans, partitions) = orphans.await?;
+        // Retention may have removed them instead.
+        self.note_starts(&partitions, extents);
+        for ((table, suspected), confirmed) in
+            tally.tables.iter_mut().zip(unconfirmed).zip(&orphans)
+        {
+            let gone = suspected - confirmed.len() as u64;
+            *table.counts.entry(State::Orphaned).or_default() -= gone;
+            *table.counts.entry(State::Changed).or_default() += gone;
+            table.counts.retain(|_, count| *count > 0);
+        }
+        Ok(orphans)
+    }
+
+    async fn report(
+        &mut self,
+        mut tally: Tally,
+        mut extents: Vec<Extent>,
+        regrouped: &BTreeSet<String>,
+    ) -> Result<Vec<(String, Option<TableReport>)>, Failure> {
+        let orphans = self.confirm_orphans(&mut tally, &mut extents).await?;
+        let mut reports = Vec::new();
+        for (number, (found, orphans)) in tally.tables.into_iter().zip(orphans).enumerate() {
+            let label = self.tables[number].captured.label.clone();
+            let extent = &extents[number];
+            let mut report = None;
+            if extent.is_read && !regrouped.contains(&label) {
+                report = self.report_table(number, extent, found, &orphans).await?;
+            }
+            reports.push((label, report));
+        }
+        Ok(reports)
+    }
+
+    async fn report_table(
+        &mut self,
+        number: usize,
+        extent: &Extent,
+        found: TableTally,
+        orphans: &[Orphan],
+    ) -> Result<Option<TableReport>, Failure> {
+        let table = &mut self.tables[number];
+        let fields = &table.format.fields;
+        let columns = found.columns.into_iter();
+        let columns = columns.map(|((state, at), count)| ((state, fields[at].name.clone()), count));
+        let mut report = TableReport {
+            topic: Some(table.topic.clone()),
+            has_lost_start: extent.starts.values().any(|start| *start > 0),
+            without_snapshot: table.without_snapshot.clone(),
+            counts: found.counts,
+            columns: columns.collect(),
+            ..TableReport::default()
+        };
+        for orphan in orphans {
+            report.list_key(State::Orphaned, &orphan.decoded_key);
+        }
+        let hashes = &self.topics.hashes;
+        // The scratch files have no keys, so the table is read again.
+        if !found.suspects.is_empty() {
+            let reading = read_rows(table, &self.rows_read, |row| {
+                if let Some(&state) = found.suspects.get(&hashes.key(number as u32, row.key)) {
+                    report.list_key(state, row.key);
+                    report
+                        .repair
+                        .rows
+                        .extend(row.table_key().filter(|_| state.needs_row()));
+                }
+                Ok(())
+            });
+            if reading.await?.is_none() {
+                return Ok(None);
+            }
+        }
+        if report.count(|it| it.needs_row() || it.is_difference()) > 0 {
+            let planner = Planner {
+                session: &self.comparison.session().await?,
+                connector: &self.comparison.connector,
+                hashes,
+            };
+            planner
+                .plan(table, extent.starts.len(), orphans, &mut report)
+                .await?;
+        }
+        Ok(Some(report))
+    }
+}

@@ -1,0 +1,117 @@
+//! Reads the rows of a table, and encodes them as the connector would.
+
+use std::borrow::Cow;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use super::cells::Hashes;
+use super::encoder::{Encoder, Image, value_text};
+use super::format::Format;
+use super::scratch::{Entry, Kind};
+use super::tables::ComparedTable;
+use crate::common::error::Failure;
+use crate::common::lsn::Lsn;
+use crate::common::record::Record;
+use crate::postgres::row::{Cell, Tuple};
+use crate::source::incremental::{Key, Plan, Step, TableCursor};
+
+/// A row, as [`read_rows`] passes it on.
+pub(super) struct EncodedRow<'a> {
+    /// The key of its records.
+    pub(super) key: &'a [u8],
+    /// One for each of its encodings; none if it cannot be published.
+    records: &'a [Record<'static>],
+    tuple: Tuple<'a>,
+    plan: &'a Plan,
+    format: &'a Format,
+}
+
+impl EncodedRow<'_> {
+    pub(super) fn entry<'c>(
+        &self,
+        table: u32,
+        hashes: &Hashes,
+        cells: &'c mut Vec<u32>,
+    ) -> Entry<'c> {
+        cells.clear();
+        let mut kind = Kind::Unusable;
+        for record in self.records {
+            kind = self.format.read_row(value_text(record), hashes, cells);
+        }
+        Entry {
+            key: hashes.key(table, self.key),
+            table,
+            kind,
+            position: (0, 0),
+            encoding: 0,
+            cells,
+        }
+    }
+
+    /// As Postgres spells it.
+    pub(super) fn table_key(&self) -> Option<Key> {
+        self.plan.key_of(self.tuple)
+    }
+}
+
+/// Returns an LSN after all changes that the rows show; `None` if the table's definition has changed.
+pub(super) async fn read_rows(
+    table: &mut ComparedTable<'_>,
+    rows_read: &AtomicU64,
+    mut on_row: impl FnMut(&EncodedRow<'_>) -> Result<(), Failure>,
+) -> Result<Option<Lsn>, Failure> {
+    let ComparedTable {
+        plan,
+        encoder,
+        format,
+        ..
+    } = table;
+    let dates = encoder.builder.column_traits(plan.relation.oid).dates;
+    let mut cursor = TableCursor::new(plan);
+    let mut records = Vec::new();
+    loop {
+        let rows = match cursor.step().await? {
+            Step::Rows(rows) => rows,
+            Step::End(lsn) => return Ok(Some(lsn)),
+            Step::Outdated => return Ok(None),
+        };
+        rows_read.fetch_add(rows.len() as u64, Relaxed);
+        for row in &rows {
+            let tuple = row.as_tuple();
+            let has_odd_date = dates.iter().any(|at| is_odd_date(tuple.cell(*at)));
+            let streamed = has_odd_date.then_some(Image::Inserted(tuple));
+            records.clear();
+            for image in [Image::Read(tuple)].into_iter().chain(streamed) {
+                records.extend(encoder.encode(image).await?);
+            }
+            let key = match records.first() {
+                Some(record) => Cow::Borrowed(record.key.as_deref().unwrap_or_default()),
+                None => key_of_poison(encoder, plan, tuple).await?,
+            };
+            on_row(&EncodedRow {
+                key: &key,
+                records: &records,
+                tuple,
+                plan,
+                format,
+            })?;
+        }
+    }
+}
+
+async fn key_of_poison(
+    encoder: &mut Encoder,
+    plan: &Plan,
+    row: Tuple<'_>,
+) -> Result<Cow<'static, [u8]>, Failure> {
+    let own = plan.key_of(row).unwrap_or_default();
+    let old = plan.deleted_row(&own);
+    let delete = encoder.encode(Image::Deleted(old.as_tuple())).await?;
+    // A key that cannot be published has no record either.
+    let key = delete.ok().and_then(|record| record.key);
+    Ok(key.unwrap_or_else(|| own.join(", ").into_bytes().into()))
+}
+
+/// Whether it is infinite, or from before the Gregorian calendar.
+fn is_odd_date(cell: Cell<'_>) -> bool {
+    matches!(cell, Cell::Text(text) if text.len() != "1583-01-01".len() || text < &b"1583"[..])
+}

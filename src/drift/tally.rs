@@ -1,0 +1,107 @@
+//! Folds the scratch files, and counts the findings of each table.
+
+use std::collections::BTreeMap;
+
+use super::fold::{Finding, Fold};
+use super::report::State;
+use super::scratch::{BUCKETS, Entry, Scratch};
+use super::topics::RecordPosition;
+use crate::common::error::Failure;
+use crate::common::record::FastMap;
+
+/// How many keys with a row, and how many without one, a comparison keeps in memory.
+pub(super) const MAX_SUSPECTS: usize = 100_000;
+
+/// What has been read, apart from the records that arrived meanwhile.
+pub(super) struct Evidence {
+    pub(super) rows: Scratch,
+    pub(super) history: Scratch,
+    /// By the number of the table.
+    pub(super) tables: Vec<Extent>,
+}
+
+/// How much of a table and its topic has been read.
+#[derive(Clone, Default)]
+pub(super) struct Extent {
+    /// Otherwise its definition has changed.
+    pub(super) is_read: bool,
+    /// The log start offset of each partition after the scan.
+    pub(super) starts: BTreeMap<i32, i64>,
+    /// The topic should have a record for each row.
+    pub(super) has_every_row: bool,
+}
+
+#[derive(Default)]
+pub(super) struct TableTally {
+    pub(super) counts: BTreeMap<State, u64>,
+    /// By the index of the field.
+    pub(super) columns: BTreeMap<(State, usize), u64>,
+    /// The keys whose rows must be found again.
+    pub(super) suspects: FastMap<u128, State>,
+}
+
+pub(super) struct Tally {
+    pub(super) tables: Vec<TableTally>,
+    /// The last record of each orphaned key, sorted, and whether the key has records elsewhere too.
+    pub(super) orphans: Vec<(RecordPosition, bool)>,
+    suspects: usize,
+}
+
+impl Evidence {
+    /// Without the `later` records a key may only seem to differ, so the result is `None` at the first such key.
+    pub(super) fn tally(&self, later: Option<&Scratch>) -> Result<Option<Tally>, Failure> {
+        let mut tally = Tally {
+            tables: self.tables.iter().map(|_| TableTally::default()).collect(),
+            orphans: Vec::new(),
+            suspects: 0,
+        };
+        let extent = |table: u32| &self.tables[table as usize];
+        // Retention may have overtaken the scan, and removed the records that follow these.
+        let is_retained = |entry: &Entry<'_>| {
+            let (partition, offset) = entry.position;
+            extent(entry.table)
+                .starts
+                .get(&partition)
+                .is_some_and(|start| offset >= *start)
+        };
+        let mut fold = Fold::default();
+        for bucket in 0..BUCKETS {
+            self.rows.read(bucket, |entry| fold.add_row(entry))?;
+            self.history.read(bucket, |entry| {
+                if is_retained(entry) {
+                    fold.add_record(entry);
+                }
+            })?;
+            if let Some(later) = later {
+                later.read(bucket, |entry| fold.add_later_record(entry))?;
+            }
+            let findings = fold.drain(|table| extent(table).has_every_row);
+            for finding in findings.filter(|it| extent(it.table).is_read) {
+                if later.is_none() && finding.state != State::Equal {
+                    return Ok(None);
+                }
+                tally.add(&finding);
+            }
+        }
+        tally.orphans.sort_unstable();
+        Ok(Some(tally))
+    }
+}
+
+impl Tally {
+    fn add(&mut self, finding: &Finding) {
+        let table = &mut self.tables[finding.table as usize];
+        let state = finding.state;
+        *table.counts.entry(state).or_default() += 1;
+        for column in &finding.columns {
+            *table.columns.entry((state, *column)).or_default() += 1;
+        }
+        if (state.needs_row() || state == State::Poison) && self.suspects < MAX_SUSPECTS {
+            table.suspects.insert(finding.key, state);
+            self.suspects += 1;
+        } else if state == State::Orphaned && self.orphans.len() < MAX_SUSPECTS {
+            let position = (finding.table, finding.positions[0]);
+            self.orphans.push((position, finding.positions.len() > 1));
+        }
+    }
+}

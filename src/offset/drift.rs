@@ -1,0 +1,112 @@
+//! The mark that topics of change events may differ from their tables.
+//!
+//! It is not tied to an LSN: it is raised before the offset that passes its cause, and storing it early only
+//! warns early.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::common::record::wall_clock_ms;
+
+const MEMBER: &str = "walpost_drift";
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum DriftCause {
+    /// The stream continues after changes that it has not read.
+    Gap,
+    /// `errors.tolerance=all`.
+    SkippedRow,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct DriftMark {
+    /// Changes with each cause, so that a comparison cannot clear one that began after it.
+    pub(crate) id: String,
+    pub(crate) since_ms: i64,
+    pub(crate) has_gap: bool,
+    pub(crate) has_skipped_row: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Drift(Mutex<Option<DriftMark>>);
+
+impl Drift {
+    /// An invalid member counts as a gap, so that it still warns.
+    pub(super) fn recalled(offset: Option<&Map<String, Value>>) -> Self {
+        let decode = |member: &Value| {
+            let mark = serde_json::from_str(member.as_str().unwrap_or_default());
+            mark.unwrap_or_else(|_| DriftMark {
+                since_ms: wall_clock_ms(),
+                has_gap: true,
+                ..DriftMark::default()
+            })
+        };
+        Self(Mutex::new(offset.and_then(|it| it.get(MEMBER)).map(decode)))
+    }
+
+    pub(crate) fn mark(&self) -> Option<DriftMark> {
+        self.state().clone()
+    }
+
+    pub(crate) fn raise(&self, cause: DriftCause) {
+        let mut state = self.state();
+        let mark = state.get_or_insert_with(|| DriftMark {
+            since_ms: wall_clock_ms(),
+            ..DriftMark::default()
+        });
+        mark.id = uuid::Uuid::new_v4().to_string();
+        match cause {
+            DriftCause::Gap => mark.has_gap = true,
+            DriftCause::SkippedRow => mark.has_skipped_row = true,
+        }
+    }
+
+    /// Removes the mark, unless it has another id than `id`. Returns whether none is left.
+    pub(crate) fn clear(&self, id: Option<&str>) -> bool {
+        let mut state = self.state();
+        state.take_if(|mark| id.is_none_or(|id| mark.id == id));
+        state.is_none()
+    }
+
+    pub(super) fn add_to_offset(&self, members: &mut Map<String, Value>) {
+        if let Some(mark) = &*self.state() {
+            // Connect accepts only primitive values in an offset.
+            let text = serde_json::to_string(mark).unwrap_or_default();
+            members.insert(MEMBER.to_owned(), text.into());
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, Option<DriftMark>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comparison_clears_only_the_causes_that_preceded_it() {
+        let drift = Drift::default();
+        drift.raise(DriftCause::Gap);
+        let before = drift.mark().unwrap().id;
+        drift.raise(DriftCause::SkippedRow);
+        assert!(!drift.clear(Some(&before)));
+
+        let mut members = Map::new();
+        drift.add_to_offset(&mut members);
+        let recalled = Drift::recalled(Some(&members));
+        let mark = recalled.mark().unwrap();
+        assert!(mark.has_gap && mark.has_skipped_row);
+        assert!(recalled.clear(Some(&mark.id)) && drift.clear(None));
+    }
+
+    #[test]
+    fn an_invalid_mark_still_warns() {
+        let members = Map::from_iter([(MEMBER.to_owned(), Value::from(7))]);
+        assert!(Drift::recalled(Some(&members)).mark().unwrap().has_gap);
+        assert_eq!(Drift::recalled(Some(&Map::new())).mark(), None);
+    }
+}

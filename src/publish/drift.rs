@@ -1,0 +1,80 @@
+//! Raises, reports and clears the mark that topics of change events may differ from their tables.
+
+use std::time::{Duration, Instant};
+
+use crate::common::record::wall_clock_ms;
+use crate::comparison::recovery::Facts;
+use crate::observability::{LossCause, SnapshotReceipt, Telemetry};
+use crate::offset::{Decision, DriftCause, OffsetStore, Policy, SlotFate, SnapshotState};
+
+const GAP: &str =
+    "deletes may be missing, because the connector has continued after a gap in its changes";
+const SKIPPED_ROW: &str = "a row was skipped (errors.tolerance=all)";
+
+/// Reports the stored mark, and raises it if the attempt begins by passing a gap.
+pub(super) fn on_start(
+    store: &OffsetStore,
+    telemetry: &Telemetry,
+    facts: &Facts,
+    (policy, decision): (&Policy, &Decision),
+) {
+    let has_gap = facts.gap(policy).is_ok_and(|(gap, _)| gap.is_some());
+    let stored = facts.stored.as_ref();
+    let was_in_snapshot = stored.is_some_and(|it| it.snapshot == SnapshotState::Unfinished);
+    let passes_gap = match decision {
+        Decision::Stop(_) | Decision::Wait { .. } | Decision::Done => false,
+        // The slot has the deletes of the rows that an unfinished snapshot has published.
+        Decision::SnapshotAgain {
+            slot: SlotFate::Keep(_),
+            ..
+        } => has_gap && !was_in_snapshot,
+        _ => has_gap || was_in_snapshot,
+    };
+    if passes_gap {
+        raise(store, telemetry, DriftCause::Gap);
+    } else {
+        report(store, telemetry);
+    }
+}
+
+/// Does nothing for an outbox.
+pub(super) fn raise(store: &OffsetStore, telemetry: &Telemetry, cause: DriftCause) {
+    if store.snapshots_if_any().is_some() {
+        store.drift().raise(cause);
+        report(store, telemetry);
+    }
+}
+
+/// The caller must have the offset stored before it sends the receipt.
+pub(super) fn clear(
+    store: &OffsetStore,
+    telemetry: &Telemetry,
+    id: Option<&str>,
+) -> SnapshotReceipt {
+    let mut receipt = SnapshotReceipt::default();
+    if store.drift().clear(id) {
+        telemetry.forget_skipped_events();
+        report(store, telemetry);
+    } else {
+        let cause = "the connector has skipped changes since the comparison began; compare again";
+        receipt.refused.push(cause.to_owned());
+    }
+    receipt
+}
+
+fn report(store: &OffsetStore, telemetry: &Telemetry) {
+    let mark = store.drift().mark().unwrap_or_default();
+    let age_ms = u64::try_from(wall_clock_ms() - mark.since_ms).unwrap_or(0);
+    let now = Instant::now();
+    let noticed = now.checked_sub(Duration::from_millis(age_ms));
+    let causes = [(mark.has_gap, GAP), (mark.has_skipped_row, SKIPPED_ROW)];
+    let causes = causes.iter().filter(|(applies, _)| *applies);
+    let causes = causes.map(|(_, text)| LossCause {
+        text: (*text).to_owned(),
+        noticed: noticed.unwrap_or(now),
+        is_current: false,
+        is_clearable: true,
+        why_not: None,
+    });
+    telemetry.drift_causes(causes.collect());
+}

@@ -1,0 +1,278 @@
+//! Reads chunks, each in a short read-only transaction.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::plan::Plan;
+use super::visibility::{Visibility, XidVisibility};
+use super::{Chunk, Extent, Key, LatestKeys, Range, key_of};
+use crate::common::error::{Class, Failure};
+use crate::common::lsn::Lsn;
+use crate::postgres::protocol::parse_data_row;
+use crate::postgres::row::{OwnedTuple, Span, Tuple};
+use crate::postgres::{Connection, Doing, TextRow, condition_failure, number, sqlstate};
+use crate::source::replication::first;
+
+/// A chunk ends with the row that reaches this size.
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// The size of a table's first chunk, after which the size of its rows is known.
+const FIRST_ROWS: usize = 16;
+
+/// How long one command waits for a transaction to become visible.
+const VISIBILITY_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a transaction waits for the stream to show where moved rows are.
+const LATEST_KEYS_WAIT: Duration = Duration::from_millis(250);
+
+/// The end of the last WAL record. At the start of a page, the insert LSN lies behind the page's header,
+/// where the stream of an idle server never arrives.
+const WAL_END: &str = "CASE WHEN NOT pg_is_in_recovery() THEN (SELECT CASE \
+    WHEN at % pg_size_bytes(current_setting('wal_segment_size')) = 40 THEN at - 40 \
+    WHEN at % current_setting('wal_block_size')::int = 24 THEN at - 24 ELSE at END \
+    FROM pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0') at) END";
+
+/// Whether a command may succeed later without another request: the connection, a lock, a timeout or a
+/// privilege was in its way.
+pub(crate) fn is_transient(failure: &Failure) -> bool {
+    const CODES: [&str; 9] = [
+        "08", "25P03", "28", "40", "42501", "53", "55P03", "57", "58",
+    ];
+    match sqlstate(failure) {
+        Some(code) => CODES.iter().any(|prefix| code.starts_with(prefix)),
+        None => failure.class() == Class::Retriable || failure.is_about_access(),
+    }
+}
+
+pub(super) struct ChunkConnection {
+    connection: Option<Connection>,
+    max_rows: usize,
+    /// The most rows of the next chunk.
+    limit: usize,
+    /// The last snapshot, and the end of the WAL after it was first taken.
+    last_snapshot: Option<(String, u64)>,
+}
+
+impl ChunkConnection {
+    /// Connects with the first chunk.
+    pub(super) fn new(max_rows: usize) -> Self {
+        Self {
+            connection: None,
+            max_rows,
+            limit: FIRST_ROWS.min(max_rows),
+            last_snapshot: None,
+        }
+    }
+
+    /// The size of the next chunk's rows is unknown.
+    pub(super) fn begin_table(&mut self) {
+        self.limit = FIRST_ROWS.min(self.max_rows);
+    }
+
+    pub(super) async fn disconnect(&mut self) {
+        if let Some(connection) = self.connection.take() {
+            connection.terminate().await;
+        }
+    }
+
+    async fn connect(&mut self, plan: &Plan) -> Result<&mut Connection, Failure> {
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => plan.connect().await?,
+        };
+        Ok(self.connection.insert(connection))
+    }
+
+    async fn query(&mut self, plan: &Plan, sql: &str) -> Result<Vec<TextRow>, Failure> {
+        let attempt = format!("read {}", plan.label);
+        self.connect(plan)
+            .await?
+            .query(&attempt, Doing::Anything, sql)
+            .await
+    }
+
+    /// Begins a transaction that sees `must_see`. Returns its snapshot and, on a primary, the end of the WAL;
+    /// `None` if the plan is outdated.
+    async fn begin(
+        &mut self,
+        plan: &Plan,
+        must_see: &[u32],
+    ) -> Result<Option<(Visibility, Option<u64>)>, Failure> {
+        let sql = format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {}; SELECT txid_current_snapshot(), {WAL_END}, {}",
+            plan.lock, plan.is_current
+        );
+        let began = Instant::now();
+        loop {
+            let rows = match self.query(plan, &sql).await {
+                // The table or its schema has been renamed or dropped.
+                Err(failure) if matches!(sqlstate(&failure), Some("42P01" | "3F000")) => {
+                    return Ok(None);
+                }
+                rows => rows?,
+            };
+            let snapshot = first(&rows, 0).unwrap_or_default();
+            let end = first(&rows, 1);
+            if first(&rows, 2) != Some("t") || end.is_none() != plan.is_standby {
+                return Ok(None);
+            }
+            let visibility = Visibility::parse(snapshot, plan.is_standby)
+                .ok_or_else(|| Failure::internal("the server has printed an invalid snapshot"))?;
+            let Some(hidden) = must_see
+                .iter()
+                .find(|xid| visibility.of(**xid) != XidVisibility::Visible)
+            else {
+                let end = end.map(|end| self.wal_end(snapshot, end)).transpose()?;
+                return Ok(Some((visibility, end)));
+            };
+            self.query(plan, "COMMIT").await?;
+            if began.elapsed() > VISIBILITY_WAIT {
+                return Err(Failure::retriable(format!(
+                    "transaction {hidden} must end first; it is open, or waits for a synchronous standby"
+                )));
+            }
+            sleep(began.elapsed() / 4).await;
+        }
+    }
+
+    /// Equal snapshots see the same commits, so the older LSN serves both. On an idle server the newer one
+    /// may not be flushed for seconds, because reading a table can write WAL.
+    fn wal_end(&mut self, snapshot: &str, end: &str) -> Result<u64, Failure> {
+        let end = number("read the end of the WAL", end)?;
+        self.last_snapshot.take_if(|(last, _)| last != snapshot);
+        Ok(self
+            .last_snapshot
+            .get_or_insert((snapshot.to_owned(), end))
+            .1)
+    }
+
+    /// `None` if the plan is outdated.
+    pub(super) async fn read(
+        &mut self,
+        plan: &Plan,
+        (mut range, latest_keys): (Range, Option<watch::Receiver<LatestKeys>>),
+        must_see: &[u32],
+    ) -> Result<Option<Chunk>, Failure> {
+        #[cfg(feature = "sabotage")]
+        let must_see = if crate::common::sabotage::is("trust-stream") {
+            &[]
+        } else {
+            must_see
+        };
+        let Some((visibility, end)) = self.begin(plan, must_see).await? else {
+            return Ok(None);
+        };
+        let limit = self.limit;
+        let last: Option<Key> = match &mut range {
+            Range::Start => {
+                let row = self.query(plan, &plan.select_last_key()).await?.pop();
+                row.and_then(|row| row.into_iter().collect())
+            }
+            Range::Between(_, last) => Some(last.clone()),
+            Range::Keys(keys) => {
+                // A delete and its tombstone are two records.
+                keys.truncate(limit.min(self.max_rows.div_ceil(2)));
+                if let Some(mut latest_keys) = latest_keys {
+                    // By then they include the keys that the rows have in this snapshot.
+                    let lsn = Some(self.chunk_lsn(plan, end).await?);
+                    let passed = latest_keys.wait_for(|it| it.passed >= lsn);
+                    drop(timeout(LATEST_KEYS_WAIT, passed).await);
+                    keys.extend_from_slice(&latest_keys.borrow().keys);
+                }
+                None
+            }
+        };
+        let (rows, bytes) = self.fetch(plan, &plan.select(&range, limit)).await?;
+        // The table's lock has kept the policies as they were, but not the roles that they apply to.
+        if let Some(sql) = &plan.policy_check
+            && first(&self.query(plan, sql).await?, 0) != Some("t")
+        {
+            return Ok(None);
+        }
+        let is_cut = bytes >= CHUNK_BYTES;
+        // Half of the size, so that few chunks are cut.
+        self.limit = (rows.len() * (CHUNK_BYTES / 2))
+            .checked_div(bytes)
+            .unwrap_or(usize::MAX);
+        self.limit = self
+            .limit
+            .clamp(1, self.max_rows.min(limit.saturating_mul(8)));
+        let after = rows
+            .last()
+            .and_then(|row| key_of(row.as_tuple(), &plan.key_positions));
+        let extent = match (range, after.zip(last)) {
+            (Range::Keys(keys), _) if !is_cut && (rows.len() < limit || keys.len() <= limit) => {
+                Extent::Keys(keys)
+            }
+            // The other keys may have rows, too.
+            (Range::Keys(_), _) => Extent::Keys(Vec::new()),
+            _ if !is_cut && rows.len() < limit => Extent::End,
+            (_, Some((after, last))) => Extent::Until(after, last),
+            (_, None) => return Err(Failure::config("a row has no key")),
+        };
+        let lsn = self.chunk_lsn(plan, end).await?;
+        Ok(Some(Chunk {
+            rows,
+            extent,
+            visibility,
+            lsn,
+        }))
+    }
+
+    /// The end of the WAL on a primary, and else the replay LSN.
+    async fn chunk_lsn(&mut self, plan: &Plan, end: Option<u64>) -> Result<Lsn, Failure> {
+        if let Some(lsn) = end.and_then(Lsn::new) {
+            return Ok(lsn);
+        }
+        let replayed = self.query(plan, "SELECT pg_last_wal_replay_lsn()").await?;
+        number(
+            "read the replay LSN",
+            first(&replayed, 0).unwrap_or_default(),
+        )
+    }
+
+    /// Runs one statement, and ends the transaction. Returns the rows up to [`CHUNK_BYTES`], and their size.
+    async fn fetch(&mut self, plan: &Plan, sql: &str) -> Result<(Vec<OwnedTuple>, usize), Failure> {
+        let attempt = format!("read {}", plan.label);
+        let connection = self.connect(plan).await?;
+        connection.send_one_statement(sql).await?;
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut spans = Vec::new();
+        while bytes < CHUNK_BYTES {
+            let frame = connection.frame().await?;
+            match frame.tag {
+                b'D' => {
+                    let body = connection.buffer.bytes(frame.body);
+                    let mut row = OwnedTuple::default();
+                    spans.clear();
+                    parse_data_row(body, &mut spans)
+                        .map_err(|it| Failure::internal(&*attempt).caused_by(it))?;
+                    row.copy_from(Tuple::new(body, &spans));
+                    bytes += body.len() + spans.len() * size_of::<Span>() + size_of::<OwnedTuple>();
+                    rows.push(row);
+                }
+                b'E' => {
+                    // The usual advice would be wrong for an error of the condition.
+                    let failure = Failure::config(attempt).caused_by(connection.error(&frame)?);
+                    if plan.has_condition && !is_transient(&failure) {
+                        return Err(condition_failure(&failure));
+                    }
+                    return Err(failure);
+                }
+                b'Z' => {
+                    connection
+                        .query(&attempt, Doing::Anything, "COMMIT")
+                        .await?;
+                    return Ok((rows, bytes));
+                }
+                _ => {}
+            }
+        }
+        // The remaining rows may be gigabytes.
+        self.connection = None;
+        Ok((rows, bytes))
+    }
+}

@@ -1,0 +1,147 @@
+//! Nothing that happens during a comparison raises a false alarm. The torture test has random loads.
+
+use std::thread;
+
+use super::{Site, counts, every_table};
+use crate::changes::{ORDERS, tail, topic};
+use crate::support::cleanup::Signal;
+use crate::support::command::{Finished, run, run_files};
+use crate::support::{Kafka, Postgres, Scene, wait};
+
+/// Runs `verify` beside `meanwhile`.
+fn verify_while(site: &mut Site, meanwhile: impl FnOnce(&mut Site)) -> Finished {
+    let (worker, connector) = (site.worker.clone(), site.connector.clone());
+    let verifying = thread::spawn(move || run_files(&["verify"], &worker, &[&connector]));
+    meanwhile(site);
+    verifying.join().unwrap()
+}
+
+/// Waits until `verify` repeats a query with this text, which only its waits do.
+fn wait_polling(scene: &mut Scene, text: &str) {
+    let sql = format!(
+        "select count(*) from pg_stat_activity where datname = current_database() and query like '%{text}%'
+         and application_name like '%verify%' and query_start > backend_start + interval '300 ms'"
+    );
+    wait::until("verify waits", wait::SOON, || scene.number(&sql) > Some(0));
+}
+
+#[test]
+fn changes_in_flight_are_waited_for() {
+    let mut site = Site::new(
+        "in_flight",
+        "insert into orders select generate_series(1, 4)",
+        |it| it,
+    );
+    site.walpost.signal(Signal::STOP);
+    site.scene
+        .sql("delete from orders where id = 1; update orders set id = 5 where id = 2");
+    let mut open = site.scene.connect();
+    open.batch_execute("begin; update orders set note = 'open' where id = 3")
+        .unwrap();
+    let finished = verify_while(&mut site, |site| {
+        wait_polling(&mut site.scene, "transactionid = ANY");
+        wait_polling(&mut site.scene, "pg_replication_slots");
+        site.walpost.signal(Signal::CONT);
+    });
+    finished
+        .expect(0)
+        .says(&["changed        3", "verdict: verified"]);
+}
+
+#[test]
+fn a_commit_that_only_kafka_has_is_waited_for() {
+    let settings = [
+        ("synchronous_standby_names", "absent"),
+        ("synchronous_commit", "local"),
+    ];
+    let mut scene = Scene::bare("invisible", Postgres::private(&settings), Kafka::shared());
+    scene.sql(ORDERS);
+    scene.kafka.create_topic(&topic(&scene, "orders"), 1, &[]);
+    let (worker, connector) = (scene.worker(), every_table(&scene));
+    let mut site = Site::start(scene, worker, connector);
+    let mut writer = site.scene.connect();
+    let writing = thread::spawn(move || {
+        writer.batch_execute("set local synchronous_commit = on; insert into orders values (1)")
+    });
+    tail(&site.scene, "orders").at_least(1);
+    let finished = verify_while(&mut site, |site| {
+        wait_polling(&mut site.scene, "transactionid = ANY");
+        site.scene.sql(
+            "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'",
+        );
+    });
+    writing.join().unwrap().unwrap();
+    finished
+        .expect(0)
+        .says(&["equal          1", "verdict: verified"]);
+}
+
+#[test]
+fn a_migration_repeats_the_comparison_and_a_snapshot_postpones_it() {
+    let mut site = Site::new("migrated", "insert into orders values (1), (2)", |it| it);
+    let mut migration = site.scene.connect();
+    migration.batch_execute("begin; lock orders").unwrap();
+    let finished = verify_while(&mut site, |site| {
+        site.scene.wait_blocked(1);
+        // The lock request has timed out, and is repeated.
+        site.scene.wait_blocked(0);
+        migration
+            .batch_execute("alter table orders add n int; update orders set n = 1; commit")
+            .unwrap();
+    });
+    finished.expect(0).says(&["verdict: verified"]);
+
+    migration.batch_execute("begin; lock orders").unwrap();
+    let url = site.url();
+    let snapshot = [
+        "snapshot",
+        &site.scene.name.clone(),
+        "--url",
+        &url,
+        "--table",
+        "public.orders",
+    ];
+    run(&snapshot).expect(0);
+    site.verify(&[])
+        .expect(5)
+        .says(&["taking a snapshot of public.orders"]);
+    migration.batch_execute("commit").unwrap();
+    run(&[&snapshot[..], &["--wait"]].concat()).expect(0);
+    assert_eq!(counts(&site.result(&[], "verified")), "2 equal");
+}
+
+#[test]
+fn records_or_partitions_that_vanish_during_a_comparison_prove_nothing() {
+    let create = "create table parts (id int primary key) partition by list (id);
+                  create table parts_1 partition of parts for values in (1);
+                  create table parts_2 partition of parts for values in (2);
+                  insert into parts values (1), (2); insert into orders values (1), (2)";
+    let mut site = Site::new("vanished", create, |it| {
+        it.set("publish.via.partition.root", "true")
+    });
+    site.hide("delete from orders where id = 1");
+    let orders = site.topic("orders");
+    let mut once_all_is_read = |meanwhile: &dyn Fn(&mut Scene)| {
+        site.walpost.signal(Signal::STOP);
+        site.scene.sql("update parts set id = 2 where id = 2");
+        verify_while(&mut site, |site| {
+            wait_polling(&mut site.scene, "pg_replication_slots");
+            meanwhile(&mut site.scene);
+            site.walpost.signal(Signal::CONT);
+        })
+    };
+    let expired = once_all_is_read(&|scene| {
+        scene.kafka.delete_records(&orders, 0, 1);
+        scene.sql("drop table parts_1");
+    });
+    let said = [
+        "public.orders: the topic has lost its start",
+        "public.parts: orphaned: {\"id\":1}",
+        "in 1 key",
+    ];
+    expired.expect(3).says(&said);
+    let deleted = once_all_is_read(&|scene| scene.kafka.delete_topic(&orders));
+    deleted
+        .expect(5)
+        .says(&["has lost records during the comparison"]);
+}

@@ -1,0 +1,113 @@
+//! `walpost verify` for change events.
+
+mod concurrent;
+mod formats;
+mod limits;
+mod procedure;
+
+use serde_json::Value;
+
+use super::{connector, scene, topic};
+use crate::support::command::{Finished, run_files};
+use crate::support::{Connector, Scene, Walpost, Worker};
+
+/// A running connector.
+struct Site {
+    walpost: Walpost,
+    scene: Scene,
+    worker: Worker,
+    connector: Connector,
+}
+
+impl Site {
+    /// For all tables that `sql` creates, and `orders`.
+    fn new(stem: &str, sql: &str, configure: impl FnOnce(Connector) -> Connector) -> Self {
+        let mut scene = scene(stem);
+        scene.sql(sql);
+        let connector = configure(every_table(&scene));
+        let worker = scene.worker();
+        Self::start(scene, worker, connector)
+    }
+
+    fn start(scene: Scene, worker: Worker, connector: Connector) -> Self {
+        let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+        walpost.wait_streaming();
+        Self {
+            walpost,
+            scene,
+            worker,
+            connector,
+        }
+    }
+
+    fn restart(&mut self) {
+        self.walpost.stop();
+        self.walpost = Walpost::start(&self.worker, &[&self.connector]).allowing_any_warning();
+        self.walpost.wait_streaming();
+    }
+
+    fn url(&mut self) -> String {
+        format!("127.0.0.1:{}", self.walpost.port())
+    }
+
+    fn verify(&mut self, options: &[&str]) -> Finished {
+        let url = self.url();
+        let words = [&["verify", "--url", &url], options].concat();
+        run_files(&words, &self.worker, &[&self.connector])
+    }
+
+    /// The JSON result, which must have this verdict.
+    #[track_caller]
+    fn result(&mut self, options: &[&str], verdict: &str) -> Value {
+        let code = if verdict == "different" { 3 } else { 0 };
+        let finished = self.verify(&[options, &["--format", "json"]].concat());
+        let result: Value = serde_json::from_str(&finished.expect(code).stdout).unwrap();
+        assert_eq!(result["verdict"], verdict, "{result:#}");
+        result
+    }
+
+    /// Runs `sql`, and waits until Kafka has its changes.
+    fn deliver(&mut self, sql: &str) {
+        self.scene.sql(sql);
+        let position = self.scene.position();
+        self.scene.wait_confirmed(position);
+    }
+
+    /// Runs `sql` without change events.
+    fn hide(&mut self, sql: &str) {
+        let alter = format!("alter publication {} set", self.scene.name);
+        self.scene.sql(&format!(
+            "{alter} (publish = 'truncate'); {sql}; {alter} (publish = 'insert, update, delete')"
+        ));
+    }
+
+    fn warnings(&mut self) -> String {
+        let status = self.walpost.get("/status").json();
+        let causes = status["connectors"][0]["loss_causes"].as_array().unwrap();
+        causes.iter().map(|it| it["cause"].to_string()).collect()
+    }
+
+    fn topic(&self, table: &str) -> String {
+        topic(&self.scene, table)
+    }
+}
+
+fn every_table(scene: &Scene) -> Connector {
+    (connector(scene).without("table.include.list"))
+        .set("topic.creation.default.partitions", "3")
+        .set("topic.creation.default.replication.factor", "1")
+}
+
+/// The states that have keys, such as `2 equal, 1 stale`.
+fn counts(result: &Value) -> String {
+    let members = result.as_object().unwrap().iter();
+    let counts = members.filter(|(name, count)| *name != "repaired" && count.as_u64() > Some(0));
+    Vec::from_iter(counts.map(|(name, count)| format!("{count} {name}"))).join(", ")
+}
+
+fn table<'a>(result: &'a Value, name: &str) -> &'a Value {
+    let mut tables = result["tables"].as_array().unwrap().iter();
+    tables
+        .find(|it| it["table"] == format!("public.{name}"))
+        .unwrap()
+}
