@@ -4,7 +4,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::broker_faults::BrokerFault;
-use crate::changes::Changes;
+use crate::changes::{Changes, Repairs};
 use crate::layout::Layout;
 use crate::plan::{Plan, Side};
 use crate::recovery::Recovering;
@@ -92,6 +92,19 @@ pub(crate) fn open<'a>(
     let promise = match settings.mode {
         Mode::Sink => return Box::new(Sink::open(servers, seed, number, &[])),
         Mode::Changes => {
+            let loses_always = matches!(settings.recovery, Recovery::Always);
+            if loses_always || matches!(settings.recovery, Recovery::Alternating) && number % 4 == 3
+            {
+                let in_turn = source::in_turn(seed.wrapping_add(number + number / 4));
+                let promise = settings.delivery.unwrap_or(in_turn);
+                return Box::new(Repairs::open(
+                    servers,
+                    (seed, number),
+                    promise,
+                    loses_always,
+                    &[],
+                ));
+            }
             let promise = settings.delivery.unwrap_or(source::in_turn(number));
             return Box::new(Changes::open(servers, (seed, number), promise, &[]));
         }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use crate::act::Act;
-use crate::changes::Changes;
+use crate::changes::{Changes, Repairs};
 use crate::effects::Versions;
 use crate::layout::{Layout, Table};
 use crate::plan::{Plan, Store};
@@ -137,6 +137,13 @@ const KINDS: &[(Tried, &str, Needs, &[Breach])] = &[
         Nothing,
         &[Reordered],
     ),
+    // A repair deletes a key that has a row.
+    (
+        ChangeEvents(AtLeastOnce),
+        "delete-live-row",
+        LostSlot,
+        &[Lost],
+    ),
 ];
 
 /// First an honest walpost, in which nothing may be found, then each kind of sabotage.
@@ -228,6 +235,13 @@ fn look(
             };
             Box::new(Source::open(servers, seed, 0, setup, &environment))
         }
+        ChangeEvents(promise) if needs == LostSlot => Box::new(Repairs::open(
+            servers,
+            (seed, 0),
+            promise,
+            true,
+            &environment,
+        )),
         ChangeEvents(promise) => Box::new(Changes::open(servers, (seed, 0), promise, &environment)),
         ReadModel(versions) => Box::new(Sink::with(servers, (seed, 0), versions, 3, &environment)),
     };

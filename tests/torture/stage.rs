@@ -190,6 +190,11 @@ impl Stage {
         command::run(&words.iter().copied().chain(files).collect::<Vec<_>>())
     }
 
+    /// The arguments that name walpost's files.
+    pub(crate) fn files(&self) -> Vec<String> {
+        self.files.clone()
+    }
+
     pub(crate) fn recoveries(&self) -> Recoveries {
         (self.walposts.iter()).fold(self.past_recoveries, Recoveries::with_those_of)
     }

@@ -7,6 +7,7 @@ mod history;
 mod load;
 pub(crate) mod marker;
 mod migrations;
+mod repairs;
 mod snapshots;
 mod tables;
 
@@ -22,6 +23,7 @@ use hiding::Hiding;
 use history::{Allowance, History};
 use load::{Load, Transaction};
 use migrations::{Migrated, Migrations};
+pub(crate) use repairs::Repairs;
 use tables::TABLES;
 
 use crate::act::Act;
@@ -121,11 +123,21 @@ impl<'a> Changes<'a> {
             promise,
             source::store(seed, number, promise),
         );
+        Self::with_setup(servers, seed, &mut rng, setup, environment)
+    }
+
+    fn with_setup(
+        servers: &'a Servers,
+        seed: u64,
+        rng: &mut fastrand::Rng,
+        setup: Setup,
+        environment: &[(&'a str, &'a str)],
+    ) -> Self {
         let mut stage = Stage::new(servers, "true");
         let (name, memory) = (stage.scene.name.clone(), setup.decoding_memory);
         stage.scene.sql(&format!(
             "{} {} alter role {name} set logical_decoding_work_mem = '{memory}'",
-            tables::schema(&mut rng, setup.hiding, setup.partition_identity),
+            tables::schema(rng, setup.hiding, setup.partition_identity),
             setup.hiding.create_publication(&name)
         ));
         if let Some(snapshot) = setup.snapshot {
@@ -248,6 +260,15 @@ impl<'a> Changes<'a> {
         }
     }
 
+    fn spawn_writers(&self, writers: Vec<Vec<Transaction>>) -> Vec<JoinHandle<()>> {
+        let writers = writers.into_iter().map(|transactions| {
+            let scene = &self.stage.scene;
+            let (server, database) = (Arc::clone(&scene.postgres), scene.name.clone());
+            thread::spawn(move || load::write(&server, &database, &transactions))
+        });
+        writers.collect()
+    }
+
     /// Those of this act, since each act deletes its topics.
     fn all_topics(&self) -> Vec<String> {
         let topics = self.servers.kafka.topics().into_keys();
@@ -355,12 +376,7 @@ impl Act for Changes<'_> {
         }
         // This lets the slot's restart_lsn advance, which ends an earlier round's fallback to spilling.
         self.stage.ask_surely("checkpoint");
-        let writers = load.writers.into_iter().map(|transactions| {
-            let scene = &self.stage.scene;
-            let (server, database) = (Arc::clone(&scene.postgres), scene.name.clone());
-            thread::spawn(move || load::write(&server, &database, &transactions))
-        });
-        writers.collect()
+        self.spawn_writers(load.writers)
     }
 
     fn broker_fault(&mut self, fault: BrokerFault, ends: bool) {
