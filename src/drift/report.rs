@@ -143,6 +143,13 @@ impl TableReport {
         counts.map(|(_, count)| count).sum()
     }
 
+    /// Counts this many orphaned keys as changed, because their records are gone.
+    pub(super) fn withdraw_orphans(&mut self, gone: u64) {
+        *self.counts.entry(State::Orphaned).or_default() -= gone;
+        *self.counts.entry(State::Changed).or_default() += gone;
+        self.counts.retain(|_, count| *count > 0);
+    }
+
     pub(super) fn list_key(&mut self, state: State, key: &[u8]) {
         let keys = self.keys.entry(state).or_default();
         if keys.len() < LISTED_KEYS {

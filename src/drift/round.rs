@@ -13,7 +13,7 @@ use super::rows::{EncodedRow, read_rows};
 use super::scratch::ScratchWriter;
 use super::tables::ComparedTable;
 use super::tally::{Evidence, Extent, TableTally, Tally};
-use super::topics::Topics;
+use super::topics::{RecordPosition, Topics};
 use super::{Comparison, waits};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
@@ -181,76 +181,58 @@ impl<'a, 'c> Round<'a, 'c> {
         Ok(tables.filter(differs).map(|it| it.label.clone()).collect())
     }
 
-    /// Compaction may have removed a tombstone during the scan, and then also the record before it. So each
-    /// orphan is read again. Returns them by table, and counts the others as changed.
-    async fn confirm_orphans(
-        &self,
-        tally: &mut Tally,
-        extents: &mut [Extent],
-    ) -> Result<Vec<Vec<Orphan>>, Failure> {
-        let suspected = std::mem::take(&mut tally.orphans);
-        let mut unconfirmed = vec![0; self.tables.len()];
-        for ((table, _), _) in &suspected {
-            unconfirmed[*table as usize] += 1;
-        }
-        let topics = Arc::clone(&self.topics);
-        let orphans = blocking(move || {
-            let mut orphans = Vec::from_iter(topics.names.iter().map(|_| Vec::new()));
-            if suspected.is_empty() {
-                return Ok((orphans, Vec::new()));
-            }
-            let positions = Vec::from_iter(suspected.iter().map(|it| it.0));
-            let partitions = topics.read_again(&positions, |position, key| {
-                let (table, (partition, _)) = position;
-                let is_in_one = suspected.binary_search(&(position, false)).is_ok();
-                orphans[table as usize].push(Orphan {
-                    decoded_key: key.decoded.into(),
-                    key_hash: topics.hashes.key(0, key.bytes),
-                    partition: is_in_one.then_some(partition),
-                });
-            })?;
-            Ok((orphans, partitions))
-        });
-        let (orphans, partitions) = orphans.await?;
-        // Retention may have removed them instead.
-        self.note_starts(&partitions, extents);
-        for ((table, suspected), confirmed) in
-            tally.tables.iter_mut().zip(unconfirmed).zip(&orphans)
-        {
-            let gone = suspected - confirmed.len() as u64;
-            *table.counts.entry(State::Orphaned).or_default() -= gone;
-            *table.counts.entry(State::Changed).or_default() += gone;
-            table.counts.retain(|_, count| *count > 0);
-        }
-        Ok(orphans)
-    }
-
     async fn report(
         &mut self,
-        mut tally: Tally,
+        tally: Tally,
         mut extents: Vec<Extent>,
         regrouped: &BTreeSet<String>,
     ) -> Result<Vec<(String, Option<TableReport>)>, Failure> {
-        let orphans = self.confirm_orphans(&mut tally, &mut extents).await?;
+        let mut suspected = vec![0; self.tables.len()];
+        for ((table, _), _) in &tally.orphans {
+            suspected[*table as usize] += 1;
+        }
+        let topics = Arc::clone(&self.topics);
+        let confirming = blocking(move || confirm_orphans(&topics, &tally.orphans));
         let mut reports = Vec::new();
-        for (number, (found, orphans)) in tally.tables.into_iter().zip(orphans).enumerate() {
+        for (number, found) in tally.tables.into_iter().enumerate() {
             let label = self.tables[number].captured.label.clone();
-            let extent = &extents[number];
             let mut report = None;
-            if extent.is_read && !regrouped.contains(&label) {
-                report = self.report_table(number, extent, found, &orphans).await?;
+            if extents[number].is_read && !regrouped.contains(&label) {
+                report = self.name_rows(number, found).await?;
             }
             reports.push((label, report));
+        }
+        let (orphans, partitions) = confirming.await?;
+        // Retention may have removed some of them, instead of compaction.
+        self.note_starts(&partitions, &mut extents);
+        for (number, (_, report)) in reports.iter_mut().enumerate() {
+            let Some(report) = report else { continue };
+            let starts = &extents[number].starts;
+            report.has_lost_start = starts.values().any(|start| *start > 0);
+            let orphans = &orphans[number];
+            report.withdraw_orphans(suspected[number] - orphans.len() as u64);
+            for orphan in orphans {
+                report.list_key(State::Orphaned, &orphan.decoded_key);
+            }
+            if report.count(|it| it.needs_row() || it.is_difference()) > 0 {
+                let planner = Planner {
+                    session: &self.comparison.session().await?,
+                    connector: &self.comparison.connector,
+                    hashes: &self.topics.hashes,
+                };
+                planner
+                    .plan(&self.tables[number], starts.len(), orphans, report)
+                    .await?;
+            }
         }
         Ok(reports)
     }
 
-    async fn report_table(
+    /// The scratch files have no keys, so a table with suspects is read again. `None` if it has changed.
+    async fn name_rows(
         &mut self,
         number: usize,
-        extent: &Extent,
         found: TableTally,
-        orphans: &[Orphan],
     ) -> Result<Option<TableReport>, Failure> {
         let table = &mut self.tables[number];
         let fields = &table.format.fields;
@@ -258,42 +240,46 @@ impl<'a, 'c> Round<'a, 'c> {
         let columns = columns.map(|((state, at), count)| ((state, fields[at].name.clone()), count));
         let mut report = TableReport {
             topic: Some(table.topic.clone()),
-            has_lost_start: extent.starts.values().any(|start| *start > 0),
             without_snapshot: table.without_snapshot.clone(),
             counts: found.counts,
             columns: columns.collect(),
             ..TableReport::default()
         };
-        for orphan in orphans {
-            report.list_key(State::Orphaned, &orphan.decoded_key);
+        if found.suspects.is_empty() {
+            return Ok(Some(report));
         }
         let hashes = &self.topics.hashes;
-        // The scratch files have no keys, so the table is read again.
-        if !found.suspects.is_empty() {
-            let reading = read_rows(table, &self.rows_read, |row| {
-                if let Some(&state) = found.suspects.get(&hashes.key(number as u32, row.key)) {
-                    report.list_key(state, row.key);
-                    report
-                        .repair
-                        .rows
-                        .extend(row.table_key().filter(|_| state.needs_row()));
-                }
-                Ok(())
-            });
-            if reading.await?.is_none() {
-                return Ok(None);
+        let reading = read_rows(table, &self.rows_read, |row| {
+            if let Some(&state) = found.suspects.get(&hashes.key(number as u32, row.key)) {
+                report.list_key(state, row.key);
+                let key = row.table_key().filter(|_| state.needs_row());
+                report.repair.rows.extend(key);
             }
-        }
-        if report.count(|it| it.needs_row() || it.is_difference()) > 0 {
-            let planner = Planner {
-                session: &self.comparison.session().await?,
-                connector: &self.comparison.connector,
-                hashes,
-            };
-            planner
-                .plan(table, extent.starts.len(), orphans, &mut report)
-                .await?;
-        }
-        Ok(Some(report))
+            Ok(())
+        });
+        Ok(reading.await?.map(|_| report))
     }
+}
+
+/// Compaction may have removed a tombstone during the scan, and then also the record before it. So each of the
+/// `suspected` records is read again. Returns those that still exist, by table. It blocks.
+fn confirm_orphans(
+    topics: &Topics,
+    suspected: &[(RecordPosition, bool)],
+) -> Result<(Vec<Vec<Orphan>>, Vec<ScannedPartition>), Failure> {
+    let mut orphans = Vec::from_iter(topics.names.iter().map(|_| Vec::new()));
+    if suspected.is_empty() {
+        return Ok((orphans, Vec::new()));
+    }
+    let positions = Vec::from_iter(suspected.iter().map(|it| it.0));
+    let partitions = topics.read_again(&positions, |position, key| {
+        let (table, (partition, _)) = position;
+        let is_in_one = suspected.binary_search(&(position, false)).is_ok();
+        orphans[table as usize].push(Orphan {
+            decoded_key: key.decoded.into(),
+            key_hash: topics.hashes.key(0, key.bytes),
+            partition: is_in_one.then_some(partition),
+        });
+    })?;
+    Ok((orphans, partitions))
 }
