@@ -22,6 +22,7 @@ mod ceiling;
 mod cluster;
 mod contender;
 mod counts;
+mod drift;
 mod fleet;
 mod guards;
 mod latency;
@@ -63,6 +64,7 @@ fn main() {
         "counts",
         "verify",
         "memory",
+        "drift",
         "tables",
         "changes",
         "incremental",
@@ -105,6 +107,9 @@ fn main() {
     }
     if options.part("memory") {
         memory::measure(&stage, &options);
+    }
+    if options.part("drift") {
+        drift::measure(&stage, &options);
     }
     if options.part("tables") {
         tables::measure(&stage);

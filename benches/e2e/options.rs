@@ -18,6 +18,7 @@ const PARTS: &[&str] = &[
     "marking",
     "verify",
     "memory",
+    "drift",
     "tables",
     "recovery",
     "read-back",
@@ -47,7 +48,7 @@ pub(crate) struct Options {
     pub(crate) output: PathBuf,
     /// The sizes of the table in `read-back`.
     pub(crate) read_back_rows: [u64; 3],
-    /// The size of the tables in `memory`.
+    /// The size of the tables in `memory`, and of the larger one in `drift`.
     pub(crate) memory_rows: u64,
     /// The tables of `memory` to measure; all if empty.
     pub(crate) memory_tables: Vec<String>,
@@ -63,7 +64,8 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn from_environment() -> Self {
         let parts = text("BENCH_PARTS").unwrap_or_else(|| {
-            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory,tables".to_owned()
+            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory,drift,tables"
+                .to_owned()
         });
         let parts: Vec<String> = parts
             .split(',')
