@@ -100,6 +100,8 @@ pub(crate) struct Changes<'a> {
     /// The round ends when the connector has confirmed this LSN.
     goal: i64,
     has_migrations: bool,
+    /// An act that has found an injected bug leaves its topics behind.
+    earlier_topics: Vec<String>,
     /// As of the end of the last load.
     migrated: Migrated,
     fold: Fold,
@@ -133,6 +135,7 @@ impl<'a> Changes<'a> {
         setup: Setup,
         environment: &[(&'a str, &'a str)],
     ) -> Self {
+        let earlier_topics = servers.kafka.topics().into_keys().collect();
         let mut stage = Stage::new(servers, "true");
         let (name, memory) = (stage.scene.name.clone(), setup.decoding_memory);
         stage.scene.sql(&format!(
@@ -155,6 +158,7 @@ impl<'a> Changes<'a> {
             tail: Tail::new(&servers.kafka.direct_bootstrap(), &topics),
             migrated: Migrated::read(&mut stage),
             has_migrations: false,
+            earlier_topics,
             offset_file: cleanup::folder("offsets").join("offsets"),
             servers,
             stage,
@@ -269,10 +273,12 @@ impl<'a> Changes<'a> {
         writers.collect()
     }
 
-    /// Those of this act, since each act deletes its topics.
+    /// The topics of this act.
     fn all_topics(&self) -> Vec<String> {
         let topics = self.servers.kafka.topics().into_keys();
-        topics.filter(|topic| !topic.starts_with("__")).collect()
+        topics
+            .filter(|topic| !topic.starts_with("__") && !self.earlier_topics.contains(topic))
+            .collect()
     }
 
     /// The change events since the last call. A renamed table's earlier topic comes first.
