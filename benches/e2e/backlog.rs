@@ -78,7 +78,7 @@ pub(crate) struct Backlog<'a> {
     /// So many of the last events update the first rows.
     pub(crate) updates: u64,
     /// Of each topic that it is moved to.
-    partitions: i32,
+    pub(crate) partitions: i32,
     slots: Vec<String>,
     /// The end of the WAL once all was written.
     end: i64,

@@ -23,6 +23,8 @@ pub(crate) struct Run {
     pub(crate) whole_rate: f64,
     /// Processor seconds of the process for a million events, over the time of `rate`.
     pub(crate) cpu_per_million: f64,
+    /// The part of that in librdkafka's broker threads.
+    pub(crate) client_cpu_per_million: f64,
     /// The same for the broker.
     pub(crate) broker_cpu_per_million: f64,
     /// From the start of the process to the first record in Kafka.
@@ -40,6 +42,8 @@ pub(crate) fn walpost(backlog: &Backlog<'_>, slot: &str, setup: impl Into<Setup>
             .walpost(backlog.workload, slot, &prefix, setup)
     });
     audit::records(backlog, &topic);
+    // Otherwise the kernel would write it to disk during a later run.
+    backlog.stage.scene.kafka.delete_topic(&topic);
     run
 }
 
@@ -191,6 +195,8 @@ impl Watch {
     pub(crate) fn follow(&self, pid: u32, started: Instant, mut alive: impl FnMut()) -> Run {
         let (first_count, first) = self.wait_for(1, Duration::from_millis(3), &mut alive);
         let (cpu, broker_cpu) = (usage::cpu(pid), usage::cpu(self.broker));
+        let client_cpu = || usage::cpu_of_threads(pid, |name| name.starts_with("rdk:broker"));
+        let client_cpu_before = client_cpu();
         // Offsets also count the marks at the end of transactions, which are few; that each row is
         // one record is audited afterwards.
         let (_, last) = self.wait_for(self.rows, Duration::from_millis(20), &mut alive);
@@ -200,6 +206,7 @@ impl Watch {
             rate: events / (last - first).as_secs_f64(),
             whole_rate: self.rows as f64 / (last - started).as_secs_f64(),
             cpu_per_million: per_million(usage::cpu(pid) - cpu),
+            client_cpu_per_million: per_million(client_cpu().saturating_sub(client_cpu_before)),
             broker_cpu_per_million: per_million(usage::cpu(self.broker) - broker_cpu),
             first: first - started,
             peak: usage::peak_memory(pid),

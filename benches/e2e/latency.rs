@@ -22,11 +22,15 @@ const WARM_UP: u64 = 50;
 /// How long a record may take.
 const LIMIT: Duration = Duration::from_secs(60);
 
+/// By this fraction the writer's rate may differ from the intended one.
+const RATE_TOLERANCE: f64 = 0.03;
+
 /// Sorted times.
 pub(crate) struct Latency {
     times: Vec<Duration>,
     /// Rows per second that the writer achieved.
     pub(crate) rate: f64,
+    intended_rate: u64,
 }
 
 /// Rows per second, and how many are written before and during the measurement.
@@ -40,6 +44,17 @@ pub(crate) struct Pace {
 impl Latency {
     pub(crate) fn samples(&self) -> usize {
         self.times.len()
+    }
+
+    /// A warning if the writer fell behind, or was catching up: the times then belong to another load.
+    pub(crate) fn missed_rate(&self) -> Option<String> {
+        let error = self.rate / self.intended_rate as f64 - 1.0;
+        (error.abs() > RATE_TOLERANCE).then(|| {
+            format!(
+                "the writer missed its rate, with {:.0} instead of {} events/s",
+                self.rate, self.intended_rate
+            )
+        })
     }
 
     /// The time that `share` of the samples do not exceed.
@@ -156,7 +171,15 @@ pub(crate) fn follow(
             .map(|(written, read)| *read - *written)
             .collect();
         times.sort();
-        Latency { times, rate }
+        let latency = Latency {
+            times,
+            rate,
+            intended_rate: pace.rate,
+        };
+        if let Some(warning) = latency.missed_rate() {
+            println!("WARNING: in the next result, {warning}");
+        }
+        latency
     })
 }
 

@@ -41,6 +41,7 @@ impl Results {
             rate: run(|run| run.rate),
             whole_rate: run(|run| run.whole_rate),
             cpu_per_million: run(|run| run.cpu_per_million),
+            client_cpu_per_million: run(|run| run.client_cpu_per_million),
             broker_cpu_per_million: run(|run| run.broker_cpu_per_million),
             first: Duration::from_secs_f64(run(|run| run.first.as_secs_f64())),
             peak: run(|run| run.peak as f64) as u64,
@@ -56,6 +57,12 @@ impl Results {
 pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     figures[(figures.len() - 1) / 2].midpoint(figures[figures.len() / 2])
+}
+
+pub(crate) fn median_and_range(figures: &[f64]) -> String {
+    let least = figures.iter().copied().fold(f64::INFINITY, f64::min);
+    let most = figures.iter().copied().fold(f64::NEG_INFINITY, f64::max);
+    format!("{:.2} ({least:.2} to {most:.2})", median(figures.to_vec()))
 }
 
 pub(crate) fn machine() {
@@ -128,7 +135,7 @@ pub(crate) fn table(results: &Results, debezium: Option<Run>) {
     let kept = results.median(|round| round.exactly.rate / round.at_least.rate);
     println!("exactly once against at least once: {kept:.2} of the events/s");
     if let Some(debezium) = debezium {
-        contender("Debezium, tuned", &debezium, debezium.rate / batched);
+        contender("Debezium, one cold run", &debezium, debezium.rate / batched);
         println!(
             "walpost against Debezium: {:.1} times the events/s, {:.1} times the events per CPU \
              second, {:.0} times less memory",
@@ -143,10 +150,7 @@ pub(crate) fn table(results: &Results, debezium: Option<Run>) {
 pub(crate) fn against_baseline(pairs: &[(Run, Run)]) {
     let ratio = |figure: fn(&Run) -> f64| {
         let ratio = |(ours, theirs): &(Run, Run)| figure(ours) / figure(theirs);
-        let mut ratios: Vec<f64> = pairs.iter().map(ratio).collect();
-        ratios.sort_by(f64::total_cmp);
-        let (least, most) = (ratios[0], ratios[ratios.len() - 1]);
-        format!("{:.2} ({least:.2} to {most:.2})", median(ratios))
+        median_and_range(&Vec::from_iter(pairs.iter().map(ratio)))
     };
     println!(
         "against the baseline: {} of its events/s, {} of its CPU time",

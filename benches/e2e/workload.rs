@@ -95,6 +95,17 @@ pub(crate) const CHANGES_WITH_SCHEMAS: Workload = Workload {
     ..CHANGES
 };
 
+pub(crate) const COMPRESSED_CHANGES: Workload = Workload {
+    name: "change events with schemas and lz4",
+    properties: &[
+        CHANGE_EVENTS,
+        JSON_KEY,
+        JSON,
+        ("producer.override.compression.type", "lz4"),
+    ],
+    ..CHANGES
+};
+
 pub(crate) const CHANGE_SNAPSHOT: Workload = Workload {
     name: "snapshot of change events",
     properties: &[

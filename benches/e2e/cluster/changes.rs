@@ -1,22 +1,18 @@
 //! Change events: backlogs and initial snapshots, and what the mode costs the outbox path.
 
-use std::time::Instant;
-
 use super::debezium::Debezium;
-use super::results::{DEBEZIUM, OUTBOX, Results, WALPOST, build_name};
-use super::throughput::{PER_TRANSACTION, figures};
-use crate::audit::{self, Lookup};
-use crate::backlog::{Backlog, Delivery, PARTITIONS, Setup, Stage};
-use crate::contender::{self, Run, Watch};
+use super::results::{OUTBOX, Results, WALPOST, build_name};
+use super::throughput::{PER_TRANSACTION, Route, drain, figures};
+use super::turns::turns;
+use crate::audit::Lookup;
+use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
+use crate::contender;
 use crate::counts;
 use crate::options::Options;
 use crate::support::random;
-use crate::workload::{CHANGE_SNAPSHOT, CHANGES, CHANGES_WITH_SCHEMAS, PLAIN, Workload};
+use crate::workload::{CHANGE_SNAPSHOT, CHANGES, PLAIN, Workload};
 
 const EVENTS: u64 = 200_000;
-
-/// Debezium's first run compiles its code paths, and warms up the broker.
-const DEBEZIUM_RUNS: [&str; 2] = ["Debezium, warm-up", DEBEZIUM];
 
 /// Inserts and updates, and then as many inserts through the outbox router.
 pub(super) fn backlog(
@@ -26,7 +22,7 @@ pub(super) fn backlog(
     results: &mut Results,
 ) {
     let events = options.rows(EVENTS);
-    drain_changes(stage, options, debezium, (&CHANGES, events), results);
+    drain_changes(stage, options, debezium, (&CHANGES, Route::LOCAL), results);
     let outbox = Backlog::write(
         stage,
         &PLAIN,
@@ -41,35 +37,30 @@ pub(super) fn backlog(
     }
 }
 
-/// Half as many events, because each is several times as large.
-pub(super) fn with_schemas(
+/// A backlog whose first half inserts rows, and whose second half updates them.
+pub(super) fn drain_changes(
     stage: &Stage,
     options: &Options,
-    debezium: Option<&mut Debezium<'_>>,
+    mut debezium: Option<&mut Debezium<'_>>,
+    (workload, route): (&Workload, Route),
     results: &mut Results,
 ) {
-    let load = (&CHANGES_WITH_SCHEMAS, options.rows(EVENTS) / 2);
-    drain_changes(stage, options, debezium, load, results);
-}
-
-fn drain_changes(
-    stage: &Stage,
-    options: &Options,
-    debezium: Option<&mut Debezium<'_>>,
-    (workload, events): (&Workload, u64),
-    results: &mut Results,
-) {
-    let slots = DEBEZIUM_RUNS.len() + options.rounds;
+    let turns = turns(options, debezium.is_some());
+    // A distant partition takes about a tenth of the rate.
+    let divisor = if route.round_trip_ms > 0 { 5 } else { 1 };
+    let events = options.rows(EVENTS) / divisor;
     let backlog = Backlog::write_with_updates(
         stage,
         workload,
         (events, events / 2),
         PER_TRANSACTION,
-        PARTITIONS,
-        slots,
+        route.partitions,
+        turns.len(),
     );
-    let slots = Vec::from_iter((0..slots).map(|index| backlog.slot(index).to_owned()));
-    compare(&backlog, &slots, debezium, results);
+    for (index, turn) in turns.into_iter().enumerate() {
+        let slot = backlog.slot(index);
+        drain(&backlog, slot, route.setup(), turn, &mut debezium, results);
+    }
 }
 
 /// The table that an initial or an incremental snapshot reads. No slot has its rows.
@@ -87,52 +78,23 @@ pub(super) fn snapshot_table(stage: &Stage, rows: u64) -> Backlog<'_> {
 pub(super) fn snapshot(
     stage: &Stage,
     options: &Options,
-    debezium: Option<&mut Debezium<'_>>,
+    mut debezium: Option<&mut Debezium<'_>>,
     results: &mut Results,
 ) {
-    let rows = options.rows(EVENTS);
-    let table = snapshot_table(stage, rows);
-    // A connector takes a snapshot when it creates its slot.
-    let runs = 0..DEBEZIUM_RUNS.len() + options.rounds;
-    let slots = Vec::from_iter(runs.map(|_| random::name("slot")));
-    let unused = if debezium.is_some() {
-        0
-    } else {
-        DEBEZIUM_RUNS.len()
-    };
-    compare(&table, &slots, debezium, results);
-    slots[unused..]
-        .iter()
-        .for_each(|slot| stage.drop_slot(slot));
-}
-
-/// Runs Debezium on the first slots, and walpost on the others.
-fn compare(
-    backlog: &Backlog<'_>,
-    slots: &[String],
-    debezium: Option<&mut Debezium<'_>>,
-    results: &mut Results,
-) {
-    if let Some(debezium) = debezium {
-        for (name, slot) in DEBEZIUM_RUNS.into_iter().zip(slots) {
-            results.add(name, &figures(run_debezium(debezium, backlog, slot)));
-        }
+    let table = snapshot_table(stage, options.rows(EVENTS));
+    for turn in turns(options, debezium.is_some()) {
+        // A connector takes a snapshot when it creates its slot.
+        let slot = random::name("slot");
+        drain(
+            &table,
+            &slot,
+            Setup::default(),
+            turn,
+            &mut debezium,
+            results,
+        );
+        stage.drop_slot(&slot);
     }
-    for slot in &slots[DEBEZIUM_RUNS.len()..] {
-        let run = contender::walpost(backlog, slot, Setup::default());
-        results.add(WALPOST, &figures(run));
-    }
-}
-
-fn run_debezium(debezium: &mut Debezium<'_>, backlog: &Backlog<'_>, slot: &str) -> Run {
-    let (prefix, topic) = backlog.topic("debezium");
-    let (worker, connector) = backlog.stage.files(backlog.workload, slot, &prefix);
-    let files = (worker, contender::for_throughput(connector));
-    let watch = Watch::new(backlog, &topic);
-    let follow = |pid| watch.follow(pid, Instant::now(), || ());
-    let run = debezium.run(Delivery::AtLeastOnce, files, follow);
-    audit::records(backlog, &topic);
-    run
 }
 
 /// Ten times the rows, as a backlog and as a snapshot. The records are only counted.

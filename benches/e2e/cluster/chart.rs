@@ -23,9 +23,14 @@ pub(crate) fn draw(file: &Path) {
     let (mut body, mut y) = (String::new(), 30);
     for row in &rows {
         y += 30;
+        let warning = if row.warnings.is_empty() {
+            ""
+        } else {
+            " (a run missed this rate)"
+        };
         writeln!(
             body,
-            r#"<text x="16" y="{y}" font-weight="bold">{}</text>"#,
+            r#"<text x="16" y="{y}" font-weight="bold">{}{warning}</text>"#,
             row.title
         )
         .unwrap();

@@ -4,8 +4,9 @@ use std::time::Instant;
 
 use super::changes::snapshot_table;
 use super::debezium::Debezium;
-use super::results::{DEBEZIUM, Results, WALPOST};
+use super::results::{Results, WALPOST};
 use super::throughput::figures;
+use super::turns::{Contender, turns};
 use crate::audit::{self, Lookup};
 use crate::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
 use crate::contender::{self, Run, Watch};
@@ -54,11 +55,26 @@ fn signaled_slot(stage: &Stage) -> String {
 }
 
 /// Returns the run and its topic.
-fn run_walpost(table: &Backlog<'_>, chunk: u32) -> (Run, String) {
+fn run_walpost(table: &Backlog<'_>, chunk: u32, setup: Setup) -> (Run, String) {
     let (stage, (prefix, topic)) = (table.stage, table.topic("walpost"));
     let slot = signaled_slot(stage);
-    let start = || stage.start(files(stage, &slot, &prefix, chunk), Setup::default());
+    let start = || stage.start(files(stage, &slot, &prefix, chunk), setup);
     let run = contender::drain(table, &slot, &topic, start);
+    stage.drop_slot(&slot);
+    (run, topic)
+}
+
+/// Returns the run and its topic.
+fn run_debezium(debezium: &mut Debezium<'_>, table: &Backlog<'_>, chunk: u32) -> (Run, String) {
+    let (stage, (prefix, topic)) = (table.stage, table.topic("debezium"));
+    let slot = signaled_slot(stage);
+    // Debezium publishes the signals and its watermarks.
+    (stage.scene.kafka).create_topic(&format!("{prefix}.public.signals"), 1, &[]);
+    let (worker, connector) = files(stage, &slot, &prefix, chunk);
+    let files = (worker, contender::for_throughput(connector));
+    let watch = Watch::new(table, &topic);
+    let follow = |pid| watch.follow(pid, Instant::now(), || ());
+    let run = debezium.run(Delivery::AtLeastOnce, files, follow);
     stage.drop_slot(&slot);
     (run, topic)
 }
@@ -66,34 +82,18 @@ fn run_walpost(table: &Backlog<'_>, chunk: u32) -> (Run, String) {
 pub(super) fn rate(
     stage: &Stage,
     options: &Options,
-    debezium: Option<&mut Debezium<'_>>,
+    mut debezium: Option<&mut Debezium<'_>>,
     chunk: u32,
     results: &mut Results,
 ) {
     let table = prepare(stage, options.rows(ROWS));
-    if let Some(debezium) = debezium {
-        for name in ["Debezium, warm-up", DEBEZIUM] {
-            let (slot, (prefix, topic)) = (signaled_slot(stage), table.topic("debezium"));
-            // Debezium publishes the signals and its watermarks.
-            (stage.scene.kafka).create_topic(&format!("{prefix}.public.signals"), 1, &[]);
-            let (worker, connector) = files(stage, &slot, &prefix, chunk);
-            let (files, watch) = (
-                (worker, contender::for_throughput(connector)),
-                Watch::new(&table, &topic),
-            );
-            let follow = |pid| watch.follow(pid, Instant::now(), || ());
-            results.add(
-                name,
-                &figures(debezium.run(Delivery::AtLeastOnce, files, follow)),
-            );
-            audit::records(&table, &topic);
-            stage.drop_slot(&slot);
-        }
-    }
-    for _ in 0..options.rounds {
-        let (run, topic) = run_walpost(&table, chunk);
+    for turn in turns(options, debezium.is_some()) {
+        let (run, topic) = match (turn.contender, &mut debezium) {
+            (Contender::Debezium, Some(debezium)) => run_debezium(debezium, &table, chunk),
+            _ => run_walpost(&table, chunk, turn.setup(Setup::default())),
+        };
         audit::records(&table, &topic);
-        results.add(WALPOST, &figures(run));
+        results.add(&turn.name(), &figures(run));
     }
 }
 
@@ -106,7 +106,7 @@ pub(super) fn memory(stage: &Stage, options: &Options, results: &mut Results) {
     ] {
         let table = prepare(stage, rows);
         stage.connect().batch_execute(change).unwrap();
-        let (run, topic) = run_walpost(&table, TUNED_CHUNK);
+        let (run, topic) = run_walpost(&table, TUNED_CHUNK, Setup::default());
         results.add(WALPOST, &[(figure, run.peak as f64 / 1e6)]);
         stage.scene.kafka.delete_topic(&topic);
     }
@@ -154,15 +154,7 @@ pub(super) fn latency(stage: &Stage, options: &Options, results: &mut Results) {
         });
         let ends = Lookup::new(&kafka.bootstrap()).end_offsets(&rows, PARTITIONS);
         let rate = ends.iter().sum::<i64>() as f64 / began.elapsed().as_secs_f64();
-        let ms = |share| latency.at(share).as_secs_f64() * 1e3;
-        results.add(
-            WALPOST,
-            &[
-                ("p50_ms", ms(0.5)),
-                ("p99_ms", ms(0.99)),
-                ("snapshot_rows_per_s", rate),
-            ],
-        );
+        results.add_latency(WALPOST, &latency, &[("snapshot_rows_per_s", rate)]);
         walpost.stop();
         stage.drop_slot(&slot);
         kafka.delete_topic(&rows);

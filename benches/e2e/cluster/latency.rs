@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::bound;
 use super::debezium::Debezium;
-use super::results::{BARE, DEBEZIUM, Results, build_name};
+use super::results::{BARE, Results};
+use super::turns::{Contender, Turn, turns};
 use crate::audit;
 use crate::backlog::{Delivery, Setup, Stage};
 use crate::latency::{self, Latency, Pace};
@@ -81,30 +82,26 @@ pub(super) fn compare(
     let replicated = (load.brokers > 1).then(|| Stage::with_brokers(options, load.brokers));
     let stage = replicated.as_ref().unwrap_or(stage);
     let row = Row::new(stage, load, options);
-    // A JVM compiles the paths of each kind of load anew, and new brokers all of theirs.
-    let warm_up = SETTLE.max(options.warm_up / 3);
+    // A transaction includes the offset, so the worker's topics must be in the same cluster.
+    let needs_own_worker = replicated.is_some() && load.setup.delivery == Delivery::ExactlyOnce;
+    let has_debezium = debezium.is_some();
+    let mut own_worker = Debezium::new(stage);
+    let run_all = |debezium: &mut Debezium<'_>, results: &mut Results| {
+        for turn in turns(options, has_debezium) {
+            match turn.contender {
+                Contender::Debezium => row.debezium(debezium, turn, results),
+                Contender::Walpost | Contender::Baseline => row.walpost(turn, results),
+            }
+        }
+    };
+    match debezium.filter(|_| !needs_own_worker) {
+        Some(shared_worker) => run_all(shared_worker, results),
+        None => run_all(&mut own_worker, results),
+    }
     if !load.setup.secure && !load.has_change_events {
-        let warm_up = warm_up * load.brokers as u32;
-        let measure = |send: &mut dyn FnMut(u64)| row.measure(warm_up, send);
+        let measure = |send: &mut dyn FnMut(u64)| row.measure(SETTLE, send);
         let latency = bound::with(&stage.bootstrap(load.setup), load, &row.topics, measure);
-        results.add(BARE, &figures(&latency));
-    }
-    match debezium {
-        // A transaction includes the offset, so the worker's topics must be in the same cluster.
-        Some(_) if replicated.is_some() && load.setup.delivery == Delivery::ExactlyOnce => {
-            row.debezium(&mut Debezium::new(stage), warm_up, results);
-        }
-        Some(debezium) => row.debezium(debezium, warm_up, results),
-        None => {}
-    }
-    // Several rounds, because one stall of a shared machine decides a round's p99.
-    for round in 0..options.rounds {
-        // The baseline may predate change events.
-        if load.has_change_events {
-            row.walpost(false, results);
-        } else {
-            options.paired(round, |baseline| row.walpost(baseline, results));
-        }
+        results.add_latency(BARE, &latency, &[]);
     }
 }
 
@@ -135,31 +132,35 @@ impl<'a> Row<'a> {
         }
     }
 
-    fn debezium(&self, debezium: &mut Debezium<'_>, warm_up: Duration, results: &mut Results) {
+    /// How long the load runs before `turn` is measured.
+    fn unmeasured(&self, turn: Turn) -> Duration {
+        if turn.is_warm_up {
+            // Each new broker has a JVM of its own to warm up.
+            SETTLE.max(self.options.warm_up / 3) * self.load.brokers as u32
+        } else {
+            SETTLE
+        }
+    }
+
+    fn debezium(&self, debezium: &mut Debezium<'_>, turn: Turn, results: &mut Results) {
         let (slot, setup) = (self.stage.create_slot(), self.load.setup);
         let (worker, connector) =
             self.stage
                 .files_for(self.load.workload(), &slot, &self.prefix, setup);
-        let files = (worker, connector.set("poll.interval.ms", "5"));
-        let mut warm_up = if debezium.is_running(setup.delivery) {
-            warm_up
+        let files = (worker, connector.named(&slot).set("poll.interval.ms", "5"));
+        let unmeasured = if debezium.is_running(setup.delivery) {
+            self.unmeasured(turn)
         } else {
-            warm_up * 3
+            self.unmeasured(turn).max(self.options.warm_up)
         };
         debezium.run(setup.delivery, files, |pid| {
-            for _ in 0..self.options.rounds {
-                results.add(DEBEZIUM, &self.commit(warm_up, pid));
-                warm_up = Duration::from_secs(1);
-            }
+            self.commit(turn, unmeasured, pid, results);
         });
         self.stage.drop_slot(&slot);
     }
 
-    fn walpost(&self, baseline: bool, results: &mut Results) {
-        let setup = Setup {
-            baseline,
-            ..self.load.setup
-        };
+    fn walpost(&self, turn: Turn, results: &mut Results) {
+        let setup = turn.setup(self.load.setup);
         let slot = self.stage.create_slot();
         let (worker, connector) =
             self.stage
@@ -171,13 +172,13 @@ impl<'a> Row<'a> {
             walpost.allow("a TRUNCATE of");
         }
         walpost.wait_streaming();
-        results.add(build_name(baseline), &self.commit(SETTLE, walpost.pid()));
+        self.commit(turn, self.unmeasured(turn), walpost.pid(), results);
         walpost.stop();
         self.stage.drop_slot(&slot);
     }
 
     /// Commits one row per transaction while process `pid` publishes them.
-    fn commit(&self, warm_up: Duration, pid: u32) -> Vec<(&'static str, f64)> {
+    fn commit(&self, turn: Turn, warm_up: Duration, pid: u32, results: &mut Results) {
         let mut client = self.stage.connect();
         let insert = workload::spread_insert(self.topics.len());
         // Every contender gets the same ids.
@@ -197,12 +198,11 @@ impl<'a> Row<'a> {
             client.execute(statement, &[&n.cast_signed()]).unwrap();
         });
         let busy = (usage::cpu(pid) - cpu).div_duration_f64(began.elapsed());
-        let mut figures = figures(&latency);
-        figures.extend([
+        let usage = [
             ("cpu_percent", busy * 100.0),
             ("peak_mb", usage::peak_memory(pid) as f64 / 1e6),
-        ]);
-        figures
+        ];
+        results.add_latency(&turn.name(), &latency, &usage);
     }
 
     fn measure(&self, warm_up: Duration, write: &mut dyn FnMut(u64)) -> Latency {
@@ -219,13 +219,4 @@ impl<'a> Row<'a> {
             began
         })
     }
-}
-
-fn figures(latency: &Latency) -> Vec<(&'static str, f64)> {
-    let ms = |share| latency.at(share).as_secs_f64() * 1e3;
-    vec![
-        ("p50_ms", ms(0.5)),
-        ("p99_ms", ms(0.99)),
-        ("events_per_s", latency.rate),
-    ]
 }

@@ -9,6 +9,7 @@ mod incremental;
 mod latency;
 mod results;
 mod throughput;
+mod turns;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
@@ -16,21 +17,24 @@ use std::time::Instant;
 use crate::backlog::{Delivery, Setup, Stage};
 use crate::options::Options;
 use crate::report;
+use crate::workload::{CHANGES_WITH_SCHEMAS, COMPRESSED_CHANGES, Workload};
 use debezium::Debezium;
 use latency::Load;
 use results::Results;
+use throughput::Route;
 
 pub(crate) use chart::draw;
 
 enum Kind {
     Latency(Load),
-    /// A backlog into 96 partitions at this round trip, against loopback.
-    Backlog(u64),
+    /// A backlog over a network, against loopback.
+    Backlog(Route),
     /// A backlog into this many partitions, against the ceiling.
     Loopback(i32),
     Idle,
     ChangeBacklog,
-    ChangeSchemas,
+    /// A backlog of change events in another format.
+    ChangeFormat(&'static Workload, Route),
     ChangeSnapshot,
     ChangeMemory,
     OutboxCounts,
@@ -65,8 +69,9 @@ fn rows() -> Vec<(&'static str, Kind)> {
     vec![
         ("loopback-1", Loopback(1)),
         ("loopback-6", Loopback(6)),
-        ("backlog-5ms", Backlog(5)),
-        ("backlog-30ms", Backlog(30)),
+        ("backlog-5ms", Backlog(Route::new(5, 96))),
+        ("backlog-30ms", Backlog(Route::new(30, 96))),
+        ("backlog-distant", Backlog(Route::DISTANT_PARTITION)),
         ("5ms", Latency(load(5, 96, 500))),
         ("5ms-3000", Latency(load(5, 96, 3000))),
         ("0ms", Latency(load(0, 96, 500))),
@@ -107,7 +112,18 @@ pub(crate) fn measure_changes(stage: &Stage, options: &Options) {
         ("changes-backlog", Kind::ChangeBacklog),
         ("changes-snapshot", Kind::ChangeSnapshot),
         ("changes-5ms", Kind::Latency(latency)),
-        ("changes-schemas", Kind::ChangeSchemas),
+        (
+            "changes-schemas",
+            Kind::ChangeFormat(&CHANGES_WITH_SCHEMAS, Route::LOCAL),
+        ),
+        (
+            "changes-lz4",
+            Kind::ChangeFormat(&COMPRESSED_CHANGES, Route::LOCAL),
+        ),
+        (
+            "changes-distant",
+            Kind::ChangeFormat(&CHANGES_WITH_SCHEMAS, Route::DISTANT_PARTITION),
+        ),
         ("outbox-counts", Kind::OutboxCounts),
         // Last, because the kernel is still writing its gigabytes afterwards.
         ("changes-memory", Kind::ChangeMemory),
@@ -167,15 +183,19 @@ fn measure_rows(
                 Kind::Latency(load) => {
                     latency::compare(stage, options, debezium, load, &mut results)
                 }
-                Kind::Backlog(ms) => {
-                    throughput::delayed(stage, options, debezium, ms, &mut results)
+                Kind::Backlog(route) => {
+                    throughput::delayed(stage, options, debezium, route, &mut results)
                 }
                 Kind::Loopback(count) => throughput::loopback(stage, options, count, &mut results),
                 Kind::Idle => throughput::idle(stage, options, &mut results),
                 Kind::ChangeBacklog => changes::backlog(stage, options, debezium, &mut results),
-                Kind::ChangeSchemas => {
-                    changes::with_schemas(stage, options, debezium, &mut results)
-                }
+                Kind::ChangeFormat(workload, route) => changes::drain_changes(
+                    stage,
+                    options,
+                    debezium,
+                    (workload, route),
+                    &mut results,
+                ),
                 Kind::ChangeSnapshot => changes::snapshot(stage, options, debezium, &mut results),
                 Kind::ChangeMemory => changes::memory(stage, options, &mut results),
                 Kind::IncrementalRate(chunk) => {
@@ -198,11 +218,11 @@ impl Kind {
     fn title(&self) -> String {
         match self {
             Kind::Latency(load) => load.to_string(),
-            Kind::Backlog(ms) => format!("backlog, {ms} ms round trip, 96 partitions"),
+            Kind::Backlog(route) => format!("backlog, {route}"),
             Kind::Loopback(count) => format!("backlog, loopback, {count}-partition topic"),
             Kind::Idle => "an idle connector after a burst".to_owned(),
             Kind::ChangeBacklog => "change events, backlog of inserts and updates".to_owned(),
-            Kind::ChangeSchemas => "change events, backlog with schemas".to_owned(),
+            Kind::ChangeFormat(workload, route) => format!("{}, backlog, {route}", workload.name),
             Kind::ChangeSnapshot => "change events, initial snapshot".to_owned(),
             Kind::ChangeMemory => "change events, ten times the rows".to_owned(),
             Kind::IncrementalRate(chunk) => format!("incremental snapshot, chunks of {chunk} rows"),

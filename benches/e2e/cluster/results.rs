@@ -5,7 +5,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::median;
+use crate::latency::Latency;
+use crate::report::{median, median_and_range};
 
 pub(super) const WALPOST: &str = "walpost";
 pub(super) const DEBEZIUM: &str = "Debezium";
@@ -27,7 +28,14 @@ enum Bound {
 use Bound::{AtLeast, AtMost};
 
 const LOOPBACKS: &[&str] = &["loopback-1", "loopback-6"];
-const BACKLOGS: &[&str] = &["loopback-1", "loopback-6", "backlog-5ms"];
+const BACKLOGS: &[&str] = &[
+    "loopback-1",
+    "loopback-6",
+    "backlog-5ms",
+    "backlog-distant",
+    "changes-backlog",
+    "changes-distant",
+];
 const LATENCIES: &[&str] = &["5ms", "5ms-3000", "exactly-once", "3-brokers"];
 const CHANGES: &[&str] = &[
     "changes-backlog",
@@ -40,7 +48,7 @@ const INCREMENTAL: &[&str] = &["incremental-default", "incremental-tuned"];
 /// Rows, walpost's figure, the contender whose figure divides it, and the bound.
 const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     (&["5ms", "5ms-3000"], "p50_ms", Some(DEBEZIUM), AtMost(1.0)),
-    (&["5ms", "5ms-3000"], "p99_ms", Some(DEBEZIUM), AtMost(1.5)),
+    (&["5ms", "5ms-3000"], "p99_ms", Some(DEBEZIUM), AtMost(1.0)),
     (&["3-brokers"], "p50_ms", Some(DEBEZIUM), AtMost(1.5)),
     (&["exactly-once"], "p50_ms", Some(DEBEZIUM), AtMost(2.0)),
     (LATENCIES, "p50_ms", Some(BASELINE), AtMost(1.05)),
@@ -68,10 +76,16 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     (&["5ms-3000", "backlog-5ms"], "peak_mb", None, AtMost(80.0)),
     (&["idle"], "sockets", Some(BASELINE), AtMost(1.0)),
     (
-        &["changes-backlog"],
+        &["changes-backlog", "changes-schemas"],
         "events_per_s",
         Some(DEBEZIUM),
         AtLeast(2.0),
+    ),
+    (
+        &["changes-schemas"],
+        "client_cpu_us_per_event",
+        None,
+        AtMost(6.0),
     ),
     (
         &["changes-backlog"],
@@ -124,6 +138,9 @@ pub(super) struct Results {
     /// By contender and figure, one value per round.
     figures: BTreeMap<String, BTreeMap<String, Vec<f64>>>,
     targets: Vec<Verdict>,
+    /// Runs whose figures do not belong to the load in the title.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -140,6 +157,7 @@ impl Results {
             title,
             figures: BTreeMap::new(),
             targets: Vec::new(),
+            warnings: Vec::new(),
         }
     }
 
@@ -161,32 +179,82 @@ impl Results {
         println!();
     }
 
-    pub(super) fn median(&self, contender: &str, figure: &str) -> Option<f64> {
-        Some(median(self.figures.get(contender)?.get(figure)?.clone()))
+    /// Adds the percentiles of a run and its `other` figures.
+    pub(super) fn add_latency(
+        &mut self,
+        contender: &str,
+        latency: &Latency,
+        other: &[(&str, f64)],
+    ) {
+        let ms = |share| latency.at(share).as_secs_f64() * 1e3;
+        let own = [
+            ("p50_ms", ms(0.5)),
+            ("p99_ms", ms(0.99)),
+            ("events_per_s", latency.rate),
+        ];
+        self.add(contender, &[&own, other].concat());
+        if let Some(warning) = latency.missed_rate() {
+            self.warnings.push(format!("{contender}: {warning}"));
+        }
     }
 
-    /// Prints the targets and replaces this row in `file`.
+    fn rounds(&self, contender: &str, figure: &str) -> Option<&[f64]> {
+        Some(self.figures.get(contender)?.get(figure)?)
+    }
+
+    pub(super) fn median(&self, contender: &str, figure: &str) -> Option<f64> {
+        Some(median(self.rounds(contender, figure)?.to_vec()))
+    }
+
+    /// walpost's figure in each round, divided by that of `other` in the same round.
+    fn ratios(&self, figure: &str, other: Option<&str>) -> Option<Vec<f64>> {
+        let ours = self.rounds(WALPOST, figure)?;
+        let Some(other) = other else {
+            return Some(ours.to_vec());
+        };
+        let pairs = ours.iter().zip(self.rounds(other, figure)?);
+        Some(
+            pairs
+                .map(|(ours, theirs)| ours / theirs.max(0.001))
+                .collect(),
+        )
+    }
+
+    fn print_medians(&self) {
+        for (contender, figures) in &self.figures {
+            let repeated = figures.iter().filter(|(_, rounds)| rounds.len() > 1);
+            for (figure, rounds) in repeated {
+                println!("{contender:<22}  {figure} {}", median_and_range(rounds));
+            }
+        }
+    }
+
+    /// Prints the medians and targets, and replaces this row in `file`.
     pub(super) fn finish(mut self, file: &Path) {
+        self.print_medians();
         for (rows, figure, other, bound) in TARGETS {
             if !rows.contains(&self.name.as_str()) {
                 continue;
             }
             let ratio = other.map_or((*figure).to_owned(), |other| format!("{figure} / {other}"));
-            let divisor = other.map_or(Some(1.0), |other| self.median(other, figure));
-            let Some((ours, divisor)) = self.median(WALPOST, figure).zip(divisor) else {
+            let Some(ratios) = self.ratios(figure, *other) else {
                 println!("target {ratio}: not measured");
                 continue;
             };
-            let value = rounded(ours / divisor.max(0.001));
+            let range = median_and_range(&ratios);
+            let value = rounded(median(ratios));
             let (target, met) = match bound {
                 AtMost(most) => (format!("{ratio} <= {most}"), value <= *most),
                 AtLeast(least) => (format!("{ratio} >= {least}"), value >= *least),
             };
             println!(
-                "target {target}: {value:.3}, {}",
+                "target {target}: {range}, {}",
                 if met { "met" } else { "MISSED" }
             );
             self.targets.push(Verdict { target, value, met });
+        }
+        for warning in &self.warnings {
+            println!("WARNING: {warning}");
         }
         let mut rows = Self::load(file);
         match rows.iter_mut().find(|row| row.name == self.name) {

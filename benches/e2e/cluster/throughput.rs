@@ -1,13 +1,13 @@
 //! Backlogs, and what a connector keeps after one.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use super::debezium::Debezium;
-use super::results::{
-    BASELINE, CEILING, DEBEZIUM, LOADED_CEILING, LOOPBACK, Results, WALPOST, build_name,
-};
+use super::results::{BASELINE, CEILING, LOADED_CEILING, LOOPBACK, Results, WALPOST, build_name};
+use super::turns::{Contender, Turn, turns};
 use crate::audit;
-use crate::backlog::{Backlog, Setup, Stage};
+use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
 use crate::bare::Bare;
 use crate::ceiling::Gear;
 use crate::contender::{self, Run, Watch};
@@ -22,21 +22,56 @@ pub(super) const PER_TRANSACTION: u64 = 100;
 /// Long enough for the pool to shrink and for tokio's blocking threads to end.
 const IDLE: Duration = Duration::from_secs(14);
 
-fn backlog<'a>(stage: &'a Stage, options: &Options, partitions: i32) -> Backlog<'a> {
-    let (rows, slots) = (options.rows(ROWS), 2 + 3 * options.rounds);
-    Backlog::write(stage, &PLAIN, rows, PER_TRANSACTION, partitions, slots)
+/// Where a backlog goes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Route {
+    pub(super) round_trip_ms: u64,
+    pub(super) partitions: i32,
 }
 
-pub(super) fn figures(run: Run) -> [(&'static str, f64); 3] {
+impl Route {
+    pub(super) const LOCAL: Self = Self::new(0, PARTITIONS);
+    /// One request per round trip limits the rate.
+    pub(super) const DISTANT_PARTITION: Self = Self::new(30, 1);
+
+    pub(super) const fn new(round_trip_ms: u64, partitions: i32) -> Self {
+        Self {
+            round_trip_ms,
+            partitions,
+        }
+    }
+
+    pub(super) fn setup(self) -> Setup {
+        Setup {
+            round_trip_ms: self.round_trip_ms,
+            ..Setup::default()
+        }
+    }
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plural = if self.partitions == 1 { "" } else { "s" };
+        write!(
+            f,
+            "{} ms round trip, {} partition{plural}",
+            self.round_trip_ms, self.partitions
+        )
+    }
+}
+
+pub(super) fn figures(run: Run) -> [(&'static str, f64); 4] {
     [
         ("events_per_s", run.rate),
         ("cpu_us_per_event", run.cpu_per_million),
+        ("client_cpu_us_per_event", run.client_cpu_per_million),
         ("peak_mb", run.peak as f64 / 1e6),
     ]
 }
 
 pub(super) fn loopback(stage: &Stage, options: &Options, partitions: i32, results: &mut Results) {
-    let backlog = backlog(stage, options, partitions);
+    let (rows, slots) = (options.rows(ROWS), 1 + 2 * options.rounds);
+    let backlog = Backlog::write(stage, &PLAIN, rows, PER_TRANSACTION, partitions, slots);
     // The CPU time covers the bare reader and, if it runs, the bare producer.
     let ceiling = || {
         let before = usage::cpu(std::process::id());
@@ -49,61 +84,85 @@ pub(super) fn loopback(stage: &Stage, options: &Options, partitions: i32, result
         Bare::at(&stage.scene.kafka.bootstrap(), None),
         backlog.topic("bare"),
     );
-    for round in 1..=options.rounds {
+    for round in 0..options.rounds {
         results.add(CEILING, &ceiling());
-        let run = drain_with_each_build(&backlog, options, round, Setup::default(), results);
+        let (run, _) = options.paired(round, |baseline| {
+            // The ceiling reads the first slot.
+            let slot = backlog.slot(1 + 2 * round + usize::from(baseline));
+            let setup = Setup {
+                baseline,
+                ..Setup::default()
+            };
+            let run = contender::walpost(&backlog, slot, setup);
+            results.add(build_name(baseline), &figures(run));
+            run
+        });
         results.add(LOADED_CEILING, &bare.loading(&topic, run.rate, ceiling));
     }
 }
 
-/// Returns the run of this build. Round 1 uses slots 3 and 4, and leaves slot 2 to its caller.
-fn drain_with_each_build(
+/// Drains `backlog` from `slot` with the contender of `turn`.
+pub(super) fn drain(
     backlog: &Backlog<'_>,
-    options: &Options,
-    round: usize,
+    slot: &str,
     setup: Setup,
+    turn: Turn,
+    debezium: &mut Option<&mut Debezium<'_>>,
     results: &mut Results,
+) {
+    let run = match (turn.contender, debezium) {
+        (Contender::Debezium, Some(debezium)) => run_debezium(debezium, backlog, slot, setup),
+        _ => contender::walpost(backlog, slot, turn.setup(setup)),
+    };
+    results.add(&turn.name(), &figures(run));
+}
+
+fn run_debezium(
+    debezium: &mut Debezium<'_>,
+    backlog: &Backlog<'_>,
+    slot: &str,
+    setup: Setup,
 ) -> Run {
-    let (run, _) = options.paired(round, |baseline| {
-        let slot = backlog.slot(3 * round + usize::from(baseline));
-        let run = contender::walpost(backlog, slot, Setup { baseline, ..setup });
-        results.add(build_name(baseline), &figures(run));
-        run
-    });
+    let (stage, (prefix, topic)) = (backlog.stage, backlog.topic("debezium"));
+    let (worker, connector) = stage.files_for(backlog.workload, slot, &prefix, setup);
+    let mut connector = contender::for_throughput(connector);
+    if backlog.partitions > PARTITIONS {
+        // Java allocates a whole batch per partition, and blocks when its buffer is used up.
+        connector = connector.set("producer.override.batch.size", "131072");
+    }
+    let watch = Watch::new(backlog, &topic);
+    let follow = |pid| watch.follow(pid, Instant::now(), || ());
+    let run = debezium.run(setup.delivery, (worker, connector), follow);
+    audit::records(backlog, &topic);
+    stage.scene.kafka.delete_topic(&topic);
     run
 }
 
 pub(super) fn delayed(
     stage: &Stage,
     options: &Options,
-    debezium: Option<&mut Debezium<'_>>,
-    round_trip_ms: u64,
+    mut debezium: Option<&mut Debezium<'_>>,
+    route: Route,
     results: &mut Results,
 ) {
-    let backlog = backlog(stage, options, 96);
-    let setup = Setup {
-        round_trip_ms,
-        ..Setup::default()
-    };
-    for round in 1..=options.rounds {
-        let run = contender::walpost(&backlog, backlog.slot(3 * round - 1), Setup::default());
-        results.add(LOOPBACK, &figures(run));
-        drain_with_each_build(&backlog, options, round, setup, results);
-    }
-    let Some(debezium) = debezium else { return };
-    for (slot, name) in ["Debezium, warm-up", DEBEZIUM].into_iter().enumerate() {
-        let (prefix, topic) = backlog.topic("debezium");
-        let (worker, connector) = stage.files_for(&PLAIN, backlog.slot(slot), &prefix, setup);
-        // Java allocates a whole batch per partition, and blocks when its buffer is used up.
-        let connector =
-            contender::for_throughput(connector).set("producer.override.batch.size", "131072");
-        let watch = Watch::new(&backlog, &topic);
-        let follow = |pid| watch.follow(pid, Instant::now(), || ());
-        results.add(
-            name,
-            &figures(debezium.run(setup.delivery, (worker, connector), follow)),
-        );
-        audit::records(&backlog, &topic);
+    let turns = turns(options, debezium.is_some());
+    let (rows, slots) = (options.rows(ROWS), turns.len() + options.rounds);
+    let backlog = Backlog::write(
+        stage,
+        &PLAIN,
+        rows,
+        PER_TRANSACTION,
+        route.partitions,
+        slots,
+    );
+    let mut slots = (0..slots).map(|index| backlog.slot(index));
+    for turn in turns {
+        let slot = slots.next().unwrap();
+        drain(&backlog, slot, route.setup(), turn, &mut debezium, results);
+        if turn.name() == WALPOST {
+            let run = contender::walpost(&backlog, slots.next().unwrap(), Setup::default());
+            results.add(LOOPBACK, &figures(run));
+        }
     }
 }
 
