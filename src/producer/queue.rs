@@ -30,9 +30,13 @@ const BATCH_BYTES: usize = 3 << 20;
 const HANDOVER_TIME: Duration = Duration::from_micros(850);
 const RECORDS_PER_CLOCK_CHECK: usize = 32;
 
-/// A partition that has had waiting records for this long gets several requests at once, although
-/// librdkafka busy-polls until it has sent the last.
+/// A partition that has had waiting records for this long gets several requests' worth of small records at
+/// once, although librdkafka sends one request at a time and busy-polls until it has sent the last.
 const BEHIND_AFTER: Duration = Duration::from_millis(50);
+
+/// Records below this average size cannot fill a request within [`HANDOVER_TIME`], which would halve the
+/// throughput of a distant partition. Larger records can, so for them the busy-polling gains nothing.
+const SMALL_RECORD_BYTES: usize = 1024;
 
 /// How long after an acknowledgement the broker is assumed to remember the producer id.
 const PRODUCER_ID_KNOWN_FOR: Duration = Duration::from_secs(1);
@@ -84,9 +88,10 @@ struct BatchLimits {
 impl BatchLimits {
     /// Whether the `next` record may join a batch that already has one.
     fn admit(&self, batch: &Batch, next: &Tracking) -> bool {
-        let may_span_requests = self.is_behind && !self.is_one_request;
+        let may_busy_poll = self.is_behind && batch.bytes < batch.records * SMALL_RECORD_BYTES;
+        let may_span_requests = may_busy_poll && !self.is_one_request;
         let wire_bytes = batch.bytes + next.size + (batch.records + 1) * RECORD_OVERHEAD;
-        let is_out_of_time = !self.is_behind
+        let is_out_of_time = !may_busy_poll
             && batch.records.is_multiple_of(RECORDS_PER_CLOCK_CHECK)
             && batch.sent_at.elapsed() > HANDOVER_TIME;
         !batch.alone
@@ -311,7 +316,16 @@ mod tests {
             ("the handover time", false, false, 0, 10, 0, 96),
             ("behind", true, false, 900, 10, 0, 1000),
             ("behind, old timestamps", true, true, 900, 10, 0, 100),
-            ("behind, the batch size", true, false, 1 << 20, 0, 0, 3),
+            ("behind, large records", true, false, 1900, 0, 0, 50),
+            (
+                "behind, large records, the handover time",
+                true,
+                false,
+                1900,
+                30,
+                0,
+                32,
+            ),
             ("a suspect comes first", true, false, 0, 0, 1, 1),
             ("a suspect follows", true, false, 0, 0, 8, 7),
         ] {
@@ -323,5 +337,15 @@ mod tests {
             let length = batch_length(limits, size, micros, alone).await;
             assert_eq!(length, expected, "{case}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_request_size_lifts_the_limit_of_a_batch() {
+        let limits = BatchLimits {
+            request_bytes: usize::MAX,
+            is_behind: true,
+            is_one_request: false,
+        };
+        assert_eq!(batch_length(limits, 1 << 20, 0, 0).await, 3);
     }
 }
