@@ -25,6 +25,7 @@ mod committing;
 mod disconnects;
 mod dispatcher;
 mod limits;
+mod pacing;
 mod partitioner;
 mod pool;
 mod preparing;

@@ -3,8 +3,8 @@
 //! Records wait here until librdkafka can send them. Inside librdkafka they would be tied to one client,
 //! their partitions would be served in no fair order, and its broker thread would busy-poll.
 //!
-//! The oldest partition is sent first. A partition that is more than 50 ms behind gets several
-//! requests' worth at once, for which librdkafka still busy-polls.
+//! The oldest partition is sent first. `backlog` and `pacing` decide how long partitions wait for more
+//! records, and `queue` where a batch ends.
 
 mod metadata;
 
@@ -19,6 +19,7 @@ use super::backlog::BacklogDetector;
 use super::batch_size::BatchSize;
 use super::client::Client;
 use super::disconnects::DisconnectDiagnosis;
+use super::pacing::Pacing;
 use super::partitioner::{Partitioner, Placement};
 use super::pool::{MAX_CLIENTS, Pool};
 use super::queue::PartitionQueue;
@@ -82,6 +83,7 @@ struct Broker {
     /// current sample.
     was_busy: u32,
     busy_time: Duration,
+    pacing: Pacing,
 }
 
 /// Whether `client` has no batch in flight to any broker.
@@ -257,13 +259,7 @@ impl Dispatcher {
         }
         let elapsed = now - std::mem::replace(&mut self.dispatched_at, now);
         for index in 0..self.brokers.len() {
-            let linger = match urgency {
-                Urgency::Normal => self
-                    .linger
-                    .max(self.backlog.linger(self.brokers[index].busy, now)),
-                Urgency::Full | Urgency::Flush => Duration::ZERO,
-            };
-            let lingering = self.send_ready_partitions(index, linger, now);
+            let lingering = self.send_ready_partitions(index, urgency, now);
             let broker = &mut self.brokers[index];
             broker.busy_time += elapsed * broker.was_busy;
             broker.was_busy = broker.busy.saturating_sub(lingering);
@@ -298,6 +294,7 @@ impl Dispatcher {
         }
         let broker = &mut self.brokers[queue.broker];
         broker.in_flight[batch.client] -= 1;
+        broker.pacing.on_acknowledged(batch.sent_at, now);
         broker.busy -= u32::from(queue.is_idle());
         self.sent_bytes -= batch.bytes;
         self.stall.acknowledged(batch.sent_at, now);
@@ -321,17 +318,20 @@ impl Dispatcher {
 
     /// Sends a broker's ready partitions, oldest first, while its connections have room. Returns
     /// how many are only lingering, which more clients would not speed up.
-    fn send_ready_partitions(&mut self, broker: usize, linger: Duration, now: Instant) -> u32 {
+    fn send_ready_partitions(&mut self, broker: usize, urgency: Urgency, now: Instant) -> u32 {
         while let Some(&index) = self.brokers[broker].ready.front() {
-            let queue = &self.queues[index];
-            if queue.is_ready(false) {
-                if queue.since + linger > now {
-                    self.wake_at = self.wake_at.min(queue.since + linger);
+            if self.queues[index].is_ready(false) {
+                let due = match urgency {
+                    Urgency::Normal => self.due_at(index, now),
+                    Urgency::Full | Urgency::Flush => now,
+                };
+                if due > now {
+                    self.wake_at = self.wake_at.min(due);
                     return self.brokers[broker].ready.len() as u32;
                 }
                 match self.choose_client(index).filter(|_| self.can_send_more()) {
                     Some(client) => self.send(index, client),
-                    None if queue.in_flight().is_empty() => break,
+                    None if self.queues[index].in_flight().is_empty() => break,
                     // Its acknowledgement will schedule it again. Other queues may use another
                     // client.
                     None => {}
@@ -341,6 +341,18 @@ impl Dispatcher {
             self.queues[index].is_scheduled = false;
         }
         0
+    }
+
+    /// Until when the queue waits for more records.
+    fn due_at(&mut self, index: usize, now: Instant) -> Instant {
+        let queue = &self.queues[index];
+        let broker = &mut self.brokers[queue.broker];
+        let lingers_until = queue.since + self.linger.max(self.backlog.linger(broker.busy, now));
+        // Transactions and backlogs already send in bursts, whose acknowledgements are slow anyway.
+        if lingers_until > now || self.transactional || self.backlog.is_backlog(now) {
+            return lingers_until;
+        }
+        broker.pacing.due_at(queue.since, broker.busy, now)
     }
 
     /// The least loaded client that may send the queue's next batch.
