@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The queueing delay that jitter alone explains.
+/// The delay that the scheduler alone explains.
 const TOLERATED_DELAY: Duration = Duration::from_millis(2);
 
 /// Ticks are this many queueing delays apart. A tick's own burst queues for less than half an interval on
@@ -18,8 +18,9 @@ const TOLERATED_DELAY: Duration = Duration::from_millis(2);
 const INTERVAL_PER_DELAY: u32 = 2;
 const LONGEST_INTERVAL: Duration = Duration::from_millis(40);
 
-/// With few busy partitions the requests are few, so a delay has another cause, and waiting would add to it.
-const FEW_PARTITIONS: u32 = 8;
+/// The default pool's connections hold a request for each of this many partitions. Until they are full, a
+/// delay may only be the jitter of the network or of replication, and waiting would add to it.
+const FEW_PARTITIONS: u32 = 40;
 const INTERVAL_PER_PARTITION: Duration = Duration::from_millis(2);
 
 /// The queueing delay is a moving average of about this many acknowledgements.
@@ -118,12 +119,13 @@ mod tests {
     async fn only_many_partitions_with_slower_acknowledgements_wait() {
         for (case, fastest_ms, later_ms, busy, expected_ms) in [
             ("a distant broker", 100, 100, 96, 0.0),
-            ("jitter", 5, 7, 96, 0.0),
+            ("a little jitter", 5, 7, 96, 0.0),
+            ("much jitter, with room on the connections", 5, 15, 30, 0.0),
             ("queueing", 5, 15, 96, 16.0),
             ("queueing at a distant broker", 100, 110, 96, 16.0),
             ("saturation", 5, 500, 96, 40.0),
-            ("a slow broker with some partitions", 5, 500, 11, 6.0),
-            ("a slow broker with few partitions", 5, 500, 8, 0.0),
+            ("a slow broker with some partitions", 5, 500, 43, 6.0),
+            ("a slow broker with few partitions", 5, 500, 40, 0.0),
         ] {
             let mut pacing = Pacing::default();
             acknowledge(&mut pacing, 1, fastest_ms).await;
