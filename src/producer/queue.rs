@@ -30,13 +30,16 @@ const BATCH_BYTES: usize = 3 << 20;
 const HANDOVER_TIME: Duration = Duration::from_micros(850);
 const RECORDS_PER_CLOCK_CHECK: usize = 32;
 
-/// A partition that has had waiting records for this long gets several requests' worth of small records at
-/// once, although librdkafka sends one request at a time and busy-polls until it has sent the last.
+/// A partition that has had waiting records for this long gets several small requests at once,
+/// although librdkafka sends one request at a time and busy-polls until it has sent the last.
 const BEHIND_AFTER: Duration = Duration::from_millis(50);
 
 /// Records below this average size cannot fill a request within [`HANDOVER_TIME`], which would halve the
 /// throughput of a distant partition. Larger records can, so for them the busy-polling gains nothing.
 const SMALL_RECORD_BYTES: usize = 1024;
+
+/// With a `batch.size` below this, the pauses between single requests would limit the throughput.
+const SMALL_REQUEST_BYTES: usize = 512 << 10;
 
 /// How long after an acknowledgement the broker is assumed to remember the producer id.
 const PRODUCER_ID_KNOWN_FOR: Duration = Duration::from_secs(1);
@@ -88,7 +91,9 @@ struct BatchLimits {
 impl BatchLimits {
     /// Whether the `next` record may join a batch that already has one.
     fn admit(&self, batch: &Batch, next: &Tracking) -> bool {
-        let may_busy_poll = self.is_behind && batch.bytes < batch.records * SMALL_RECORD_BYTES;
+        let has_small_requests = batch.bytes < batch.records * SMALL_RECORD_BYTES
+            || self.request_bytes < SMALL_REQUEST_BYTES;
+        let may_busy_poll = self.is_behind && has_small_requests;
         let may_span_requests = may_busy_poll && !self.is_one_request;
         let wire_bytes = batch.bytes + next.size + (batch.records + 1) * RECORD_OVERHEAD;
         let is_out_of_time = !may_busy_poll
@@ -316,16 +321,7 @@ mod tests {
             ("the handover time", false, false, 0, 10, 0, 96),
             ("behind", true, false, 900, 10, 0, 1000),
             ("behind, old timestamps", true, true, 900, 10, 0, 100),
-            ("behind, large records", true, false, 1900, 0, 0, 50),
-            (
-                "behind, large records, the handover time",
-                true,
-                false,
-                1900,
-                30,
-                0,
-                32,
-            ),
+            ("behind, the batch size", true, false, 1 << 20, 0, 0, 3),
             ("a suspect comes first", true, false, 0, 0, 1, 1),
             ("a suspect follows", true, false, 0, 0, 8, 7),
         ] {
@@ -340,12 +336,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_request_size_lifts_the_limit_of_a_batch() {
-        let limits = BatchLimits {
-            request_bytes: usize::MAX,
-            is_behind: true,
-            is_one_request: false,
-        };
-        assert_eq!(batch_length(limits, 1 << 20, 0, 0).await, 3);
+    async fn a_partition_that_is_behind_gets_one_large_request() {
+        for (case, request_bytes, size, micros, expected) in [
+            ("a full request", 1_000_000, 1900, 0, 500),
+            ("the handover time", 1_000_000, 1900, 30, 32),
+            ("small records", 600_000, 900, 30, 1000),
+            ("a small batch.size", 131_072, 1900, 30, 1000),
+        ] {
+            let limits = BatchLimits {
+                request_bytes,
+                is_behind: true,
+                is_one_request: false,
+            };
+            let length = batch_length(limits, size, micros, 0).await;
+            assert_eq!(length, expected, "{case}");
+        }
     }
 }

@@ -330,7 +330,11 @@ impl Dispatcher {
                     return self.brokers[broker].ready.len() as u32;
                 }
                 match self.choose_client(index).filter(|_| self.can_send_more()) {
-                    Some(client) => self.send(index, client),
+                    Some(client) => {
+                        self.send(index, client);
+                        // After a batch of a few large records, the next one can follow at once.
+                        continue;
+                    }
                     None if self.queues[index].in_flight().is_empty() => break,
                     // Its acknowledgement will schedule it again. Other queues may use another
                     // client.
