@@ -137,7 +137,7 @@ pub(crate) fn table(results: &Results, debezium: Option<Run>) {
     if let Some(debezium) = debezium {
         contender("Debezium, one cold run", &debezium, debezium.rate / batched);
         println!(
-            "walpost against Debezium: {:.1} times the events/s, {:.1} times the events per CPU \
+            "walpost against that run: {:.1} times the events/s, {:.1} times the events per CPU \
              second, {:.0} times less memory",
             walpost.rate / debezium.rate,
             debezium.cpu_per_million / walpost.cpu_per_million,

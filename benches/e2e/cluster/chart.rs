@@ -23,10 +23,10 @@ pub(crate) fn draw(file: &Path) {
     let (mut body, mut y) = (String::new(), 30);
     for row in &rows {
         y += 30;
-        let warning = if row.warnings.is_empty() {
-            ""
-        } else {
+        let warning = if CONTENDERS.iter().any(|(name, _)| row.has_warning(name)) {
             " (a run missed this rate)"
+        } else {
+            ""
         };
         writeln!(
             body,

@@ -140,7 +140,7 @@ pub(super) struct Results {
     targets: Vec<Verdict>,
     /// Runs whose figures do not belong to the load in the title.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) warnings: Vec<String>,
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -196,6 +196,11 @@ impl Results {
         if let Some(warning) = latency.missed_rate() {
             self.warnings.push(format!("{contender}: {warning}"));
         }
+    }
+
+    pub(super) fn has_warning(&self, contender: &str) -> bool {
+        let prefix = format!("{contender}: ");
+        self.warnings.iter().any(|it| it.starts_with(&prefix))
     }
 
     fn rounds(&self, contender: &str, figure: &str) -> Option<&[f64]> {
