@@ -28,10 +28,13 @@ fn a_release_build_names_its_own_commit_and_needs_no_git() {
         stdout(git.args(arguments.split(' ')).current_dir(&checkout))
     };
     let commit = |directory: &str, environment: &[(&str, &str)]| {
+        let package = checkout.join(directory);
+        fs::create_dir_all(package.join("docs")).unwrap();
         let mut build = Command::new(&script);
+        build.env("OUT_DIR", &checkout);
         build.env_remove("WALPOST_COMMIT").env("PROFILE", "release");
         build.envs(environment.iter().copied());
-        let output = stdout(build.current_dir(checkout.join(directory)));
+        let output = stdout(build.current_dir(package));
         let found = output.split_once("rustc-env=WALPOST_COMMIT=");
         found.map(|(_, rest)| rest.lines().next().unwrap().to_owned())
     };
@@ -47,7 +50,6 @@ fn a_release_build_names_its_own_commit_and_needs_no_git() {
     ] {
         assert_eq!(commit(".", &[environment]), None, "{environment:?}");
     }
-    fs::create_dir(checkout.join("vendored")).unwrap();
     assert_eq!(commit("vendored", &[]), None);
     fs::write(checkout.join("Cargo.toml"), "").unwrap();
     assert_eq!(commit(".", &[]), Some(head + "-dirty"));
