@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,8 @@ pub(crate) struct Walpost {
     files: Vec<String>,
     environment: Vec<(String, String)>,
     surroundings: Vec<String>,
+    /// Whether its disk has been full, so that any line may be missing from the log.
+    has_lossy_log: AtomicBool,
 }
 
 thread_local! {
@@ -111,6 +114,7 @@ impl Walpost {
             files: Vec::new(),
             environment: Vec::new(),
             surroundings: Vec::new(),
+            has_lossy_log: AtomicBool::new(false),
         }
     }
 
@@ -206,8 +210,11 @@ impl Walpost {
         }
     }
 
-    /// The port that `listeners` with port 0 was given, from the log.
+    /// The port that `listeners` with port 0 was given, from the log if that is complete.
     pub(crate) fn port(&mut self) -> u16 {
+        if self.has_lossy_log.load(Ordering::Relaxed) {
+            return wait::value("a port", wait::SOON, || usage::listening_port(self.pid()));
+        }
         let line = self.wait_log("listening");
         let parsed: serde_json::Value = serde_json::from_str(&line).unwrap_or_default();
         let address = parsed["address"].as_str().unwrap_or_default();
@@ -349,6 +356,7 @@ impl Walpost {
     /// Makes every write of the process to a file fail, or takes that back.
     pub(crate) fn fill_disk(&self, full: bool) {
         use rustix::process::{Pid, Resource, Rlimit, prlimit};
+        self.has_lossy_log.fetch_or(full, Ordering::Relaxed);
         let limit = Rlimit {
             current: full.then_some(0),
             maximum: None,

@@ -163,6 +163,14 @@ fn a_normal_build_cannot_be_told_to_break_its_promises() {
 }
 
 #[test]
+fn a_process_whose_log_lost_its_port_can_be_asked() {
+    let scene = Scene::new("port");
+    let mut walpost = scene.spawn().allowing("dropped log lines");
+    walpost.fill_disk(true);
+    assert_eq!(walpost.get("/health/live").status, 200);
+}
+
+#[test]
 fn the_relay_stalls_cuts_and_goes_silent() {
     let port = ports::free();
     let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
