@@ -1,12 +1,13 @@
 //! Nothing that happens during a comparison raises a false alarm. The torture test has random loads.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::{Site, counts, every_table};
-use crate::changes::{ORDERS, tail, topic};
+use crate::changes::{ORDERS, scene, tail, topic};
 use crate::support::cleanup::Signal;
 use crate::support::command::{Finished, run, run_files};
-use crate::support::{Kafka, Postgres, Scene, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 /// Runs `verify` beside `meanwhile`.
 fn verify_while(site: &mut Site, meanwhile: impl FnOnce(&mut Site)) -> Finished {
@@ -108,6 +109,51 @@ fn a_migration_repeats_the_comparison_and_a_snapshot_postpones_it() {
     migration.batch_execute("commit").unwrap();
     run(&[&snapshot[..], &["--wait"]].concat()).expect(0);
     assert_eq!(counts(&site.result(&[], "verified")), "2 equal");
+}
+
+#[test]
+fn a_table_that_is_truncated_during_every_try_is_refused() {
+    let site = Site::new("unsteady", "insert into orders values (1)", |it| it);
+    let is_over = AtomicBool::new(false);
+    let finished = thread::scope(|scope| {
+        // With two sessions, one is always waiting for the lock.
+        for mut session in [site.scene.connect(), site.scene.connect()] {
+            let is_over = &is_over;
+            scope.spawn(move || {
+                let sql = "begin; truncate orders; select pg_sleep(0.1); commit";
+                while !is_over.load(Ordering::Relaxed) {
+                    session.batch_execute(sql).unwrap();
+                }
+            });
+        }
+        let verifying = scope.spawn(|| run_files(&["verify"], &site.worker, &[&site.connector]));
+        let finished = verifying.join();
+        is_over.store(true, Ordering::Relaxed);
+        finished.unwrap()
+    });
+    finished
+        .expect(2)
+        .says(&["public.orders: it was altered, rewritten or truncated during each try"]);
+}
+
+#[test]
+fn an_initial_snapshot_postpones_the_comparison() {
+    let mut scene = scene("initial");
+    scene.sql("insert into orders values (1); select pg_advisory_lock(1)");
+    let blocked = "select * from public.orders where pg_advisory_lock_shared(1) is not null";
+    let connector = every_table(&scene)
+        .set("snapshot.select.statement.overrides", "public.orders")
+        .set("snapshot.select.statement.overrides.public.orders", blocked);
+    let worker = scene.worker();
+    let _walpost = Walpost::start(&worker, &[&connector]);
+    let waiting = "select count(*) from pg_stat_activity
+         where datname = current_database() and wait_event = 'advisory'";
+    wait::until("the snapshot has begun", wait::SOON, || {
+        scene.number(waiting) == Some(1)
+    });
+    run_files(&["verify"], &worker, &[&connector])
+        .expect(5)
+        .says(&["has not completed its snapshot"]);
 }
 
 #[test]
