@@ -120,6 +120,7 @@ impl Producer {
     /// Fails if acknowledged records may have expired while they waited for Kafka. The next attempt sends
     /// them with the current time. Cancel-safe.
     pub(super) async fn check_delayed_records(&mut self) -> Result<(), Failure> {
+        self.dispatcher.record_waits_in_flight();
         while let Some((topic, &waited)) = self.dispatcher.delayed.first_key_value() {
             let topic = Arc::clone(topic);
             if !self.topics.retention.is_cached(&topic, Instant::now()) {

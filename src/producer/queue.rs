@@ -171,6 +171,12 @@ impl PartitionQueue {
         &self.in_flight
     }
 
+    /// When the oldest record that is in flight or waiting was enqueued.
+    pub(super) fn oldest_queued_at(&self) -> Option<Instant> {
+        let in_flight = self.in_flight.front().map(|batch| batch.queued_at);
+        in_flight.or_else(|| Some(self.waiting.front()?.tracking.queued_at))
+    }
+
     fn records_in_flight(&self) -> usize {
         self.in_flight.iter().map(|batch| batch.records).sum()
     }

@@ -16,6 +16,23 @@ use crate::producer::watch::{LookupResult, UnassignedRecords};
 const LAST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Dispatcher {
+    /// Adds the waits of the batches in flight to `delayed`. Kafka may have acknowledged some or all of their
+    /// records, so a position can be complete before [`Dispatcher::dispatch`] has seen its batch end.
+    pub(in crate::producer) fn record_waits_in_flight(&mut self) {
+        let now = Instant::now();
+        if (now - self.oldest_queued_at).as_millis() <= TIMELY_MS as u128 {
+            return;
+        }
+        for queue in &self.queues {
+            if let Some(batch) = queue.in_flight().front() {
+                record_wait(&mut self.delayed, &queue.topic, now - batch.queued_at);
+            }
+        }
+        let in_queues = self.queues.iter().filter_map(|it| it.oldest_queued_at());
+        let unassigned = self.watch.waiting().map(|(queued_at, _)| queued_at);
+        self.oldest_queued_at = in_queues.chain(unassigned).min().unwrap_or(now);
+    }
+
     /// Whether every record is acknowledged, and no acknowledgement may have come from a recreated
     /// topic.
     pub(in crate::producer) fn is_verified(&self) -> bool {

@@ -101,6 +101,8 @@ pub(super) struct Dispatcher {
     pub(super) deleted_in_flight: Vec<String>,
     /// Topics whose records have waited long enough to become late, and the longest wait.
     pub(super) delayed: BTreeMap<Arc<str>, Duration>,
+    /// No unacknowledged record was enqueued before this.
+    oldest_queued_at: Instant,
     pub(super) ends: WrittenEnds,
     watch: TopicWatch,
     stall: StallDetector,
@@ -153,6 +155,7 @@ impl Dispatcher {
             failure: None,
             deleted_in_flight: Vec::new(),
             delayed: BTreeMap::new(),
+            oldest_queued_at: now,
             ends: WrittenEnds::default(),
             watch: TopicWatch::new(),
             stall,
