@@ -78,13 +78,16 @@ impl Snapshot {
         let connector = Arc::new(request.connector.at(session.host()));
         let header = id_header(&connector)?;
         let tables = outbox_tables(session, &connector).await?;
-        let routed_members = members(&tables).len();
+        let routed_members = members(&tables);
         let tables = compared_tables(tables, &connector, request.tables, &previous.members)?;
         let server_start_ms = Server::new(session).start_ms().await?;
         let counted = counted_changes(session, &members(&tables)).await?;
         let unnamed_before = request.horizon.unnamed_events().unwrap_or(0);
         let (_, horizon_before) = request.horizon.current();
         let before = read_server(session, &connector).await?;
+        // The run proves the time of `before`, so it must not lack a table that existed by then.
+        let current_members = members(&outbox_tables(session, &connector).await?);
+        verify_no_new_member(&routed_members, &current_members)?;
         let mut reader =
             OutboxReader::open(&connector.database, None, ResumePoint::slot_start(Lsn::MIN))
                 .await?;
@@ -139,7 +142,7 @@ impl Snapshot {
         let horizons = [&horizon_before, &horizon];
         let parts = find_parts(&mut reader, &tables, &previous, horizons, before.lsn).await?;
         let snapshot = Self {
-            has_other_tables: members(&tables).len() < routed_members,
+            has_other_tables: members(&tables).len() < routed_members.len(),
             router: RowRouter::new(session, &connector, header, reader),
             connector,
             tables,
@@ -369,6 +372,16 @@ fn members(tables: &[ComparedTable]) -> Vec<u32> {
     members
 }
 
+/// Both lists are sorted.
+fn verify_no_new_member(listed: &[u32], current: &[u32]) -> Result<(), Failure> {
+    if current.iter().all(|oid| listed.binary_search(oid).is_ok()) {
+        return Ok(());
+    }
+    Err(Failure::retriable(
+        "an outbox table or partition was added while the comparison began",
+    ))
+}
+
 /// `None` without a row filter.
 fn row_filters_checksum(tables: &[ComparedTable]) -> Option<u32> {
     let filters = BTreeSet::from_iter(tables.iter().flat_map(ComparedTable::row_filters));
@@ -428,4 +441,16 @@ async fn wait_until_stored(request: &Request<'_>, end: Lsn) -> Result<Option<Lsn
     };
     wait_for_connector(end, stored).await?;
     Ok(request.horizon.stored())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_member_that_was_not_listed_ends_a_run() {
+        assert!(verify_no_new_member(&[1, 2], &[1, 2]).is_ok());
+        assert!(verify_no_new_member(&[1, 2], &[2]).is_ok());
+        assert!(verify_no_new_member(&[1, 2], &[2, 3]).is_err());
+    }
 }
