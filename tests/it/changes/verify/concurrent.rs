@@ -1,5 +1,6 @@
 //! Nothing that happens during a comparison raises a false alarm. The torture test has random loads.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -26,6 +27,20 @@ fn wait_polling(scene: &mut Scene, text: &str) {
     wait::until("verify waits", wait::SOON, || scene.number(&sql) > Some(0));
 }
 
+/// Waits until a session of `verify` keeps polling the slot. Earlier steps also query it, but not repeatedly.
+fn wait_until_all_is_read(scene: &mut Scene) {
+    let sql =
+        "select pid, query_start::text from pg_stat_activity where datname = current_database()
+               and query like '%pg_replication_slots%' and application_name like '%verify%'";
+    let mut queries = BTreeSet::<(i32, String)>::new();
+    wait::until("verify waits for the connector", wait::SOON, || {
+        let rows = scene.client().query(sql, &[]).unwrap();
+        queries.extend(rows.iter().map(|row| (row.get(0), row.get(1))));
+        let count = |pid| queries.iter().filter(|(other, _)| *other == pid).count();
+        rows.iter().any(|row| count(row.get::<_, i32>(0)) >= 6)
+    });
+}
+
 #[test]
 fn changes_in_flight_are_waited_for() {
     let mut site = Site::new(
@@ -41,7 +56,7 @@ fn changes_in_flight_are_waited_for() {
         .unwrap();
     let finished = verify_while(&mut site, |site| {
         wait_polling(&mut site.scene, "transactionid = ANY");
-        wait_polling(&mut site.scene, "pg_replication_slots");
+        wait_until_all_is_read(&mut site.scene);
         site.walpost.signal(Signal::CONT);
     });
     finished
@@ -171,7 +186,7 @@ fn records_or_partitions_that_vanish_during_a_comparison_prove_nothing() {
         site.walpost.signal(Signal::STOP);
         site.scene.sql("update parts set id = 2 where id = 2");
         verify_while(&mut site, |site| {
-            wait_polling(&mut site.scene, "pg_replication_slots");
+            wait_until_all_is_read(&mut site.scene);
             meanwhile(&mut site.scene);
             site.walpost.signal(Signal::CONT);
         })
