@@ -185,7 +185,9 @@ struct Tokens {
     down: Arc<AtomicBool>,
 }
 
-const LIFE_S: u64 = 8;
+/// librdkafka renews a token after 80% of its life, on a timer that ticks once a second, and reauthenticates
+/// after 90%. A shorter life leaves too little time between the two.
+const LIFE_S: u64 = 20;
 
 impl Tokens {
     fn serve() -> Self {
@@ -280,13 +282,16 @@ fn a_token_is_renewed_while_nothing_is_sent() {
     });
     scene.event("k", 2);
     scene.tail("order").at_least(2);
+    assert_eq!(walpost.complaints(), Vec::<String>::new());
 
-    // The endpoint refuses for a while.
-    walpost.allow("no token from");
+    // The endpoint refuses until the token runs out. Timing decides whether the broker then objects to
+    // its expiry, or to a second reauthentication within one second.
+    walpost.allow_any_warning();
     tokens.down.store(true, Ordering::Relaxed);
-    walpost.wait_log("token.endpoint.url");
-    tokens.down.store(false, Ordering::Relaxed);
+    walpost.wait_complaint(&["no token from sasl.oauthbearer.token.endpoint.url"]);
+    walpost.wait_complaint(&["SASL"]);
     scene.event("k", 3);
+    tokens.down.store(false, Ordering::Relaxed);
     scene.tail("order").within(3, Duration::from_secs(60));
     assert!(walpost.is_running());
     assert!(!walpost.log().contains("eyJ"), "no token in the log");
