@@ -463,6 +463,36 @@ async fn the_second_record_of_a_partition_waits_for_the_first() {
 }
 
 #[tokio::test]
+async fn a_position_is_withheld_if_its_records_may_have_expired_in_flight() {
+    // The mock reports no retention, so the limit is five minutes.
+    for (waited_s, has_expired) in [(240, false), (360, true)] {
+        let mock = cluster(1);
+        let mut producer = warmed_up(&options(&mock, &[])).await;
+        producer
+            .enqueue(&record("k", "1", b"{}"), origin(3))
+            .unwrap();
+        producer.seal(Some(end(4)));
+        let acknowledged = async {
+            while producer.client.pending_reports() > 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, acknowledged).await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(waited_s)).await;
+        tokio::time::resume();
+        // As `progressed` does after its wait: the position is complete before the next dispatch.
+        let outcome = producer.take_delivered().await;
+        if has_expired {
+            let failure = outcome.unwrap_err().to_string();
+            assert!(failure.contains("may have expired"), "{failure}");
+        } else {
+            assert_eq!(outcome.unwrap().unwrap().resume_point(), end(4));
+        }
+    }
+}
+
+#[tokio::test]
 async fn every_record_within_the_client_limit_is_delivered() {
     let mock = cluster(1);
     let mut producer = prepared(&mock, &[("max.request.size", "2000")]).await;
