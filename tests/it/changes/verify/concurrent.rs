@@ -18,13 +18,12 @@ fn verify_while(site: &mut Site, meanwhile: impl FnOnce(&mut Site)) -> Finished 
     verifying.join().unwrap()
 }
 
-/// Waits until `verify` repeats a query with this text, which only its waits do.
-fn wait_polling(scene: &mut Scene, text: &str) {
-    let sql = format!(
-        "select count(*) from pg_stat_activity where datname = current_database() and query like '%{text}%'
-         and application_name like '%verify%' and query_start > backend_start + interval '300 ms'"
-    );
-    wait::until("verify waits", wait::SOON, || scene.number(&sql) > Some(0));
+/// Waits until `verify` polls for the end of open transactions.
+fn wait_until_transactions_are_polled(scene: &mut Scene) {
+    let sql = "select count(*) from pg_stat_activity where datname = current_database()
+               and query like '%transactionid = ANY%' and application_name like '%verify%'
+               and query_start > backend_start + interval '300 ms'";
+    wait::until("verify waits", wait::SOON, || scene.number(sql) > Some(0));
 }
 
 /// Waits until a session of `verify` keeps polling the slot. Earlier steps also query it, but not repeatedly.
@@ -55,7 +54,7 @@ fn changes_in_flight_are_waited_for() {
     open.batch_execute("begin; update orders set note = 'open' where id = 3")
         .unwrap();
     let finished = verify_while(&mut site, |site| {
-        wait_polling(&mut site.scene, "transactionid = ANY");
+        wait_until_transactions_are_polled(&mut site.scene);
         wait_until_all_is_read(&mut site.scene);
         site.walpost.signal(Signal::CONT);
     });
@@ -81,7 +80,7 @@ fn a_commit_that_only_kafka_has_is_waited_for() {
     });
     tail(&site.scene, "orders").at_least(1);
     let finished = verify_while(&mut site, |site| {
-        wait_polling(&mut site.scene, "transactionid = ANY");
+        wait_until_transactions_are_polled(&mut site.scene);
         site.scene.sql(
             "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'",
         );
