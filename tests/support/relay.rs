@@ -48,6 +48,8 @@ struct Inner {
     connections: Vec<(TcpStream, TcpStream)>,
     /// See [`Relay::go_silent_at`].
     silent_at: Vec<&'static str>,
+    /// See [`Relay::stall_at`].
+    stall_at: Option<&'static str>,
 }
 
 impl Relay {
@@ -65,6 +67,7 @@ impl Relay {
                 closed: false,
                 connections: Vec::new(),
                 silent_at: Vec::new(),
+                stall_at: None,
             }),
             carried: AtomicU64::new(0),
         });
@@ -112,6 +115,15 @@ impl Relay {
         self.state.inner.lock().unwrap().silent_at.clone()
     }
 
+    /// Changes to [`Weather::Stall`] just before `text` would pass, once.
+    pub(crate) fn stall_at(&self, text: &'static str) {
+        self.state.inner.lock().unwrap().stall_at = Some(text);
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.state.weather() == Some(Weather::Stall)
+    }
+
     /// Closes every open connection; new ones follow the weather.
     pub(crate) fn cut(&self) {
         for (client, server) in self.state.inner.lock().unwrap().connections.drain(..) {
@@ -136,18 +148,27 @@ impl Drop for Relay {
 impl State {
     fn silences(&self, bytes: &[u8]) -> bool {
         let texts = &mut self.inner.lock().unwrap().silent_at;
-        let found = (texts.iter()).position(|text| {
-            bytes
-                .windows(text.len())
-                .any(|part| part == text.as_bytes())
-        });
+        let found = texts.iter().position(|text| contains(bytes, text));
         found.map(|index| texts.remove(index)).is_some()
+    }
+
+    fn stall_if_awaited(&self, bytes: &[u8]) {
+        let mut inner = self.inner.lock().unwrap();
+        let found = inner.stall_at.take_if(|text| contains(bytes, text));
+        if found.is_some() {
+            inner.weather = Weather::Stall;
+        }
     }
 
     fn weather(&self) -> Option<Weather> {
         let inner = self.inner.lock().unwrap();
         (!inner.closed).then_some(inner.weather)
     }
+}
+
+fn contains(bytes: &[u8], text: &str) -> bool {
+    let mut parts = bytes.windows(text.len());
+    parts.any(|part| part == text.as_bytes())
 }
 
 const TICK: Duration = Duration::from_millis(5);
@@ -236,6 +257,7 @@ fn pump(mut from: &TcpStream, mut to: &TcpStream, state: &State) -> Line {
         if state.silences(&buffer[..count]) {
             return Line::Dead;
         }
+        state.stall_if_awaited(&buffer[..count]);
         // The weather may have turned while the read waited.
         match wait_out_stall(state) {
             None => return Line::Closed,

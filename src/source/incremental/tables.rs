@@ -122,10 +122,11 @@ pub(crate) async fn captured_tables(
     let histories: Vec<(u32, History)> = catalog.json("look for new tables", &sql).await?;
     let histories: HashMap<_, _> = histories.into_iter().collect();
     let columns = TableColumns::read(catalog, connector, &publication, &tables).await?;
+    // `None` for a table or partition that was dropped after it had been listed.
     let origin = |table: &Table| {
         let member = oldest_member(&publication, table);
-        let history = histories.get(&table.oid).copied().unwrap_or_default();
-        Origin {
+        let history = histories.get(&table.oid)?;
+        Some(Origin {
             oid: table.oid,
             renamed: history.renamed,
             entry: history
@@ -133,28 +134,28 @@ pub(crate) async fn captured_tables(
                 .wrapping_add(member.map_or(0, |it| it.oid)),
             is_published_from_start: history.is_as_created
                 && member.is_none_or(|it| it.oid < table.oid),
-        }
+        })
     };
-    let captured = tables.iter().map(|table| {
+    let captured = tables.iter().filter_map(|table| {
         let name = table.configured_name(filter);
         let (schema, selected) = roots.get(&table.oid).unwrap_or(&name);
         let rows = table.published_as(false).into_iter().map(|leaf| leaf.rows);
-        CapturedTable {
+        Some(CapturedTable {
             label: table.label(),
             selected_as: format!("{schema}.{selected}"),
             is_outbox: !is_change_table(connector, routing, &name),
-            origin: origin(table),
+            origin: origin(table)?,
             partitions: table
                 .leaves()
                 .filter(|it| !it.is_unpublishable)
-                .map(origin)
+                .filter_map(origin)
                 .collect(),
             columns: columns.get(&table.oid).cloned().unwrap_or_default(),
             estimated_rows: rows.map(|it| (it >= 0.0).then_some(it as u64)).sum(),
             refusal: usable_key(table, &publication).err(),
             exposure: Exposure::of(table, &publication),
             name,
-        }
+        })
     });
     Ok(CapturedTables {
         tables: captured.collect(),
@@ -167,7 +168,7 @@ pub(crate) async fn captured_tables(
 }
 
 /// What the catalog shows of a table's past.
-#[derive(Clone, Copy, Default, Deserialize)]
+#[derive(Deserialize)]
 struct History {
     /// The sum of the transaction ids that attached it and its ancestors.
     attachments: u32,

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::super::{ORDERS, connector, json, scene, summary, tail, topic};
 use super::{assert_fold_is_table, post, request, start, wait_cause, wait_completed, without_rows};
+use crate::support::relay::{Relay, Weather};
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 pub(super) fn create_topics(scene: &Scene, tables: &[&str]) {
@@ -316,6 +317,33 @@ fn only_the_rows_of_an_attached_partition_are_read() {
         );
         walpost.stop();
     }
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_table_or_partition_that_is_dropped_during_a_listing_gets_no_snapshot() {
+    let mut scene = scene("dropped");
+    create_topics(&scene, &["parts"]);
+    scene.sql(
+        "create table parts (id int primary key) partition by list (id);
+         create table p1 partition of parts for values in (1);
+         create table plain (id int primary key)",
+    );
+    let relay = Relay::to(scene.postgres.port());
+    let connector = (connector(&scene).set("table.include.list", "public.p(arts|lain)"))
+        .set("publish.via.partition.root", "true")
+        .set("database.port", &relay.port().to_string());
+    let mut walpost = start(&scene, &connector);
+    settle(&scene, &mut walpost);
+    // The query for the history of the tables that the listing has found.
+    relay.stall_at("tree (lineage)");
+    wait::until("a listing is under way", wait::SOON, || relay.is_stalled());
+    scene.sql("drop table p1, plain");
+    relay.set(Weather::Fair);
+    settle(&scene, &mut walpost);
+    let log = walpost.log();
+    assert!(!log.contains("queued an incremental snapshot"), "{log}");
+    walpost.stop();
 }
 
 #[test]
