@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::postgres::failover::wait_replayed;
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::postgres::Shutdown;
 use crate::support::{Postgres, Walpost, scene, wait};
@@ -402,11 +403,11 @@ fn the_statistics_of_a_standby_are_no_evidence() {
     outbox.insert(1..=3);
     outbox.scene.sql("delete from outbox where version < 3");
     let (standby, name) = (primary.standby(&[]), outbox.scene.name.clone());
+    // A slot that the standby creates before it has replayed the offset leaves no gap.
+    wait_replayed(&mut outbox.scene, &standby);
     std::thread::scope(|scope| {
         let sql = format!("select pg_create_logical_replication_slot('{name}', 'pgoutput')");
-        let mut client = wait::value("the standby accepts", wait::SOON, || {
-            standby.try_connect(&name).ok()
-        });
+        let mut client = standby.connect(&name);
         let creating = scope.spawn(move || client.batch_execute(&sql).unwrap());
         wait::until("the standby has a slot", wait::SOON, || {
             outbox.scene.sql("select pg_log_standby_snapshot()");
