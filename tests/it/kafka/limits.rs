@@ -286,7 +286,9 @@ fn a_token_is_renewed_while_nothing_is_sent() {
 
     // The endpoint refuses until the token runs out. Timing decides whether the broker then objects to
     // its expiry, or to a second reauthentication within one second.
-    walpost.allow_any_warning();
+    walpost.allow("no token from");
+    walpost.allow("SASL authentication error");
+    walpost.allow("Request not valid in current SASL state");
     tokens.down.store(true, Ordering::Relaxed);
     walpost.wait_complaint(&["no token from sasl.oauthbearer.token.endpoint.url"]);
     walpost.wait_complaint(&["SASL"]);
