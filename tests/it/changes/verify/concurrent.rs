@@ -180,7 +180,7 @@ fn records_or_partitions_that_vanish_during_a_comparison_prove_nothing() {
         it.set("publish.via.partition.root", "true")
     });
     site.hide("delete from orders where id = 1");
-    // The connector lists its tables now, and not while it is frozen and a partition is dropped.
+    // The control: before anything vanishes, the orphan is found.
     site.deliver("update parts set id = 2 where id = 2");
     site.verify(&[])
         .expect(3)
