@@ -5,9 +5,10 @@
 
 SHELL := /bin/bash
 CARGO ?= cargo
-POSTGRES_VERSIONS ?= 14 15 16 17 18 19
+POSTGRES_VERSIONS ?= 13 14 15 16 17 18 19
+KAFKA_VERSIONS ?= 3.4.1 3.9.1
 FUZZ_SECONDS ?= 10
-IMAGE ?= walpost
+IMAGE ?= walpost$(TARGET:%=-%)
 CYCLONEDX_VERSION ?= 0.5.9
 # The architectures of a release, and its oldest supported glibc. The host's architecture comes first,
 # because its binary generates the man pages for all packages.
@@ -20,7 +21,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(nproc))))
 export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 
 INSTALL = @tests/services/install.sh
-FOR_TESTS = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus debian drivers collector watermill browser image helm patroni pg_upgrade postgis pgvector 14 17 18 19
+FOR_TESTS = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus debian drivers collector watermill browser image helm patroni pg_upgrade postgis pgvector kafka-3.4.1 13 14 17 18 19
 
 # A test's #[ignore] attribute moves it from `make test` to `make test-extended`. These four have
 # it too, but are tools: two record fixtures, one takes screenshots, and one is the child process of another test.
@@ -40,7 +41,7 @@ export ROUNDS SEED FROM MODE DELIVERY JOBS BROKER_FAULTS RECOVERY EVERY SOAK_SEC
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-all test-long test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny fuzz fuzz-check sbom release services clean
+.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-all test-long test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check sbom release services clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -84,6 +85,9 @@ lint: ## format, clippy, documentation, and dependencies when cargo-deny is inst
 deny: ## check the licences, sources and bans of all dependencies
 	$(CARGO) deny --locked check bans licenses sources
 
+advisories: ## fail if a dependency has a known security advisory; needs cargo-deny and the network
+	$(CARGO) deny --locked check advisories
+
 fuzz-check: ## type-check the fuzz targets on the stable toolchain
 	@CARGO=$(CARGO) fuzz/run --check
 
@@ -123,14 +127,20 @@ soak: ## steady load with reconnects for SOAK_SECONDS; memory and descriptors st
 	$(INSTALL) torture_kafka
 	@$(TORTURE) soak
 
-test-matrix: ## the integration tests over every Postgres version (POSTGRES_VERSIONS="14 18")
-	$(INSTALL) $(FOR_TESTS) 15 $(POSTGRES_VERSIONS)
+# Postgres 13 and Kafka 3 get the quick tests. Extended ones need what those lack, such as SCRAM with KRaft.
+test-matrix: ## the integration tests on each server version (POSTGRES_VERSIONS="13 18" KAFKA_VERSIONS=3.9.1)
+	$(INSTALL) $(FOR_TESTS) 15 $(POSTGRES_VERSIONS) $(KAFKA_VERSIONS:%=kafka-%)
 	@failed=; for version in $(POSTGRES_VERSIONS); do \
 	    echo "== Postgres $$version"; \
-	    export WALPOST_TEST_PG_BIN="$$WALPOST_CACHE/postgres-$$version/bin"; \
-	    $(TEST) --test it -- --include-ignored --skip old_debezium:: $(NO_TESTS) || failed="$$failed $$version"; \
+	    extended=$$([ $$version = 13 ] || echo --include-ignored); \
+	    WALPOST_TEST_PG_BIN="$$WALPOST_CACHE/postgres-$$version/bin" \
+	        $(TEST) --test it -- $$extended --skip old_debezium:: $(NO_TESTS) || failed="$$failed, Postgres $$version"; \
 	done; \
-	if [ -n "$$failed" ]; then echo "test-matrix: failed over Postgres$$failed" >&2; exit 1; fi
+	for version in $(KAFKA_VERSIONS); do \
+	    echo "== Kafka $$version"; \
+	    WALPOST_TEST_KAFKA=$$version $(TEST) --test it || failed="$$failed, Kafka $$version"; \
+	done; \
+	if [ -n "$$failed" ]; then echo "test-matrix: failed on$${failed#,}" >&2; exit 1; fi
 
 fuzz: ## every fuzz target for FUZZ_SECONDS each (FUZZ_TARGETS="avro pgoutput"); needs a nightly toolchain
 	@CARGO=$(CARGO) fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)
@@ -161,8 +171,8 @@ screenshots: ## retake the pictures of the web UI in docs/, after 9 minutes of l
 	@$(TEST) --test it -- --ignored manual::screenshots::take
 	pngquant --force --strip --nofs --ext .png docs/connector-*.png
 
-image: ## the container image IMAGE, built with docker, podman or buildah (BUILDER=podman)
-	@docker/build $(IMAGE)
+image: ## the container image IMAGE, built with docker, podman or buildah (BUILDER=podman); TARGET=connect replaces Debezium's
+	@docker/build $(IMAGE) $(TARGET:%=--target %)
 
 manifests: ## regenerate kubernetes/walpost.yaml from the chart
 	$(INSTALL) helm
@@ -170,16 +180,16 @@ manifests: ## regenerate kubernetes/walpost.yaml from the chart
 
 sbom: ## the software bill of materials, as CycloneDX: walpost.cdx.json
 	@$(CARGO) cyclonedx --version 2>/dev/null | grep -qF "$(CYCLONEDX_VERSION)" || \
-	    $(CARGO) install --quiet --locked cargo-cyclonedx --version "$(CYCLONEDX_VERSION)"
+	    $(CARGO) install --quiet --locked --debug cargo-cyclonedx --version "$(CYCLONEDX_VERSION)"
 	$(CARGO) cyclonedx --quiet --format json --target x86_64-unknown-linux-gnu --override-filename walpost.cdx
 
 # OpenSSL embeds its build time, which would make the binary irreproducible.
 release: export SOURCE_DATE_EPOCH = $(shell git log -1 --format=%ct)
 release: ## archives and Debian packages for x86-64 and arm64, with the book, checksums and sbom, in dist/ (MACHINES=x86_64)
 	$(INSTALL) zig book
-	PYTHONPATH="$$WALPOST_CACHE/drivers/zig" "$$WALPOST_CACHE/drivers/zig/bin/cargo-zigbuild" zigbuild --release --locked \
+	PYTHONPATH="$$WALPOST_CACHE/drivers/zig" "$$WALPOST_CACHE/drivers/zig/bin/cargo-zigbuild" zigbuild --profile dist --locked \
 	    --target-dir target $(MACHINES:%=--target %-unknown-linux-gnu.$(GLIBC))
-	packaging/release $(MACHINES:%=target/%-unknown-linux-gnu/release/walpost)
+	packaging/release $(MACHINES:%=target/%-unknown-linux-gnu/dist/walpost)
 
 ##@ Setup
 
