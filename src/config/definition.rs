@@ -392,6 +392,12 @@ impl Definition {
                 require(settings, &["topic.prefix"], &mut findings);
             }
             require(settings, &DATABASE, &mut findings);
+            environment::warn_of_overwritten_converters(
+                &self.environment,
+                &worker,
+                settings,
+                &mut findings,
+            );
         }
         if !super::limits::admit(worker.iter().chain(&connectors), &mut findings) {
             return Err(findings.into_problems());

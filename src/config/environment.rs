@@ -1,7 +1,10 @@
 //! Worker properties from the environment, as the images of Connect and Debezium spell them.
 
+use super::connector::is_debezium;
 use super::files::Pairs;
 use super::overrides::{ALLOWED_FILES, ALLOWED_URLS};
+use super::problem::Findings;
+use super::settings::Settings;
 
 /// Name of the environment in messages.
 pub(super) const ENVIRONMENT: &str = "environment";
@@ -63,6 +66,38 @@ pub(super) fn is_debezium_image(environment: &[(String, String)]) -> bool {
     environment
         .iter()
         .any(|(name, _)| telling.contains(&name.as_str()))
+}
+
+/// Warns if a connector gets its converter from a `CONNECT_*` variable that Debezium's image overwrites.
+/// `worker` has the weakest layer first.
+pub(super) fn warn_of_overwritten_converters(
+    environment: &[(String, String)],
+    worker: &[Settings],
+    connector: &Settings,
+    findings: &mut Findings,
+) {
+    const IMAGE_DEFAULT: &str = "org.apache.kafka.connect.json.JsonConverter";
+    if !is_debezium_image(environment) || !is_debezium(connector) {
+        return;
+    }
+    for (short, name) in SHORT.iter().filter(|it| it.1.ends_with(".converter")) {
+        let in_image = environment
+            .iter()
+            .find(|(variable, value)| variable == short && !value.is_empty())
+            .map_or(IMAGE_DEFAULT, |(_, value)| value.trim());
+        let layers = worker.iter().chain([connector]);
+        if let Some(setting) = layers.rev().find_map(|layer| layer.setting(name))
+            && setting.origin == ENVIRONMENT
+            && !["", in_image].contains(&setting.written.trim())
+        {
+            let text = format!(
+                "comes from CONNECT_{short}, which Debezium's container image overwrites with {short} or \
+                 JsonConverter, so a takeover from that image changes every record; remove \
+                 CONNECT_{short}, and set {short} to the converter that your consumers expect"
+            );
+            findings.warn(connector.origin(), name, text);
+        }
+    }
 }
 
 /// `_` is a dot, `__` an underscore, `___` a hyphen.
