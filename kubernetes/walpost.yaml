@@ -83,7 +83,7 @@ spec:
         app.kubernetes.io/instance: walpost
       annotations:
         # Connector and worker files are read at the start.
-        checksum/config: 7865c40e504b17340256077b9ad09284c406936abacfc21adddaedbfd3924fb4
+        checksum/config: 155f5e6642821e2a07df7aac6440a0e8b2c5678d28f3e1a8e601c69678c20798
     spec:
       automountServiceAccountToken: false
       # Else a Service called "connect" would set CONNECT_… variables, which are worker properties.
@@ -92,6 +92,8 @@ spec:
         runAsNonRoot: true
         seccompProfile: { type: RuntimeDefault }
       volumes:
+        # For the temporary files of `walpost verify`.
+        - { name: tmp, emptyDir: {} }
         - name: config
           configMap: { name: walpost }
         - name: secret-0
@@ -125,6 +127,9 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
+          env:
+            - name: WALPOST_URL
+              value: http://127.0.0.1:8084
           resources:
             limits:
               memory: 512Mi
@@ -133,6 +138,7 @@ spec:
               memory: 128Mi
           # Mounted as directories: Kubernetes does not update subPath mounts.
           volumeMounts:
+            - { name: tmp, mountPath: /tmp }
             - { name: config, mountPath: /etc/walpost, readOnly: true }
             - { name: secret-0, mountPath: /run/secrets/shop-db, readOnly: true }
           ports:

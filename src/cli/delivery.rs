@@ -98,8 +98,8 @@ pub(crate) struct VerifyChanges {
     /// Compare nothing, and clear the warning that topics may differ from their tables.
     #[arg(long, conflicts_with_all = ["repair", "tables"])]
     pub(crate) dismiss: bool,
-    /// The listener of the running walpost, for a repair and to clear its warning [default: from
-    /// `listeners`]. With authentication, use http://user:password@host:8083.
+    /// The listener of the running walpost, for a repair and to clear its warning [default: `WALPOST_URL`,
+    /// or from `listeners`]. With authentication, use http://user:password@host:8083.
     #[arg(long)]
     pub(crate) url: Option<String>,
 }

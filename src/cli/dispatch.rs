@@ -97,7 +97,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             answer(&text).map(|()| code)
         }),
         Command::Status { url, format } => {
-            let (text, code) = block_on(commands::status::status(&url, format.into()))?;
+            let (text, code) = block_on(commands::status::status(url.as_deref(), format.into()))?;
             answer(&text).map(|()| code)
         }
         Command::Snapshot(options) => {

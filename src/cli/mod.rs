@@ -164,9 +164,9 @@ pub(crate) enum Command {
     /// Show whether a running walpost needs attention, with a line for each connector.
     #[command(after_help = STATUS_CODES)]
     Status {
-        /// Its listener. With authentication, use http://user:password@host:8083.
-        #[arg(default_value = "http://localhost:8083")]
-        url: String,
+        /// Its listener [default: `WALPOST_URL`, or http://localhost:8083]. With authentication, use
+        /// http://user:password@host:8083.
+        url: Option<String>,
         /// Output format.
         #[arg(long, default_value = "text")]
         format: LetterFormat,

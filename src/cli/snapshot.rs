@@ -36,7 +36,8 @@ pub(crate) struct Snapshot {
     /// Stop the snapshots of these tables, or without --table of all.
     #[arg(long, conflicts_with_all = ["wait", "condition"])]
     pub(super) stop: bool,
-    /// The listener of a running walpost. With authentication, use http://user:password@host:8083.
-    #[arg(long, default_value = "http://localhost:8083")]
-    pub(super) url: String,
+    /// The listener of a running walpost [default: `WALPOST_URL`, or http://localhost:8083].
+    /// With authentication, use http://user:password@host:8083.
+    #[arg(long)]
+    pub(super) url: Option<String>,
 }

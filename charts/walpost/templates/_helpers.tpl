@@ -27,6 +27,14 @@ scheme: {{ $first.scheme | lower }}
 port: {{ regexFind "[0-9]+$" $first.host | required "worker.listeners: the first needs a port, as in http://:8083" }}
 {{- end }}
 
+{{/* The listener for commands in the pod: one on loopback, which accepts writes, or else the first. */}}
+{{- define "walpost.localUrl" -}}
+{{- $first := include "walpost.listener" . | fromYaml -}}
+{{- $listeners := lower .Values.worker.listeners -}}
+{{- $loopback := `://(localhost|127\.[0-9.]+|\[::1\]):[0-9]+` -}}
+{{ coalesce (regexFind (print "http" $loopback) $listeners) (regexFind (print "https" $loopback) $listeners) (printf "%s://localhost:%v" $first.scheme $first.port) }}
+{{- end }}
+
 {{/* A property's value as text: YAML reads 5432 and true as what they are. */}}
 {{- define "walpost.text" -}}
 {{ kindIs "string" . | ternary . (toJson .) }}
@@ -68,6 +76,8 @@ tolerations:
   {{- toYaml . | nindent 2 }}
 {{- end }}
 volumes:
+  # For the temporary files of `walpost verify`.
+  - { name: tmp, emptyDir: {} }
   - name: config
     configMap: { name: {{ include "walpost.fullname" . }} }
   {{- range $index, $name := .Values.secrets }}
@@ -84,10 +94,10 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
-{{- with .Values.env }}
+{{- $url := list (dict "name" "WALPOST_URL" "value" (include "walpost.localUrl" .)) }}
+{{- range .Values.env }}{{ if eq .name "WALPOST_URL" }}{{ $url = list }}{{ end }}{{ end }}
 env:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
+  {{- concat (.Values.env | default list) $url | toYaml | nindent 2 }}
 {{- with .Values.envFrom }}
 envFrom:
   {{- toYaml . | nindent 2 }}
@@ -96,6 +106,7 @@ resources:
   {{- toYaml .Values.resources | nindent 2 }}
 # Mounted as directories: Kubernetes does not update subPath mounts.
 volumeMounts:
+  - { name: tmp, mountPath: /tmp }
   - { name: config, mountPath: /etc/walpost, readOnly: true }
   {{- range $index, $name := .Values.secrets }}
   - { name: secret-{{ $index }}, mountPath: /run/secrets/{{ $name }}, readOnly: true }

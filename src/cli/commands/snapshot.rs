@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::connector_api::ConnectorApi;
 use super::snapshot_keys::snapshot_keys;
 use super::status::text;
+use super::worker_url;
 use crate::cli::snapshot::Snapshot;
 use crate::common::error::Failure;
 
@@ -13,7 +14,8 @@ pub(super) const INCOMPLETE: u8 = 3;
 
 /// Returns the output and the exit code.
 pub(crate) async fn snapshot(options: &Snapshot) -> Result<(String, u8), Failure> {
-    let api = ConnectorApi::new(&options.url, &options.connector);
+    let url = worker_url::or_default(options.url.as_deref());
+    let api = ConnectorApi::new(&url, &options.connector);
     if options.tables.is_empty() && !options.stop {
         return Ok((render(&api.snapshots().await?), 0));
     }

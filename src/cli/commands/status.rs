@@ -10,7 +10,7 @@ use hyper::{Method, Request, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
-use super::ListFormat;
+use super::{ListFormat, worker_url};
 use crate::common::error::Failure;
 use crate::outbound::http_client::{HttpClient, HttpOptions};
 use crate::worker::verdict::notes::Level;
@@ -19,8 +19,8 @@ use crate::worker::verdict::notes::Level;
 const NOT_WELL: u8 = 3;
 
 /// Returns the output and the exit code.
-pub(crate) async fn status(url: &str, format: ListFormat) -> Result<(String, u8), Failure> {
-    let verdict = fetch(url).await?;
+pub(crate) async fn status(url: Option<&str>, format: ListFormat) -> Result<(String, u8), Failure> {
+    let verdict = fetch(&worker_url::or_default(url)).await?;
     let text = match format {
         ListFormat::Text => render(&verdict),
         ListFormat::Json => format!("{verdict}\n"),

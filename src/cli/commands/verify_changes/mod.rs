@@ -6,13 +6,13 @@ mod repair;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
-use super::ListFormat;
 use super::connector_api::ConnectorApi;
 use super::status::text;
+use super::{ListFormat, worker_url};
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::{Class, Failure};
+use crate::config::SnapshotRequest;
 use crate::config::internal::Config;
-use crate::config::{Listener, SnapshotRequest};
 use crate::drift::{Comparison, Report, Selection, Verdict};
 use output::{Outcome, Warning};
 
@@ -25,10 +25,7 @@ pub(crate) async fn verify(
 ) -> Result<(String, u8), Failure> {
     let connector = config.single_source("verify")?;
     let api = || {
-        let url = options
-            .url
-            .clone()
-            .or_else(|| local_url(&config.worker.listeners));
+        let url = worker_url::or_listener(options.url.as_deref(), &config.worker);
         let cause = "listeners has no fixed port; name the running walpost with --url";
         let url = url.ok_or_else(|| Failure::config(cause))?;
         Ok::<_, Failure>(ConnectorApi::new(&url, &connector.name))
@@ -125,40 +122,4 @@ fn with_url_hint(failure: Failure) -> Failure {
         failure.class(),
         format!("{failure}; --url names the walpost that runs the connector"),
     )
-}
-
-/// The address of a process that runs with these listeners on this machine.
-fn local_url(listeners: &[Listener]) -> Option<String> {
-    let fixed = listeners.iter().filter(|it| it.port != 0);
-    let listener = fixed.min_by_key(|it| it.tls)?;
-    let scheme = if listener.tls { "https" } else { "http" };
-    let host = match listener.host.trim_matches(['[', ']']) {
-        "" | "0.0.0.0" | "::" => "localhost".to_owned(),
-        host if host.contains(':') => format!("[{host}]"),
-        host => host.to_owned(),
-    };
-    Some(format!("{scheme}://{host}:{}", listener.port))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_default_url_prefers_a_listener_without_tls() {
-        let url = |listeners: &[(&str, u16, bool)]| {
-            let listener = |&(host, port, tls): &(&str, u16, bool)| Listener {
-                host: host.to_owned(),
-                port,
-                tls,
-            };
-            local_url(&Vec::from_iter(listeners.iter().map(listener)))
-        };
-        assert_eq!(
-            url(&[("a", 1, true), ("", 2, false)]).unwrap(),
-            "http://localhost:2"
-        );
-        assert_eq!(url(&[("::1", 1, true)]).unwrap(), "https://[::1]:1");
-        assert_eq!(url(&[("a", 0, false)]), None);
-    }
 }

@@ -1,0 +1,76 @@
+//! Where commands reach the running walpost.
+
+use std::net::IpAddr;
+
+use crate::config::{Listener, Worker, Writers};
+
+/// The URL on the command line, or else in `WALPOST_URL`.
+fn named(argument: Option<&str>) -> Option<String> {
+    let variable = std::env::var("WALPOST_URL").ok();
+    let variable = variable.filter(|url| !url.is_empty());
+    argument.map(str::to_owned).or(variable)
+}
+
+/// For a command that reads no configuration.
+pub(super) fn or_default(argument: Option<&str>) -> String {
+    named(argument).unwrap_or_else(|| "http://localhost:8083".to_owned())
+}
+
+/// `None` if no URL is named and no listener has a fixed port.
+pub(super) fn or_listener(argument: Option<&str>, worker: &Worker) -> Option<String> {
+    let all_accept_writes = worker.writers == Writers::All || worker.login.is_some();
+    named(argument).or_else(|| local_url(&worker.listeners, all_accept_writes))
+}
+
+/// The address of a process that runs with these listeners on this machine.
+fn local_url(listeners: &[Listener], all_accept_writes: bool) -> Option<String> {
+    let is_read_only = |it: &Listener| !all_accept_writes && !is_loopback(&it.host);
+    let fixed = listeners.iter().filter(|it| it.port != 0);
+    let listener = fixed.min_by_key(|it| (is_read_only(it), it.tls))?;
+    let scheme = if listener.tls { "https" } else { "http" };
+    let host = match listener.host.as_str() {
+        "" | "0.0.0.0" | "::" => "localhost".to_owned(),
+        host if host.contains(':') => format!("[{host}]"),
+        host => host.to_owned(),
+    };
+    Some(format!("{scheme}://{host}:{}", listener.port))
+}
+
+fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn url(listeners: &[(&str, u16, bool)], all_accept_writes: bool) -> Option<String> {
+        let listeners = listeners.iter().map(|&(host, port, tls)| Listener {
+            host: host.to_owned(),
+            port,
+            tls,
+        });
+        local_url(&Vec::from_iter(listeners), all_accept_writes)
+    }
+
+    #[test]
+    fn the_default_url_prefers_a_listener_without_tls() {
+        let listeners = [("localhost", 1, true), ("", 2, false)];
+        assert_eq!(url(&listeners, true).unwrap(), "http://localhost:2");
+        assert_eq!(url(&[("a", 0, false)], true), None);
+    }
+
+    #[test]
+    fn the_default_url_avoids_a_read_only_listener() {
+        for (host, tls, expected) in [
+            ("127.0.0.1", false, "http://127.0.0.1:2"),
+            ("localhost", false, "http://localhost:2"),
+            ("::1", true, "https://[::1]:2"),
+            ("a", false, "http://localhost:1"),
+        ] {
+            let listeners = [("", 1, false), (host, 2, tls)];
+            assert_eq!(url(&listeners, false).unwrap(), expected);
+        }
+    }
+}
