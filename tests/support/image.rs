@@ -14,7 +14,7 @@ use super::plain::plain;
 use super::{cleanup, command, services};
 
 /// Mounts files into the root (`$1`), each as `FROM TO`, until `--`; the rest is for `chroot`.
-/// What is mounted is there for this process alone.
+/// What is mounted is there for this process alone, and is read-only except for `/tmp`.
 const RUNTIME: &str = r#"
 set -e
 root=$1
@@ -27,7 +27,7 @@ done
 while [ "$1" != -- ]; do
     if [ -d "$1" ]; then mkdir -p "$root$2"; else mkdir -p "$(dirname "$root$2")"; touch "$root$2"; fi
     mount --bind "$1" "$root$2"
-    mount -o remount,bind,ro "$root$2"
+    if [ "$2" = /tmp ]; then chmod 1777 "$1"; else mount -o remount,bind,ro "$root$2"; fi
     shift 2
 done
 shift
@@ -48,10 +48,15 @@ pub(crate) struct Image {
 impl Image {
     /// The image around the binary under test.
     pub(crate) fn built() -> &'static Self {
-        static BUILT: LazyLock<Image> = LazyLock::new(build);
-        if let Some(missing) = missing() {
-            panic!("the container image needs {missing}");
-        }
+        static BUILT: LazyLock<Image> = LazyLock::new(|| build(None));
+        require_tools();
+        &BUILT
+    }
+
+    /// The image that replaces Debezium's.
+    pub(crate) fn connect() -> &'static Self {
+        static BUILT: LazyLock<Image> = LazyLock::new(|| build(Some("connect")));
+        require_tools();
         &BUILT
     }
 
@@ -88,6 +93,17 @@ impl Image {
         environment: &[(String, String)],
         arguments: &[String],
     ) -> Command {
+        let words = [&self.words("/Entrypoint")[..], arguments].concat();
+        self.exec(mounts, environment, &words)
+    }
+
+    /// A command in such a container, without the entry point, as `docker exec` runs it.
+    pub(crate) fn exec(
+        &self,
+        mounts: &[(PathBuf, String)],
+        environment: &[(String, String)],
+        words: &[String],
+    ) -> Command {
         let mut command = plain("unshare");
         command.args(["--mount", "bash", "-c", RUNTIME, "container"]);
         command.arg(&self.running);
@@ -96,13 +112,18 @@ impl Image {
         }
         let user = self.config["User"].as_str().expect("a user");
         command.arg("--").arg(format!("--userspec={user}"));
-        command.arg(&self.running).args(self.words("/Entrypoint"));
-        command.args(arguments);
+        command.arg(&self.running).args(words);
         let own = self.words("/Env");
         let own = own.iter().filter_map(|variable| variable.split_once('='));
         command.envs(own.filter(|(name, _)| *name != "PATH"));
         command.envs(environment.iter().cloned());
         command
+    }
+}
+
+fn require_tools() {
+    if let Some(missing) = missing() {
+        panic!("the container image needs {missing}");
     }
 }
 
@@ -120,7 +141,7 @@ fn missing() -> Option<&'static str> {
     None
 }
 
-fn build() -> Image {
+fn build(target: Option<&str>) -> Image {
     let folder = cleanup::folder("image");
     let storage = folder.join("storage.conf");
     let text = format!(
@@ -143,7 +164,10 @@ fn build() -> Image {
         );
         text.trim().to_owned()
     };
-    eprintln!("{}", say("tests/image/stand-ins", &["final"]));
+    eprintln!(
+        "{}",
+        say("tests/image/stand-ins", &[target.unwrap_or("final")])
+    );
     // What the stage `build` hands on.
     let built = folder.join("built");
     std::fs::create_dir_all(built.join("offsets")).unwrap();
@@ -152,7 +176,9 @@ fn build() -> Image {
     let stripped = built.join("walpost").display().to_string();
     say("strip", &["-o", &stripped, binary]);
     let stage = format!("build={}", built.display());
-    say("docker/build", &["walpost", "--build-context", &stage]);
+    let mut options = vec!["walpost", "--pull-never", "--build-context", &stage];
+    options.extend(target.into_iter().flat_map(|target| ["--target", target]));
+    say("docker/build", &options);
     let files = |name: &str| {
         let container = say("buildah", &["from", "--pull-never", name]);
         PathBuf::from(say("buildah", &["mount", &container]))
@@ -164,11 +190,18 @@ fn build() -> Image {
     let mut bases = dockerfile
         .lines()
         .filter_map(|line| line.strip_prefix("FROM "));
-    let base = bases.next_back().expect("a final stage");
+    let base = match target {
+        Some(target) => bases.find_map(|line| line.strip_suffix(&format!(" AS {target}"))),
+        None => bases.next_back(),
+    };
+    let base = base.expect("the stage");
+    let running = files("walpost");
+    // A runtime provides this file.
+    std::fs::write(running.join("etc/hosts"), "127.0.0.1 localhost\n").unwrap();
     Image {
         config: described["Docker"]["config"].clone(),
         root: files("walpost"),
         base: files(base),
-        running: files("walpost"),
+        running,
     }
 }

@@ -289,6 +289,7 @@ impl Pod {
         let volumes = spec["volumes"].as_array().unwrap().iter().map(|volume| {
             let files = match volume["secret"]["secretName"].as_str() {
                 Some(_) => secret.clone(),
+                None if volume["emptyDir"].is_object() => BTreeMap::new(),
                 None => texts(&the(manifests, "ConfigMap")["data"]),
             };
             (
@@ -303,6 +304,13 @@ impl Pod {
     }
 
     fn command(&self, image: &Image) -> std::process::Command {
+        let arguments = self.spec["containers"][0]["args"].clone();
+        let arguments: Vec<String> = serde_json::from_value(arguments).unwrap();
+        self.walpost(image, &arguments)
+    }
+
+    /// Any command of walpost, with the container's files and variables.
+    fn walpost(&self, image: &Image, arguments: &[String]) -> std::process::Command {
         let container = &self.spec["containers"][0];
         let mounts = container["volumeMounts"]
             .as_array()
@@ -315,8 +323,10 @@ impl Pod {
                     mount["mountPath"].as_str().unwrap().to_owned(),
                 )
             });
-        let arguments: Vec<String> = serde_json::from_value(container["args"].clone()).unwrap();
-        image.container(&mounts.collect::<Vec<_>>(), &[], &arguments)
+        let text = |value: &Value| value.as_str().unwrap().to_owned();
+        let variables = container["env"].as_array().unwrap().iter();
+        let variables = Vec::from_iter(variables.map(|it| (text(&it["name"]), text(&it["value"]))));
+        image.container(&mounts.collect::<Vec<_>>(), &variables, arguments)
     }
 
     /// Whether a probe of the container succeeds.
@@ -394,5 +404,40 @@ fn a_pod_of_the_chart_runs_and_reads_a_changed_secret() {
     assert!(pod.probe("livenessProbe"));
     let refused = "password authentication failed";
     assert!(!walpost.log().contains(refused), "{}", walpost.log());
+    walpost.stop();
+}
+
+#[test]
+#[ignore = "extended: needs packaging tools"]
+fn commands_in_a_pod_of_the_chart_reach_the_listener_that_accepts_writes() {
+    let (tools, image) = (services::drivers("helm"), Image::built());
+    let mut scene = Scene::new("exec");
+    scene.sql("insert into other default values");
+    let connector = scene
+        .connector()
+        .set("change.events", "true")
+        .set("key.converter", super::entrypoint::JSON)
+        .set("value.converter", super::entrypoint::JSON)
+        .set("table.include.list", "public.other");
+    let properties = connector.properties();
+    let properties = properties.filter(|(name, _)| !name.starts_with("transforms"));
+    let mut values = here(&scene);
+    values["connectors"]["shop"] = Value::from_iter(properties);
+    values["connectors"]["shop"]["verify.interval.ms"] = json!("0");
+    let manifests = rendered(&tools, &values);
+    let spec = &the(&manifests, "Deployment")["spec"]["template"]["spec"];
+    let pod = Pod::new(&manifests, spec, &BTreeMap::new());
+    let mut walpost = Walpost::watch(pod.command(image)).allowing_any_warning();
+    walpost.wait_streaming();
+    for line in [
+        "verify -w /etc/walpost/worker.properties /etc/walpost/shop.json --repair",
+        "verify -w /etc/walpost/worker.properties /etc/walpost/shop.json --dismiss",
+        "snapshot shop --table public.other --wait",
+    ] {
+        let arguments = Vec::from_iter(line.split(' ').map(str::to_owned));
+        let output = pod.walpost(image, &arguments).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:#?}");
+    }
+    scene.tail("public.other").exactly(2);
     walpost.stop();
 }

@@ -1,0 +1,89 @@
+#!/usr/bin/env bash
+# Reads the environment as the Kafka Connect images of Debezium and Confluent do; see docs/connect-image.md.
+#
+#   start [OPTION...]    run the worker (the default)
+#   healthcheck          succeed if the worker is alive
+#   COMMAND...           execute it, with the worker's settings
+#
+# The script may run again in the environment that it has made. It needs bash: dash drops variables with a
+# hyphen in their name, which Apicurio's options have.
+set -e
+
+warn() { echo "WARNING: $*" >&2; }
+die() { echo "error: $*" >&2; exit 2; }
+
+# overwrite VARIABLE DEFAULT [TWIN]: the variable or its default replaces its CONNECT_* twin.
+overwrite() {
+    local value=${!1:-$2} twin=${3:-CONNECT_$1}
+    if [[ -n ${!twin} && ${!twin} != "$value" ]]; then
+        warn "$twin is ignored, as in Debezium's image, and \"$value\" applies; set $1 to change that"
+    fi
+    export "$twin=$value"
+}
+
+# The listener for commands in this container: without TLS if possible, and then on loopback.
+local_url() {
+    local listeners=${CONNECT_LISTENERS:-http://$CONNECT_REST_HOST_NAME:$CONNECT_REST_PORT} start
+    for start in 'http://(localhost|127\.|\[::1\])' http:// https://; do
+        if [[ ${listeners,,} =~ ${start}[^,]*:[0-9]+ ]]; then
+            local url=${BASH_REMATCH[0]}
+            [[ ! $url =~ ^(.*//)(0\.0\.0\.0|\[::\])?(:[0-9]+)$ ]] || url=${BASH_REMATCH[1]}localhost${BASH_REMATCH[3]}
+            echo "$url"
+            return
+        fi
+    done
+}
+
+# Kubernetes sets these for Services that are called rest and connect-rest.
+[[ $REST_PORT != tcp://* ]] || unset REST_PORT
+[[ $CONNECT_REST_PORT != tcp://* ]] || unset CONNECT_REST_PORT
+[[ -n $CONNECT_LISTENERS ]] || unset CONNECT_LISTENERS
+
+if [[ -n $BOOTSTRAP_SERVERS ]]; then
+    overwrite BOOTSTRAP_SERVERS
+    overwrite GROUP_ID 1
+    overwrite KEY_CONVERTER org.apache.kafka.connect.json.JsonConverter
+    overwrite VALUE_CONVERTER org.apache.kafka.connect.json.JsonConverter
+    overwrite CONFIG_STORAGE_TOPIC "$CONNECT_CONFIG_STORAGE_TOPIC"
+    overwrite OFFSET_STORAGE_TOPIC "$CONNECT_OFFSET_STORAGE_TOPIC"
+    overwrite STATUS_STORAGE_TOPIC "${CONNECT_STATUS_STORAGE_TOPIC:-connect-status}"
+    overwrite SHUTDOWN_TIMEOUT "${CONNECT_TASK_SHUTDOWN_GRACEFUL_TIMEOUT_MS:-10000}" CONNECT_TASK_SHUTDOWN_GRACEFUL_TIMEOUT_MS
+    overwrite REST_PORT 8083
+    # Connect has ignored rest.host.name since 3.0, so health checks reach localhost whatever HOST_NAME is.
+    export CONNECT_REST_HOST_NAME=
+    # Other pods can reach this one by its address, but cannot resolve its name.
+    [[ $(hostname -I 2>/dev/null) =~ ([0-9]+\.){3}[0-9]+ ]] || true
+    overwrite ADVERTISED_HOST_NAME "${HOST_NAME:-${BASH_REMATCH[0]}}" CONNECT_REST_ADVERTISED_HOST_NAME
+    # 0 is the port of the first listener.
+    default_port=${CONNECT_LISTENERS:+0}
+    overwrite ADVERTISED_PORT "${default_port:-$CONNECT_REST_PORT}" CONNECT_REST_ADVERTISED_PORT
+else
+    export CONNECT_REST_HOST_NAME=${CONNECT_REST_HOST_NAME:-} CONNECT_REST_PORT=${CONNECT_REST_PORT:-8083}
+fi
+
+export CONNECT_CHANGE_EVENTS=${CONNECT_CHANGE_EVENTS:-true}
+export CONNECT_TABLE_WAIT_ENABLED=${CONNECT_TABLE_WAIT_ENABLED:-true}
+# In Connect, a provider's class alone does not enable it.
+export CONNECT_CONFIG_PROVIDERS=${CONNECT_CONFIG_PROVIDERS:-}
+export WALPOST_URL=${WALPOST_URL:-$(local_url)}
+
+case ${1:-start} in
+    start)
+        [[ -n $CONNECT_BOOTSTRAP_SERVERS ]] ||
+            die "no Kafka broker is configured; set BOOTSTRAP_SERVERS or CONNECT_BOOTSTRAP_SERVERS"
+        # Debezium's image reads this file, whose converter options decide the format of every record.
+        mounted=/kafka/config/connect-distributed.properties
+        [[ ! -s $mounted ]] || die "$mounted is not supported; move its settings to CONNECT_* variables, and remove it"
+        # With authentication, walpost rejects anonymous requests whatever rest.write is.
+        export CONNECT_REST_WRITE=${CONNECT_REST_WRITE:-all}
+        if [[ ${CONNECT_REST_WRITE,,} == *all* && -z ${CONNECT_REST_USERS_FILE// /} &&
+            $CONNECT_REST_EXTENSION_CLASSES != *BasicAuthSecurityRestExtension* ]]; then
+            warn "the REST API has no authentication: every client can change connectors and read their passwords;" \
+                "to require a login, set CONNECT_REST_USERS_FILE (rest.users.file) to a file of user=password lines"
+        fi
+        exec walpost run "${@:2}"
+        ;;
+    # The worker's certificate need not name localhost.
+    healthcheck) exec curl --fail --silent --show-error --insecure --noproxy '*' "$(local_url)/health/live" ;;
+    *) exec "$@" ;;
+esac
