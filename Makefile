@@ -187,7 +187,8 @@ sbom: ## the software bill of materials, as CycloneDX: walpost.cdx.json
 release: export SOURCE_DATE_EPOCH = $(shell git log -1 --format=%ct)
 release: ## archives and Debian packages for x86-64 and arm64, with the book, checksums and sbom, in dist/ (MACHINES=x86_64)
 	$(INSTALL) zig book
-	PYTHONPATH="$$WALPOST_CACHE/drivers/zig" "$$WALPOST_CACHE/drivers/zig/bin/cargo-zigbuild" zigbuild --profile dist --locked \
+	@# zig comes from PATH, because its Python package would start an interpreter for each of the C files.
+	PATH="$$WALPOST_CACHE/drivers/zig/ziglang:$$PATH" "$$WALPOST_CACHE/drivers/zig/bin/cargo-zigbuild" zigbuild --profile dist --locked \
 	    --target-dir target $(MACHINES:%=--target %-unknown-linux-gnu.$(GLIBC))
 	packaging/release $(MACHINES:%=target/%-unknown-linux-gnu/dist/walpost)
 
