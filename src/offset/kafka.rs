@@ -289,7 +289,7 @@ fn scan_topic(
         "walpost-offsets",
         label,
         IfMissing::Fail,
-        |message| match value::match_key(message.key(), connector, prefix) {
+        &mut |message| match value::match_key(message.key(), connector, prefix) {
             KeyMatch::Ours => found.newest = message.payload().map(<[u8]>::to_vec),
             KeyMatch::OtherPrefix => {
                 let key = message.key().unwrap_or_default();

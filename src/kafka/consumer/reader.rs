@@ -151,7 +151,7 @@ impl TopicReader {
             ("max.partition.fetch.bytes", "65536"),
         ];
         let never = CancellationToken::new();
-        Scan::new(&self.settings, &overrides, &attempt, &never)?.read(ranges, |record| {
+        Scan::new(&self.settings, &overrides, &attempt, &never)?.read(ranges, &mut |record| {
             let partition = (record.topic().to_owned(), record.partition());
             timestamps.extend(record.timestamp().to_millis().map(|ms| (partition, ms)));
             ControlFlow::Break(())
@@ -279,7 +279,7 @@ pub(crate) fn scan_ranges(
     (starts, ends): (&Offsets, &Offsets),
     attempt: &str,
     cancel: &CancellationToken,
-    on_record: impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
+    mut on_record: impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
 ) -> Result<(), Failure> {
     let ranges = ranges(starts, ends);
     if ranges.is_empty() {
@@ -287,7 +287,7 @@ pub(crate) fn scan_ranges(
     }
     let isolation = settings.get("isolation.level").unwrap_or("read_committed");
     let overrides = [GROUP, ("isolation.level", isolation)];
-    Scan::new(settings, &overrides, attempt, cancel)?.read(ranges, on_record)
+    Scan::new(settings, &overrides, attempt, cancel)?.read(ranges, &mut on_record)
 }
 
 fn topic_failure(topic: &TopicDescription, code: Code) -> Failure {

@@ -43,6 +43,9 @@ const PREFETCH: [(&str, &str); 5] = [
     ("message.max.bytes", "1000000"),
 ];
 
+/// A trait object, because a generic callback would compile the whole scan again for each of dozens of callers.
+type OnRecord<'a> = dyn FnMut(&BorrowedMessage<'_>) -> ControlFlow<()> + 'a;
+
 /// The offsets of a partition that remain to be read.
 pub(super) struct Range {
     partition: TopicPartition,
@@ -96,7 +99,7 @@ impl<'a> Scan<'a> {
         ranges: Vec<Range>,
         mut on_record: impl FnMut(&BorrowedMessage<'_>),
     ) -> Result<(), Failure> {
-        self.read(ranges, |record| {
+        self.read(ranges, &mut |record| {
             on_record(record);
             ControlFlow::Continue(())
         })
@@ -106,7 +109,7 @@ impl<'a> Scan<'a> {
     pub(super) fn read(
         self,
         mut ranges: Vec<Range>,
-        mut on_record: impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
+        on_record: &mut OnRecord<'_>,
     ) -> Result<(), Failure> {
         if ranges.is_empty() {
             return Ok(());
@@ -121,7 +124,7 @@ impl<'a> Scan<'a> {
         let mut eof_is_proof = false;
         loop {
             let mut pass = Pass::assign(&consumer, ranges, eof_is_proof, attempt, cancel)?;
-            pass.run(&mut on_record)?;
+            pass.run(on_record)?;
             // If there were records after all, the broker was only slow: read all partitions again.
             eof_is_proof = !(eof_is_proof && pass.has_read);
             consumer
@@ -233,10 +236,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Polls until all ranges are read, or until those that remain seem to have no more records.
-    fn run(
-        &mut self,
-        on_record: &mut impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
-    ) -> Result<(), Failure> {
+    fn run(&mut self, on_record: &mut OnRecord<'_>) -> Result<(), Failure> {
         let consumer = self.consumer;
         let attempt = self.attempt;
         let cancel = self.cancel;
@@ -280,7 +280,7 @@ impl<'a> Pass<'a> {
     fn take(
         &mut self,
         record: BorrowedMessage<'_>,
-        on_record: &mut impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
+        on_record: &mut OnRecord<'_>,
     ) -> Result<(), Failure> {
         let Some(index) = self.find(record.topic(), record.partition()) else {
             return Ok(());

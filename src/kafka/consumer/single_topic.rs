@@ -42,7 +42,7 @@ pub(crate) fn read_topic(
     group: &str,
     label_and_topic: (&str, &str),
     if_missing: IfMissing,
-    on_record: impl FnMut(&BorrowedMessage<'_>),
+    mut on_record: impl FnMut(&BorrowedMessage<'_>),
 ) -> Result<EndOffsets, Failure> {
     read_topic_to(
         ReadEnd::HighWatermark,
@@ -50,7 +50,7 @@ pub(crate) fn read_topic(
         group,
         label_and_topic,
         if_missing,
-        on_record,
+        &mut on_record,
     )
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn read_topic_to(
     group: &str,
     (what, topic): (&str, &str),
     if_missing: IfMissing,
-    on_record: impl FnMut(&BorrowedMessage<'_>),
+    on_record: &mut dyn FnMut(&BorrowedMessage<'_>),
 ) -> Result<EndOffsets, Failure> {
     let attempt = format!("read {what} {topic:?}");
     let inspector = match end {

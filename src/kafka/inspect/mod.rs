@@ -233,8 +233,10 @@ pub(crate) fn spawn_detached<T: Send + 'static>(
 ) -> oneshot::Receiver<T> {
     let (sender, result) = oneshot::channel();
     let thread = std::thread::Builder::new().name("kafka-request".to_owned());
+    // Boxed, so that the code that starts a thread is compiled once and not for each caller.
+    let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
     // If the thread cannot start, the receiver reports the dropped sender.
-    let _ = thread.spawn(move || drop(sender.send(work())));
+    let _ = thread.spawn(work);
     result
 }
 
