@@ -94,6 +94,13 @@ impl Stored {
         stored
     }
 
+    /// Restores the offsets once more, into a new topic.
+    pub(super) fn copy_offsets(&self, scene: &Scene, topic: &str) {
+        let compacted = [("cleanup.policy", "compact")];
+        scene.kafka.create_topic(topic, 1, &compacted);
+        produce(scene, topic, &self.topics[&scene.offset_topic()]);
+    }
+
     /// `create` makes the database with the recorded name, and its tables.
     pub(super) fn restore(&self, create: impl FnOnce(Arc<Postgres>, &str) -> Scene) -> Scene {
         let postgres = Postgres::private(&[]);

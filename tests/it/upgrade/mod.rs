@@ -1,6 +1,7 @@
 //! The two compatibility promises of `CHANGELOG.md`, tested against what the released binaries wrote into
 //! `tests/releases`.
 
+mod change_events;
 mod fixtures;
 mod scenario;
 mod settings;
@@ -22,7 +23,7 @@ fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(root().join("tests/releases")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
-    assert!(releases.len() >= 6);
+    assert!(releases.len() >= 7);
     releases
 }
 
@@ -41,4 +42,5 @@ fn record_a_release() {
     scenario::interrupt_a_recovery(&mut deployment.scene, &release);
     fixtures::save(&mut deployment.scene, &release);
     unfinished::record(&release);
+    change_events::record(&release);
 }

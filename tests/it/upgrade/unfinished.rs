@@ -14,7 +14,7 @@ use crate::changes;
 use crate::sink::{VIEW, Writer, expect_effects};
 use crate::support::command::run_files;
 use crate::support::outbox::Outbox;
-use crate::support::{Connector, Postgres, Scene, Walpost, random, verification, wait};
+use crate::support::{Connector, Postgres, Scene, Walpost, consumer, random, verification, wait};
 
 const FILE: &str = "unfinished.json";
 
@@ -34,7 +34,8 @@ fn unfinished_work_of_every_release_is_resumed() {
     releases.retain(|release| release.join(FILE).exists());
     assert!(!releases.is_empty());
     for release in releases {
-        let mut scene = Stored::read(&release.join(FILE)).restore(|postgres, name| {
+        let stored = Stored::read(&release.join(FILE));
+        let mut scene = stored.restore(|postgres, name| {
             let mut scene = database(postgres, name, &release);
             // Their transaction ids must precede the recorded position.
             insert_events(&mut scene, 3..=5, "30 days");
@@ -52,6 +53,7 @@ fn unfinished_work_of_every_release_is_resumed() {
         resume_snapshots(&mut scene);
         resume_blocks(&mut scene);
         resume_verification(&scene);
+        rewrite_verification(scene, &stored);
     }
 }
 
@@ -261,4 +263,33 @@ fn resume_verification(scene: &Scene) {
     let records = scene.records("order");
     let repaired = records.iter().filter_map(|it| it.json()["n"].as_i64());
     assert_eq!(Vec::from_iter(repaired), [4, 5], "{}", finished.text());
+}
+
+/// `offsets set` decodes the state of verification and encodes it again, which drops any member that this build
+/// does not read.
+fn rewrite_verification(scene: Scene, stored: &Stored) {
+    let topic = scene.topic("offsets");
+    stored.copy_offsets(&scene, &topic);
+    let horizon = |scene: &Scene| -> Value {
+        let offsets = consumer::read(&scene.kafka.bootstrap(), &[&topic]);
+        let offset = offsets.last().unwrap().json();
+        serde_json::from_str(offset["walpost_horizon"].as_str().unwrap()).unwrap()
+    };
+    let recorded = horizon(&scene);
+    let mut outbox = Outbox {
+        worker: scene.worker().set("offset.storage.topic", &topic),
+        connector: scene.connector(),
+        scene,
+    };
+    outbox.skip_backlog();
+    let rewritten = horizon(&outbox.scene);
+    assert_ne!(rewritten, recorded);
+    assert_eq!(rewritten["uncompared"], recorded["uncompared"]);
+    let members = recorded["verified"].as_object().unwrap();
+    // The state of 0.4.0 is converted instead.
+    if !members.contains_key("began") {
+        for (name, value) in members {
+            assert_eq!(&rewritten["verified"][name], value, "{name}");
+        }
+    }
 }
