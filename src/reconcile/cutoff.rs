@@ -49,9 +49,9 @@ impl Cutoff {
             .as_ref()
             .map(Duration::as_millis)
         {
-            cutoff.sources.push(format!(
-                "SELECT now() - interval '{ms} milliseconds', now()"
-            ));
+            cutoff
+                .sources
+                .push(format!("SELECT now() - interval '1 ms' * {ms}, now()"));
             cutoff.unrecorded = false;
         }
         let business = Statement::new(&reconciliation.business.text, &[Query::SINCE]);

@@ -163,7 +163,8 @@ impl RunReport {
 /// So long ago by the server's clock.
 fn ago(time: Duration) -> String {
     let ms = time.as_millis();
-    format!("clock_timestamp() - interval '{ms} milliseconds'")
+    // Before Postgres 15, a number within an interval literal must fit into 32 bits.
+    format!("clock_timestamp() - interval '1 ms' * {ms}")
 }
 
 /// Whether there is a table for reports, which this user then has to be able to use: a right that is
