@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Selection;
 use super::columns::INTEGERS;
 use super::table::ComparedTable;
-use crate::postgres::{identifier, literal};
+use crate::postgres::{epoch_seconds, identifier, literal};
 
 /// The columns that follow the published ones.
 #[derive(Clone, Copy)]
@@ -166,7 +166,14 @@ impl Condition {
 fn timestamp(us: i64) -> String {
     // Postgres rejects years far outside this range.
     let us = us.clamp(0, 1 << 57);
-    format!("('epoch'::timestamptz + interval '{us} microseconds')")
+    // Before Postgres 15, each number within an interval literal must fit into 32 bits.
+    let seconds = us / 1_000_000;
+    format!(
+        "timezone('UTC', 'epoch'::timestamp + interval '{} days {} seconds {} microseconds')",
+        seconds / 86_400,
+        seconds % 86_400,
+        us % 1_000_000
+    )
 }
 
 pub(super) fn in_tables(oids: &[u32]) -> String {
@@ -326,7 +333,7 @@ fn ordered_by_version(rows: &str, table: &ComparedTable) -> String {
     const BY_XID: &str = "min(age(xid)) OVER up_to_version < age(xid)";
     const BY_TIME: &str = "max(inserted) OVER up_to_version > inserted";
     const BY_COMMIT: &str = "max(committed) OVER up_to_version > committed";
-    const DRAWN: &str = "coalesce(seq, extract(epoch FROM inserted)::numeric)";
+    let drawn = format!("coalesce(seq, {})", epoch_seconds("inserted"));
     let published = table.published.iter().enumerate();
     let aliases = published.clone().map(|(index, _)| format!("c{index}, "));
     let named = published.map(|(index, name)| format!("c{index} AS {}, ", identifier(name)));
@@ -343,8 +350,8 @@ fn ordered_by_version(rows: &str, table: &ComparedTable) -> String {
          SELECT *, version IS NULL OR count(*) OVER (PARTITION BY route, key, version) > 1 AS ambiguous, \
          count(*) OVER (PARTITION BY route, key, committed, seq, cid::text, inserted) > 1 \
          OR cid::text = '{UNKNOWN_COMMAND}' AND count(*) OVER (PARTITION BY route, key, committed, seq) > 1 AS tied, \
-         max({DRAWN}) OVER (PARTITION BY route, key ORDER BY committed, {DRAWN}) > {DRAWN} \
-         AND max({DRAWN}) OVER (PARTITION BY route, key ORDER BY age(xid) DESC, {DRAWN}) > {DRAWN} AS renewed, \
+         max({drawn}) OVER (PARTITION BY route, key ORDER BY committed, {drawn}) > {drawn} \
+         AND max({drawn}) OVER (PARTITION BY route, key ORDER BY age(xid) DESC, {drawn}) > {drawn} AS renewed, \
          coalesce({BY_COMMIT}, {BY_TIME} AND {BY_XID}, false) AS contradicted, \
          {BY_COMMIT} AND {BY_TIME} AS refuted, \
          committed IS NULL AND inserted IS NULL AND {BY_XID} OR max(cid::text::bigint) \

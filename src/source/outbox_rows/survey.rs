@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::query::column_or_null;
 use super::{ComparedTable, Condition, OutboxReader};
 use crate::common::error::Failure;
-use crate::postgres::{Session, identifier, literal, number};
+use crate::postgres::{Session, epoch_microseconds, identifier, literal, number};
 use crate::source::replication::first;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,6 +51,10 @@ impl OutboxReader {
     ) -> Result<(Survey, [u64; N]), Failure> {
         let attempt = format!("scan table {} for new rows", table.label);
         let count = |one: &Condition| format!(", count(*) FILTER (WHERE {})", one.sql(table));
+        let settled_xid = settled as u32;
+        let settled = self.between(0, settled).sql(table);
+        let time = column_or_null(&table.columns.time, "timestamptz");
+        let newest = epoch_microseconds(&format!("max({time}) FILTER (WHERE {settled})"));
         let sql = format!(
             "WITH began AS MATERIALIZED (SELECT clock_timestamp()) \
              SELECT round(extract(epoch FROM clock_timestamp() - (TABLE began)) * 1000000), count(*), \
@@ -59,14 +63,11 @@ impl OutboxReader {
              (max(ctid) FILTER (WHERE {selected})::text::point)[0], \
              max(age(xmin))::bigint - age('{xmax}'::xid), count(*) FILTER (WHERE {settled}), \
              (min(age(xmin)) FILTER (WHERE age(xmin) > (SELECT age('{settled_xid}'::xid))))::bigint - age('{xmax}'::xid), \
-             round(extract(epoch FROM max({time}) FILTER (WHERE {settled})) * 1000000), count({time}), \
+             {newest}, count({time}), \
              (SELECT xmin FROM pg_attribute WHERE attrelid = {oid} AND attname = {time_name}){counts} \
              FROM {source} AND (TABLE began) IS NOT NULL",
             selected = selected.sql(table),
-            settled = self.between(0, settled).sql(table),
-            settled_xid = settled as u32,
             xmax = self.xmax as u32,
-            time = column_or_null(&table.columns.time, "timestamptz"),
             time_name = literal(table.columns.time.as_deref().unwrap_or_default()),
             oid = table.oid(),
             counts = counted.iter().map(count).collect::<String>(),

@@ -10,7 +10,7 @@ use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables, insert_o
 use crate::common::error::Failure;
 use crate::config::RecoveryOptions;
 use crate::config::internal::{Router, SourceConnector};
-use crate::postgres::{Session, identifier, literal, number, qualified};
+use crate::postgres::{Session, epoch_microseconds, identifier, literal, number, qualified};
 use crate::source::catalog::{Catalog, Publication, Table, TableName, changes};
 use crate::source::replication::first;
 use crate::source::row::Relation;
@@ -420,7 +420,7 @@ impl OutboxReader {
         let attempt = format!("look up a row of table {}", table.label);
         let sql = format!(
             "SELECT xmin, {} FROM {} AND {} LIMIT 1",
-            microseconds(&column_or_null(&table.columns.time, "timestamptz")),
+            epoch_microseconds(&column_or_null(&table.columns.time, "timestamptz")),
             table.source(),
             Condition::IdIn(vec![id.to_owned()]).sql(table)
         );
@@ -481,15 +481,11 @@ impl OutboxReader {
         // A policy that would hide the cutoff is then an error.
         let sql = format!(
             "SET LOCAL row_security = off; SELECT {} FROM {name}; SET LOCAL row_security = on",
-            microseconds("max(cutoff)")
+            epoch_microseconds("max(cutoff)")
         );
         let rows = self.snapshot.query(ATTEMPT, &sql).await?;
         first(&rows, 0)
             .map(|text| number(ATTEMPT, text))
             .transpose()
     }
-}
-
-fn microseconds(timestamp: &str) -> String {
-    format!("round(extract(epoch FROM {timestamp}) * 1000000)")
 }

@@ -21,7 +21,7 @@ const COUNTED: &str = "WITH RECURSIVE member (outbox, cleanup, oid) AS (\
     AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') \
     UNION SELECT outbox, cleanup, inhrelid FROM member JOIN pg_inherits ON inhparent = member.oid) \
     SELECT coalesce(round(extract(epoch FROM greatest(a.stats_reset, pg_stat_get_db_stat_reset_time(d.oid))) \
-    * 1000000), 0), outbox, cleanup::regclass, deleted FROM pg_stat_archiver a \
+    * 1000000)::bigint, 0), outbox, cleanup::regclass, deleted FROM pg_stat_archiver a \
     JOIN pg_database d ON datname = current_database() \
     LEFT JOIN (SELECT outbox, cleanup, sum(pg_stat_get_tuples_deleted(oid)) AS deleted FROM member \
     GROUP BY outbox, cleanup) t ON true \
