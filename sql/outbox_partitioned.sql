@@ -146,13 +146,18 @@ BEGIN
                         'ALTER TABLE outbox_default ADD CONSTRAINT outbox_new_days CHECK (%s)',
                         string_agg(format('(created_at < %L OR created_at >= %L)', lower(r), upper(r)), ' AND ')
                     )
-                    FROM unnest((SELECT range_agg(daterange(d, d + 1)) FROM unnest(missing) AS d)) AS r
+                    FROM (
+                        -- Consecutive days form one range. Postgres 13 has no range_agg.
+                        SELECT daterange(min(d), max(d) + 1) AS r
+                        FROM unnest(missing) WITH ORDINALITY AS m (d, n)
+                        GROUP BY d - n::integer
+                    ) AS ranges
                 );
                 FOREACH day IN ARRAY missing LOOP
                     -- Unlike CREATE TABLE ... PARTITION OF, attaching does not block the parent.
                     EXECUTE format(
-                        'CREATE TABLE %1$I (LIKE outbox INCLUDING DEFAULTS INCLUDING CONSTRAINTS
-                             INCLUDING GENERATED INCLUDING STORAGE INCLUDING COMPRESSION) %2$s;
+                        'CREATE TABLE %1$I (LIKE outbox INCLUDING ALL EXCLUDING COMMENTS
+                             EXCLUDING IDENTITY EXCLUDING INDEXES EXCLUDING STATISTICS) %2$s;
                          ALTER TABLE outbox ATTACH PARTITION %1$I FOR VALUES FROM (%3$L) TO (%4$L)',
                         'outbox_' || to_char(day, 'YYYYMMDD'),
                         (SELECT format('TABLESPACE %I', spcname)
