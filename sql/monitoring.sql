@@ -1,4 +1,4 @@
--- Monitoring queries for Postgres. Each is independent and works on Postgres 14 to 19, on a primary
+-- Monitoring queries for Postgres. Each is independent and works on Postgres 13 to 19, on a primary
 -- and on a standby.
 --
 -- Requires: nothing.
@@ -57,7 +57,7 @@ WHERE backend_xid IS NOT NULL
 ORDER BY xact_start;
 
 -- 4. Transactions that spilled to disk during decoding. If that is frequent, raise
---    logical_decoding_work_mem.
+--    logical_decoding_work_mem. Needs Postgres 14.
 SELECT slot_name,
        spill_txns,
        spill_count,

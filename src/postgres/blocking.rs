@@ -1,6 +1,7 @@
 //! Notices when a long read blocks another session, and warns or ends the read. The application's
 //! statements queue behind that session's lock request, and nothing in its log points to walpost.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -14,6 +15,9 @@ use crate::config::internal::Database;
 
 /// Selects the reader for [`BlockingWatch::start`]. The time guards against a reused pid.
 pub(crate) const BACKEND: &str = "SELECT pg_backend_pid() || ' ' || extract(epoch FROM now())";
+
+/// First version with `pg_locks.waitstart`. On older ones, a wait counts once two queries in a row have seen it.
+const WAIT_START_SINCE: u32 = 14;
 
 /// Dropping it ends the watch.
 pub(crate) struct BlockingWatch {
@@ -88,24 +92,36 @@ impl Reaction {
             Self::Warn(_) => Duration::from_secs(1),
             Self::Yield(_) => Duration::from_millis(250),
         };
-        // Unlike pg_stat_activity, pg_locks shows other roles' waits to every role. CREATE INDEX
-        // CONCURRENTLY waits for a transaction, so its table is the one that it has locked.
-        let sql = format!(
-            "WITH locks AS (SELECT * FROM pg_locks) SELECT w.pid, coalesce(w.relation, (\
-             SELECT min(relation) FROM locks WHERE pid = w.pid AND mode = 'ShareUpdateExclusiveLock'\
-             ))::regclass FROM locks w WHERE CASE WHEN waitstart < now() - interval '{} ms' \
-             THEN {}::int = ANY (pg_blocking_pids(w.pid)) END",
-            interval.as_millis(),
-            literal(pid)
-        );
         tokio::time::sleep(interval).await;
         let session = match self {
             Self::Warn(database) => &Session::open(database, "lock monitor").await?,
             Self::Yield(session) => session,
         };
+        let has_wait_start = session.version().await? / 10_000 >= WAIT_START_SINCE;
+        let waits = if has_wait_start {
+            format!("waitstart < now() - interval '{} ms'", interval.as_millis())
+        } else {
+            "NOT granted".to_owned()
+        };
+        // Unlike pg_stat_activity, pg_locks shows other roles' waits to every role. CREATE INDEX
+        // CONCURRENTLY waits for a transaction, so its table is the one that it has locked.
+        let sql = format!(
+            "WITH locks AS (SELECT * FROM pg_locks) SELECT w.pid, coalesce(w.relation, (\
+             SELECT min(relation) FROM locks WHERE pid = w.pid AND mode = 'ShareUpdateExclusiveLock'\
+             ))::regclass FROM locks w WHERE CASE WHEN {waits} \
+             THEN {}::int = ANY (pg_blocking_pids(w.pid)) END",
+            literal(pid)
+        );
+        let mut seen = HashSet::<String>::new();
         loop {
             let mut waiting = Vec::new();
+            let seen_before = std::mem::take(&mut seen);
             for row in session.rows("look for blocked sessions", &sql).await? {
+                let blocked = row.get(0).unwrap_or_default();
+                seen.insert(blocked.to_owned());
+                if !has_wait_start && !seen_before.contains(blocked) {
+                    continue;
+                }
                 if let Self::Yield(_) = self {
                     has_yielded.store(true, Relaxed);
                     let sql = format!(
@@ -116,7 +132,6 @@ impl Reaction {
                     );
                     return session.run("yield to a lock request", &sql).await;
                 }
-                let blocked = row.get(0).unwrap_or_default();
                 let table = row.get(1);
                 if !reported.iter().any(|known| known == blocked) {
                     warn!(

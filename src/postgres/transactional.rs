@@ -23,6 +23,7 @@ use crate::config::{Parameter, SqlType, Statement};
 pub(crate) struct Transactional {
     session: Session,
     pooled: bool,
+    server_major: u32,
     /// `BEGIN` and the settings of a transaction.
     begin: String,
 }
@@ -36,7 +37,8 @@ impl Transactional {
         let session = Session::connect_unconfigured(db, purpose).await?;
         let row = session.row(ATTEMPT, BACKEND).await?;
         let backend = number(ATTEMPT, row.get(0).unwrap_or_default())?;
-        let settings = session_settings(number(ATTEMPT, row.get(1).unwrap_or_default())?);
+        let server_major = number(ATTEMPT, row.get(1).unwrap_or_default())?;
+        let settings = session_settings(server_major);
         let pooled = announced_process(&session).await != Some(backend);
         let mut begin = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE".to_owned();
         if pooled {
@@ -58,6 +60,7 @@ impl Transactional {
         Ok(Self {
             session,
             pooled,
+            server_major,
             begin,
         })
     }
@@ -65,6 +68,10 @@ impl Transactional {
     /// Whether a pooler or proxy may run each transaction on another backend.
     pub(crate) fn is_pooled(&self) -> bool {
         self.pooled
+    }
+
+    pub(crate) fn server_major(&self) -> u32 {
+        self.server_major
     }
 
     /// For statements inside a transaction, and for reads that depend on no setting.

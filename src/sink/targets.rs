@@ -15,6 +15,8 @@ const NAME: &str = r#"("[^"]+"|[[:alpha:]_][\w$]*)"#;
 const GAP: &str = r"(?:\s|/\*[^*]*\*/|--[^\n]*\n)*";
 /// The bit of `pg_trigger.tgtype`. A view with such a trigger is written through it, not through its query.
 const INSTEAD_OF: u8 = 64;
+/// First version with `BEGIN ATOMIC`.
+const SQL_BODIES_SINCE: u32 = 14;
 
 /// Selects the OID of each object in `catalog` that `pattern` names in `reached.body`. The
 /// columns of `catalog` begin with `prefix`.
@@ -33,12 +35,17 @@ fn named(pattern: &str, (catalog, prefix): (&str, &str), is_visible: &str) -> St
 }
 
 /// A `WITH` clause that defines `target`, the rows of `pg_class` that store what the statement writes.
-fn with_targets(sink: &SinkConnector) -> String {
+fn with_targets(sink: &SinkConnector, server_major: u32) -> String {
     let qualified = format!(r"(?:{NAME}\s*\.\s*)?{NAME}");
     let written = format!(r"\m(?:into|update|delete\s+from)\M{GAP}(?:only\M{GAP})?{qualified}");
     let tables = named(&written, ("pg_class", "rel"), "pg_table_is_visible");
     let called = format!(r"{qualified}\s*\(");
     let functions = named(&called, ("pg_proc", "pro"), "pg_function_is_visible");
+    let body = if server_major >= SQL_BODIES_SINCE {
+        "coalesce(pg_get_function_sqlbody(p.oid), prosrc)"
+    } else {
+        "prosrc"
+    };
     // Each row is a relation, or SQL text with the search path that its function sets.
     format!(
         "WITH RECURSIVE reached (relation, body, path) AS (\
@@ -51,7 +58,7 @@ fn with_targets(sink: &SinkConnector) -> String {
          WHERE ev_class = reached.relation \
          AND (ev_type <> '1' OR NOT EXISTS (SELECT FROM pg_trigger \
          WHERE tgrelid = ev_class AND tgtype & {INSTEAD_OF} <> 0))) t \
-         UNION ALL SELECT NULL, coalesce(pg_get_function_sqlbody(p.oid), prosrc) COLLATE \"default\", \
+         UNION ALL SELECT NULL, {body} COLLATE \"default\", \
          coalesce((SELECT it FROM unnest(proconfig) it WHERE it LIKE 'search_path=%') COLLATE \"default\", reached.path) \
          FROM ({functions} UNION ALL SELECT tgfoid FROM pg_trigger \
          WHERE tgrelid = reached.relation AND tgenabled <> 'D' AND NOT tgisinternal) f \
@@ -77,7 +84,7 @@ pub(super) async fn durability_warning(
          SELECT oid::regclass::text, oid IN ({inbox}) FROM used \
          WHERE relpersistence = 'u' AND EXISTS (SELECT FROM used WHERE relpersistence = 'p') \
          ORDER BY 1 LIMIT 10",
-        with_targets(sink)
+        with_targets(sink, db.server_major())
     );
     let rows = db.rows("look for unlogged tables", &sql).await?;
     let tables: Vec<_> = rows.iter().filter_map(|row| row.get(0)).collect();
@@ -113,7 +120,7 @@ pub(super) async fn name_too_short_columns(
          JOIN pg_type t ON t.oid = atttypid \
          WHERE {} IN (rtrim(format_type(atttypid, atttypmod), '[]'), format_type(typbasetype, typtypmod)) \
          ORDER BY 1 LIMIT 10",
-        with_targets(sink),
+        with_targets(sink, db.server_major()),
         literal(name)
     );
     let rows = match db.rows("find the column that is too short", &sql).await {

@@ -2,7 +2,8 @@
 //! keeps its sessions for as long as TCP does, two hours as a rule, or for ever when something in
 //! between goes on answering for it. So the session with the lock has to be heard of.
 //!
-//! That session therefore sets `idle_session_timeout` and pings every 4 s.
+//! That session therefore sets `idle_session_timeout` and pings every 4 s. Postgres 13 lacks that setting, and
+//! has only the TCP keepalives of every session.
 
 use std::time::Duration;
 

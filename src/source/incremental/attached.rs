@@ -20,7 +20,8 @@ const ATTACHED: &str = "SELECT to_json(c.oid::bigint) FROM pg_class c WHERE c.oi
     WHERE NOT EXISTS (SELECT FROM pg_attribute \
     WHERE attrelid = p.oid AND attinhcount > 0 AND xmin = d.xmin AND cmin = d.cmin))";
 
-/// Those of `$1` that never had a change: they are empty, and were neither truncated nor vacuumed.
+/// Those of `$1` that never had a change: they are empty, and were neither truncated nor vacuumed. Postgres 13
+/// does not show the latter, so it has none.
 const UNUSED: &str = "SET LOCAL lock_timeout = '100ms'; SELECT to_json(oid::bigint) FROM pg_class WHERE \
     CASE WHEN oid = ANY ($1) AND relfilenode = oid AND reltuples < 0 THEN pg_relation_size(oid) = 0 END";
 

@@ -140,6 +140,8 @@ pub(crate) async fn captured_tables(
         let name = table.configured_name(filter);
         let (schema, selected) = roots.get(&table.oid).unwrap_or(&name);
         let rows = table.published_as(false).into_iter().map(|leaf| leaf.rows);
+        // Before Postgres 14, a table that was never analyzed has 0 rows instead of -1.
+        let fewest = if table.server_major < 14 { 1.0 } else { 0.0 };
         Some(CapturedTable {
             label: table.label(),
             selected_as: format!("{schema}.{selected}"),
@@ -151,7 +153,7 @@ pub(crate) async fn captured_tables(
                 .filter_map(origin)
                 .collect(),
             columns: columns.get(&table.oid).cloned().unwrap_or_default(),
-            estimated_rows: rows.map(|it| (it >= 0.0).then_some(it as u64)).sum(),
+            estimated_rows: rows.map(|it| (it >= fewest).then_some(it as u64)).sum(),
             refusal: usable_key(table, &publication).err(),
             exposure: Exposure::of(table, &publication),
             name,
