@@ -1,6 +1,6 @@
 -- The outbox without a table: events go straight into the write-ahead log.
 --
--- Requires: nothing.
+-- Requires: Postgres 14 or later. Postgres 13 accepts the events, but never sends them.
 -- Run as:   the owner of your application's functions.
 --
 -- Events exist only in the WAL, so they need no cleanup, and no snapshot or query can read them

@@ -22,6 +22,7 @@ mod exclusions;
 mod holder;
 pub(crate) mod incremental;
 mod lock;
+mod messages;
 mod outbox_rows;
 mod outboxes;
 mod ownership;

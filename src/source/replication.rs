@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::messages::MESSAGES_SINCE;
 use super::stream::Source;
 use super::streaming::{Protocol, ProtocolSwitch};
 use crate::common::error::Failure;
@@ -16,9 +17,6 @@ use crate::postgres::{
 /// The default cap on `wal_sender_timeout`: a host that vanishes without a word must not keep
 /// the next one out. Lines that go on acknowledging for it do not matter to this clock.
 const VANISHED_AFTER: Duration = Duration::from_secs(15);
-
-/// First version with `pg_logical_emit_message` in pgoutput.
-const MESSAGES_SINCE: u32 = 14;
 
 /// First version with slots that follow a failover.
 const FAILOVER_SINCE: u32 = 17;
@@ -371,6 +369,8 @@ fn start_statement(options: &StartOptions, protocol: Protocol, server_major: u32
     }
     if options.messages && server_major >= MESSAGES_SINCE {
         parameters.push(("messages".to_owned(), "true".to_owned()));
+    } else if options.messages {
+        tracing::info!("logical messages are not published; that needs Postgres {MESSAGES_SINCE}");
     }
     parameters.extend(options.stream_params.iter().cloned());
     let parameters: Vec<String> = parameters

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use super::messages::check_messages;
 use super::row::{Details, Event};
 use super::{
     Catalog, Foreign, LastListing, Replication, ReplicationSlot, RouteTable, SYNCHRONOUS_STANDBY,
@@ -24,6 +25,9 @@ const SENDER_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 const SPILL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// First version with `pg_stat_replication_slots`.
+const SLOT_STATISTICS_SINCE: u32 = 14;
 
 pub(crate) struct TemporaryStream {
     source: Source,
@@ -97,7 +101,8 @@ impl TemporaryStream {
         source.set_routing(connector.clone().into(), routing);
         source.provide_transaction_metadata(connector.routing.transaction_topic.is_some());
         tracing::info!(slot = slot.name, lsn = %read.lsn(), "reading new events from a temporary slot");
-        let spill_watch = Some(SpillWatch {
+        let has_statistics = session.version().await? / 10_000 >= SLOT_STATISTICS_SINCE;
+        let spill_watch = has_statistics.then(|| SpillWatch {
             session: session.clone(),
             slot: slot.name,
             due: Instant::now() + SPILL_CHECK_INTERVAL,
@@ -212,6 +217,7 @@ async fn require_stream(
     routing: RouteTable,
     listing: &LastListing,
 ) -> Result<(), Failure> {
+    check_messages(connector, session.version().await?)?;
     let name = &connector.publication.name;
     if Catalog::new(session).publication(name).await?.is_none() {
         let tables = match connector.change_events {

@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, HashSet};
 use super::catalog::{Catalog, Publication, Table};
 use super::change_publication::members;
 use super::coverage::{Coverage, PublicationChange};
+use super::messages::check_messages;
 use super::outboxes::OutboxTable;
 use super::publication::may_be_empty;
 use super::replication::{Foreign, Replication};
@@ -384,8 +385,13 @@ impl<'a> Check<'a> {
     }
 
     async fn server(&mut self) -> Result<(), Failure> {
-        const OLDEST: u32 = 14;
-        if self.session.version().await? / 10_000 < OLDEST {
+        const OLDEST: u32 = 13;
+        let version = self.session.version().await?;
+        match check_messages(self.connector, version) {
+            Ok(warning) => self.advice.extend(warning),
+            Err(failure) => self.problems.push(failure),
+        }
+        if version / 10_000 < OLDEST {
             self.notes.push(format!(
                 "the server is older than Postgres {OLDEST}, the oldest version that is tested"
             ));
