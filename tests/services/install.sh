@@ -29,7 +29,8 @@
 #       helm                 Helm and the schemas of Kubernetes; needs Go and Python
 #       book                 mdBook and the link checker lychee, from conda-forge; needs micromamba
 #       semver               cargo-semver-checks, compiled with Cargo
-#       14 | 15 | ... | 19   that version of Postgres
+#       kafka-VERSION        that version of Kafka, such as kafka-3.9.1
+#       13 | 14 | ... | 19   that version of Postgres
 #
 # Packages come from the distribution through apt, jars from Maven, drivers from where their language
 # has them. All but the distribution's are kept in ${WALPOST_CACHE:-${XDG_CACHE_HOME:-~/.cache}/walpost}. Safe to run again; a second run with
@@ -54,7 +55,7 @@ prometheus_operator_version=0.93.0
 semver_checks_version=0.51.0
 zig_version=0.17.1
 zigbuild_version=0.24.1
-declare -A postgres_versions=([14]=14.19.0 [15]=15.18.0 [16]=16.14.0 [17]=17.10.0 [18]=18.4.0 [19]=19.0.0)
+declare -A postgres_versions=([13]=13.22.0 [14]=14.19.0 [15]=15.18.0 [16]=16.14.0 [17]=17.10.0 [18]=18.4.0 [19]=19.0.0)
 
 say() { printf 'install: %s\n' "$*"; }
 die() { printf 'install: %s\n' "$*" >&2; exit 1; }
@@ -126,7 +127,7 @@ packages() {
         # Optional elsewhere: without it the build compiles OpenSSL.
         [ -e /usr/include/openssl/ssl.h ] || missing+=(libssl-dev)
     elif ! postgres_bin; then
-        missing+=("postgresql (14 or later with contrib modules; put initdb and postgres on PATH, or set WALPOST_TEST_PG_BIN)")
+        missing+=("postgresql (13 or later with contrib modules; put initdb and postgres on PATH, or set WALPOST_TEST_PG_BIN)")
     fi
     [ ${#missing[@]} = 0 ] || apt_install "${missing[@]}"
     postgres_bin || install_postgres
@@ -509,6 +510,13 @@ postgres() {
     echo "$version" >"$folder/complete"
 }
 
+# Maven's builds lack these tools. Debian's work with servers up to its own version.
+dump_tools() {
+    [ "$1" -le 15 ] || return 0
+    debian_postgres
+    ln -sf /usr/lib/postgresql/15/bin/{pg_dump,pg_restore} "$cache/postgres-$1/bin"
+}
+
 mkdir -p "$cache"
 packages
 kafka
@@ -517,7 +525,8 @@ for part in "$@"; do
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | pgvector) "$part" ;;
         book | pngquant | registry | semver | watermill | torture_kafka) "$part" ;;
-        [0-9]*) postgres "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, book, pngquant, semver, and versions of Postgres" ;;
+        kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
+        [0-9]*) postgres "$part"; dump_tools "$part" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
     esac
 done

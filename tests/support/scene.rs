@@ -38,6 +38,11 @@ impl Scene {
         Self::on(stem, Postgres::shared(), Kafka::shared())
     }
 
+    /// The same for a feature that Postgres has from this major version on.
+    pub(crate) fn since(major: u32, stem: &str) -> Self {
+        Self::on(stem, Postgres::shared_at_least(major), Kafka::shared())
+    }
+
     /// A scene on the given servers, with [`OUTBOX`].
     pub(crate) fn on(stem: &str, postgres: Arc<Postgres>, kafka: Arc<Kafka>) -> Self {
         let mut scene = Self::bare(stem, postgres, kafka);

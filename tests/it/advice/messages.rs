@@ -1,16 +1,18 @@
 //! A connector for only logical messages, on a database without a publication.
 
-use super::{check, edit, initialized, tail};
-use crate::commands::init::start;
+use super::{check, edit, tail};
+use crate::commands::init::{init, start};
 use crate::source::tenants::expect_keys;
 use crate::support::scene::file;
+use crate::support::{Kafka, Postgres, Scene};
 
 const DECODE: &str =
     "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
 
 #[test]
 fn check_and_run_agree_on_an_empty_publication() {
-    let mut scene = initialized();
+    let mut scene = Scene::bare("init", Postgres::at_least(14, &[]), Kafka::shared());
+    init(&scene, &["--install"]).expect(0);
     scene.sql(&file("message.sql"));
     scene.sql("drop publication dbz_publication; drop table outbox cascade");
     edit(

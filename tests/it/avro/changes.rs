@@ -48,7 +48,11 @@ type Part = Option<(String, Vec<u8>)>;
 #[ignore = "extended: needs a schema registry and Debezium"]
 fn change_events_have_debeziums_schemas_and_bytes() {
     let registry = Registry::shared();
-    let mut scene = Scene::bare("avro_changes", Postgres::shared(), Kafka::shared());
+    let mut scene = Scene::bare(
+        "avro_changes",
+        Postgres::shared_at_least(14),
+        Kafka::shared(),
+    );
     scene.sql(TABLES);
     let debezium = connector(&mut scene, "debezium").apicurio_avro(registry.port);
     let ours = connector(&mut scene, "apicurio").apicurio_avro(registry.port);

@@ -146,7 +146,7 @@ fn scrubbed_names_are_confluents_unless_the_subject_has_the_older_ones() {
 #[ignore = "extended: needs a schema registry"]
 fn an_emitted_message_is_written_with_the_registered_schema() {
     let registry = Registry::shared();
-    let mut scene = Scene::new("avro_emitted");
+    let mut scene = Scene::since(14, "avro_emitted");
     scene.sql(&file("message.sql"));
     scene.create_slot();
     registry.register(

@@ -241,7 +241,12 @@ fn a_migration_is_awaited_until_it_is_visible() {
 
     let partition = "create table fresh partition of parts default; insert into parts values (3)";
     let committing = commit_synchronously(&scene, partition);
-    wait_polling(&mut scene);
+    if scene.postgres.major() >= 14 {
+        wait_polling(&mut scene);
+    } else {
+        // The walsender itself waits, for its lock on the new index.
+        scene.wait_blocked(1);
+    }
     release(&mut scene, committing);
     assert_eq!(rows(&scene, "fresh", 1), [json!({ "id": 3 })]);
     assert!(!walpost.log().contains(PREMATURE), "{}", walpost.log());

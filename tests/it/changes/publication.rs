@@ -501,6 +501,7 @@ fn check_names_what_will_surprise_consumers() {
     let connector = connector
         .set(AUTOSET, "public.(plain|docs):FULL")
         .set("message.key.columns", "public.plain:code;public.log:id")
+        .set("message.prefix.exclude.list", ".*")
         .set("include.unknown.datatypes", "true");
     assert_eq!(check(&scene, &connector).expect(0).warnings(), "");
 

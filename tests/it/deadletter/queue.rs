@@ -489,7 +489,7 @@ fn what_the_sink_cannot_send_goes_to_the_topic() {
 
 #[test]
 fn rows_of_the_snapshot_and_logical_messages_become_letters() {
-    let mut scene = Scene::new("letters");
+    let mut scene = Scene::since(14, "letters");
     let connector = ordered(&scene).set("transforms", "decode,outbox").set(
         "transforms.decode.type",
         "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent",

@@ -122,7 +122,7 @@ fn follow_prints_rows_that_are_deleted_at_once() {
 
 #[test]
 fn it_warns_when_its_slot_spills_a_transaction_of_another_table() {
-    let mut scene = Scene::new("preview");
+    let mut scene = Scene::since(14, "preview");
     scene.sql(&format!(
         "create publication {0} for table outbox; create table backfill (n int);
          alter database {0} set logical_decoding_work_mem = '64kB'",

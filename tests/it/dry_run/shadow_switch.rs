@@ -272,7 +272,7 @@ fn a_filtered_event_is_not_compared_if_records_have_no_id_header() {
 #[ignore = "extended"]
 fn only_the_live_connectors_records_count_for_excluded_messages_and_serial_ids() {
     let kafka = Kafka::start(&Options::default());
-    let mut scene = Scene::on("shadow", Postgres::shared(), kafka.clone());
+    let mut scene = Scene::on("shadow", Postgres::shared_at_least(14), kafka.clone());
     let mut neighbor = Scene::on("shadow", Postgres::shared(), kafka);
     neighbor.sql("alter table outbox drop id, add id serial primary key");
     scene.sql("alter table outbox rename id to event_id");

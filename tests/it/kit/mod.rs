@@ -29,7 +29,7 @@ fn a_server_of_our_own_stops_and_starts_with_its_data() {
         .connect("postgres")
         .query_one("select n from kept", &[]);
     assert_eq!(row.unwrap().get::<_, i32>(0), 1);
-    assert!(server.major() >= 14);
+    assert!(server.major() >= 13);
 }
 
 /// Started under `nohup` in the background of a shell that hides new files, allows few open ones, has

@@ -23,7 +23,7 @@ const HEADERS: [(&str, Option<&str>); 7] = [
 
 /// A scene whose outbox has the column `headers`, and whose topic keeps all records in order.
 fn scene(column_type: &str) -> (Scene, Connector) {
-    let mut scene = Scene::new("headers");
+    let mut scene = Scene::since(14, "headers");
     scene.sql(&format!("alter table outbox add headers {column_type}"));
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
     let connector = scene.connector().router(OPTION, "headers");

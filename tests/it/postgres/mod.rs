@@ -3,4 +3,5 @@
 mod connections;
 pub(crate) mod failover;
 pub(crate) mod managed;
+mod oldest;
 mod versions;

@@ -174,7 +174,7 @@ fn restarts_repeat_nothing_around_a_compressed_record_that_is_too_large_exactly_
 #[ignore = "extended"]
 fn resuming_after_a_non_transactional_message_skips_no_transaction() {
     for exactly_once in [false, true] {
-        let mut scene = Scene::new("progress");
+        let mut scene = Scene::since(14, "progress");
         let connector = streaming(&mut scene)
             .set("transforms", "decode,outbox")
             .set(

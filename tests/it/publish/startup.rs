@@ -77,7 +77,7 @@ fn a_stored_position_at_or_past_the_slot_is_where_streaming_goes_on() {
 /// Its rows would come at PREPARE, in messages of their own, and may still be rolled back.
 #[test]
 fn a_slot_for_two_phase_commits_is_refused() {
-    let mut scene = Scene::new("startup");
+    let mut scene = Scene::since(14, "startup");
     let name = scene.name.clone();
     scene.sql(&format!("create publication {name} for table outbox"));
     scene.sql(&format!(

@@ -417,7 +417,7 @@ fn a_run_that_cannot_compare_says_why_and_leaves_no_report() {
 #[test]
 #[ignore = "extended"]
 fn a_side_on_a_standby_is_refused() {
-    let primary = Postgres::primary(14, &[]);
+    let primary = Postgres::primary(13, &[]);
     let standby = primary.standby(&[]);
     let library = Library::on(primary);
     let name = format!("{}_view", library.scene.name);
@@ -454,7 +454,7 @@ fn what_waits_for_a_standby_is_no_difference() {
 #[test]
 #[ignore = "extended"]
 fn what_waits_until_a_standby_shows_it_is_no_difference() {
-    let server = Postgres::primary(14, &[("synchronous_commit", "local")]);
+    let server = Postgres::primary(13, &[("synchronous_commit", "local")]);
     let standby = server.standby(&[]);
     let library = Library::on(server);
     let mut replica = standby.connect("postgres");

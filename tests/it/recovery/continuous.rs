@@ -483,7 +483,8 @@ fn a_deleted_topic_is_compared_again() {
 #[test]
 fn tables_that_the_publication_does_not_choose_are_not_compared() {
     let decode = "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
-    let mut outbox = verifying()
+    let mut outbox = Outbox::on("continuous", Postgres::shared_at_least(14), "outbox.sql")
+        .set("verify.interval.ms", "100")
         .set("publication.autocreate.mode", "disabled")
         .set("transforms", "decode,outbox")
         .set("transforms.decode.type", decode);

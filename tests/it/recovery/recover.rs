@@ -578,7 +578,7 @@ fn recovery_needs_evidence_that_no_row_of_the_gap_was_deleted() {
 
 #[test]
 fn deletes_without_any_delivered_event_and_logical_messages_stop_recovery() {
-    let mut outbox = Outbox::new("recover");
+    let mut outbox = Outbox::on("recover", Postgres::shared_at_least(14), "outbox.sql");
     outbox.start().stop();
     outbox.scene.drop_slot();
     outbox.insert([1]);

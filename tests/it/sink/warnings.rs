@@ -3,7 +3,7 @@
 use crate::http::verdict::status_with;
 use crate::sink::{UNTYPED_EFFECT, UPSERT, Writer, expect_effects, scene, sink};
 use crate::support::command::run_files;
-use crate::support::{Connector, Scene, Walpost, wait};
+use crate::support::{Connector, Postgres, Scene, Walpost, wait};
 
 const AT_RISK: &str = "The read model may be wrong";
 
@@ -123,7 +123,7 @@ fn quoted_or_missing_keys_are_reported() {
 
 #[test]
 fn an_unlogged_table_is_found_however_the_statement_reaches_it() {
-    let mut scene = scene("unlogged");
+    let mut scene = super::on("unlogged", Postgres::shared_at_least(14));
     scene.sql(
         r#"create schema other; create unlogged table other."Cache" (id text);
            create unlogged table cache (id text); create unlogged table other.effect (id text);

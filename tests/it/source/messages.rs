@@ -6,7 +6,7 @@ use crate::support::{Connector, Record, Scene, Walpost};
 const RELEASED: &str = include_str!("../../releases/7c7bee3/sql/message.sql");
 
 fn scene(encoding: &str) -> Scene {
-    let mut scene = Scene::new("messages");
+    let mut scene = Scene::since(14, "messages");
     let database = format!("{}_encoded", scene.name);
     let create = scene.postgres.create_database_sql(&database);
     scene.sql(&format!(

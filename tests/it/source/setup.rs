@@ -47,7 +47,7 @@ fn next_one_streams(exactly_once: bool) {
 #[test]
 #[ignore = "extended"]
 fn a_host_that_vanishes_while_it_sets_up_the_slot_is_replaced() {
-    let mut scene = Scene::on("vanished", Postgres::private(&[]), Kafka::shared());
+    let mut scene = Scene::on("vanished", Postgres::at_least(14, &[]), Kafka::shared());
     scene.event("k", 1);
     let relay = Relay::to(scene.postgres.port());
     let port = relay.port().to_string();
@@ -124,7 +124,7 @@ fn stranger(scene: &Scene) -> (postgres::Client, i32) {
 /// The server went on by itself, and left a slot whose snapshot nobody had taken.
 #[test]
 fn a_slot_whose_creation_waits_says_for_whom_and_is_given_up_with_the_process() {
-    let mut scene = Scene::on("waits", Postgres::private(&[]), Kafka::shared());
+    let mut scene = Scene::on("waits", Postgres::at_least(14, &[]), Kafka::shared());
     scene.event("k", 1);
     let (mut stranger, pid) = stranger(&scene);
     let mut walpost = scene.spawn();

@@ -20,7 +20,7 @@ fn connector(scene: &Scene) -> Connector {
 
 #[test]
 fn check_and_a_first_start_reject_each_kind_under_any_publication() {
-    let mut scene = Scene::new("unpublishable");
+    let mut scene = Scene::since(14, "unpublishable");
     scene.sql(PARTITIONED);
     // Without the router's columns, it is no outbox.
     scene.sql("create unlogged table scratch (id int)");

@@ -15,6 +15,15 @@ fn scene() -> Scene {
     Scene::bare("sql", Postgres::private(&[]), Kafka::shared())
 }
 
+/// Runs the queries of `monitoring.sql`, but for one that says that it needs a newer server.
+fn monitor(scene: &mut Scene) {
+    for query in file("monitoring.sql").split("\n\n") {
+        if scene.postgres.major() >= 14 || !query.contains("Needs Postgres 14") {
+            scene.sql(query);
+        }
+    }
+}
+
 /// With the role of `role.sql`, which owns nothing.
 fn start(scene: &mut Scene, table: &str) -> Walpost {
     scene.sql("alter role walpost password 'planted-role-password'");
@@ -38,12 +47,12 @@ fn the_outbox_its_publication_and_its_role_are_all_that_is_needed() {
             scene.sql(&file(name));
         }
     }
-    scene.sql(&file("monitoring.sql"));
+    monitor(&mut scene);
     scene.sql("insert into outbox (aggregatetype, aggregateid, type, payload) values ('order', '1', 'T', '1')");
     let mut walpost = start(&mut scene, "public.outbox");
     scene.sql("insert into outbox (aggregatetype, aggregateid, type, payload) values ('order', '2', 'T', '2')");
     scene.tail("order").exactly(2);
-    scene.sql(&file("monitoring.sql"));
+    monitor(&mut scene);
     walpost.stop();
     for _ in 0..2 {
         let text = file("decommission.sql").replace("'debezium'", &format!("'{}'", scene.name));
@@ -72,7 +81,7 @@ fn the_partitioned_outbox_arrives_under_its_own_name() {
 
 #[test]
 fn an_outbox_without_a_table_is_emitted_into_the_log() {
-    let mut scene = scene();
+    let mut scene = Scene::bare("sql", Postgres::at_least(14, &[]), Kafka::shared());
     scene.sql(&file("message.sql"));
     let connector = scene
         .connector()

@@ -125,7 +125,10 @@ fn an_older_table_gets_the_column_only_by_the_documented_statements() {
         .map(|name| [(name, statements), (name, IDENTITY)])
         .concat()
     {
-        let mut scene = scene(&[&format!("../tests/releases/783552e/sql/{name}"), name]);
+        // That release's partitioned outbox needs Postgres 14.
+        let mut scene = Scene::bare("kit", Postgres::shared_at_least(14), Kafka::shared());
+        scene.sql(&file(&format!("../tests/releases/783552e/sql/{name}")));
+        scene.sql(&file(name));
         scene.sql(&format!("insert into outbox {INSERT}"));
         let sequences = "select count(*) from pg_sequence";
         assert_eq!(scene.number(sequences), Some(0));

@@ -7,7 +7,7 @@ use super::{fixtures, releases, root, surface};
 use crate::reconcile::{expect, reconcile, reconciliation};
 use crate::sink::{Writer, expect_effects};
 use crate::support::command::run_files;
-use crate::support::{Scene, Walpost, cleanup, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, wait};
 
 /// The recorded event U1 has no version.
 const UNVERSIONED: &str = "have no header version";
@@ -193,12 +193,15 @@ fn recovery_mark(scene: &mut Scene, release: &Path) {
 
 #[test]
 fn the_sql_of_every_release_is_updated_in_place() {
+    // The partitioned outbox of the releases up to 0.5.0 needs Postgres 14.
+    let postgres = Postgres::shared_at_least(14);
+    let empty_database = || Scene::bare("upgrade", postgres.clone(), Kafka::shared());
     for outbox in ["outbox.sql", "outbox_partitioned.sql"] {
-        let mut fresh = crate::sql::resend::scene(&[]);
+        let mut fresh = empty_database();
         scenario::install(&mut fresh, root(), outbox);
         let fresh = surface::sql(&mut fresh);
         for release in releases() {
-            let mut scene = crate::sql::resend::scene(&[]);
+            let mut scene = empty_database();
             scenario::install(&mut scene, &release, outbox);
             let before = surface::sql(&mut scene);
             assert!(before.is_subset(&fresh), "{:?}", before.difference(&fresh));

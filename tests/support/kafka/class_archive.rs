@@ -5,11 +5,11 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Kafka, Options, Service, cleanup, installation, java};
+use super::{Kafka, Options, Service, broker_version, cleanup, installation, java_of};
 
 /// A JVM ignores the archive if another Java version has written it.
-pub(super) fn path() -> PathBuf {
-    installation().join("classes.jsa")
+pub(super) fn path(version: &str) -> PathBuf {
+    installation(version).join("classes.jsa")
 }
 
 /// Starts a default cluster, and archives the classes that it has loaded in the background.
@@ -25,8 +25,9 @@ pub(super) fn start_and_archive() -> Arc<Kafka> {
     let classes = std::fs::read_to_string(loaded).unwrap();
     std::fs::write(&listed, &classes[..=classes.rfind('\n').unwrap()]).unwrap();
     std::thread::spawn(move || {
-        let partial = path().with_extension(std::process::id().to_string());
-        let mut dump = java();
+        let archive = path(broker_version());
+        let partial = archive.with_extension(std::process::id().to_string());
+        let mut dump = java_of(broker_version());
         dump.arg("-Xshare:dump")
             .arg(format!("-XX:SharedClassListFile={}", listed.display()))
             .arg(format!("-XX:SharedArchiveFile={}", partial.display()))
@@ -34,7 +35,7 @@ pub(super) fn start_and_archive() -> Arc<Kafka> {
         let status =
             Service::start(&mut dump, "KILL").wait("the class archive", Duration::from_secs(600));
         if status.success() {
-            std::fs::rename(partial, path()).unwrap();
+            std::fs::rename(partial, archive).unwrap();
         }
     });
     kafka

@@ -38,6 +38,9 @@ use super::{ports, wait};
 /// The version that `tests/services/install.sh` fetches.
 pub(crate) const VERSION: &str = "4.3.1";
 
+/// The oldest supported version, which is among the Makefile's `FOR_TESTS`.
+pub(crate) const OLDEST_VERSION: &str = "3.4.1";
+
 /// The secure listener's user, and its password, which no output of walpost may contain.
 pub(crate) const USER: &str = "walpost";
 pub(crate) const PASSWORD: &str = "planted-kafka-password";
@@ -45,6 +48,8 @@ pub(crate) const PASSWORD: &str = "planted-kafka-password";
 /// What a cluster is to be.
 #[derive(Debug, Default)]
 pub(crate) struct Options<'a> {
+    /// The brokers' version, in place of that of the run.
+    pub(crate) version: Option<&'static str>,
     /// Nodes; 0 means one.
     pub(crate) nodes: usize,
     /// Broker properties beside the kit's.
@@ -93,6 +98,7 @@ pub(crate) struct Kafka {
 
 #[derive(Debug)]
 struct Node {
+    version: &'static str,
     is_controller: bool,
     folder: PathBuf,
     port: u16,
@@ -116,7 +122,7 @@ impl Kafka {
     /// The cluster shared by all tests of the run.
     pub(crate) fn shared() -> Arc<Kafka> {
         static SHARED: LazyLock<Arc<Kafka>> = LazyLock::new(|| {
-            if class_archive::path().exists() {
+            if class_archive::path(broker_version()).exists() {
                 Kafka::start(&Options::default())
             } else {
                 class_archive::start_and_archive()
@@ -142,6 +148,7 @@ impl Kafka {
                 });
                 let delay = |round_trip| delayed::Listeners::new(secure_port, round_trip);
                 Node {
+                    version: options.version.unwrap_or_else(broker_version),
                     is_controller,
                     folder: cleanup::folder("kafka"),
                     port,
@@ -421,7 +428,14 @@ impl Node {
             .append(true)
             .open(self.folder.join("server.log"))
             .unwrap();
-        let mut command = java();
+        let mut command = java_of(self.version);
+        if self.version.starts_with("3.") {
+            let file = concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/tests/services/log4j.properties"
+            );
+            command.arg(format!("-Dlog4j.configuration=file:{file}"));
+        }
         command
             .args(&self.java_options)
             .arg("kafka.Kafka")
@@ -449,17 +463,31 @@ pub(crate) static PRODUCTION_JVM: AtomicBool = AtomicBool::new(false);
 /// Replaces [`VERSION`] for the whole test process.
 pub(crate) static VERSION_OVERRIDE: OnceLock<&str> = OnceLock::new();
 
-fn installation() -> PathBuf {
-    let version = VERSION_OVERRIDE.get().unwrap_or(&VERSION);
+fn tools_version() -> &'static str {
+    VERSION_OVERRIDE.get().copied().unwrap_or(VERSION)
+}
+
+/// `WALPOST_TEST_KAFKA` selects another version for the brokers, but not for Connect and Kafka's tools.
+fn broker_version() -> &'static str {
+    static SELECTED: LazyLock<Option<String>> =
+        LazyLock::new(|| std::env::var("WALPOST_TEST_KAFKA").ok());
+    SELECTED.as_deref().unwrap_or(tools_version())
+}
+
+fn installation(version: &str) -> PathBuf {
     cache().join(format!("kafka-{version}"))
 }
 
 /// A Java process with Kafka on its class path, tuned to start fast and stay small.
 pub(crate) fn java() -> Command {
-    let folder = installation();
+    java_of(tools_version())
+}
+
+fn java_of(version: &str) -> Command {
+    let folder = installation(version);
     assert!(
         folder.join("complete").exists(),
-        "no Kafka in {}: run `make services`",
+        "no Kafka in {}: run `tests/services/install.sh kafka-{version}`",
         folder.display()
     );
     let mut command = plain("java");
@@ -475,7 +503,7 @@ pub(crate) fn java() -> Command {
             "-XX:-BytecodeVerificationRemote",
         ]);
     }
-    let archive = class_archive::path();
+    let archive = class_archive::path(version);
     if archive.exists() && !PRODUCTION_JVM.load(Ordering::Relaxed) {
         command.arg(format!("-XX:SharedArchiveFile={}", archive.display()));
     }

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use super::super::ports;
 use super::super::tls::{Authority, Identity};
 use super::access::Succeeds as _;
-use super::{Node, Options, PASSWORD, Secure, USER, cleanup, java, plain};
+use super::{Node, Options, PASSWORD, Secure, USER, cleanup, java_of, plain};
 
 /// Begins the properties of the listener that is not plain text.
 const SECURE: &str = "listener.name.secure";
@@ -35,12 +35,12 @@ pub(super) fn write(nodes: &[Node], options: &Options<'_>) {
     }
 }
 
-/// Formatted storage depends only on the node id, and a copy saves starting a JVM.
+/// Formatted storage depends only on the version and the node id, and a copy saves starting a JVM.
 fn copy_formatted(node: &Node, index: usize) {
-    static TEMPLATES: Mutex<BTreeMap<usize, PathBuf>> = Mutex::new(BTreeMap::new());
+    static TEMPLATES: Mutex<BTreeMap<(&str, usize), PathBuf>> = Mutex::new(BTreeMap::new());
     let data = node.folder.join("data");
     let mut templates = TEMPLATES.lock().unwrap();
-    let template = templates.entry(index).or_insert_with(|| {
+    let template = templates.entry((node.version, index)).or_insert_with(|| {
         format_storage(node, "d2FscG9zdC10ZXN0LWNsdQ");
         let template = cleanup::folder("formatted").join("data");
         std::fs::rename(&data, &template).unwrap();
@@ -56,10 +56,12 @@ fn copy_formatted(node: &Node, index: usize) {
 pub(super) fn format_storage(node: &Node, cluster_id: &str) {
     let credentials = [256, 512]
         .map(|bits| format!("--add-scram=SCRAM-SHA-{bits}=[name={USER},password={PASSWORD}]"));
-    java()
+    // KRaft has SCRAM from Kafka 3.5 on.
+    let has_scram = !node.version.starts_with("3.4.");
+    java_of(node.version)
         .args(["kafka.tools.StorageTool", "format", "-t", cluster_id, "-c"])
         .arg(node.folder.join("server.properties"))
-        .args(credentials)
+        .args(credentials.iter().filter(|_| has_scram))
         .output_of_success();
 }
 

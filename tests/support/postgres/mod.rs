@@ -92,6 +92,16 @@ impl Postgres {
         LEASE.with(|lease| Arc::clone(&lease.0))
     }
 
+    /// [`Postgres::shared`], or a private server of this major version if that is older.
+    pub(crate) fn shared_at_least(major: u32) -> Arc<Postgres> {
+        let shared = Self::shared();
+        if shared.major() >= major {
+            shared
+        } else {
+            Self::at_least(major, &[("autovacuum", "off")])
+        }
+    }
+
     /// Autovacuum would start a worker for each of hundreds of databases every minute.
     pub(crate) fn for_many_databases() -> Arc<Postgres> {
         let server = Self::private(&[("autovacuum", "off")]);

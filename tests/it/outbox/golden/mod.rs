@@ -104,10 +104,14 @@ fn play(outbox_step: usize, change_step: usize) {
     }
     let (changes, outbox): (Vec<Case>, Vec<Case>) =
         (all.into_iter()).partition(|case| case.config.contains_key("change.events"));
-    let all: Vec<Case> = (outbox.into_iter().step_by(outbox_step))
+    let mut all: Vec<Case> = (outbox.into_iter().step_by(outbox_step))
         .chain(changes.into_iter().step_by(change_step))
         .collect();
     let postgres = Postgres::for_many_databases();
+    if postgres.major() < 14 {
+        // It accepts logical messages, but does not send them.
+        all.retain(|case| !format!("{:?}", (&case.before, &case.steps)).contains("emit_message"));
+    }
     // The cases have fixed topic names, which other tests use too.
     let kafka = Kafka::start(&kafka::Options::default());
     let older = postgres.major() < RECORDED;

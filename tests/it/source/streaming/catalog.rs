@@ -362,11 +362,14 @@ fn a_transaction_sees_the_enum_label_that_it_has_renamed() {
 #[test]
 #[ignore = "extended"]
 fn a_commit_that_stays_invisible_is_read_again() {
-    let server = Postgres::private(&[
-        ("logical_decoding_work_mem", "64kB"),
-        ("synchronous_standby_names", "absent"),
-        ("synchronous_commit", "local"),
-    ]);
+    let server = Postgres::at_least(
+        14,
+        &[
+            ("logical_decoding_work_mem", "64kB"),
+            ("synchronous_standby_names", "absent"),
+            ("synchronous_commit", "local"),
+        ],
+    );
     let mut it = Streamed::on(Scene::on("streaming", server, Kafka::shared()), false);
     let mut walpost = it.start();
     let mut client = it.begin(&format!("{} {BULK}", events(1..=1)));
@@ -386,11 +389,14 @@ fn a_commit_that_stays_invisible_is_read_again() {
 
 #[test]
 fn a_commit_that_waits_for_walpost_itself_is_read_again() {
-    let server = Postgres::private(&[
-        ("logical_decoding_work_mem", "64kB"),
-        ("synchronous_standby_names", "*"),
-        ("synchronous_commit", "local"),
-    ]);
+    let server = Postgres::at_least(
+        14,
+        &[
+            ("logical_decoding_work_mem", "64kB"),
+            ("synchronous_standby_names", "*"),
+            ("synchronous_commit", "local"),
+        ],
+    );
     let mut it = Streamed::on(Scene::on("streaming", server, Kafka::shared()), false);
     let mut walpost = it.spawn().allowing("synchronous_standby_names");
     walpost.wait_streaming();

@@ -42,7 +42,7 @@ fn oversized(first: i64) -> String {
 /// A server that streams every transaction above 64 kB. It is private, because the open transactions
 /// of a test would block the creation of other slots.
 fn server() -> Arc<Postgres> {
-    Postgres::private(&[("logical_decoding_work_mem", "64kB")])
+    Postgres::at_least(14, &[("logical_decoding_work_mem", "64kB")])
 }
 
 /// A scene on such a server, with its connector.
