@@ -25,6 +25,7 @@ fn kafka_3_and_postgres_13_deliver_all_but_logical_messages() {
     a_gap_is_recovered(&mut outbox);
     a_sink_applies_the_events(&mut outbox);
     reconciliation_runs(&outbox.scene);
+    a_cutoff_is_no_evidence(&mut outbox);
 }
 
 fn logical_messages_are_rejected(outbox: &Outbox) {
@@ -99,4 +100,16 @@ fn reconciliation_runs(scene: &Scene) {
     let query = "SELECT 'k' AS key, 1 AS version, 'A' AS state";
     let connector = reconciliation(scene, query).set("reconcile.log", query);
     reconcile(scene, &["--all"], &connector).expect(0);
+}
+
+/// The session stays idle after its deletes, so the statistics may never count them.
+fn a_cutoff_is_no_evidence(outbox: &mut Outbox) {
+    let mut walpost = outbox.start();
+    outbox.scene.sql("call outbox_delete_older_than('0')");
+    walpost.stop();
+    outbox.scene.drop_slot();
+    outbox.insert([5, 6]);
+    outbox.scene.sql("delete from outbox where version = 5");
+    let refused = outbox.run(&["recover"]).expect(3);
+    refused.says(&["before Postgres 15", "--force"]);
 }

@@ -26,7 +26,7 @@ fn delete(outbox: &mut Outbox, table: &str, sql: &str) {
 
 #[test]
 fn the_cutoff_of_the_outbox_excuses_no_delete_of_another_table() {
-    let mut outbox = two_tables(Postgres::private(&[]));
+    let mut outbox = two_tables(Postgres::at_least(15, &[]));
     let mut walpost = outbox.start();
     outbox.insert([1]);
     outbox.scene.sql(&insert("outbox2", [2]));
@@ -50,7 +50,7 @@ fn the_cutoff_of_the_outbox_excuses_no_delete_of_another_table() {
 #[test]
 fn a_cutoff_excuses_only_the_deletes_of_the_cleanup() {
     const UNCOUNTED: &str = "that sql/cleanup.sql has not counted";
-    let mut outbox = Outbox::on("deletes", Postgres::private(&[]), "outbox.sql");
+    let mut outbox = Outbox::on("deletes", Postgres::at_least(15, &[]), "outbox.sql");
     outbox.scene.sql(&scene::file("cleanup.sql"));
     // A delete from before the gap is no obstacle.
     at_once(&mut outbox, 9);
@@ -75,7 +75,7 @@ fn a_cutoff_excuses_only_the_deletes_of_the_cleanup() {
 
 #[test]
 fn a_cutoff_excuses_no_truncation() {
-    let mut outbox = Outbox::new("deletes");
+    let mut outbox = Outbox::on("deletes", Postgres::shared_at_least(15), "outbox.sql");
     outbox.scene.sql(&scene::file("cleanup.sql"));
     let mut walpost = outbox.start();
     outbox.insert([1]);

@@ -533,7 +533,7 @@ fn only_the_command_crosses_to_another_cluster() {
 
 #[test]
 fn recovery_needs_evidence_that_no_row_of_the_gap_was_deleted() {
-    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    let mut outbox = Outbox::on("recover", Postgres::at_least(15, &[]), "outbox.sql");
     outbox.deliver(1..=3);
     outbox.scene.drop_slot();
     outbox.insert(4..=6);

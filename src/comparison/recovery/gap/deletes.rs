@@ -20,6 +20,12 @@ use crate::source::{ComparedTable, Condition};
 /// An idle session reports its deletes to the statistics after ten seconds.
 const STATISTICS_DELAY: Duration = Duration::from_secs(11);
 
+/// Before this version, an idle session can keep its deletes unreported until its next transaction.
+const TIMELY_STATISTICS_SINCE: u32 = 15;
+
+const LATE_STATISTICS: &str = "a cleanup has removed its last delivered event, and before Postgres 15 \
+    the server's statistics can lack other deletes for any time";
+
 const NO_STATISTICS: &str = "a cleanup has removed its last delivered event, and the server's \
     statistics do not reach back to the offset, so other deletes would go unnoticed";
 
@@ -60,6 +66,10 @@ impl CleanedTable {
     ) -> Result<Vec<(&'t Self, String)>, Failure> {
         if tables.is_empty() {
             return Ok(Vec::new());
+        }
+        if session.version().await? / 10_000 < TIMELY_STATISTICS_SINCE {
+            let doubts = tables.iter().map(|it| (it, LATE_STATISTICS.to_owned()));
+            return Ok(doubts.collect());
         }
         loop {
             let is_final = since.elapsed() >= STATISTICS_DELAY;
