@@ -150,7 +150,9 @@ impl Deployment {
     /// Leaves in the source's DLQ: event 2 (invalid topic name), 3 (blocked behind it) and 4 (discarded). In the sink,
     /// U1 and A1 are applied, A3 waits for A2, and B1 is in the DLQ.
     pub(super) fn run(release: &Path) -> Self {
-        let mut scene = database(Postgres::private(&[]), &random::name("release"), release);
+        // Postgres 13 prints the signatures of procedures differently from the recorded ones.
+        let postgres = Postgres::at_least(14, &[]);
+        let mut scene = database(postgres, &random::name("release"), release);
         advance_wal(&mut scene, RECORDED_LSN);
         let misrouted = source(&scene).router("route.by.field", "type");
         let mut connectors = vec![("source", misrouted.clone())];

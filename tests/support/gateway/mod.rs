@@ -215,18 +215,22 @@ fn rejection(request: &Request, topic: &str, code: i16) -> Vec<u8> {
 
 /// Turns the metadata of a single topic into a topic-level error.
 fn without_partitions(request: &Request, response: &[u8], topic: &str, code: i16) -> Vec<u8> {
-    assert_eq!(request.0[3], 13, "the Metadata version");
+    let version = request.0[3];
+    assert!(matches!(version, 12 | 13), "the Metadata version");
     let at = find(response, topic.as_bytes()).unwrap();
     // Length and name, topic id, is_internal.
     let identity = &response[at - 1..at + topic.len() + 17];
-    // No partitions, no authorized operations, no tags, no top-level error.
-    let rest = [1, 0x80, 0, 0, 0, 0, 0, 0, 0];
+    // No partitions, no authorized operations, no tags, and from version 13 on no top-level error.
+    let mut rest = vec![1, 0x80, 0, 0, 0, 0, 0];
+    if version == 13 {
+        rest.extend([0, 0]);
+    }
     [&response[..at - 3], &code.to_be_bytes(), identity, &rest].concat()
 }
 
 /// Removes a topic from a Metadata request that names fewer than 127.
 fn without_topic(request: &Request, topic: &str) -> Vec<u8> {
-    assert_eq!((request.api(), request.0[3]), (METADATA, 13));
+    assert!(matches!((request.api(), request.0[3]), (METADATA, 12 | 13)));
     let mut bytes = request.0.clone();
     // Topic id, length and name, tags.
     let at = find(&bytes, topic.as_bytes()).unwrap();
