@@ -139,6 +139,7 @@ pub(super) async fn await_snapshot(
         && SetupLock::is_held(session, &connector.slot.name).await?;
     let pending_from = match &facts.stored {
         Some(stored) if stored.snapshot == SnapshotState::Unfinished => Some(0),
+        None if facts.has_waited => Some(0),
         None if facts.slot.is_none() && connector.snapshot.mode == SnapshotMode::NoData => {
             facts.horizon.scope = Scope::From(u64::MAX, i64::MAX);
             None

@@ -167,6 +167,7 @@ convert_struct! { SourceConnector:
     provenance;
     converted: database, routing;
     carried in SourceOptions: recovery: RecoveryOptions = no_recovery(), streaming: bool = true,
+        waits_for_table: bool = false,
         change_events: Option<ChangeEvents> = None
 }
 convert_struct! { Routing:

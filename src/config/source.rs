@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::connector::POSTGRES_CLASSES;
 use super::problem::Findings;
-use super::properties::{CONNECTOR, FRAMEWORK, OWN};
+use super::properties::{CONNECTOR, FRAMEWORK, OWN, WORKER};
 use super::settings::{Settings, View};
 use super::validated::{
     Autocreate, ColumnRules, Delivery, Heartbeat, Limits, OffsetMismatch, Pattern, Provenance,
@@ -105,6 +105,7 @@ pub(super) fn read(
         errors: errors::read(settings, findings),
         recovery: super::RecoveryOptions::read(settings),
         streaming: own.flag("slot.streaming"),
+        waits_for_table: worker_settings.view("", &WORKER).flag("table.wait.enabled"),
         change_events,
         provenance: Provenance {
             default_value_converter: differences::is_unset(

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::clock::{Now, Wait, micros, seconds};
-use super::concerns::Concerns;
+use super::concerns::{ConcernKind, Concerns};
 use super::delivery_progress::DeliveryProgress;
 use super::history::{Behind, History};
 use super::reports::{
@@ -224,6 +224,7 @@ impl Board {
             _ => {}
         }
         self.carry_cause(&state, now);
+        self.end_table_wait(now);
         let has_failed = matches!(state, State::Starting | State::Retrying { .. })
             && match self.state {
                 State::Snapshotting => true,
@@ -271,6 +272,19 @@ impl Board {
         self.storing.pause(now);
         self.state_since = now.monotonic;
         self.state = state;
+    }
+
+    pub(super) fn waits_for_table(&self) -> bool {
+        self.concerns.has(ConcernKind::AwaitedTable)
+    }
+
+    /// Withdraws the wait for a table, whose time must not make the rest of the start look stalled.
+    pub(super) fn end_table_wait(&mut self, now: Now) {
+        if self.waits_for_table() {
+            self.concerns
+                .retain(ConcernKind::AwaitedTable, &Default::default());
+            self.interrupted_since = Some(now.monotonic);
+        }
     }
 
     /// Keeps the error of an attempt that was delivering. A failed start needs no record: it is resolved by a start.

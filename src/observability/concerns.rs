@@ -1,5 +1,5 @@
-//! What a source needs a person for, although it is ready: values that may not stay hidden, and what it
-//! withholds to keep them hidden.
+//! What a source needs a person for, although it has not failed, such as values that may not stay hidden,
+//! and what it withholds to keep them hidden.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +26,10 @@ pub(crate) enum ConcernKind {
     WithheldSnapshot,
     /// Postgres 14 may not send the changes of an attached partition.
     UnsentPartition,
+    /// A first start waits for a table that it can publish.
+    AwaitedTable,
+    /// An outbox may have lost rows before the connector, which had waited for it, created its slot.
+    DeletedBeforePublication,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,6 +58,10 @@ impl Concerns {
     pub(super) fn retain(&mut self, kind: ConcernKind, causes: &BTreeSet<String>) {
         self.0
             .retain(|it| it.kind != kind || causes.contains(&it.cause));
+    }
+
+    pub(super) fn has(&self, kind: ConcernKind) -> bool {
+        self.0.iter().any(|it| it.kind == kind)
     }
 
     pub(super) fn listed(&self) -> Vec<Concern> {

@@ -162,6 +162,9 @@ pub(crate) fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
             let unresolved = board.unresolved.as_ref();
             reasons.extend(unresolved.map(|it| format!("no progress since: {}", it.error)));
         }
+        State::Starting if board.waits_for_table() => {
+            reasons.push("waiting for a table that can be published".to_owned());
+        }
         State::Starting => {
             reasons.push(starting(reporter, &board));
             reasons.extend(board.known_troubles().map(str::to_owned));

@@ -116,6 +116,7 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
                 error,
             ));
         }
+        State::Starting if board.waits_for_table() => {}
         State::Starting => {
             let is_new = board.unresolved.is_none() || board.state_age(now) > SETTLED;
             found.extend(starting(reporter, board, now).filter(|_| is_new));

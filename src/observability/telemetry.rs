@@ -151,6 +151,15 @@ impl Telemetry {
         self.reporter.board().concerns.retain(kind, &causes);
     }
 
+    /// Asks for attention until [`Telemetry::has_table`] or the next change of state.
+    pub(crate) fn waits_for_table(&self, cause: String) {
+        self.set_concerns(ConcernKind::AwaitedTable, BTreeSet::from([cause]));
+    }
+
+    pub(crate) fn has_table(&self) {
+        self.reporter.board().end_table_wait(Now::read());
+    }
+
     pub(crate) fn missing_topics(&self, cause: Option<String>) {
         self.reporter.board().missing_topics = cause;
     }

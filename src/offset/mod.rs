@@ -12,6 +12,7 @@ mod mode;
 mod ownership;
 mod snapshots;
 mod startup;
+mod table_wait;
 mod takeover;
 mod value;
 
@@ -36,6 +37,7 @@ pub use ownership::{Own, OwnTables, Ownership};
 pub(crate) use snapshots::{SnapshotLog, SnapshotMembers};
 pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
 pub(crate) use startup::{decide_in_mode, decide_without_publication, find_gap};
+pub(crate) use table_wait::TableWait;
 pub(crate) use takeover::verify_takeover;
 use value::OffsetMetadata;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
@@ -256,7 +258,12 @@ impl OffsetStore {
 
     fn unfinished_offset(&self) -> Map<String, Value> {
         let recovery = self.recovery_offset.get().cloned();
-        recovery.unwrap_or_else(|| value::encode_unfinished_snapshot(&self.metadata))
+        let mut members =
+            recovery.unwrap_or_else(|| value::encode_unfinished_snapshot(&self.metadata));
+        if let Some(wait) = self.loaded_table_wait() {
+            wait.add_to_offset(&mut members);
+        }
+        members
     }
 
     /// Reads the offset that an earlier run stored.
@@ -284,6 +291,7 @@ impl OffsetStore {
         self.loaded = self.written().await?;
         self.loaded
             .as_ref()
+            .filter(|members| !TableWait::is_all_of(members))
             .map(|members| {
                 StoredOffset::decode(members).map_err(|problem| {
                     Failure::gap(format!(

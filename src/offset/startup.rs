@@ -134,6 +134,21 @@ impl Decision {
     pub fn streams(&self) -> bool {
         matches!(self, Decision::Adopt { .. } | Decision::Resume { .. })
     }
+
+    /// The decision of a connector that has waited for its tables. All their rows are newer than the
+    /// connector, so it skips none.
+    pub(crate) fn with_existing_rows(self) -> Self {
+        match self {
+            Decision::Create { .. } => Decision::Create { snapshot: true },
+            Decision::Adopt { at } => Decision::SnapshotAgain {
+                slot: SlotFate::Keep(at.lsn()),
+                reason: "the slot exists: first publishing the rows that were written during the wait for \
+                         the table"
+                    .to_owned(),
+            },
+            decision => decision,
+        }
+    }
 }
 
 /// What a new snapshot does with the slot.

@@ -15,6 +15,7 @@ use super::retry::Reason;
 use super::slot_reader::SlotReader;
 use super::startup::{Prepared, Start, prepare};
 use super::stream::RunningStream;
+use super::table_wait::{self, deleted_rows};
 use super::{Recovered, catch_up, drift, publication, slot_creation, snapshot};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -247,8 +248,8 @@ impl<'c> Attempt<'c> {
             _ => (slot, None),
         };
         if with_snapshot {
-            let limited = snapshot::limited_to_unsent_rows(self.context, &ready.session).await?;
-            check_snapshot(&ready.session, &limited).await?;
+            let effective = snapshot::effective_connector(self.context, &ready).await?;
+            check_snapshot(&ready.session, &effective).await?;
         }
         if slot == SlotFate::Replace {
             ReplicationSlot::of(&ready.session, &connector)
@@ -256,6 +257,9 @@ impl<'c> Attempt<'c> {
                 .await?;
         }
         publication::prepare(self.context, &ready, with_snapshot).await?;
+        if ready.has_waited && slot == SlotFate::Create {
+            Box::pin(table_wait::verify_tables(&ready.session, &connector)).await?;
+        }
         let withheld = adopt_tables(&ready, true).await?;
         let is_complete = with_snapshot
             && connector.snapshot.select_overrides.is_empty()
@@ -287,6 +291,9 @@ impl<'c> Attempt<'c> {
             (None, SlotFate::Keep(at)) => (None, ResumePoint::slot_start(at)),
             (None, _) => return Err(Failure::internal("no slot was created")),
         };
+        if ready.has_waited {
+            deleted_rows::report(self.context, &ready.session).await?;
+        }
         let read_from = if with_snapshot {
             ReadFrom::Snapshot(at.lsn())
         } else {

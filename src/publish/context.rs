@@ -18,7 +18,7 @@ use crate::comparison::recovery::horizon::LateTables;
 use crate::config::Worker;
 use crate::config::internal::{Definition, SourceConnector};
 use crate::observability::Telemetry;
-use crate::offset::Ownership;
+use crate::offset::{Ownership, TableWait};
 use crate::outbound::credentials::{CredentialSource, Credentials};
 use crate::producer::BatchSize;
 use crate::source::SessionFactory;
@@ -63,6 +63,8 @@ pub(super) struct Learned {
     pub(super) kafka_authenticated: bool,
     /// The last stream has failed at a change from a time without the publication.
     pub(super) lacked_publication: bool,
+    /// An attempt has found no table, and could not store that yet. The table may exist by now.
+    pub(super) unstored_wait: Option<TableWait>,
     /// The newest stored offset.
     pub(super) stored: Option<Lsn>,
     /// The largest batch that the brokers accept.
@@ -83,6 +85,7 @@ impl Context {
             has_streamed: false,
             kafka_authenticated: false,
             lacked_publication: false,
+            unstored_wait: None,
             stored: None,
             batch_size: BatchSize::default(),
             streaming: Streaming::new(connector.streaming),

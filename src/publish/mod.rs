@@ -33,6 +33,7 @@ mod startup;
 mod stream;
 mod supervisor;
 mod table_findings;
+mod table_wait;
 mod timer;
 
 pub(crate) use attempt::producer_options;
@@ -41,3 +42,4 @@ pub(crate) use incremental::{has_same_lists, listing_in, queued_tables, snapshot
 pub(crate) use recovery::Recovered;
 pub(crate) use startup::{combine_failures, identity};
 pub(crate) use supervisor::{about, recover, run};
+pub(crate) use table_wait::register_table_wait;

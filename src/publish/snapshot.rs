@@ -44,7 +44,7 @@ pub(super) async fn take(
     at: ResumePoint,
     withheld: &[u32],
 ) -> Result<Option<Stored>, Failure> {
-    let connector = &limited_to_unsent_rows(context, &ready.session).await?;
+    let connector = &effective_connector(context, ready).await?;
     report_state(context);
     let mut rows = SnapshotReader::start(&connector.database, connector, snapshot_name, at).await?;
     for table in rows.leave_out(withheld) {
@@ -86,15 +86,19 @@ async fn topics_of_rows(
         .collect()
 }
 
-/// The connector with snapshot statements that follow `mark.unsent.condition`, for the tables that have
-/// none configured.
-pub(super) async fn limited_to_unsent_rows(
+/// The connector as the snapshot applies it. Tables without a configured statement get one that follows
+/// `mark.unsent.condition`, and no table is left out after a wait.
+pub(super) async fn effective_connector(
     context: &Context,
-    session: &Session,
+    ready: &Prepared,
 ) -> Result<SourceConnector, Failure> {
-    let mut connector = SourceConnector::clone(&context.connector);
+    let mut connector = if ready.has_waited {
+        context.connector.for_new_tables()
+    } else {
+        SourceConnector::clone(&context.connector)
+    };
     if context.connector.recovery.unsent_condition.is_some() {
-        for table in checked_tables(session, &connector).await? {
+        for table in checked_tables(&ready.session, &connector).await? {
             let overrides = &mut connector.snapshot.select_overrides;
             let statement = table.select_unsent();
             overrides.entry(table.label).or_insert(statement);

@@ -13,6 +13,7 @@ use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
 use super::table_findings::verify_keys;
+use super::table_wait;
 use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -28,6 +29,7 @@ use crate::offset::{
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{
     Catalog, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock, SlotState,
+    has_waited_for_tables,
 };
 
 /// The connections and state that startup hands to the attempt.
@@ -53,6 +55,8 @@ pub(super) struct Prepared {
     /// See [`Claim::permit`].
     pub(super) permit: Option<SlotPermit>,
     pub(super) sampler: Sampler,
+    /// The connector has waited for its tables, and has not delivered their rows yet.
+    pub(super) has_waited: bool,
 }
 
 /// How an attempt starts.
@@ -88,6 +92,7 @@ pub(super) async fn prepare(
     context.connector = Arc::new(context.configured.at(session.host()));
     let context = &*context;
     let connector = &context.connector;
+    Box::pin(table_wait::wait_if_needed(context, learned, &session)).await?;
     context.monitor.set_server(connector);
     let (preflight, mut store) = preflight_and_open_store(context, learned, &session).await?;
     let mut slot_wait = SlotWait::new(context);
@@ -191,6 +196,7 @@ pub(super) async fn prepare(
         server: observed.server,
         slot_confirmed: observed.slot_confirmed,
         permit: claim.permit,
+        has_waited: observed.has_waited,
     };
     Ok(Some((ready, start)))
 }
@@ -265,6 +271,7 @@ struct Observed {
     /// The slot's `failover` flag, if the server reports one.
     failover: Option<bool>,
     slot_confirmed: Option<Lsn>,
+    has_waited: bool,
     /// A replication connection that was opened while the offset was read.
     replication: Option<Replication>,
 }
@@ -322,6 +329,8 @@ async fn load_and_decide(
     store.track_horizon(context.observers.horizon.clone());
     if !held {
         facts.verify(connector)?;
+        let wait = store.loaded_table_wait();
+        facts.has_waited = has_waited_for_tables(session, connector, &facts.server, wait).await?;
         if needs_publication_probe(context, learned, session, &facts).await? {
             facts.probe_publication(connector, session).await?;
         }
@@ -342,6 +351,7 @@ async fn load_and_decide(
     let observed = Observed {
         slot_confirmed: facts.slot.as_ref().and_then(|slot| slot.confirmed),
         failover: facts.slot.and_then(|slot| slot.failover),
+        has_waited: facts.has_waited,
         replication,
         server: facts.server,
     };

@@ -12,6 +12,7 @@
 //!   column masks must apply.
 
 mod added_columns;
+mod awaited_tables;
 pub(crate) mod catalog;
 mod change_publication;
 mod change_snapshot;
@@ -53,6 +54,7 @@ mod tests;
 mod transaction;
 
 pub(crate) use added_columns::{ColumnMark, TableColumns};
+pub(crate) use awaited_tables::{TableWrites, find_table_wait, has_waited_for_tables};
 pub(crate) use catalog::{Catalog, LateTable};
 pub(crate) use change_snapshot::ChangeSnapshot;
 pub(crate) use change_tables::{Deselected, follow_outboxes, is_change_table};

@@ -160,8 +160,9 @@ pub(super) fn create_statement(
         };
         return Err(Failure::config(format!(
             "publication {name} does not exist and cannot be created, since no table of database \
-             {:?} matches table.include.list{hint}",
-            connector.database.dbname
+             {:?} matches table.include.list{hint}{}",
+            connector.database.dbname,
+            wait_advice(connector)
         )));
     }
     let has_tables = connector.publication.autocreate != Autocreate::NoTables;
@@ -207,6 +208,15 @@ pub(super) fn may_be_empty(connector: &SourceConnector) -> bool {
     let expects_tables = !(lists.tables.include.is_empty() && lists.schemas.include.is_empty());
     connector.publication.autocreate == Autocreate::NoTables
         || (connector.wants_messages() && !expects_tables)
+}
+
+/// The end of the error for a first start without a matching table.
+pub(super) fn wait_advice(connector: &SourceConnector) -> &'static str {
+    if connector.waits_for_table {
+        ""
+    } else {
+        "; if a migration creates the table later, set the worker property table.wait.enabled=true"
+    }
 }
 
 /// `verb` is ADD or DROP.

@@ -14,7 +14,9 @@ use crate::offset::{
     find_gap, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
-use crate::source::{Replication, ReplicationSlot, Server, SlotState, slot_lacks_publication};
+use crate::source::{
+    Replication, ReplicationSlot, Server, SlotState, has_waited_for_tables, slot_lacks_publication,
+};
 
 pub(crate) struct Facts {
     pub(crate) stored: Option<StoredOffset>,
@@ -25,6 +27,8 @@ pub(crate) struct Facts {
     past_timelines: Vec<(u32, Lsn)>,
     /// See [`Facts::probe_publication`].
     lacks_publication: bool,
+    /// The connector has waited for its tables, and has not delivered their rows yet.
+    pub(crate) has_waited: bool,
     mode: Mode,
     /// Only [`Facts::read`] sets it.
     pub(crate) snapshots: SnapshotMembers,
@@ -55,6 +59,7 @@ impl Facts {
             server,
             past_timelines,
             lacks_publication: false,
+            has_waited: false,
             mode: Mode::of(connector),
             snapshots: SnapshotMembers::default(),
             drift: None,
@@ -73,11 +78,13 @@ impl Facts {
             None => (None, Horizon::default()),
         };
         let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
+        let wait = store.as_ref().and_then(OffsetStore::loaded_table_wait);
         let snapshots = store.map(|it| it.loaded_snapshots()).unwrap_or_default();
         let server = Server::new(session).identify(&connector.database).await?;
         let slot = ReplicationSlot::of(session, connector).state().await?;
         let facts = Self::new(connector, offset, slot, server).await?;
         Ok(Self {
+            has_waited: has_waited_for_tables(session, connector, &facts.server, wait).await?,
             snapshots,
             drift,
             ..facts
@@ -114,7 +121,12 @@ impl Facts {
             return decide_without_publication(stored, &server, policy, self.mode);
         }
         let slot = self.slot.clone().map(slot_facts);
-        decide_in_mode(stored, slot.as_ref(), &server, policy, self.mode)
+        let decision = decide_in_mode(stored, slot.as_ref(), &server, policy, self.mode);
+        if self.has_waited {
+            decision.with_existing_rows()
+        } else {
+            decision
+        }
     }
 
     /// Why resuming could skip events, and what a recovery has to do with the slot.

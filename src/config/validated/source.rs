@@ -52,6 +52,8 @@ pub(crate) struct SourceConnector {
     pub(crate) recovery: RecoveryOptions,
     /// `slot.streaming`.
     pub(crate) streaming: bool,
+    /// The worker's `table.wait.enabled`.
+    pub(crate) waits_for_table: bool,
     /// `None` unless `change.events` is true.
     pub(crate) change_events: Option<ChangeEvents>,
 }
@@ -74,6 +76,20 @@ impl SourceConnector {
         let mut pinned = self.clone();
         pinned.database.hosts = vec![host.clone()];
         pinned
+    }
+
+    /// The same connector without the settings that skip a table's history, for tables that are newer than
+    /// the connector and so have none.
+    #[must_use]
+    pub(crate) fn for_new_tables(&self) -> Self {
+        let mut connector = self.clone();
+        if connector.snapshot.mode == SnapshotMode::NoData {
+            connector.snapshot.mode = SnapshotMode::Initial;
+        }
+        if let Some(options) = &mut connector.change_events {
+            options.snapshot_tables.clear();
+        }
+        connector
     }
 
     /// Whether this is the signal table, and its rows are no change events.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::incremental::listing_in;
 use super::producer_options;
 use super::table_findings::TableFindings;
+use super::table_wait::table_problem;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
@@ -23,7 +24,8 @@ use crate::producer::{BatchSize, RecordLimits};
 use crate::records::route_table;
 use crate::source::{
     Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
-    SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot, follow_outboxes,
+    SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot, find_table_wait,
+    follow_outboxes,
 };
 use broker::{check_transaction_timeout, topic_creation_warning};
 
@@ -65,6 +67,10 @@ pub(crate) async fn check_startup(
     };
     let mut earlier = LastListing::default();
     if let Some(Ok(facts)) = &facts {
+        if let Some(outcome) = table_wait(&session, &connector, facts).await.transpose() {
+            checks.add(Subject::Startup, outcome);
+            return None;
+        }
         earlier = listing_in(facts.known_tables());
         let known = facts.stored_tables().all();
         if let Ok((found, _)) = Inventory::read(&session, &connector, &known).await {
@@ -100,6 +106,26 @@ pub(crate) async fn check_startup(
         }
     };
     Some((session, connector, facts))
+}
+
+/// A warning if `run` would wait for a table.
+async fn table_wait(
+    session: &Session,
+    connector: &SourceConnector,
+    facts: &Facts,
+) -> Result<Option<Outcome>, Failure> {
+    if !connector.waits_for_table || facts.is_slot_active() || facts.stored.is_some() {
+        return Ok(None);
+    }
+    let new_wait = find_table_wait(session, connector, &facts.server).await?;
+    if new_wait.is_none() && (facts.slot.is_some() || !facts.has_waited) {
+        return Ok(None);
+    }
+    Ok(table_problem(session, connector).await?.map(|problem| {
+        Outcome::Warning(format!(
+            "would wait for a table (table.wait.enabled), so the remaining checks were skipped: {problem}"
+        ))
+    }))
 }
 
 /// Returns the connector with only this session's server.

@@ -21,6 +21,7 @@ use tracing::warn;
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
+use crate::offset::TableWait;
 use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed, Wanted};
 use crate::source::{ColumnMark, LastListing, Loss, Restriction};
 
@@ -33,6 +34,9 @@ pub(super) struct Known {
     tables: BTreeMap<u32, (u32, Renamed)>,
     /// A table up to this OID existed, so it was left out if it is not listed.
     newest_oid: u32,
+    /// With `table.wait.enabled`: a table above this OID was created after the connector had got these lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    newest_oid_at_start: Option<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restrictions: Vec<Restriction>,
     /// By OID, for the tables with change events.
@@ -66,6 +70,7 @@ impl Known {
             lists: hash_of_lists(connector),
             tables: fingerprints.collect(),
             newest_oid: captured.newest_oid,
+            newest_oid_at_start: connector.waits_for_table.then_some(captured.newest_oid),
             columns: columns.collect(),
             restrictions: captured.restrictions.to_remember(rules, earlier, losses),
             attached: BTreeMap::new(),
@@ -107,8 +112,8 @@ impl Known {
         let labels = self.attached.keys().filter_map(|oid| labels.get(oid));
         let warning = |label| {
             format!(
-                "{label} was attached as a partition, and Postgres 14 may not send its changes on this \
-                 connection; restart the connector once it has caught up, which repeats the partition's \
+                "{label} was attached as a partition, and Postgres 14 or earlier may not send its changes \
+                 on this connection; restart the connector once it has caught up, which repeats the partition's \
                  snapshot"
             )
         };
@@ -117,6 +122,26 @@ impl Known {
 
     pub(super) fn has(&self, table: &CapturedTable) -> bool {
         self.tables.contains_key(&table.origin.oid)
+    }
+
+    /// Makes every table that was created since `wait` began count as newer than the connector.
+    pub(super) fn start_at(&mut self, wait: &TableWait) {
+        self.newest_oid_at_start = Some(wait.newest_oid);
+    }
+
+    /// Takes over which tables are newer than the connector, unless its lists have changed.
+    pub(super) fn keep_start_of(&mut self, before: &Self) {
+        if let (Some(start), Some(earlier)) =
+            (&mut self.newest_oid_at_start, before.newest_oid_at_start)
+            && self.lists == before.lists
+        {
+            *start = earlier;
+        }
+    }
+
+    pub(super) fn is_newer_than_connector(&self, table: &CapturedTable) -> bool {
+        self.newest_oid_at_start
+            .is_some_and(|start| table.origin.oid > start)
     }
 
     pub(super) fn has_lists_of(&self, connector: &SourceConnector) -> bool {

@@ -65,7 +65,11 @@ pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<Vec
     let rules = &connector.routing.columns;
     let losses = tables.restrictions.losses(rules, &earlier);
     if replaces || !tables.tables.is_empty() {
-        log.set_known(encode(&Known::new(connector, &tables, &earlier, &losses)));
+        let mut known = Known::new(connector, &tables, &earlier, &losses);
+        if let Some(wait) = ready.store.loaded_table_wait().filter(|_| ready.has_waited) {
+            known.start_at(&wait);
+        }
+        log.set_known(encode(&known));
     }
     Ok(losses.iter().map(|loss| loss.sender).collect())
 }

@@ -164,6 +164,7 @@ impl Queue {
         self.withheld = losses.iter().map(|loss| loss.sender).collect();
         let mut now = Known::new(connector, captured, earlier, &losses);
         if let Some(before) = &mut before {
+            now.keep_start_of(before);
             before.pass_attached(&mut now, captured, self.start);
         }
         let stored = self.known.replace(encode(&now));
@@ -197,7 +198,13 @@ impl Queue {
                 continue;
             }
             discovery.late_tables += 1;
-            if let Some(property) = exclusion(connector, table) {
+            // A wait ends with the first table, and later migrations create the others.
+            let excluded_by = if !before.has(table) && now.is_newer_than_connector(table) {
+                exclusion(&connector.for_new_tables(), table)
+            } else {
+                exclusion(connector, table)
+            };
+            if let Some(property) = excluded_by {
                 warn!(
                     "{} is newly selected or published, or has a newly attached partition, so rows may be \
                      missing from Kafka; {property} rules out an automatic snapshot, \"walpost snapshot\" takes one",

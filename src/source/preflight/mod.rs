@@ -14,7 +14,7 @@ use super::change_publication::members;
 use super::coverage::{Coverage, PublicationChange};
 use super::messages::check_messages;
 use super::outboxes::OutboxTable;
-use super::publication::may_be_empty;
+use super::publication::{may_be_empty, wait_advice};
 use super::replication::{Foreign, Replication};
 use super::restrictions::{LastListing, Loss};
 use super::server::{Server, UNMANAGED};
@@ -99,6 +99,28 @@ impl Preflight {
         let mut check = Check::new(session, connector, routing, earlier);
         let found = check.run().await;
         check.finish(found)
+    }
+
+    /// The problems that keep a first start from publishing all rows of its tables.
+    ///
+    /// # Errors
+    /// The problems of the server, the role and the slot, which no migration solves.
+    pub(crate) async fn table_problems(
+        session: &Session,
+        connector: &SourceConnector,
+        routing: RouteTable,
+    ) -> Result<Vec<String>, Vec<Failure>> {
+        let earlier = LastListing::default();
+        let mut check = Check::new(session, connector, routing, &earlier);
+        let checked = check.server_and_slot().await;
+        check.problems.extend(checked.err());
+        if !check.problems.is_empty() {
+            return Err(check.problems);
+        }
+        check.is_before_changes = true;
+        let tables = check.tables().await.map_err(|failure| vec![failure])?;
+        let problems = check.problems.iter().map(ToString::to_string);
+        Ok(problems.chain(check.unreadable(&tables)).collect())
     }
 
     /// What rows of tables mean that are not ours.
@@ -333,7 +355,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    async fn run(&mut self) -> Result<Found, Failure> {
+    async fn server_and_slot(&mut self) -> Result<(ServerIdentity, Option<SlotState>), Failure> {
         // First, because it explains why some services reject the queries that follow.
         self.server().await?;
         let identity = self.replication().await?;
@@ -341,6 +363,11 @@ impl<'a> Check<'a> {
             .state()
             .await?;
         self.slot(slot.as_ref()).await?;
+        Ok((identity, slot))
+    }
+
+    async fn run(&mut self) -> Result<Found, Failure> {
+        let (identity, slot) = self.server_and_slot().await?;
         self.has_backlog = slot.is_some();
         self.is_before_changes = true;
         let tables = self.tables().await?;
@@ -350,8 +377,10 @@ impl<'a> Check<'a> {
                 table.before.0, table.before.1, table.now.0, table.now.1
             ));
         }
-        if slot.is_none() {
-            self.may_snapshot(&tables);
+        if slot.is_none() && self.connector.snapshot.mode != SnapshotMode::NoData {
+            for text in self.unreadable(&tables) {
+                self.problem(format!("{text} (or set snapshot.mode=no_data)"));
+            }
         }
         self.advice.append(&mut self.warnings);
         if self.has_backlog {
@@ -487,11 +516,15 @@ impl<'a> Check<'a> {
             format!("these look like an outbox: {}", found.join(", "))
         };
         let database = &self.connector.database.dbname;
+        let unmatched =
+            format!("no table of database {database:?} matches table.include.list; {hint}");
         let text = unpublishable.unwrap_or_else(|| {
             if self.connector.change_events.is_some() && may_be_empty(self.connector) {
                 format!("database {database:?} has no selected table yet")
+            } else if needless || self.has_backlog {
+                unmatched
             } else {
-                format!("no table of database {database:?} matches table.include.list; {hint}")
+                unmatched + wait_advice(self.connector)
             }
         });
         if needless {
@@ -502,19 +535,17 @@ impl<'a> Check<'a> {
         Ok(())
     }
 
-    fn may_snapshot(&mut self, tables: &[Table]) {
-        if self.connector.snapshot.mode == SnapshotMode::NoData {
-            return;
-        }
+    /// The problem of each table that the role may not read for a snapshot.
+    fn unreadable(&self, tables: &[Table]) -> Vec<String> {
         let connector = self.connector;
         let denied = |table: &&Table| !table.may_select && !is_read_with_parent(connector, table);
-        for table in tables.iter().filter(denied) {
-            self.problem(format!(
-                "permission denied: the snapshot cannot read {}; run: {} (or set \
-                 snapshot.mode=no_data)",
+        let problem = |table: &Table| {
+            format!(
+                "permission denied: the snapshot cannot read {}; run: {}",
                 table.label(),
                 table.grant_statements(&connector.database.user)
-            ));
-        }
+            )
+        };
+        tables.iter().filter(denied).map(problem).collect()
     }
 }

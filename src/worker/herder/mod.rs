@@ -12,6 +12,7 @@ mod offsets;
 mod repair;
 mod slots;
 mod snapshots;
+mod table_wait;
 mod topics;
 mod validation;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Herder, Refusal, offsets::apart};
+use super::{Herder, Refusal, offsets::apart, table_wait};
 use crate::common::error::Failure;
 use crate::config::internal::{Config, Connector, Definition};
 use crate::config::{Field, Plugin, Problem, Properties, Validation, Worker, plugins};
@@ -45,20 +45,23 @@ impl Herder {
         if let Ok(stored) = self.info(config.name()) {
             config.unmask(&stored.config);
         }
-        let mut problems = self.problems(&config).await;
+        let mut problems = self.checked(&config).await.err().unwrap_or_default();
         problems.extend(self.slot_conflict(&config).await);
         Ok(Validation::new(&config, &problems))
     }
 
-    /// Refuses what could not run.
+    /// Rejects a configuration that could not run. A new source begins its wait for a table here.
     pub(super) async fn admit(&self, config: &Properties) -> Result<(), Refusal> {
         is_offered(config)?;
-        let problems = self.problems(config).await;
-        if problems.is_empty() {
-            Ok(())
-        } else {
-            Err(Refusal::of_problems(&problems))
+        let checked = self.checked(config).await;
+        let (worker, connector) = checked.map_err(|problems| Refusal::of_problems(&problems))?;
+        if let Connector::Source(source) = connector
+            && source.waits_for_table
+            && self.info(config.name()).is_err()
+        {
+            table_wait::begin(worker, source).await;
         }
+        Ok(())
     }
 
     /// What the configuration means now. Files that placeholders name are read for it.
@@ -79,7 +82,8 @@ impl Herder {
         Ok(resolved?.config)
     }
 
-    async fn problems(&self, config: &Properties) -> Vec<Problem> {
+    /// Resolves the configuration, and connects to its database.
+    async fn checked(&self, config: &Properties) -> Result<(Worker, Connector), Vec<Problem>> {
         let taken = |definition: &Definition| match Cluster::refusal(definition) {
             Some(reason) => Err(vec![problem(
                 config,
@@ -88,18 +92,15 @@ impl Herder {
             )]),
             None => Ok(()),
         };
-        let connector = async {
-            taken(&self.definition.with(config.name(), &config.0))?;
-            let mut loaded = self.load(config).await?;
-            // The stored offset may exclude it from the worker's `change.events`.
-            taken(&loaded.definition)?;
-            Ok::<_, Vec<Problem>>(loaded.connectors.remove(0))
-        };
-        let (database, property) = match connector.await {
-            Err(problems) => return problems,
-            Ok(Connector::Source(source)) => (source.database.clone(), "database.hostname"),
-            Ok(Connector::Sink(sink)) => (sink.database.clone(), "connection.url"),
-            Ok(Connector::Reconciliation(_)) => return Vec::new(),
+        taken(&self.definition.with(config.name(), &config.0))?;
+        let mut loaded = self.load(config).await?;
+        // The stored offset may exclude it from the worker's `change.events`.
+        taken(&loaded.definition)?;
+        let connector = loaded.connectors.remove(0);
+        let (database, property) = match &connector {
+            Connector::Source(source) => (source.database.clone(), "database.hostname"),
+            Connector::Sink(sink) => (sink.database.clone(), "connection.url"),
+            Connector::Reconciliation(_) => return Ok((loaded.worker, connector)),
         };
         let login = apart(async move {
             let login = timeout(LOGIN, Session::open(&database, "validation")).await;
@@ -112,8 +113,8 @@ impl Herder {
             Ok(())
         });
         match login.await {
-            Ok(()) => Vec::new(),
-            Err(refusal) => vec![problem(config, property, &refusal)],
+            Ok(()) => Ok((loaded.worker, connector)),
+            Err(refusal) => Err(vec![problem(config, property, &refusal)]),
         }
     }
 }

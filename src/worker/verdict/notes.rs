@@ -23,6 +23,7 @@ const VERIFY: &str = "Run “walpost verify --repair” with the connector's fil
                       ends with “verified”, or until you run “walpost verify --dismiss”.";
 
 const TROUBLESHOOTING: &str = "troubleshooting.md#symptoms";
+const LATER_TABLE: &str = "outbox.md#a-table-that-is-created-later";
 
 /// The worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -146,6 +147,24 @@ fn concern(concern: &Concern) -> Note {
             )
             .caused_by(Some(&concern.cause));
         }
+        ConcernKind::AwaitedTable => {
+            return Note::new(
+                "Waiting for a table",
+                "Run the application's migrations, or fix the reported problem. The connector then starts by \
+                 itself. It creates no slot until then.",
+                LATER_TABLE,
+            )
+            .caused_by(Some(&concern.cause));
+        }
+        ConcernKind::DeletedBeforePublication => {
+            return Note::new(
+                "Events may be missing",
+                "If the application has deleted events before their table was published, write them again. A \
+                 restart of the connector clears this.",
+                LATER_TABLE,
+            )
+            .caused_by(Some(&concern.cause));
+        }
         ConcernKind::UnknownTable => (
             "Changes of an unknown table were skipped",
             "If it was a partition, its changes are missing. A restart of the connector clears this.",
@@ -217,7 +236,10 @@ fn failure(seen: &Seen) -> Option<Note> {
 
 /// Readiness has rules of its own, and a connector that fails them is never well.
 fn not_ready(figures: &Figures) -> Option<Note> {
+    let is_wait = |it: &Concern| it.kind == ConcernKind::AwaitedTable;
     let note = match figures.state.as_str() {
+        // The wait has a note of its own.
+        "starting" if figures.concerns.iter().any(is_wait) => return None,
         // Without an obstacle, it has finished or was told to stop.
         "stopped" => return None,
         "starting" | "stopping" => {

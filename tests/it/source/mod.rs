@@ -9,6 +9,7 @@ mod ownership;
 mod setup;
 mod split;
 mod streaming;
+mod table_wait;
 mod tables;
 pub(crate) mod tenants;
 mod unpublishable;

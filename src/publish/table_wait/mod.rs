@@ -1,0 +1,188 @@
+//! Lets a first start wait for its table (`table.wait.enabled`).
+//!
+//! The wait creates neither a publication nor a slot, so it retains no WAL. It is stored, so that a snapshot
+//! follows it in every `snapshot.mode`. Migrations build a table in steps, so the wait lasts until the table
+//! also has its columns, key, privileges and publication.
+
+pub(super) mod deleted_rows;
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use super::context::{Context, Learned};
+use super::startup::combine_failures;
+use super::table_findings::TableFindings;
+use crate::common::error::Failure;
+use crate::config::Worker;
+use crate::config::internal::SourceConnector;
+use crate::observability::Awaited;
+use crate::offset::{OffsetStore, TableWait};
+use crate::postgres::Session;
+use crate::records::route_table;
+use crate::source::{
+    Catalog, Preflight, ReplicationSlot, Server, SetupLock, find_table_wait, has_waited_for_tables,
+};
+
+/// How often to look for changes in the catalog. Rows that are deleted before the slot exists are lost, so
+/// it is short.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often to check the tables although the catalog's version is unchanged. That version does not cover
+/// roles, for example.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Stores the wait of a connector that is being registered, if it has no table. The client may run its
+/// migrations right after the response, and so before the connector's first attempt.
+///
+/// `holds_response` is dropped once the migrations may run. That is before Kafka has the wait, because the
+/// setup lock keeps the connector from starting until then.
+pub(crate) async fn register_table_wait(
+    worker: &Worker,
+    connector: &SourceConnector,
+    holds_response: oneshot::Sender<()>,
+) -> Result<(), Failure> {
+    let session = Session::open(&connector.database, "validation").await?;
+    let server = Server::new(&session).identify(&connector.database).await?;
+    if let Some(wait) = find_table_wait(&session, connector, &server).await? {
+        let lock = acquire_setup_lock(&session, connector).await?;
+        drop(holds_response);
+        store_wait(worker, connector, &session, lock, &wait).await?;
+    }
+    Ok(())
+}
+
+/// Fails the attempt, so that the wait resumes, if the tables have got a problem since the preflight. One
+/// migration wakes all waiting connectors, and another one may have created the publication without them.
+pub(super) async fn verify_tables(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<(), Failure> {
+    match table_problem(session, connector).await? {
+        Some(problem) => Err(Failure::retriable(problem)),
+        None => Ok(()),
+    }
+}
+
+/// Returns once the tables can be published, or at once if this start is not one that waits.
+pub(super) async fn wait_if_needed(
+    context: &Context,
+    learned: &mut Learned,
+    session: &Session,
+) -> Result<(), Failure> {
+    let connector = &context.connector;
+    let may_wait =
+        connector.waits_for_table && !learned.has_streamed && context.recover_once.is_none();
+    if !may_wait {
+        return Ok(());
+    }
+    let server = Server::new(session).identify(&connector.database).await?;
+    if learned.unstored_wait.is_none() {
+        learned.unstored_wait = find_table_wait(session, connector, &server).await?;
+    }
+    let slot = ReplicationSlot::of(session, connector).state().await?;
+    if slot.is_some() && learned.unstored_wait.is_none() {
+        return Ok(());
+    }
+    // This fails for a problem of the server, before anything is stored.
+    let problem = table_problem(session, connector).await?;
+    if problem.is_none() && learned.unstored_wait.is_none() {
+        return Ok(());
+    }
+    context.telemetry.awaits(Awaited::Offsets);
+    let stored = match &learned.unstored_wait {
+        Some(wait) => {
+            let lock = acquire_setup_lock(session, connector).await?;
+            store_wait(&context.worker, connector, session, lock, wait).await?
+        }
+        None => load_wait(context).await?,
+    };
+    learned.unstored_wait = None;
+    context.telemetry.awaits(Awaited::Postgres);
+    if !has_waited_for_tables(session, connector, &server, stored).await? {
+        return Ok(());
+    }
+    poll_tables(context, session).await
+}
+
+/// Reports the problem of the tables until it is solved, or another instance streams from the slot.
+async fn poll_tables(context: &Context, session: &Session) -> Result<(), Failure> {
+    let connector = &context.connector;
+    let catalog = Catalog::new(session);
+    while !is_slot_active(session, connector).await? {
+        let tables = catalog.selected_tables(&connector.tables).await?;
+        let oids = Vec::from_iter(tables.iter().map(|table| table.oid));
+        // Read first, so that a change during the check leads to another check.
+        let version = catalog.version(oids.iter().copied()).await?;
+        let Some(problem) = table_problem(session, connector).await? else {
+            break;
+        };
+        context.telemetry.waits_for_table(format!(
+            "waiting for a table that can be published (table.wait.enabled): {problem}"
+        ));
+        let due = Instant::now() + CHECK_INTERVAL;
+        while Instant::now() < due && catalog.version(oids.iter().copied()).await? == version {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+    context.telemetry.has_table();
+    info!("the wait for a table has ended");
+    Ok(())
+}
+
+async fn is_slot_active(session: &Session, connector: &SourceConnector) -> Result<bool, Failure> {
+    let slot = ReplicationSlot::of(session, connector).state().await?;
+    Ok(slot.is_some_and(|slot| slot.active_pid.is_some()))
+}
+
+/// Why the tables cannot be published yet. A problem that no migration solves is an error.
+pub(super) async fn table_problem(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<Option<String>, Failure> {
+    let found = Preflight::table_problems(session, connector, route_table).await;
+    let mut problems = found.map_err(combine_failures)?;
+    let findings = TableFindings::read(session, connector).await?;
+    problems.extend(findings.incomplete_keys);
+    Ok((!problems.is_empty()).then(|| problems.join("; ")))
+}
+
+async fn acquire_setup_lock(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<SetupLock, Failure> {
+    loop {
+        match SetupLock::try_acquire(session, &connector.slot.name).await? {
+            Some(lock) => return Ok(lock),
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Returns the wait that is stored afterwards; `None` if the connector has an offset instead.
+async fn store_wait(
+    worker: &Worker,
+    connector: &SourceConnector,
+    session: &Session,
+    lock: SetupLock,
+    wait: &TableWait,
+) -> Result<Option<TableWait>, Failure> {
+    let mut store = OffsetStore::open_or_create(worker, connector).await?;
+    // The lock and the inactive slot prove that no other instance is storing an offset.
+    if !is_slot_active(session, connector).await? {
+        store.begin_table_wait(wait.clone()).await?;
+    }
+    lock.release().await?;
+    Ok(store.loaded_table_wait())
+}
+
+async fn load_wait(context: &Context) -> Result<Option<TableWait>, Failure> {
+    let store = OffsetStore::open_if_exists(&context.worker, &context.connector).await?;
+    let Some(mut store) = store else {
+        return Ok(None);
+    };
+    store.load().await?;
+    Ok(store.loaded_table_wait())
+}

@@ -1,0 +1,97 @@
+//! The queries of a first start that waits for its table (`table.wait.enabled`).
+
+use super::catalog::{Catalog, Selection, Table, oid_array, with_descendants};
+use super::publication::may_be_empty;
+use crate::common::error::Failure;
+use crate::config::internal::SourceConnector;
+use crate::offset::TableWait;
+use crate::postgres::{ServerIdentity, Session, is_refusal};
+
+/// The wait to store if the connector needs a table, and none matches its lists.
+pub(crate) async fn find_table_wait(
+    session: &Session,
+    connector: &SourceConnector,
+    server: &ServerIdentity,
+) -> Result<Option<TableWait>, Failure> {
+    // A connector that can start without a table must not wait, because it would miss logical messages.
+    let catalog = Catalog::new(session);
+    let publication = catalog.publication(&connector.publication.name).await?;
+    if may_be_empty(connector) || (connector.decodes_messages() && publication.is_some()) {
+        return Ok(None);
+    }
+    let (now, selected) = read_state(session, connector, server).await?;
+    Ok(selected.is_empty().then_some(now))
+}
+
+/// Whether the `stored` wait is for the tables that the connector selects now.
+pub(crate) async fn has_waited_for_tables(
+    session: &Session,
+    connector: &SourceConnector,
+    server: &ServerIdentity,
+    stored: Option<TableWait>,
+) -> Result<bool, Failure> {
+    let Some(stored) = stored else {
+        return Ok(false);
+    };
+    let (now, selected) = read_state(session, connector, server).await?;
+    Ok(stored.is_for(&now, &selected))
+}
+
+/// The state of the database, and the OIDs of the selected tables.
+async fn read_state(
+    session: &Session,
+    connector: &SourceConnector,
+    server: &ServerIdentity,
+) -> Result<(TableWait, Vec<u32>), Failure> {
+    let tables = Catalog::new(session).all_tables().await?;
+    let filter = &connector.tables;
+    let lists = [
+        &filter.schemas.include,
+        &filter.schemas.exclude,
+        &filter.tables.include,
+        &filter.tables.exclude,
+    ];
+    let state = TableWait {
+        system_id: server.system_id.clone(),
+        database: server.database.clone(),
+        lists: lists.map(|list| list.iter().map(|it| it.as_str().to_owned()).collect()),
+        newest_oid: tables.iter().map(|table| table.oid).max().unwrap_or(0),
+    };
+    Ok((state, Selection::new(filter, &tables).tables))
+}
+
+/// The signs of writes since a table's creation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TableWrites {
+    /// The table has never had a row.
+    None,
+    /// The table may have had rows. That includes deleted ones, because a session reports its statistics late.
+    Rows,
+    /// The table has lost rows.
+    Removals,
+}
+
+impl TableWrites {
+    pub(crate) async fn read(session: &Session, table: &Table) -> Result<Self, Failure> {
+        let tree = with_descendants(&oid_array([table.oid]));
+        let name = table.qualified();
+        let sql = format!(
+            "SET LOCAL lock_timeout = '100ms'; \
+             SELECT bool_or(has_pages OR has_inserts OR has_new_file) AS has_rows, \
+             bool_or(has_deletes) \
+             OR bool_or(has_pages OR has_inserts) AND NOT EXISTS (SELECT FROM {name}) AS has_removals \
+             FROM (SELECT pg_relation_size(oid) > 0 AS has_pages, \
+             relfilenode NOT IN (0, oid) AS has_new_file, \
+             pg_stat_get_tuples_inserted(oid) > 0 AS has_inserts, \
+             pg_stat_get_tuples_deleted(oid) > 0 AS has_deletes \
+             FROM pg_class WHERE oid IN ({tree})) parts"
+        );
+        match session.row("look for rows of a new table", &sql).await {
+            Ok(row) if row.get("has_removals") == Some("t") => Ok(Self::Removals),
+            Ok(row) if row.get("has_rows") == Some("f") => Ok(Self::None),
+            // A migration that has locked the table leaves the question open.
+            Err(failure) if !is_refusal(&failure) => Err(failure),
+            _ => Ok(Self::Rows),
+        }
+    }
+}

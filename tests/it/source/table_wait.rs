@@ -1,0 +1,265 @@
+//! `table.wait.enabled`: a first start waits for its table, and then delivers all its rows.
+
+use serde_json::Value;
+
+use crate::changes;
+use crate::support::command::run_files;
+use crate::support::consumer::numbers;
+use crate::support::scene::OUTBOX;
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, connect, http, wait};
+
+const WAITING: &str = "waiting for a table that can be published";
+const IN_USE: &str = "was in use before it was published";
+const DELETED: &str = "may have been deleted before it was published";
+
+fn empty_scene(stem: &str) -> Scene {
+    Scene::bare(stem, Postgres::shared(), Kafka::shared())
+}
+
+fn waiting_worker(scene: &Scene) -> Worker {
+    scene.worker().set("table.wait.enabled", "true")
+}
+
+fn start(worker: &Worker, connector: &Connector) -> Walpost {
+    Walpost::start(worker, &[connector]).allowing(WAITING)
+}
+
+#[track_caller]
+fn wait_verdict(walpost: &mut Walpost, level: &str, text: &str) -> Value {
+    wait::value(text, wait::SOON, || {
+        let verdict = walpost.get("/status").json()["verdict"].take();
+        (verdict["level"] == level && verdict.to_string().contains(text)).then_some(verdict)
+    })
+}
+
+#[test]
+fn the_wait_outlasts_a_restart_and_an_interrupted_snapshot() {
+    let mut scene = empty_scene("wait_restart");
+    let connector = scene.connector().set("snapshot.mode", "no_data");
+    Walpost::start(&scene.worker(), &[&connector]).expect_exit(2, &["table.wait.enabled=true"]);
+    let worker = waiting_worker(&scene);
+    run_files(&["check"], &worker, &[&connector])
+        .expect(0)
+        .says(&["would wait for a table"]);
+
+    let mut walpost = start(&worker, &connector);
+    let verdict = wait_verdict(&mut walpost, "attention", "matches table.include.list");
+    let problems = verdict["connectors"][0]["problems"].as_array().unwrap();
+    assert_eq!(problems.len(), 1, "{verdict}");
+    let status = walpost.get(&format!("/connectors/{}/status", scene.name));
+    assert_eq!(status.json()["tasks"][0]["state"], "RUNNING");
+    walpost.wait_readiness(503);
+    assert_eq!(scene.confirmed(), None);
+    walpost.kill();
+
+    scene.sql(OUTBOX);
+    scene.events("order", "a", 1, 2);
+    // The snapshot blocks on this lock, once its slot exists.
+    scene.sql("select pg_advisory_lock(1)");
+    let blocked = (connector.clone())
+        .set("snapshot.select.statement.overrides", "public.outbox")
+        .set(
+            "snapshot.select.statement.overrides.public.outbox",
+            "select * from outbox where pg_advisory_xact_lock_shared(1)::text = ''",
+        );
+    let mut walpost = start(&worker, &blocked).allowing(IN_USE);
+    walpost.wait_log(IN_USE);
+    walpost.kill();
+    scene.sql("select pg_advisory_unlock(1)");
+
+    let mut walpost = (start(&worker, &connector).allowing(IN_USE))
+        .allowing("written during the wait for the table");
+    walpost.wait_streaming();
+    scene.event("a", 3);
+    assert_eq!(numbers(scene.tail("order").exactly(3)), [1, 2, 3]);
+    wait_verdict(&mut walpost, "well", "All is well");
+    walpost.stop();
+
+    // A connector with an offset does not wait, because its table has been lost.
+    scene.drop_slot();
+    scene.sql("drop table outbox");
+    Walpost::start(&worker, &[&connector]).expect_exit(2, &["matches table.include.list"]);
+}
+
+#[test]
+fn migrations_may_build_the_tables_in_steps() {
+    let mut scene = empty_scene("wait_steps");
+    let connector = changes::connector(&scene)
+        .set("snapshot.mode", "no_data")
+        .set("table.include.list", "public.orders,public.items");
+    let worker = waiting_worker(&scene).set("exactly.once.source.support", "enabled");
+    let mut walpost = start(&worker, &connector);
+    walpost.wait_log(WAITING);
+    scene.sql("create table orders (id int); insert into orders values (1)");
+    wait_verdict(&mut walpost, "attention", "no usable replica identity");
+    walpost.stop();
+
+    let mut walpost = start(&worker, &connector).allowing(IN_USE);
+    wait_verdict(&mut walpost, "attention", "no usable replica identity");
+    scene.sql("update orders set id = 2; alter table orders add primary key (id)");
+    walpost.wait_streaming();
+    scene.sql("create table items (id int primary key); insert into items values (3)");
+    for (table, expected) in [("orders", "r2"), ("items", "r3")] {
+        let mut tail = changes::tail(&scene, table);
+        assert_eq!(changes::summary(tail.exactly(1)), expected);
+    }
+    wait_verdict(&mut walpost, "well", "All is well");
+    walpost.stop();
+}
+
+#[test]
+fn rows_that_were_deleted_before_the_slot_are_reported() {
+    let scene = empty_scene("wait_deleted");
+    let connector = (scene.connector()).set(
+        "table.include.list",
+        "public.(outbox|emptied|unused|rewritten)",
+    );
+    let mut walpost = start(&waiting_worker(&scene), &connector)
+        .allowing(IN_USE)
+        .allowing(DELETED);
+    walpost.wait_log(WAITING);
+    let migration = format!(
+        r#"{OUTBOX}
+        create table emptied (like outbox including all);
+        create table unused (like outbox including all);
+        insert into outbox (aggregatetype, aggregateid, payload)
+            values ('order', 'kept', '{{"n": 1}}'), ('order', 'deleted', '{{"n": 2}}');
+        create table rewritten (like outbox including all);
+        insert into rewritten (aggregatetype) values ('other');
+        alter table rewritten alter payload type json;
+        insert into emptied select * from outbox;
+        delete from emptied;
+        delete from outbox where aggregateid = 'deleted'"#
+    );
+    let mut application = scene.connect();
+    application.batch_execute(&migration).unwrap();
+    wait_verdict(&mut walpost, "attention", &format!("emptied {DELETED}"));
+    // A session reports its statistics when it ends, if not before.
+    drop(application);
+    wait_verdict(&mut walpost, "attention", &format!("outbox {DELETED}"));
+    assert_eq!(numbers(scene.tail("order").exactly(1)), [1]);
+    let complaints = walpost.complaints().join("\n");
+    assert!(
+        !complaints.contains("rows of public.rewritten"),
+        "{complaints}"
+    );
+    assert!(!complaints.contains("unused"), "{complaints}");
+    walpost.stop();
+}
+
+#[test]
+fn a_mistake_in_the_file_neither_waits_for_ever_nor_publishes_old_rows() {
+    let mut scene = Scene::new("wait_mistake");
+    scene.event("a", 1);
+    let worker = waiting_worker(&scene);
+    let connector = scene.connector().set("snapshot.mode", "no_data");
+    let unfit = connector.clone().set("table.include.list", "public.other");
+    Walpost::start(&worker, &[&unfit]).expect_exit(2, &["public.other"]);
+
+    let misspelt = connector.clone().set("table.include.list", "public.outbx");
+    let role = scene.name.clone();
+    let password = connector.get("database.password");
+    scene.sql(&format!("create role {role} login password '{password}'"));
+    let unprivileged = misspelt.clone().set("database.user", &role);
+    Walpost::start(&worker, &[&unprivileged]).expect_exit(2, &["REPLICATION"]);
+
+    let mut walpost = start(&worker, &misspelt.set("slot.name", "misspelt"));
+    wait_verdict(
+        &mut walpost,
+        "attention",
+        "look like an outbox: public.outbox",
+    );
+    walpost.stop();
+    let mut walpost = Walpost::start(&worker, &[&connector]);
+    walpost.wait_streaming();
+    scene.event("a", 2);
+    assert_eq!(numbers(scene.tail("order").exactly(1)), [2]);
+    walpost.stop();
+}
+
+#[test]
+fn connectors_that_are_registered_before_a_migration_share_the_default_publication() {
+    let mut scene = empty_scene("wait_registered");
+    let worker = connect::worker_topics(&scene).set("table.wait.enabled", "true");
+    let unrecorded = "could not record whether the table exists";
+    let mut walpost = (Walpost::start(&worker, &[]).allowing(IN_USE)).allowing(unrecorded);
+    walpost.wait_ready();
+    let port = walpost.port();
+    // A stopped connector makes no attempt, so only its registration sees that the table is missing.
+    let register = |scene: &Scene, table: &str| {
+        let name = format!("{}_{table}", scene.name);
+        let connector = (scene.connector().named(&name))
+            .without("publication.name")
+            .without("publication.autocreate.mode")
+            .set("slot.name", &name)
+            .set("snapshot.mode", "no_data")
+            .set("table.include.list", &format!("public.{table}"));
+        let mut request: Value = serde_json::from_str(&connector.json()).unwrap();
+        request["initial_state"] = "STOPPED".into();
+        let post = http::agent(wait::SOON).post(format!("http://127.0.0.1:{port}/connectors"));
+        assert_eq!(post.send_json(&request).unwrap().status().as_u16(), 201);
+        name
+    };
+    let names = ["outbox", "second"].map(|table| register(&scene, table));
+    scene.sql(OUTBOX);
+    scene.event("a", 1);
+    scene.sql("create table second (like outbox including all); insert into second table outbox");
+    let mut tail = scene.tail("order");
+    for (index, name) in names.iter().enumerate() {
+        http::send(port, "PUT", &format!("/connectors/{name}/resume"), &[], "").unwrap();
+        tail.at_least(index + 1);
+    }
+    wait_verdict(&mut walpost, "well", "All is well");
+    assert_eq!(
+        scene.number("select count(*) from pg_publication_rel"),
+        Some(2)
+    );
+    assert!(!walpost.log().contains(unrecorded));
+
+    let slot = format!("{}_third", scene.name);
+    scene.sql(&format!(
+        "select pg_advisory_lock(hashtext('walpost'), hashtext('{slot}'))"
+    ));
+    register(&scene, "third");
+    walpost.wait_log(unrecorded);
+    walpost.stop();
+}
+
+#[test]
+fn no_slot_is_created_for_a_publication_that_another_process_has_created_without_the_table() {
+    let mut scene = empty_scene("wait_raced");
+    let name = scene.name.clone();
+    let connector = scene.connector().without("publication.autocreate.mode");
+    let lacks = "does not contain public.outbox";
+    let mut walpost = start(&waiting_worker(&scene), &connector).allowing(lacks);
+    walpost.wait_log(WAITING);
+    let mut other = scene.connect();
+    other
+        .batch_execute(&format!("begin; create publication {name}"))
+        .unwrap();
+    scene.sql(OUTBOX);
+    scene.wait_blocked(1);
+    other.batch_execute("commit").unwrap();
+    wait_verdict(&mut walpost, "attention", lacks);
+    assert_eq!(scene.confirmed(), None);
+    walpost.stop();
+}
+
+#[test]
+fn a_slot_that_was_created_in_advance_does_not_end_the_wait() {
+    let mut scene = empty_scene("wait_slot");
+    let name = scene.name.clone();
+    scene.sql(&format!("create publication {name} for all tables"));
+    scene.sql(&format!(
+        "select pg_create_logical_replication_slot('{name}', 'pgoutput')"
+    ));
+    let connector = scene.connector().without("publication.autocreate.mode");
+    let mut walpost = start(&waiting_worker(&scene), &connector)
+        .allowing("written during the wait for the table");
+    walpost.wait_log(WAITING);
+    scene.sql(OUTBOX);
+    walpost.wait_streaming();
+    scene.event("a", 1);
+    assert_eq!(numbers(scene.tail("order").exactly(1)), [1]);
+    walpost.stop();
+}
