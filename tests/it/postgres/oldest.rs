@@ -104,12 +104,14 @@ fn reconciliation_runs(scene: &Scene) {
 
 /// The session stays idle after its deletes, so the statistics may never count them.
 fn a_cutoff_is_no_evidence(outbox: &mut Outbox) {
-    let mut walpost = outbox.start();
-    outbox.scene.sql("call outbox_delete_older_than('0')");
-    walpost.stop();
+    // The event is backdated, so that its cleanup's cutoff clearly precedes the gap.
+    (outbox.scene).sql("alter table outbox alter created_at set default now() - interval '2 days'");
+    outbox.deliver(5..=5);
     outbox.scene.drop_slot();
-    outbox.insert([5, 6]);
-    outbox.scene.sql("delete from outbox where version = 5");
+    (outbox.scene).sql("alter table outbox alter created_at set default now()");
+    outbox.insert([6, 7]);
+    outbox.scene.sql("call outbox_delete_older_than('1 day')");
+    outbox.scene.sql("delete from outbox where version = 6");
     let refused = outbox.run(&["recover"]).expect(3);
     refused.says(&["before Postgres 15", "--force"]);
 }
