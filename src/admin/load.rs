@@ -3,6 +3,7 @@
 //! through this module, so that all of them choose the same mode.
 
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::{Definition, Loaded};
 use crate::config::{LoadRequest, Problem, load_with};
 use crate::offset::{Mode, stored_mode};
@@ -18,28 +19,36 @@ pub(crate) async fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Pro
 /// [`load`] that waits for unavailable providers and brokers.
 ///
 /// # Errors
-/// Every problem of the configuration.
-pub(crate) async fn load_when_available(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
+/// Every problem of the configuration, and the code to log them with.
+pub(crate) async fn load_when_available(
+    request: &LoadRequest,
+) -> Result<Loaded, (LogCode, Vec<Problem>)> {
     let loaded = load_with(request, async |definition: &mut Definition| {
         let mut logged = String::new();
         loop {
-            let text = match fetch(definition).await {
-                Err(outage) => format!("{outage}; retrying until the config provider is available"),
+            let (code, text) = match fetch(definition).await {
+                Err(outage) => (
+                    outage.code(),
+                    format!("{outage}; retrying until the config provider is available"),
+                ),
                 Ok(()) => match decide_modes(definition).await {
                     Err(outage) if outage.class() == Class::Retriable => {
-                        format!("{outage}; retrying")
+                        (outage.code(), format!("{outage}; retrying"))
                     }
                     outcome => return outcome,
                 },
             };
             if logged != text {
-                tracing::warn!("{text}");
+                warn!(code, "{text}");
                 logged = text;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     });
-    loaded.await.map_err(problem)?
+    match loaded.await {
+        Ok(loaded) => loaded.map_err(|problems| (LogCode::ConfigInvalid, problems)),
+        Err(failure) => Err((failure.code(), problem(failure))),
+    }
 }
 
 /// [`Definition::resolve`] after [`prepare`]; an outage is one of the problems.

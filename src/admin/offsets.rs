@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 
 use super::skipped::SkipCheck;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::{Connector, SourceConnector};
@@ -206,7 +207,8 @@ async fn free_store(
             "{verb} the stored offset of {:?}: slot {:?} is in use by server process {pid}; \
              stop the connector first",
             connector.name, connector.slot.name
-        )));
+        ))
+        .coded(LogCode::SlotInUse));
     }
     let mut store = OffsetStore::open_or_create(worker, connector).await?;
     store.identify(identity(connector, &server));

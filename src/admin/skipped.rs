@@ -1,8 +1,7 @@
 //! Warns when a change of a source's offset makes its next start skip events.
 
-use tracing::warn;
-
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::comparison::recovery::Facts;
 use crate::config::SnapshotMode;
@@ -52,9 +51,18 @@ impl SkipCheck {
         };
         match self.skipped(connector, store).await {
             Ok(None) => {}
-            Ok(Some(what)) => warn!(connector = name, "{what}; {remedy}"),
+            Ok(Some(what)) => warn!(
+                LogCode::OffsetChangeSkipsEvents,
+                connector = name,
+                "{what}; {remedy}"
+            ),
             Err(failure) => {
-                warn!(connector = name, error = %failure, "the next start may skip events; {remedy}");
+                warn!(
+                    LogCode::OffsetChangeSkipsEvents,
+                    connector = name,
+                    error = %failure,
+                    "the next start may skip events; {remedy}"
+                );
             }
         }
     }

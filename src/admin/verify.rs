@@ -9,6 +9,7 @@ use tracing::info;
 use super::newer_records::{Conflicts, NewerRecords};
 use super::recover::connect;
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, error};
 use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::comparison::recovery::Facts;
@@ -203,7 +204,8 @@ async fn repair(
             .is_some_and(|aggregate| blocked.contains(&aggregate))
         {
             let event = subject.event_id;
-            tracing::error!(
+            error!(
+                LogCode::RepairFailed,
                 event,
                 "cannot repair an event while its aggregate has a pending dead-letter record"
             );
@@ -231,7 +233,7 @@ async fn repair(
         match sent {
             Ok(()) => _ = repaired.fetch_add(1, Relaxed),
             Err(failure) if failure.class() == Class::Poison => {
-                tracing::error!(error = %failure, "cannot repair an event");
+                error!(LogCode::RepairFailed, error = %failure, "cannot repair an event");
             }
             Err(failure) => return Err(failure),
         }

@@ -20,7 +20,7 @@ use crate::common::text::escape_controls;
 use crate::config::internal::{Config, Connector, Loaded};
 use crate::config::{LoadRequest, Problem, properties};
 use crate::dry_run;
-use crate::observability::{flush_log, init_logging, queue_logs, write_log};
+use crate::observability::{flush_log, init_logging, log_fatal, queue_logs, write_log};
 use crate::outbound::traces;
 use crate::worker;
 use crate::worker::cluster;
@@ -34,9 +34,15 @@ const FORCED_LOG_FLUSH: Duration = Duration::from_millis(100);
 pub fn main() -> ! {
     let cli = Cli::parse();
     let logging = init_logging(cli.logging.level(), cli.logging.log_format);
+    let is_run = matches!(cli.command, Command::Run(_));
     let ended = logging.and_then(|()| dispatch(cli));
     let code = ended.unwrap_or_else(|failure| {
-        tell(&format!("error: {failure}"));
+        let line = format!("error: {failure}");
+        if is_run {
+            log_fatal(failure.code(), &line);
+        } else {
+            tell(&line);
+        }
         failure.class().exit_code()
     });
     flush_log(LOG_FLUSH);
@@ -66,7 +72,6 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             stop_on_signals(&stop)?;
             // Other commands log directly, in order with their prompts and results.
             queue_logs()?;
-            let mut config = None;
             let request = files.request();
             let Some(loaded) = stop
                 .run_until_cancelled(admin::load::load_when_available(&request))
@@ -74,15 +79,20 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             else {
                 return Ok(0);
             };
-            let read = with(loaded, |loaded| {
-                config = Some(loaded.config);
-                Ok(())
-            })?;
-            let Some(config) = config else {
-                return Ok(read);
+            let loaded = match loaded {
+                Ok(loaded) => loaded,
+                Err((code, problems)) => {
+                    for problem in &problems {
+                        log_fatal(code, &format!("error: {problem}"));
+                    }
+                    return Ok(Class::Config.exit_code());
+                }
             };
+            for notice in &loaded.notices {
+                notice.log();
+            }
             traces::start();
-            let ended = worker::serve(config, stop).await;
+            let ended = worker::serve(loaded.config, stop).await;
             traces::finish();
             ended
         }),

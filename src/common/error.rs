@@ -7,6 +7,7 @@
 use std::error::Error as StdError;
 use std::fmt::{self, Write as _};
 
+use crate::common::log::LogCode;
 use crate::common::record::Origin;
 use crate::common::redact::redact;
 
@@ -46,6 +47,17 @@ impl Class {
         }
     }
 
+    /// The code of an error whose cause has none.
+    pub(crate) fn code(self) -> LogCode {
+        match self {
+            Class::Retriable => LogCode::TransientError,
+            Class::Config => LogCode::ConfigInvalid,
+            Class::Poison => LogCode::PoisonEvent,
+            Class::Gap => LogCode::GapDetected,
+            Class::Internal => LogCode::InternalError,
+        }
+    }
+
     /// The process exit code when a connector stops on this class. `Retriable` is only reached
     /// when retries were told to end.
     pub fn exit_code(self) -> u8 {
@@ -63,6 +75,7 @@ impl Class {
 #[derive(Debug)]
 pub struct Failure {
     class: Class,
+    code: Option<LogCode>,
     access: bool,
     server_stopping: bool,
     denied: bool,
@@ -81,6 +94,7 @@ impl Failure {
     pub fn new(class: Class, message: impl Into<String>) -> Self {
         Self {
             class,
+            code: None,
             access: false,
             server_stopping: false,
             denied: false,
@@ -124,6 +138,37 @@ impl Failure {
     pub fn caused_by(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         self.source = Some(source.into());
         self
+    }
+
+    /// Names the cause for the log.
+    #[must_use]
+    pub(crate) fn coded(mut self, code: LogCode) -> Self {
+        self.code = Some(code);
+        self
+    }
+
+    /// Names the cause, unless it has a name already.
+    #[must_use]
+    pub(crate) fn or_coded(self, code: LogCode) -> Self {
+        let code = self.code_of_cause().unwrap_or(code);
+        self.coded(code)
+    }
+
+    /// Keeps the cause of `original`, which this failure restates.
+    #[must_use]
+    pub(crate) fn coded_like(mut self, original: &Failure) -> Self {
+        self.code = original.code_of_cause();
+        self
+    }
+
+    /// Its own code, or else that of the failure which caused it, or else that of its class.
+    pub(crate) fn code(&self) -> LogCode {
+        self.code_of_cause().unwrap_or(self.class.code())
+    }
+
+    fn code_of_cause(&self) -> Option<LogCode> {
+        self.code
+            .or_else(|| self.cause_of_type::<Failure>()?.code_of_cause())
     }
 
     /// Whether an `E` is the cause.
@@ -343,6 +388,24 @@ mod tests {
             Failure::config("no table").once_worked().class(),
             Class::Config
         );
+    }
+
+    #[test]
+    fn the_code_of_a_cause_survives_wrapping_and_reclassification() {
+        let code = LogCode::KafkaAclMissing;
+        let denied = || Failure::config("write").coded(code).about_access();
+        for failure in [
+            denied().within("start").once_worked(),
+            denied().or_coded(LogCode::KafkaError),
+            Failure::gap("compare").caused_by(denied()),
+            Failure::retriable("write").coded_like(&denied()),
+        ] {
+            assert_eq!(failure.code(), code, "{failure}");
+        }
+        let outer = Failure::gap("start").coded(LogCode::SlotInvalidated);
+        assert_eq!(outer.caused_by(denied()).code(), LogCode::SlotInvalidated);
+        let unnamed = Failure::poison("route").caused_by(Failure::config("convert"));
+        assert_eq!(unnamed.code(), LogCode::PoisonEvent);
     }
 
     #[test]

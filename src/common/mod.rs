@@ -11,6 +11,7 @@ pub mod foreign;
 pub(crate) mod hash;
 #[doc(hidden)] // public for its fuzz target
 pub mod keystore;
+pub(crate) mod log;
 pub mod lsn;
 pub mod record;
 #[doc(hidden)] // public for its fuzz target

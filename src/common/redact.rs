@@ -4,7 +4,7 @@
 //! no type can keep it out of their errors. `config` decides what is secret and registers it here.
 //!
 //! Ordinary words are replaced only where quoted, and a value that the configuration also shows in
-//! clear is left alone, since replacing it would give it away. Log targets, and the names of all
+//! clear is left alone, since replacing it would give it away. Log targets and codes, and the names of all
 //! connectors and slots of the process, are left alone too.
 
 use std::borrow::Cow;
@@ -13,6 +13,8 @@ use std::io::{self, Write};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use serde_json::{Deserializer, Value};
+
+use crate::common::log::LogCode;
 
 /// Old values stay registered, because a running connector may still use them.
 static REGISTERED: RwLock<Redactor> = RwLock::new(Redactor::new());
@@ -135,7 +137,8 @@ impl Redactor {
         let mut copied = 0;
         let mut at = 0;
         while let Some(next) = text[at..].chars().next() {
-            if let Some(length) = module_path_length(&text[at..]) {
+            let rest = &text[at..];
+            if let Some(length) = module_path_length(rest).or_else(|| code_field_length(rest)) {
                 at += length;
                 continue;
             }
@@ -204,6 +207,14 @@ fn module_path_length(text: &str) -> Option<usize> {
     Some(text.len() - after.len())
 }
 
+/// The code of a log line in the text format, on which alerts depend.
+fn code_field_length(text: &str) -> Option<usize> {
+    let (name, after) = text.strip_prefix("code=\"")?.split_once('"')?;
+    LogCode::NAMES
+        .contains(&name)
+        .then_some(text.len() - after.len())
+}
+
 fn placeholder_length(text: &str) -> Option<usize> {
     let (inner, _) = text.strip_prefix("${")?.split_once('}')?;
     (inner.contains(':') && !inner.contains(char::is_whitespace)).then_some(inner.len() + 3)
@@ -232,7 +243,7 @@ impl<W: Write> Write for RedactedLines<W> {
 /// Redacts each string value on its own, so that the line stays valid JSON. A parsed line would lose
 /// the connector's `name`, which is repeated as the name of its span.
 fn redact_json(line: &str) -> String {
-    const FIXED: [&str; 3] = ["\"timestamp\":", "\"level\":", "\"target\":"];
+    const FIXED: [&str; 4] = ["\"code\":", "\"timestamp\":", "\"level\":", "\"target\":"];
     let mut redacted = String::new();
     let mut rest = line;
     while let Some(start) = rest.find('"') {
@@ -278,6 +289,14 @@ mod tests {
     fn other_paths_and_placeholders_are_kept() {
         let text = "/run/secrets/tls/ca.pem ${dir:/run/secrets/tls:key}";
         assert_eq!(redact_one("/run/secrets/tls/key.pem", text), text);
+    }
+
+    #[test]
+    fn only_a_known_log_code_is_kept() {
+        let known = r#"code="kafka_authentication_failed""#;
+        assert_eq!(redact_one("authentication", known), known);
+        let other = redact_one("authentication", r#"code="authentication""#);
+        assert_eq!(other, r#"code="${env:X}""#);
     }
 
     #[test]

@@ -43,6 +43,7 @@ use std::sync::Arc;
 use tokio_util::sync::DropGuard;
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::offset::Horizon;
@@ -117,6 +118,7 @@ fn no_table() -> Failure {
     Failure::config(
         "no table matches table.include.list and a router; logical messages cannot be verified",
     )
+    .coded(LogCode::TableMissing)
 }
 
 impl Comparison {

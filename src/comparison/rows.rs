@@ -12,6 +12,7 @@ use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use super::letters::letter_key;
 use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
+use crate::common::log::LogCode;
 use crate::common::record::{FastMap, Record, wall_clock_ms};
 use crate::config::Place;
 use crate::config::internal::{Router, SourceConnector, TransformKind};
@@ -136,7 +137,8 @@ pub(crate) fn id_header(connector: &SourceConnector) -> Result<String, Failure> 
         return Err(Failure::config(
             "rows cannot be compared with Kafka: with TimestampRouter, a row determines its topic only \
              if table.field.event.timestamp is set",
-        ));
+        )
+        .coded(LogCode::RowsNotComparable));
     }
     let is_kept = |name: &&str| {
         !kinds().any(|kind| matches!(kind, TransformKind::DropHeaders(names) if names.iter().any(|one| one == name)))
@@ -152,6 +154,7 @@ pub(crate) fn id_header(connector: &SourceConnector) -> Result<String, Failure> 
             "rows cannot be compared with Kafka, because the records have no event id; remove \"id\" \
              from the headers of DropHeaders",
         )
+        .coded(LogCode::RowsNotComparable)
     })
 }
 

@@ -16,6 +16,7 @@ use super::fingerprints::{Fingerprint, Fingerprints};
 use super::rows::topic_and_key;
 use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
+use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::kafka::{
@@ -221,7 +222,8 @@ impl Topics {
         {
             return Err(Failure::retriable(format!(
                 "read topic {topic:?}: it was deleted during the comparison, or a broker has stale metadata"
-            )));
+            ))
+            .coded(LogCode::TopicMissing));
         }
         self.existing.extend(found);
         Ok(())
@@ -397,7 +399,8 @@ impl Topics {
     fn configured(&self, name: &str, config: &TopicSettings) -> Topic {
         let ago = |ms: i64| self.server_time_ms.saturating_sub(ms);
         if config.cleanup_policy.is_none() {
-            tracing::warn!(
+            warn!(
+                LogCode::TopicSettingsUnknown,
                 topic = name,
                 "cannot tell whether the topic is compacted; grant DescribeConfigs on it"
             );

@@ -54,6 +54,7 @@ pub async fn load_with_providers(
 pub async fn load_when_available(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
     admin::load::load_when_available(request)
         .await
+        .map_err(|(_, problems)| problems)
         .map(Convert::convert)
 }
 

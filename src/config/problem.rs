@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use crate::common::log::{LogCode, warn};
+
 /// One reason to refuse the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
@@ -44,7 +46,7 @@ impl Notice {
 
     pub(crate) fn log(&self) {
         match self.kind {
-            NoticeKind::Warning => tracing::warn!("{self}"),
+            NoticeKind::Warning => warn!(LogCode::ConfigWarning, "{self}"),
             NoticeKind::Info | NoticeKind::Deferred => tracing::info!("{self}"),
         }
     }

@@ -13,6 +13,7 @@ use tokio_util::sync::DropGuard;
 use super::audit::{Action, Audit};
 use super::letter::{Letter, LetterId};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::{DeadLetters, KafkaProperties};
 use crate::kafka::{
     Creation, EndOffsets, Follower, IfMissing, Inspector, RequestError, Role, Settings, Tailer,
@@ -104,7 +105,7 @@ impl Log {
 
     pub(crate) async fn warn_of_retention(&self, audited: bool) {
         if let Some(warning) = self.retention_warning(audited).await {
-            tracing::warn!("{warning}");
+            warn!(LogCode::DeadLettersMayExpire, "{warning}");
         }
     }
 
@@ -153,7 +154,8 @@ impl Log {
         // Delivery may have no ACL for the audit topic, and must not wait for one.
         let found = timeout(AUDIT_LOOKUP, admin.partition_count(&audit, Duration::ZERO));
         if let Ok(Ok(Some(_))) = found.await {
-            tracing::warn!(
+            warn!(
+                LogCode::DeadLettersLost,
                 topic = self.topics.topic,
                 "the {LETTERS} was deleted, so any pending records are lost. {LOSS_REMEDY}"
             );
@@ -249,7 +251,8 @@ impl Log {
             Some(_) => Ok(()),
             None => Err(Failure::retriable(format!(
                 "create {what} {topic:?}: it has not appeared yet"
-            ))),
+            ))
+            .coded(LogCode::TopicMissing)),
         }
     }
 
@@ -261,7 +264,8 @@ impl Log {
             return Err(Failure::config(format!(
                 "{what} {topic:?} has cleanup.policy={policy}, so that all but the newest \
                  record of an aggregate would be deleted; set cleanup.policy=delete on it"
-            )));
+            ))
+            .coded(LogCode::TopicMisconfigured));
         }
         Ok(())
     }
@@ -464,6 +468,7 @@ fn not_created(what: &str, plan: &TopicSpec<'_>, error: &RequestError) -> Failur
                  retention.ms=-1",
                 describe(code)
             ))
+            .coded(LogCode::KafkaAclMissing)
         }
         _ => plan.failure(&attempt, "errors.deadletterqueue.topic", error),
     }

@@ -194,10 +194,9 @@ fn verify_streaming(connector: &SourceConnector, facts: &Facts) -> Result<(), Fa
     if let (Some(gap), _) = facts.gap(&Policy::for_source(connector))? {
         let at = stored.and_then(|it| it.position);
         let what = gap.explain(&connector.slot.name, facts.server.wal_position, at);
-        return Err(Failure::gap(format!(
-            "{what}; {}",
-            gap.remedy(Mode::ChangeEvents)
-        )));
+        return Err(
+            Failure::gap(format!("{what}; {}", gap.remedy(Mode::ChangeEvents))).coded(gap.code()),
+        );
     }
     if !facts.is_slot_active() {
         return Err(Failure::retriable(format!(

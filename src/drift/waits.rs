@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::postgres::Session;
 
@@ -51,7 +52,8 @@ async fn wait_until_visible(
                 "transaction {xid} may be waiting for a synchronous standby, so Kafka may be ahead of the \
                  table; try again once it has ended, or, if it is only open, grant pg_read_all_stats to \
                  database.user"
-            )));
+            ))
+            .coded(LogCode::ReplicaAwaited));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -3,12 +3,11 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use tracing::warn;
-
 use super::causes::Cause;
 use super::topics::Topics;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::common::record::{Now, Origin, Record, wall_clock_ms};
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, TopicCreation, Worker};
@@ -45,7 +44,10 @@ pub(super) async fn startup(
             Outcome::Passed(_) | Outcome::Warning(_) => {}
             Outcome::WouldCreateSlot { .. } => {
                 let slot = &connector.slot.name;
-                warn!("slot {slot:?} does not exist, so walpost {outcome}");
+                warn!(
+                    LogCode::SlotMissing,
+                    "slot {slot:?} does not exist, so walpost {outcome}"
+                );
                 unchecked.push(format!(
                     "whether a new slot {slot:?} starts where the live connector stops"
                 ));
@@ -146,7 +148,10 @@ impl RecordChecks {
         let topic = &record.topic;
         tokio::time::timeout(LOOKUP_TIMEOUT, lookup)
             .await
-            .map_err(|_| Failure::retriable(format!("look up topic {topic:?}: timed out")))??;
+            .map_err(|_| {
+                Failure::retriable(format!("look up topic {topic:?}: timed out"))
+                    .coded(LogCode::KafkaUnreachable)
+            })??;
         self.prepared.insert(topic.to_string());
         Ok(())
     }

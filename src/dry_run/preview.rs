@@ -9,6 +9,7 @@ use super::listing::stored_listing;
 use super::rows::Rows;
 use super::{Prediction, Router, poison_reason};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::text::line;
 use crate::config::internal::{Config, SourceConnector};
@@ -75,12 +76,14 @@ async fn read_tables(
         return Err(Failure::config(format!(
             "no table of database {:?} matches table.include.list; for logical messages use --follow",
             connector.database.dbname
-        )));
+        ))
+        .coded(LogCode::TableMissing));
     }
     let losses = listing.losses(&router.session, connector, route_table);
     let withheld = Vec::from_iter(losses.await?.iter().map(|loss| loss.sender));
     for table in reader.leave_out(&withheld) {
-        tracing::warn!(
+        warn!(
+            LogCode::TableWithheld,
             "{table} is left out, because it has lost what hid its values; see walpost check"
         );
     }

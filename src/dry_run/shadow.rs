@@ -7,6 +7,7 @@ use tokio_util::sync::CancellationToken;
 use super::driver::Run;
 use super::{Router, changes, outbox_events};
 use crate::common::error::Failure;
+use crate::common::log::error;
 use crate::config::internal::Config;
 
 /// The options of `walpost shadow`.
@@ -49,7 +50,7 @@ pub(crate) async fn shadow(
     })?;
     match outcome {
         Err(failure) if report.has_findings() => {
-            tracing::error!(error = %failure, "the comparison ended early")
+            error!(failure.code(), error = %failure, "the comparison ended early")
         }
         other => other?,
     }

@@ -16,6 +16,7 @@ use rdkafka::{Message, Offset, TopicPartitionList};
 
 use crate::common::error::Failure;
 use crate::common::foreign::with_utf8_header_names;
+use crate::common::log::LogCode;
 use crate::common::record::Record;
 use crate::config::internal::SourceConnector;
 use crate::kafka::sample::record;
@@ -207,6 +208,7 @@ impl Topics {
             "{ATTEMPT}: topic authorization failed; grant the producer's principal a READ ACL on \
              {topics:?}, or give other credentials in producer.override.*"
         ))
+        .coded(LogCode::KafkaAclMissing)
     }
 
     /// An event belongs in `topic`.

@@ -17,6 +17,7 @@ use super::{
     Tailer, failed_with, read_topic, storage_producer,
 };
 use crate::common::error::Failure;
+use crate::common::log::warn;
 use crate::outbound::credentials::{CredentialSource, Credentials};
 
 /// A consumer must name a group. This one is never joined.
@@ -242,7 +243,7 @@ impl<C: TopicContent> Follower for StateUpdater<C> {
     /// Running connectors do not depend on this topic, so it warns once and keeps retrying.
     fn on_failure(&mut self, failure: Failure) {
         if !std::mem::replace(&mut self.has_warned, true) {
-            tracing::warn!("{failure}");
+            warn!(failure.code(), "{failure}");
         }
     }
 

@@ -12,8 +12,10 @@ use rdkafka::{ClientContext, Message as _};
 use tokio::sync::oneshot;
 
 use super::credentials::{IAM_INVALID, IAM_UNAVAILABLE};
+use super::errors::log_code;
 use super::{Acknowledged, Rebootstrap, RebootstrapContext, UNCONFIRMED, classify, code_of};
 use crate::common::error::Class;
+use crate::common::log::{LogCode, warn};
 use crate::common::redact::redact;
 
 /// The latest connection error of a client. librdkafka retries these internally and does not return
@@ -59,6 +61,10 @@ impl ClientErrors {
 
     /// Stores an error, and logs a warning unless it has the same code as the previous one.
     fn record(&self, code: RDKafkaErrorCode, text: &str) {
+        self.record_as(log_code(code), code, text);
+    }
+
+    fn record_as(&self, logged_as: LogCode, code: RDKafkaErrorCode, text: &str) {
         if code == RDKafkaErrorCode::PartitionEOF {
             // Not an error: consumers that read a topic to its end enable EOF events.
             return;
@@ -74,7 +80,7 @@ impl ClientErrors {
                 text.clone_into(&mut latest.text);
             }
             _ => {
-                tracing::warn!("kafka: {text}");
+                warn!(logged_as, "kafka: {text}");
                 let known = recent.error.as_ref();
                 let since = known.map_or_else(Instant::now, |latest| latest.since);
                 let text = text.to_owned();
@@ -246,13 +252,17 @@ pub(crate) fn record_client_error(errors: &ClientErrors, error: &KafkaError, rea
     }
     if let Some(cause) = reason.strip_prefix(NO_TOKEN) {
         let retriable = RDKafkaErrorCode::OperationTimedOut;
+        let logged_as = LogCode::CredentialsUnavailable;
         match cause.trim_start_matches(": ") {
             ours if ours.starts_with(IAM_INVALID) => {
-                errors.record(RDKafkaErrorCode::Authentication, ours)
+                errors.record_as(logged_as, RDKafkaErrorCode::Authentication, ours)
             }
-            ours if ours.starts_with(IAM_UNAVAILABLE) => errors.record(retriable, ours),
+            ours if ours.starts_with(IAM_UNAVAILABLE) => {
+                errors.record_as(logged_as, retriable, ours)
+            }
             // The endpoint's response may contain anything.
-            _ => errors.record(
+            _ => errors.record_as(
+                logged_as,
                 retriable,
                 "no token from sasl.oauthbearer.token.endpoint.url, retrying",
             ),

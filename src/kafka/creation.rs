@@ -8,6 +8,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::{RequestError, describe, failed_with};
 use crate::common::error::Failure;
 use crate::common::foreign::NewTopic;
+use crate::common::log::LogCode;
 
 /// The settings of a topic to create.
 pub(crate) struct TopicSpec<'a> {
@@ -67,21 +68,25 @@ impl TopicSpec<'_> {
         match (error.code, replicas) {
             (Code::InvalidReplicationFactor, 1) => {
                 Failure::retriable(format!("{text}; the cluster has no active broker"))
+                    .coded(LogCode::KafkaUnreachable)
             }
             // Brokers may be restarting, so this is retried once the connector has worked.
             (Code::InvalidReplicationFactor, 2..) => Failure::config(format!(
                 "{text}; {prefix}.replication.factor={replicas} asks for more brokers than are registered"
             ))
+            .coded(LogCode::KafkaTooFewBrokers)
             .about_access(),
             (Code::InvalidPartitions | Code::InvalidConfig | Code::InvalidTopic, _) => {
-                Failure::config(format!("{text}; {remedy}"))
+                Failure::config(format!("{text}; {remedy}")).coded(LogCode::TopicCreationRejected)
             }
             (Code::PolicyViolation, _) => Failure::config(format!(
                 "{text}; a cluster policy rejects the topic; {remedy}"
-            )),
+            ))
+            .coded(LogCode::TopicCreationRejected),
             (Code::InvalidRequest, _) => Failure::retriable(format!(
                 "{text}; a partition quota may be exhausted; {remedy}"
-            )),
+            ))
+            .coded(LogCode::KafkaThrottled),
             (code, _) => failed_with(&attempt, code),
         }
     }

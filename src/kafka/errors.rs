@@ -5,6 +5,7 @@
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 
 /// How a change event comes to lack the key that a compacted topic needs, if `error` is about that.
 pub(crate) fn missing_key_advice(error: &str) -> &'static str {
@@ -133,6 +134,43 @@ pub(crate) fn classify(code: Code) -> (Class, Option<&'static str>) {
     }
 }
 
+/// The cause that the log names for a code.
+pub(super) fn log_code(code: Code) -> LogCode {
+    match code {
+        Code::BrokerTransportFailure
+        | Code::AllBrokersDown
+        | Code::Resolve
+        | Code::OperationTimedOut
+        | Code::TimedOutQueue
+        | Code::RequestTimedOut
+        | Code::NetworkException
+        | Code::BrokerNotAvailable => LogCode::KafkaUnreachable,
+        Code::Authentication | Code::SaslAuthenticationFailed | Code::UnsupportedSASLMechanism => {
+            LogCode::KafkaAuthenticationFailed
+        }
+        Code::SSL => LogCode::KafkaTlsFailed,
+        Code::TopicAuthorizationFailed
+        | Code::ClusterAuthorizationFailed
+        | Code::GroupAuthorizationFailed
+        | Code::TransactionalIdAuthorizationFailed => LogCode::KafkaAclMissing,
+        Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::UnknownPartition => {
+            LogCode::TopicMissing
+        }
+        Code::LeaderNotAvailable
+        | Code::NotLeaderForPartition
+        | Code::NotEnoughReplicas
+        | Code::NotEnoughReplicasAfterAppend => LogCode::KafkaPartitionUnavailable,
+        Code::PolicyViolation | Code::ThrottlingQuotaExceeded => LogCode::KafkaThrottled,
+        Code::InvalidReplicationFactor => LogCode::KafkaTooFewBrokers,
+        Code::Fenced | Code::InvalidProducerEpoch | Code::ProducerFenced => LogCode::ProducerFenced,
+        Code::MessageTimedOut => LogCode::DeliveryStalled,
+        Code::PollExceeded => LogCode::ConsumerPollIntervalExceeded,
+        UNCONFIRMED => LogCode::DeliveryUnconfirmed,
+        _ if classify(code).0 == Class::Poison => LogCode::PoisonEvent,
+        _ => LogCode::KafkaError,
+    }
+}
+
 /// Whether the code is an authentication, TLS or authorization error. At startup that is a
 /// configuration error. Once the client has connected, it suggests a credential rotation and is
 /// retried.
@@ -152,7 +190,7 @@ fn is_access_error(code: Code) -> bool {
 /// A failure with the given class and message, marked as an authentication or access error if
 /// `code` is one.
 pub(crate) fn failure_for_code(code: Code, class: Class, message: String) -> Failure {
-    let failure = Failure::new(class, message);
+    let failure = Failure::new(class, message).coded(log_code(code));
     match code {
         Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL => {
             failure.about_kafka_authentication()
@@ -185,7 +223,8 @@ pub(crate) fn offset_write_failure(attempt: &str, code: Code) -> Failure {
         (Class::Poison, _) => Failure::config(format!(
             "{attempt}: {}; the topic needs cleanup.policy=compact and room for small records",
             describe(code)
-        )),
+        ))
+        .coded(LogCode::OffsetStoreFailed),
         _ => failed_with(attempt, code),
     }
 }

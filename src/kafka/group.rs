@@ -15,6 +15,7 @@ use super::{
     ignore_if_retried, partitions_of, rebootstrap_if_lost,
 };
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::{KafkaProperties, Topics};
 
 /// Minimum time to poll for unread records, even if the deadline is sooner.
@@ -128,7 +129,8 @@ impl ConsumerGroup {
             Some(name) => Err(Failure::retriable(format!(
                 "{}: topic {name:?} does not exist; check topics",
                 self.attempt
-            ))),
+            ))
+            .coded(LogCode::TopicMissing)),
             None => Ok(found),
         }
     }

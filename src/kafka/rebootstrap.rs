@@ -26,6 +26,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::{ANY_TOPIC, code_of};
 use crate::common::foreign;
+use crate::common::log::{LogCode, warn};
 
 /// How often code that waits for a client calls [`rebootstrap_if_lost`].
 pub(crate) const REBOOTSTRAP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -146,7 +147,8 @@ impl Rebootstrap {
                 && now.duration_since(outage.since) >= WARN_AFTER
                 && std::mem::take(was_connected)
             {
-                tracing::warn!(
+                warn!(
+                    LogCode::KafkaUnreachable,
                     "kafka: the cluster reports no broker as active, asking \
                      bootstrap.servers again until it does"
                 );

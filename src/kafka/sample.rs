@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::record::{Header, Record};
 use crate::config::KafkaProperties;
 use crate::kafka::{KeyPartitioner, TopicReader, spawn_detached};
@@ -173,7 +174,9 @@ async fn with_reader<T: Send + 'static>(
     let _stops_reading = cancel.clone().drop_guard();
     match timeout(TIMEOUT, spawn_detached(move || read(&reader, &cancel))).await {
         Ok(Ok(result)) => result,
-        _ => Err(Failure::retriable("sample the topics: timed out")),
+        _ => {
+            Err(Failure::retriable("sample the topics: timed out").coded(LogCode::KafkaUnreachable))
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use super::{
     Settings, TopicSpec, describe,
 };
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::{KafkaProperties, StorageTopic};
 
 /// How long a topic just created may take to appear.
@@ -54,7 +55,8 @@ impl StorageKind {
             Some(_) => Ok(()),
             None => Err(Failure::retriable(format!(
                 "create {what} {topic:?}: it has not appeared yet"
-            ))),
+            ))
+            .coded(LogCode::TopicMissing)),
         }
     }
 
@@ -95,7 +97,8 @@ impl StorageKind {
             Some(policy) if policy.deletes || !policy.compacts => Err(Failure::config(format!(
                 "{what} {topic:?} has cleanup.policy={policy}, so that {content} could be deleted; \
                  set cleanup.policy=compact on it, or choose another {stem}.storage.topic"
-            ))),
+            ))
+            .coded(LogCode::TopicMisconfigured)),
             Some(_) => Ok(()),
             None => {
                 tracing::info!(
@@ -117,6 +120,7 @@ impl StorageKind {
                     "{attempt}: {}; grant CREATE on it, or create it with cleanup.policy=compact",
                     describe(code)
                 ))
+                .coded(LogCode::KafkaAclMissing)
             }
             _ => plan.failure(&attempt, &format!("{stem}.storage"), error),
         }

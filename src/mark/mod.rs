@@ -26,10 +26,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tracing::warn;
 
 use crate::common::background;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::SourceConnector;
 use crate::observability::Telemetry;
 use crate::offset::HorizonTracker;
@@ -95,11 +95,13 @@ impl Marker {
         let is_complete = self.queue.is_complete();
         if !is_complete {
             warn!(
+                LogCode::MarkingIncomplete,
                 "stopped before all delivered rows were marked as sent; the next start marks them, but \
                  a polling relay would send them again"
             );
         } else if self.queue.awaits_commits() {
             warn!(
+                LogCode::MarkingIncomplete,
                 "a transaction that wrote to the outbox before this run has not ended; if its commit is \
                  waiting for a synchronous standby, its rows may be delivered but not marked as sent"
             );

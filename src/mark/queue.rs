@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::{Ids, Target};
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::observability::{MarkProgress, Telemetry};
 
@@ -341,8 +342,8 @@ impl MarkQueue {
         match &progress.error {
             Some(error) if state.logged_error.as_ref() != Some(error) => {
                 warn!(
-                    error,
-                    "cannot mark delivered rows as sent; delivery continues"
+                    LogCode::MarkingIncomplete,
+                    error, "cannot mark delivered rows as sent; delivery continues"
                 );
                 state.logged_error = Some(error.clone());
             }

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use tracing::warn;
-
 use super::queue::BATCH_ROWS;
 use super::session::{LEFT_UNSENT, MarkSession};
 use super::{Ids, MAX_BYTES};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::comparison::PublishedRows;
 use crate::config::internal::SourceConnector;
 use crate::offset::Horizon;
@@ -71,10 +70,14 @@ pub(crate) async fn mark_published(connector: &SourceConnector) {
         return;
     }
     if connector.recovery.unsent_condition.is_none() {
-        return warn!("without mark.unsent.condition, the published rows are not marked as sent");
+        return warn!(
+            LogCode::MarkingIncomplete,
+            "without mark.unsent.condition, the published rows are not marked as sent"
+        );
     }
     if let Err(failure) = sweep_and_mark(connector).await {
         warn!(
+            LogCode::MarkingIncomplete,
             error = %failure,
             "cannot mark the published rows as sent; the connector marks them when it next starts"
         );

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::log::LogCode;
 use crate::common::redact::redact;
 
 /// How many concerns are kept. Further ones are only logged.
@@ -30,6 +31,19 @@ pub(crate) enum ConcernKind {
     AwaitedTable,
     /// An outbox may have lost rows before the connector, which had waited for it, created its slot.
     DeletedBeforePublication,
+}
+
+impl ConcernKind {
+    pub(super) fn code(self) -> LogCode {
+        match self {
+            Self::ExposedColumn => LogCode::ColumnExposed,
+            Self::UnknownTable => LogCode::TablePartitionUnknown,
+            Self::WithheldTable | Self::WithheldSnapshot => LogCode::TableWithheld,
+            Self::UnsentPartition => LogCode::TablePartitionUnsent,
+            Self::AwaitedTable => LogCode::TableMissing,
+            Self::DeletedBeforePublication => LogCode::RowsDeletedBeforePublication,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -12,6 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 
 const QUEUE_BYTES: usize = 4 << 20;
 
@@ -99,7 +100,8 @@ impl LogQueue {
         loop {
             let (lines, dropped) = self.take();
             if dropped > reported {
-                tracing::warn!(
+                warn!(
+                    LogCode::LogLinesDropped,
                     lines = dropped - reported,
                     "dropped log lines because stderr was blocked or failed; check the log's reader"
                 );
@@ -209,7 +211,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     if backtrace.status() == BacktraceStatus::Captured {
         text += &backtrace.to_string();
     }
-    write_log(crate::common::redact::redact(&text).as_bytes());
+    super::log_fatal(LogCode::Panic, &crate::common::redact::redact(&text));
     // The panic may end the process.
     if let Some(queue) = QUEUE.get() {
         queue.flush(FLUSH_IDLE);

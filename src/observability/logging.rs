@@ -5,11 +5,13 @@ use std::io::IsTerminal;
 use tracing::{Level, Metadata};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{EnvFilter, filter_fn};
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
+use super::log_codes::{self, LibraryCodes};
 use super::log_queue::LogWriter;
 use super::log_targets::parse_filter;
 use super::loggers;
@@ -38,27 +40,14 @@ pub enum LogFormat {
 /// # Errors
 /// `Config`: the level or the filter is not valid. `Internal`: called twice.
 pub fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failure> {
+    log_codes::set_format(format);
     let variable = std::env::var(FILTER_VARIABLE).ok();
     let filter = filter(level, variable.as_deref())?;
-    let lines: Box<dyn Layer<Registry> + Send + Sync> = match format {
-        LogFormat::Text => Box::new(
-            fmt::layer()
-                .fmt_fields(EscapedFields)
-                .with_writer(|| RedactedLines(LogWriter))
-                .with_ansi(std::io::stderr().is_terminal()),
-        ),
-        LogFormat::Json => Box::new(
-            fmt::layer()
-                .json()
-                .flatten_event(true)
-                .with_writer(|| RedactedLines(LogWriter)),
-        ),
-    };
     let initial = filter.clone();
     let (filter, handle) = reload::Layer::new(filter);
     // Also turns on the bridge from the `log` crate, through which librdkafka's lines arrive.
     Registry::default()
-        .with(lines)
+        .with(line_layer(format, || RedactedLines(LogWriter)))
         .with(filter)
         .with(filter_fn(may_be_shown))
         .try_init()
@@ -69,6 +58,27 @@ pub fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failur
     };
     loggers::begin(&initial, Box::new(reload));
     Ok(())
+}
+
+fn line_layer<W>(format: LogFormat, writer: W) -> Box<dyn Layer<Registry> + Send + Sync>
+where
+    W: for<'writer> MakeWriter<'writer> + Send + Sync + 'static,
+{
+    let layer = fmt::layer::<Registry>().with_writer(writer);
+    match format {
+        LogFormat::Text => Box::new(
+            layer
+                .fmt_fields(EscapedFields)
+                .with_ansi(std::io::stderr().is_terminal())
+                .map_event_format(|inner| LibraryCodes { inner, format }),
+        ),
+        LogFormat::Json => Box::new(
+            layer
+                .json()
+                .flatten_event(true)
+                .map_event_format(|inner| LibraryCodes { inner, format }),
+        ),
+    }
 }
 
 /// Escapes control characters in the message and the fields, so that a name can neither forge a log
@@ -133,6 +143,7 @@ mod tests {
     use tracing::subscriber::with_default;
 
     use super::*;
+    use crate::common::log::{LogCode, warn};
 
     #[derive(Clone, Default)]
     struct Lines(Arc<Mutex<Vec<u8>>>);
@@ -148,16 +159,15 @@ mod tests {
     }
 
     fn logged(level: Option<&str>, variable: Option<&str>, write: impl FnOnce()) -> String {
+        logged_in(LogFormat::Json, filter(level, variable).unwrap(), write)
+    }
+
+    fn logged_in(format: LogFormat, filter: EnvFilter, write: impl FnOnce()) -> String {
         let lines = Lines::default();
         let writer = lines.clone();
         let subscriber = Registry::default()
-            .with(
-                fmt::layer()
-                    .json()
-                    .flatten_event(true)
-                    .with_writer(move || writer.clone()),
-            )
-            .with(filter(level, variable).unwrap())
+            .with(line_layer(format, move || writer.clone()))
+            .with(filter)
             .with(filter_fn(may_be_shown));
         with_default(subscriber, write);
         let bytes = lines.0.lock().unwrap().clone();
@@ -225,6 +235,29 @@ mod tests {
         assert_eq!(line["message"], "streaming");
         assert_eq!(line["slot"], "orders");
         assert_eq!(line["level"], "INFO");
+    }
+
+    #[test]
+    fn our_warnings_and_those_of_libraries_have_one_code_in_both_formats() {
+        let write = || {
+            warn!(LogCode::SlotMissing, slot = "orders", "ours");
+            tracing::error!(target: "opentelemetry", "a library's");
+            tracing::info!("streaming");
+        };
+        let json = logged(None, None, write);
+        let lines: Vec<serde_json::Value> = json
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect();
+        assert_eq!(lines[0]["code"], "slot_missing");
+        assert_eq!(lines[0]["target"], module_path!());
+        assert_eq!(lines[1]["code"], "library_message");
+        assert_eq!(json.matches("code").count(), 2, "{json}");
+
+        let text = logged_in(LogFormat::Text, filter(None, None).unwrap(), write);
+        assert!(text.contains("ours code=\"slot_missing\" slot="), "{text}");
+        assert!(text.contains("'s code=\"library_message\"\n"), "{text}");
+        assert_eq!(text.matches("code").count(), 2, "{text}");
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod familiar;
 mod health;
 mod history;
 mod incremental;
+mod log_codes;
 mod log_queue;
 mod log_targets;
 mod loggers;
@@ -47,6 +48,7 @@ pub(crate) use health::{Health, summary};
 pub(crate) use incremental::{
     SnapshotPhase, SnapshotReceipt, StreamCall, StreamRequest, TableSnapshot,
 };
+pub(crate) use log_codes::log_fatal;
 #[doc(hidden)]
 pub use log_queue::{flush_log, queue_logs, write_log};
 pub use loggers::{Logger, loggers, set_logger};

@@ -18,6 +18,7 @@ use super::reports::{
     About, Awaited, Backlog, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
 };
 use crate::common::error::Class;
+use crate::common::log::{LogCode, error, warn};
 
 /// How often the server is asked for a [`ServerHealth`]. One that is three times older
 /// counts as unknown.
@@ -58,7 +59,12 @@ impl Telemetry {
 
     /// `error`, in words for an operator, has ended the connector.
     pub fn failed(&self, class: Class, error: String) {
-        tracing::error!(error, class = class.label(), "stopped");
+        self.failed_with(class.code(), class, error);
+    }
+
+    /// As [`Telemetry::failed`], with the code of the cause.
+    pub(crate) fn failed_with(&self, code: LogCode, class: Class, error: String) {
+        error!(code, error, class = class.label(), "stopped");
         self.state(State::Stopped {
             class: Some(class),
             error: Some(error),
@@ -139,7 +145,7 @@ impl Telemetry {
     pub(crate) fn add_concern(&self, kind: ConcernKind, cause: String) {
         let is_new = self.reporter.board().concerns.add(kind, &cause);
         if is_new {
-            tracing::warn!("{cause}");
+            warn!(kind.code(), "{cause}");
         }
     }
 

@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 
 use super::value;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
 
 const FORMAT: &str = "walpost-offsets";
@@ -47,7 +48,8 @@ pub(super) fn check_location(path: &Path) -> Result<String, Failure> {
     }
     Err(Failure::config(format!(
         "offset.storage.file.filename must name a file in an existing directory, not {file}"
-    )))
+    ))
+    .coded(LogCode::OffsetStoreFailed))
 }
 
 #[derive(Debug, Clone)]
@@ -123,6 +125,7 @@ impl FileStore {
                  directory",
                 path.display()
             ))
+            .coded(LogCode::OffsetStoreFailed)
             // A volume that becomes unavailable at runtime may return.
             .about_access()
             .caused_by(error)
@@ -153,7 +156,9 @@ impl FileStore {
             .and_then(|()| fs::rename(&temporary, &self.path))
             .and_then(|()| sync_parent_directory(&self.path));
         written.map_err(|error| {
-            Failure::retriable(format!("write offset {}", self.describe())).caused_by(error)
+            Failure::retriable(format!("write offset {}", self.describe()))
+                .coded(LogCode::OffsetStoreFailed)
+                .caused_by(error)
         })
     }
 }
@@ -168,8 +173,8 @@ enum Phase {
 impl Phase {
     fn failure(self, text: String) -> Failure {
         match self {
-            Phase::Startup => Failure::config(text),
-            Phase::Running => Failure::retriable(text),
+            Phase::Startup => Failure::config(text).coded(LogCode::OffsetStoreFailed),
+            Phase::Running => Failure::retriable(text).coded(LogCode::OffsetStoreFailed),
         }
     }
 }
@@ -229,20 +234,24 @@ impl FormatError {
             FormatError::Damaged(what) => Failure::gap(format!(
                 "offset file {path} is damaged ({what}); restore it from a backup, or move it \
                  away and run \"walpost offsets set\""
-            )),
+            ))
+            .coded(LogCode::OffsetInvalid),
             FormatError::NewerVersion(version) => Failure::config(format!(
                 "offset file {path} has version {version}, this walpost reads {VERSION}; use the \
                  walpost that wrote it"
-            )),
+            ))
+            .coded(LogCode::OffsetInvalid),
             FormatError::JavaSerialized => Failure::config(format!(
                 "offset file {path} was written by Kafka Connect or Debezium Server; stop that \
                  process and rename the file, and walpost resumes from the slot without loss; see \
                  docs/migrating-from-debezium.md#standalone-offset-files"
-            )),
+            ))
+            .coded(LogCode::OffsetInvalid),
             FormatError::UnknownFormat => Failure::config(format!(
                 "offset file {path} is not in walpost's format; name another one in \
                  offset.storage.file.filename"
-            )),
+            ))
+            .coded(LogCode::OffsetInvalid),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Reasons why rows may be missing, with an explanation and a remedy for the operator.
 
 use super::Mode;
+use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 
 /// The last step after a gap in change events. A snapshot has only the rows that still exist.
@@ -41,6 +42,17 @@ pub(crate) enum Gap {
 }
 
 impl Gap {
+    pub(crate) fn code(&self) -> LogCode {
+        match self {
+            Gap::NoSlot => LogCode::SlotMissing,
+            Gap::Invalidated(_) => LogCode::SlotInvalidated,
+            Gap::NoPublication => LogCode::PublicationMissing,
+            Gap::SlotAhead(_) => LogCode::SlotAhead,
+            Gap::OffsetPastWalEnd | Gap::TimelineForked(_) => LogCode::OffsetAheadOfServer,
+            Gap::Foreign { .. } => LogCode::OffsetForeign,
+        }
+    }
+
     /// What an operator can do.
     pub(crate) fn remedy(&self, mode: Mode) -> String {
         if mode == Mode::Outbox {

@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 use super::value;
 use super::value::KeyMatch;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
 use crate::config::internal::SourceConnector;
 use crate::config::{KafkaProperties, OffsetStorage, StorageTopic, Worker};
@@ -169,7 +170,8 @@ impl KafkaStore {
                 "the offset of {:?} in topic {:?} is not a JSON object; set it with \"walpost \
                  offsets set\" or delete it with \"walpost offsets reset\"",
                 self.connector, location.topic
-            ))),
+            ))
+            .coded(LogCode::OffsetInvalid)),
         }
     }
 
@@ -299,7 +301,8 @@ fn scan_topic(
                 };
             }
             KeyMatch::Other => {}
-            KeyMatch::Malformed => tracing::warn!(
+            KeyMatch::Malformed => warn!(
+                LogCode::StorageRecordInvalid,
                 topic,
                 partition = message.partition(),
                 kafka_offset = message.offset(),

@@ -43,6 +43,7 @@ use value::OffsetMetadata;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::config::{OffsetStorage, Worker};
@@ -300,6 +301,7 @@ impl OffsetStore {
                         self.connector,
                         self.describe()
                     ))
+                    .coded(LogCode::OffsetInvalid)
                 })
             })
             .transpose()
@@ -466,8 +468,9 @@ impl OffsetStore {
     /// # Errors
     /// `Config` if the value is not a valid offset. After other errors it may not be stored.
     pub async fn put(&mut self, mut members: Map<String, Value>) -> Result<(), Failure> {
-        let offset = StoredOffset::decode(&members)
-            .map_err(|problem| Failure::config(format!("invalid offset: {problem}")))?;
+        let offset = StoredOffset::decode(&members).map_err(|problem| {
+            Failure::config(format!("invalid offset: {problem}")).coded(LogCode::OffsetInvalid)
+        })?;
         self.metadata
             .mode
             .verify(Mode::of_offset(&members), &self.connector)?;

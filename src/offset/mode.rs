@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::OffsetStore;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
@@ -57,7 +58,8 @@ impl Mode {
         let Some(stored) = stored.filter(|stored| *stored != self) else {
             return Ok(());
         };
-        let failure = Failure::config(format!("the offset of {connector:?} has another mode"));
+        let failure = Failure::config(format!("the offset of {connector:?} has another mode"))
+            .coded(LogCode::RecordFormatWouldChange);
         Err(failure.caused_by(ModeMismatch {
             stored,
             configured: self,

@@ -6,6 +6,7 @@
 use super::gap::{Gap, MUST_VERIFY};
 use super::{Mode, Partial, SnapshotState, StoredOffset};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::config::{OffsetMismatch, SnapshotMode};
@@ -263,7 +264,8 @@ impl StartupState<'_> {
             return Err(Failure::gap(format!(
                 "connector {connector:?}: {what}; {}",
                 gap.remedy(self.mode)
-            )));
+            ))
+            .coded(gap.code()));
         }
         self.verify_slot_kind()?;
         if let Some(holder) = self.slot.and_then(|slot| slot.holder.clone()) {
@@ -299,12 +301,14 @@ impl StartupState<'_> {
                 return Err(Failure::config(format!(
                     "slot {name:?} uses the plugin {other}, not pgoutput; choose another slot.name, \
                      as in docs/migrating-from-debezium.md#decoderbufs-slots"
-                )));
+                ))
+                .coded(LogCode::SlotUnsuitable));
             }
             None => {
                 return Err(Failure::config(format!(
                     "slot {name:?} is a physical slot; choose another slot.name"
-                )));
+                ))
+                .coded(LogCode::SlotUnsuitable));
             }
         }
         match &slot.database {
@@ -312,7 +316,8 @@ impl StartupState<'_> {
                 "slot {name:?} belongs to database {database:?}, not to {:?}; choose another \
                  slot.name or the right database.dbname",
                 self.server.database
-            ))),
+            ))
+            .coded(LogCode::SlotUnsuitable)),
             _ => Ok(()),
         }
     }
@@ -393,7 +398,8 @@ impl StartupState<'_> {
                  (select pg_drop_replication_slot('{0}')), or choose another slot.name or \
                  snapshot.mode",
                 self.policy.slot
-            )));
+            ))
+            .coded(LogCode::SlotUnsuitable));
         }
         if self.policy.over_existing_slot && self.takes_snapshot() {
             // Earlier records may have rows whose deletes only the slot still has.
@@ -536,7 +542,7 @@ impl StartupState<'_> {
             let slot = self.slot_fate();
             return Ok(Decision::SnapshotAgain { slot, reason });
         }
-        Err(Failure::gap(format!("{what}; {}", gap.remedy(self.mode))))
+        Err(Failure::gap(format!("{what}; {}", gap.remedy(self.mode))).coded(gap.code()))
     }
 }
 

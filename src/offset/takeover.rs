@@ -1,9 +1,8 @@
 //! Detects defaults that would be wrong when walpost takes over from Debezium.
 
-use tracing::warn;
-
 use super::value::StoredOffset;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::{SourceConnector, Transform};
 
 /// Checks that the connector's defaults keep the record format if Debezium wrote the stored offset.
@@ -19,9 +18,11 @@ pub(crate) fn verify_takeover(
     let provenance = connector.provenance;
     if provenance.named_after_file && slot_exists && stored.is_none() {
         warn!(
+            LogCode::ConfigWarning,
             "slot {:?} exists, but no offset is stored for the name {:?}, which was taken from the file \
              name; if the connector had another name, set \"name\" to resume from its offset",
-            connector.slot.name, connector.name
+            connector.slot.name,
+            connector.name
         );
     }
     let by_debezium = stored.is_some_and(|stored| stored.identity.is_none());
@@ -31,14 +32,16 @@ pub(crate) fn verify_takeover(
             "transforms is not set, and the offset was written by Debezium, which then publishes change \
              events; walpost's default, the Event Router, would change every record; {}",
             Transform::DECLARE_ROUTER
-        )));
+        ))
+        .coded(LogCode::RecordFormatWouldChange));
     }
     if by_debezium && provenance.debezium_image && provenance.default_value_converter {
         return Err(Failure::config(
             "value.converter is not set, and the offset was written by Debezium's container image, which \
              defaults to JsonConverter; walpost's default, StringConverter, would change every record; set \
              KEY_CONVERTER and VALUE_CONVERTER to org.apache.kafka.connect.json.JsonConverter",
-        ));
+        )
+        .coded(LogCode::RecordFormatWouldChange));
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use postgres_protocol::authentication::sasl::SCRAM_SHA_256_PLUS;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::Requirements;
 use crate::config::internal::Database;
 
@@ -22,7 +23,9 @@ pub(super) struct Violation(String);
 
 impl Violation {
     pub(super) fn failure(&self, attempt: &str) -> Failure {
-        Failure::config(format!("{attempt}: {self}")).about_access()
+        Failure::config(format!("{attempt}: {self}"))
+            .coded(LogCode::PostgresAuthenticationFailed)
+            .about_access()
     }
 }
 

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{Instrument as _, debug, warn};
+use tracing::{Instrument as _, debug};
 
 use super::{Session, literal};
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::Database;
 
 /// Selects the reader for [`BlockingWatch::start`]. The time guards against a reused pid.
@@ -51,6 +52,7 @@ impl BlockingWatch {
                 "stopped reading the outbox, because another session was waiting for a lock, for \
                  example in a migration; try again afterwards",
             )
+            .coded(LogCode::SessionBlocked)
         } else {
             failure
         }
@@ -64,7 +66,11 @@ impl BlockingWatch {
             let mut reported = Vec::new();
             while let Err(error) = reaction.watch(&reader, &mut reported, &flag).await {
                 if error.class() != Class::Retriable {
-                    warn!(%error, "cannot tell whether walpost blocks other sessions");
+                    warn!(
+                        LogCode::CheckNotRun,
+                        %error,
+                        "cannot tell whether walpost blocks other sessions"
+                    );
                     return;
                 }
                 debug!(%error, "cannot look for blocked sessions");
@@ -135,6 +141,7 @@ impl Reaction {
                 let table = row.get(1);
                 if !reported.iter().any(|known| known == blocked) {
                     warn!(
+                        LogCode::SessionBlocked,
                         "a read by walpost (pid {pid}) blocks the session with pid {blocked}, which waits \
                          for a lock{}; the application's statements may queue behind it. Run SELECT \
                          pg_cancel_backend({blocked}) and repeat its statement after the read, or stop \

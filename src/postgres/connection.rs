@@ -22,6 +22,7 @@ use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
 use super::watchdog::Watchdog;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::Database;
 
 /// Writing blocks only when the server takes nothing any more; then it is gone.
@@ -178,7 +179,8 @@ impl Connection {
                     return Err(Failure::config(format!(
                         "{attempt}: the server requires an authentication method other than \
                          SCRAM-SHA-256, MD5 and password"
-                    )));
+                    ))
+                    .coded(LogCode::PostgresAuthenticationFailed));
                 }
             };
             if let Some(answer) = answer {
@@ -248,14 +250,15 @@ impl Connection {
         };
         match tokio::time::timeout(WRITE_TIMEOUT, writing).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => {
-                Err(Failure::retriable(format!("write to {}", self.peer)).caused_by(error))
-            }
+            Ok(Err(error)) => Err(Failure::retriable(format!("write to {}", self.peer))
+                .coded(LogCode::PostgresUnreachable)
+                .caused_by(error)),
             Err(_) => Err(Failure::retriable(format!(
                 "write to {}: timed out after {} s",
                 self.peer,
                 WRITE_TIMEOUT.as_secs()
-            ))),
+            ))
+            .coded(LogCode::PostgresUnreachable)),
         }
     }
 
@@ -284,9 +287,12 @@ impl Connection {
             Ok(false) => Err(Failure::retriable(format!(
                 "read from {}: the server closed the connection",
                 self.peer
-            ))),
+            ))
+            .coded(LogCode::PostgresUnreachable)),
             Err(ReadError::Io(error)) => {
-                Err(Failure::retriable(format!("read from {}", self.peer)).caused_by(error))
+                Err(Failure::retriable(format!("read from {}", self.peer))
+                    .coded(LogCode::PostgresUnreachable)
+                    .caused_by(error))
             }
             Err(error) => Err(malformed(error)),
         }
@@ -390,6 +396,7 @@ fn password<'a>(db: &'a Database, attempt: &str) -> Result<&'a str, Failure> {
             Failure::config(format!(
                 "{attempt}: the server requires a password; set database.password"
             ))
+            .coded(LogCode::PostgresAuthenticationFailed)
             .about_access()
         })
 }
@@ -421,7 +428,8 @@ fn scram_start(
     } else {
         return Err(Failure::config(format!(
             "{attempt}: the server offers no supported SASL mechanism (SCRAM-SHA-256)"
-        )));
+        ))
+        .coded(LogCode::PostgresAuthenticationFailed));
     };
     let password = password(db, attempt)?;
     Ok((mechanism, ScramSha256::new(password.as_bytes(), binding)))
@@ -431,6 +439,7 @@ fn scram_failure(attempt: &str, error: std::io::Error) -> Failure {
     Failure::config(format!(
         "{attempt}: the server did not prove that it knows the password"
     ))
+    .coded(LogCode::PostgresAuthenticationFailed)
     .about_access()
     .caused_by(error)
 }

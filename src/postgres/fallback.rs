@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::Host;
 
 /// The error to report when both tries failed. `pg_hba.conf` usually admits only one of them, and
@@ -32,7 +33,8 @@ pub(super) fn log(host: &Host, tls_failure: Option<&Failure>) {
         return;
     }
     match error {
-        Some(error) => tracing::warn!(
+        Some(error) => warn!(
+            LogCode::PostgresTlsFallback,
             %host,
             error,
             "the TLS connection failed; sslmode=prefer falls back to plain text (unencrypted), \

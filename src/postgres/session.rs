@@ -17,6 +17,7 @@ use super::auth::{AuthCheck, Checked, Violation};
 use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::Host;
 use crate::config::internal::Database;
@@ -251,6 +252,7 @@ pub(super) async fn within<T>(
                  connection.url)",
                 limit.as_millis()
             ))
+            .coded(LogCode::PostgresUnreachable)
         }),
     }
 }
@@ -322,7 +324,9 @@ fn login_failure(db: &Database, attempt: &str, error: &tokio_postgres::Error) ->
             "the server requires an authentication method other than SCRAM-SHA-256, MD5 and password"
         }
     };
-    Failure::config(format!("{attempt}: {advice}")).about_access()
+    Failure::config(format!("{attempt}: {advice}"))
+        .coded(LogCode::PostgresAuthenticationFailed)
+        .about_access()
 }
 
 /// An error of the driver, classified; texts that may carry row data stay out.
@@ -330,7 +334,7 @@ fn failure_while(attempt: &str, error: &tokio_postgres::Error, doing: Doing) -> 
     if let Some(db) = error.as_db_error() {
         return ServerError::of_driver(db).into_failure(attempt, doing);
     }
-    let failure = Failure::retriable(attempt);
+    let failure = Failure::retriable(attempt).coded(LogCode::PostgresUnreachable);
     match cause(error) {
         Some(cause) => failure.caused_by(cause.to_string()),
         None => failure.caused_by(error.to_string()),

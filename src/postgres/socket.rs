@@ -17,6 +17,7 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use super::fallback;
 use super::tls::{self, TlsStream};
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 use crate::config::internal::Database;
 use crate::config::{Host, SessionTarget, SslMode};
 
@@ -199,7 +200,8 @@ impl<'a> Attempts<'a> {
             Some(earlier) if earlier.to_string() == failure.to_string() => earlier,
             Some(earlier) => {
                 let stopping = stopping || earlier.is_server_stopping();
-                let both = Failure::retriable(format!("{earlier}; then {failure}"));
+                let both =
+                    Failure::retriable(format!("{earlier}; then {failure}")).coded_like(&failure);
                 if stopping {
                     both.about_server_stopping()
                 } else {
@@ -266,7 +268,8 @@ impl Role<'_> {
             "connect to {}: {is}, and database.target.session.attrs requires {}",
             self.host,
             self.target.word()
-        )))
+        ))
+        .coded(LogCode::PostgresWrongServer))
     }
 }
 
@@ -283,13 +286,16 @@ async fn within<T>(
         Err(_) => Err(Failure::retriable(format!(
             "connect to {host}: timed out after {} ms (connection.validation.timeout.ms)",
             limit.as_millis()
-        ))),
+        ))
+        .coded(LogCode::PostgresUnreachable)),
     }
 }
 
 fn connect_failure(host: &Host, error: io::Error) -> Failure {
     let attempt = format!("connect to {host} (database.hostname and database.port)");
-    Failure::retriable(attempt).caused_by(error)
+    Failure::retriable(attempt)
+        .coded(LogCode::PostgresUnreachable)
+        .caused_by(error)
 }
 
 /// The host once for each of its addresses.
@@ -318,7 +324,11 @@ async fn open_stream(
     host: &Host,
     encryption: Encryption,
 ) -> Result<(Stream, Option<Vec<u8>>), Failure> {
-    let reach = |error| Failure::retriable(format!("connect to {host}")).caused_by(error);
+    let reach = |error| {
+        Failure::retriable(format!("connect to {host}"))
+            .coded(LogCode::PostgresUnreachable)
+            .caused_by(error)
+    };
     let Some(address) = host.address else {
         let stream = UnixStream::connect(host.to_string()).await;
         let stream = stream.map_err(|error| connect_failure(host, error))?;
@@ -342,6 +352,7 @@ async fn open_stream(
         return Err(Failure::config(format!(
             "connect to {host}: database.sslmode requires TLS, but the server does not support it"
         ))
+        .coded(LogCode::PostgresTlsFailed)
         .about_access());
     }
     let client = match prepared {

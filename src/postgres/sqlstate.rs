@@ -8,6 +8,7 @@ use tokio_postgres::error::{DbError, ErrorPosition};
 
 use super::rejection;
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 use crate::config::internal::Database;
 
 /// What was being done when the server refused. The same SQLSTATE means different things.
@@ -90,13 +91,16 @@ impl ServerError {
             () => &self.code,
         };
         let rule = rule(code, doing);
+        let logged_as = log_code(code, doing, rule.class);
         let text = match rule.advice {
             "" => attempt.to_owned(),
             advice => format!("{attempt}: {advice}"),
         };
         let stopping = matches!(self.code.as_str(), "57P01" | "57P03");
         let held = doing == Doing::Streaming && self.code == SLOT_HELD;
-        let failure = Failure::new(rule.class, text).caused_by(self);
+        let failure = Failure::new(rule.class, text)
+            .coded(logged_as)
+            .caused_by(self);
         if stopping {
             failure.about_server_stopping()
         } else if rule.access {
@@ -124,7 +128,9 @@ impl ServerError {
     /// The failure that servers before 18 report instead.
     pub(crate) fn of_missing_publication(self, attempt: &str) -> Failure {
         let rule = rule("42704", Doing::Streaming);
-        Failure::new(rule.class, format!("{attempt}: {}", rule.advice)).caused_by(self)
+        Failure::new(rule.class, format!("{attempt}: {}", rule.advice))
+            .coded(LogCode::PublicationMissing)
+            .caused_by(self)
     }
 }
 
@@ -381,6 +387,31 @@ fn rule(code: &str, doing: Doing) -> &'static Rule {
         .unwrap_or(&OTHERWISE)
 }
 
+fn log_code(sqlstate: &str, doing: Doing, class: Class) -> LogCode {
+    match (sqlstate, doing) {
+        _ if class == Class::Poison => LogCode::PoisonEvent,
+        ("55000" | "58P01", Doing::Streaming) => LogCode::SlotInvalidated,
+        ("42704", Doing::Streaming) => LogCode::PublicationMissing,
+        (SLOT_HELD, Doing::Streaming) | ("42710", Doing::CreatingSlot) => LogCode::SlotInUse,
+        ("55000", Doing::CreatingSlot | Doing::ReadingWal) => LogCode::WalLevelInsufficient,
+        ("25006", _) | ("0A000", Doing::ReadingWal) => LogCode::PostgresWrongServer,
+        ("08P01", _) => LogCode::PostgresConnectionRejected,
+        ("57P01" | "57P02" | "57P03", _) => LogCode::PostgresUnreachable,
+        ("3D000" | "57P04", _) => LogCode::DatabaseMissing,
+        ("42501", _) => LogCode::PostgresPrivilegeMissing,
+        ("3F000" | "42P01" | "42703" | "42883", _) => LogCode::PostgresObjectMissing,
+        ("53300", _) => LogCode::PostgresTooManyConnections,
+        ("53400", _) => LogCode::SlotLimitReached,
+        (TOO_LARGE | "22021", _) => LogCode::RowUnreadable,
+        _ => match sqlstate.get(..2) {
+            Some("08") => LogCode::PostgresUnreachable,
+            Some("28" | "0P") => LogCode::PostgresAuthenticationFailed,
+            Some("0L") => LogCode::PostgresPrivilegeMissing,
+            _ => LogCode::PostgresError,
+        },
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -469,6 +500,24 @@ mod tests {
                 is_access,
                 "{code} after the access has worked"
             );
+        }
+    }
+
+    #[test]
+    fn the_log_code_depends_on_the_sqlstate_and_the_operation() {
+        for (sqlstate, doing, code) in [
+            ("55000", Doing::Streaming, "slot_invalidated"),
+            ("55000", Doing::CreatingSlot, "wal_level_insufficient"),
+            ("55000", Doing::Anything, "postgres_error"),
+            ("08006", Doing::Anything, "postgres_unreachable"),
+            ("57P01", Doing::Applying, "postgres_unreachable"),
+            ("28P01", Doing::IamLogin, "postgres_authentication_failed"),
+            ("42501", Doing::Applying, "postgres_privilege_missing"),
+            ("22021", Doing::Streaming, "row_unreadable"),
+            ("22021", Doing::Applying, "poison_event"),
+        ] {
+            let failure = ServerError::new(sqlstate, "m").into_failure("try", doing);
+            assert_eq!(failure.code().name(), code, "{sqlstate} while {doing:?}");
         }
     }
 

@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 
 use crate::common::error::Failure;
 use crate::common::keystore::{self, StoreError};
+use crate::common::log::LogCode;
 use crate::common::tls::{self, setup};
 use crate::config::internal::Database;
 use crate::config::{Secret, SslMode, Tls, TlsVersion};
@@ -92,6 +93,7 @@ impl Client {
             )
             .caused_by(reason),
             None => Failure::retriable(format!("TLS handshake with {host}"))
+                .coded(LogCode::PostgresUnreachable)
                 .caused_by(error.to_string()),
         }
     }
@@ -102,7 +104,9 @@ fn verifies(mode: SslMode) -> bool {
 }
 
 fn rejected(host: &str, advice: &str) -> Failure {
-    Failure::config(format!("TLS handshake with {host}: {advice}")).about_access()
+    Failure::config(format!("TLS handshake with {host}: {advice}"))
+        .coded(LogCode::PostgresTlsFailed)
+        .about_access()
 }
 
 /// As in JDBC, a server whose own certificate is in the file passes without further checks.
@@ -111,6 +115,7 @@ fn trust(builder: &mut SslContextBuilder, roots: &[CertificateDer<'_>]) -> Resul
     if roots.is_empty() {
         return Err(
             Failure::config("database.sslrootcert contains no usable CA certificate")
+                .coded(LogCode::KeyStoreInvalid)
                 .about_access(),
         );
     }
@@ -125,7 +130,9 @@ fn trust(builder: &mut SslContextBuilder, roots: &[CertificateDer<'_>]) -> Resul
 fn present_certificate(builder: &mut SslContextBuilder, tls: &Tls) -> Result<(), Failure> {
     let Some(cert) = &tls.cert else { return Ok(()) };
     let key = tls.key.as_ref().ok_or_else(|| {
-        Failure::config("database.sslcert requires database.sslkey").about_access()
+        Failure::config("database.sslcert requires database.sslkey")
+            .coded(LogCode::KeyStoreInvalid)
+            .about_access()
     })?;
     let chain = load(tls, "database.sslcert", cert, keystore::certificates)?;
     tls::set_chain(builder, &chain).map_err(|error| {
@@ -186,7 +193,9 @@ pub(super) fn server_end_point(stream: &TlsStream) -> Option<Vec<u8>> {
 }
 
 fn file_failure(property: &str, path: &Path, what: &str) -> Failure {
-    Failure::config(format!("{property} {}: {what}", path.display())).about_access()
+    Failure::config(format!("{property} {}: {what}", path.display()))
+        .coded(LogCode::KeyStoreInvalid)
+        .about_access()
 }
 
 /// Decodes a key or certificate file, with `database.sslpassword` if it is encrypted.
@@ -216,7 +225,8 @@ fn roots(tls: &Tls) -> Result<Vec<CertificateDer<'static>>, Failure> {
         return Err(Failure::config(
             "database.sslmode verifies the server, but database.sslrootcert names no file and the system has no \
              CA certificates",
-        ));
+        )
+        .coded(LogCode::KeyStoreInvalid));
     }
     Ok(system)
 }

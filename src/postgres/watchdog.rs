@@ -11,6 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Session;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::Host;
 use crate::config::internal::Database;
 
@@ -62,7 +63,8 @@ async fn watch(database: Arc<Database>, pid: i32) -> Failure {
     let failure = Failure::retriable(format!(
         "no response for {} ms (database.query.timeout.ms), and the server is not working on one",
         database.query_timeout.as_millis()
-    ));
+    ))
+    .coded(LogCode::PostgresUnreachable);
     loop {
         sleep(database.query_timeout).await;
         match is_working(&database, pid).await {

@@ -23,6 +23,7 @@ use super::spans::Spans;
 use super::transaction::PositionRecord;
 use crate::common::error::{Failure, Restart};
 use crate::common::foreign::TopicHandle;
+use crate::common::log::LogCode;
 use crate::common::record::{Origin, Record};
 use crate::kafka::{self, ClientErrors, PolledProducer, Settings};
 
@@ -253,6 +254,7 @@ impl Client {
         }
         let aside = reports.errors.message_suffix();
         Failure::retriable(format!("produce to Kafka: the producer has ended{aside}"))
+            .coded(LogCode::KafkaError)
     }
 
     /// If a batch was rejected as a whole, makes the next producer send smaller batches or single

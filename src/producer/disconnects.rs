@@ -7,6 +7,7 @@ use super::ack::Acks;
 use super::client::Client;
 use super::pool::Pool;
 use super::queue::PartitionQueue;
+use crate::common::log::{LogCode, warn};
 
 /// A batch is suspected once this many established connections were lost while it was in flight.
 const DISCONNECTS: u64 = 5;
@@ -55,7 +56,7 @@ impl DisconnectDiagnosis {
             )
         });
         if let (Some(message), None) = (&message, &self.message) {
-            tracing::warn!("kafka: {message}");
+            warn!(LogCode::KafkaRequestTooLarge, "kafka: {message}");
         }
         self.message = message;
     }

@@ -67,6 +67,7 @@ pub use transaction::{Committed, PositionRecord};
 use window::Window;
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
 use crate::config::{Delivery, KafkaProperties};
@@ -431,9 +432,12 @@ impl Producer {
     /// Fails the producer, and drops the records that have not been written to a broker's connection.
     /// [`Producer::progressed`] still returns the positions that are already acknowledged.
     pub(crate) fn discard(&mut self) {
-        self.dispatcher.fail(Failure::retriable(
-            "discarded the unsent records, because another process may have taken the slot",
-        ));
+        self.dispatcher.fail(
+            Failure::retriable(
+                "discarded the unsent records, because another process may have taken the slot",
+            )
+            .coded(LogCode::SlotInUse),
+        );
     }
 
     /// Checks, with a timeout, that a broker is reachable and accepts the credentials.

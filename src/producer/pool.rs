@@ -19,6 +19,7 @@ use super::client::Client;
 use super::sizing::Sizing;
 use crate::common::error::Failure;
 use crate::common::foreign::describe_topics;
+use crate::common::log::LogCode;
 use crate::kafka::{Settings, failed_with, leaders_of, spawn_detached};
 
 /// The upper bound of `pool.max.clients`, and its default.
@@ -179,10 +180,10 @@ fn connect_to_leaders(client: &Client, topics: &[Arc<str>]) -> Result<(), Failur
         }
     }
     if client.has_failed() {
-        Err(Failure::retriable(format!(
-            "{attempt}{}",
-            client.errors().message_suffix()
-        )))
+        Err(
+            Failure::retriable(format!("{attempt}{}", client.errors().message_suffix()))
+                .coded(LogCode::KafkaUnreachable),
+        )
     } else {
         Ok(())
     }

@@ -12,6 +12,7 @@ use super::client::Client;
 use super::retention::Retention;
 use super::rules::Rules;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::record::Record;
 use crate::config::{KafkaProperties, TopicCreation, TopicGroup};
 use crate::kafka::{
@@ -200,6 +201,7 @@ impl Topics {
                 self.create(topic, &group).await?;
                 find(CREATION_TIMEOUT).await?.ok_or_else(|| {
                     Failure::retriable(format!("create topic {topic:?}: it has not appeared yet"))
+                        .coded(LogCode::TopicMissing)
                 })?
             }
         };
@@ -272,6 +274,7 @@ fn creation_failure(plan: &TopicSpec<'_>, group: &TopicGroup, error: &RequestErr
                  worker's own properties, or create the topic yourself",
                 describe(code)
             ))
+            .coded(LogCode::KafkaAclMissing)
             .about_rights()
         }
         // The name comes from the event.

@@ -22,6 +22,7 @@ use super::client::Client;
 use super::reports::Reports;
 use super::window::Window;
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 use crate::common::lsn::ResumePoint;
 use crate::config::ExactlyOnce;
 use crate::kafka::{Settings, code_of, describe, failed_with, ping};
@@ -335,12 +336,13 @@ fn failure_for(id: &str, timeout: Duration, attempt: &str, code: Code, words: &s
              the slot",
             timeout.as_millis(),
             describe(code)
-        ));
+        ))
+        .coded(LogCode::ProducerFenced);
     }
     let failure = failed_with(&format!("{attempt}: {words}"), code);
     match failure.class() {
         // A transaction error is not about one event, so it is never poison.
-        Class::Poison => Failure::retriable(failure.to_string()),
+        Class::Poison => Failure::retriable(failure.to_string()).coded(LogCode::KafkaError),
         _ => failure,
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::context::{Context, Learned};
 use super::dead_letters::ReadFrom;
@@ -18,6 +18,7 @@ use super::stream::RunningStream;
 use super::table_wait::{self, deleted_rows};
 use super::{Recovered, catch_up, drift, publication, slot_creation, snapshot};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::{begin_with_snapshot, begin_with_stream};
 use crate::config::internal::SourceConnector;
@@ -148,7 +149,7 @@ impl<'c> Attempt<'c> {
                 let always = self.context.connector.snapshot.mode == SnapshotMode::Always;
                 match slot {
                     SlotFate::Keep(_) if always => info!("{reason}"),
-                    _ => warn!("{reason}"),
+                    _ => warn!(ready.gap.unwrap_or(LogCode::SnapshotRepeated), "{reason}"),
                 }
                 self.set_up_slot_and_start(ready, slot, true).await
             }
@@ -177,7 +178,11 @@ impl<'c> Attempt<'c> {
                 advance_slot_to,
             } => {
                 if let Some(to) = advance_slot_to {
-                    warn!(lsn = %to, "advancing the slot to the stored offset (offset.mismatch.strategy)");
+                    warn!(
+                        LogCode::SlotAdvanced,
+                        lsn = %to,
+                        "advancing the slot to the stored offset (offset.mismatch.strategy)"
+                    );
                     ReplicationSlot::new(&ready.session, slot)
                         .advance(to)
                         .await?;
@@ -212,6 +217,7 @@ impl<'c> Attempt<'c> {
                 Mode::ChangeEvents => MUST_VERIFY,
             };
             warn!(
+                LogCode::TablePublishedLate,
                 statements = report.statements.join("; "),
                 "changed the publication of an existing slot: rows that were written while it lacked their \
                  table are not sent, {remedy}"
@@ -538,6 +544,7 @@ fn log_stream_start(slot: &Slot, at: Lsn, state: Option<SlotState>) {
     );
     if slot.drop_on_stop {
         warn!(
+            LogCode::SlotDropOnStop,
             slot = slot.name,
             "slot.drop.on.stop is true: the slot is dropped at every clean shutdown, and events written \
              until the next start are lost"

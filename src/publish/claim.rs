@@ -5,12 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::info;
 
 use super::attempt::open_producer;
 use super::context::{Context, Learned};
 use crate::common::control::SlotPermit;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::observability::{Awaited, State, Trouble};
 use crate::postgres::Session;
 use crate::producer::Producer;
@@ -73,7 +74,12 @@ impl<'c> SlotWait<'c> {
         match found {
             SlotHolder::None => return Ok(()),
             SlotHolder::SameConnector => {}
-            SlotHolder::Unidentified => warn!(slot, %holder, "{UNIDENTIFIED_HOLDER}"),
+            SlotHolder::Unidentified => warn!(
+                LogCode::SlotHolderUnknown,
+                slot,
+                %holder,
+                "{UNIDENTIFIED_HOLDER}"
+            ),
         }
         info!(slot, %holder, "waiting as standby while the slot is in use");
         self.context.monitor.set_standby(true);
@@ -92,6 +98,7 @@ impl<'c> SlotWait<'c> {
         {
             self.context.unfenced_standby_warning.call_once(|| {
                 warn!(
+                    LogCode::StandbyUnfenced,
                     "standby without exactly-once delivery: after a takeover, a process that was frozen \
                      or cut off can overwrite newer change events with older ones; set \
                      exactly.once.source.support=enabled, so that Kafka fences it"

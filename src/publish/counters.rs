@@ -4,10 +4,9 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tracing::{error, warn};
-
 use super::context::Context;
 use super::publication::TableLog;
+use crate::common::log::{LogCode, error, warn};
 use crate::common::record::{FastMap, Record};
 use crate::config::InvalidOp;
 use crate::config::internal::SourceConnector;
@@ -205,6 +204,7 @@ impl DropReporter {
             );
             if self.warned_columns.insert(column) {
                 warn!(
+                    LogCode::ValueReplaced,
                     table = notice.table,
                     column = &*notice.column,
                     event = notice.event_id,
@@ -227,19 +227,23 @@ impl DropReporter {
         {
             let schema = &change.relation.schema;
             let table = &change.relation.table;
-            self.table_log
-                .warn_once(&unrouted_warning(&self.connector, schema, table));
+            self.table_log.warn_once(
+                LogCode::TableNotRouted,
+                &unrouted_warning(&self.connector, schema, table),
+            );
         }
         if let (Dropped::Skipped, Item::Change(change)) = (dropped, item)
             && matches!(change.operation, Operation::Truncate)
             && self.connector.change_events.is_some()
             && !self.connector.routing.truncate_events
         {
-            self.table_log.warn_once(&format!(
+            let text = format!(
                 "a TRUNCATE of {}.{} is not published, so consumers keep its rows; use DELETE, or set \
                  skipped.operations=none if the topic is not compacted",
                 change.relation.schema, change.relation.table
-            ));
+            );
+            self.table_log
+                .warn_once(LogCode::RowsChangedWithoutEvents, &text);
         }
         let Dropped::Update(how) = dropped else {
             return;
@@ -253,8 +257,10 @@ impl DropReporter {
         }
         let text = "an UPDATE of an outbox row is not published, see table.op.invalid.behavior";
         match how {
-            InvalidOp::Warn => warn!(updates = self.updates, "{text}"),
-            InvalidOp::Error | InvalidOp::Fatal => error!(updates = self.updates, "{text}"),
+            InvalidOp::Warn => warn!(LogCode::OutboxRowUpdated, updates = self.updates, "{text}"),
+            InvalidOp::Error | InvalidOp::Fatal => {
+                error!(LogCode::OutboxRowUpdated, updates = self.updates, "{text}")
+            }
         }
         self.updates = 0;
         self.last = Some(Instant::now());

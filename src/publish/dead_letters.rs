@@ -6,10 +6,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::context::Context;
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
 use crate::config;
@@ -218,7 +219,10 @@ impl DeadLetterQueue {
             let admitted = order
                 .waiting
                 .admit(letter.id(), letter.aggregate.as_deref())
-                .map_err(|full| Failure::poison(format!("{}: {full}", letter.describe())))?;
+                .map_err(|full| {
+                    Failure::poison(format!("{}: {full}", letter.describe()))
+                        .coded(LogCode::DeadLetterLimitReached)
+                })?;
             self.update_metrics();
             if admitted == Admission::Known {
                 debug!(
@@ -230,6 +234,7 @@ impl DeadLetterQueue {
         }
         match letter.cause {
             Cause::Poison => warn!(
+                LogCode::EventDeadLettered,
                 error = letter.reason,
                 "{} goes to the dead-letter topic{}",
                 letter.describe(),
@@ -358,7 +363,7 @@ pub(super) async fn next_audit(letters: &mut Option<DeadLetterQueue>) -> Result<
 
 /// Turns an exceeded limit on pending dead-letter records into a poison failure.
 fn limit_failure(full: Full) -> Failure {
-    Failure::poison(full.to_string())
+    Failure::poison(full.to_string()).coded(LogCode::DeadLetterLimitReached)
 }
 
 /// Copies a row change into a dead-letter body, without excluded columns and with masks applied.

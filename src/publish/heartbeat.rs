@@ -10,12 +10,13 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{Instrument, warn};
+use tracing::Instrument;
 
 use super::context::Context;
 use super::produce;
 use super::publication::PublicationCheck;
 use crate::common::error::Failure;
+use crate::common::log::warn;
 use crate::common::record::{Record, wall_clock_ms};
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
@@ -197,9 +198,11 @@ pub(super) struct LastWarning(Option<String>);
 
 impl LastWarning {
     pub(super) fn log_if_new(&mut self, outcome: Result<(), Failure>) {
-        let text = outcome.err().map(|failure| failure.to_string());
-        if let Some(new) = text.as_ref().filter(|_| text != self.0) {
-            warn!("{new}");
+        let text = outcome.as_ref().err().map(ToString::to_string);
+        if let Err(failure) = &outcome
+            && text != self.0
+        {
+            warn!(failure.code(), "{failure}");
         }
         self.0 = text;
     }

@@ -1,11 +1,12 @@
 //! Tracks renamed outbox tables across restarts, until the configuration has their new names.
 
-use tracing::{info, warn};
+use tracing::info;
 
 use super::incremental::stored_listing;
 use super::publication::TableLog;
 use super::startup::identity;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
@@ -43,6 +44,7 @@ pub(super) async fn track_renames(
     for table in &found.renamed {
         if ownership.warn_of(table.oid) && following.tables.renamed.contains(table) {
             warn!(
+                LogCode::TableRenamed,
                 before = %format_args!("{}.{}", table.before.0, table.before.1),
                 now = %format_args!("{}.{}", table.now.0, table.now.1),
                 "a table was renamed; its rows are still published: put the new name into \
@@ -66,6 +68,7 @@ fn warn_of_removed_partitions(
             && ownership.warn_of(*oid)
         {
             warn!(
+                LogCode::RowsChangedWithoutEvents,
                 "a partition of {schema}.{table} was dropped or detached; Postgres sends no deletes for \
                  its rows, so they stay in Kafka"
             );
@@ -86,7 +89,7 @@ pub(super) async fn report_deselected(
     let (inventory, _) = Inventory::read(session, connector, &ownership.all()).await?;
     let found = Deselected::find(connector, route_table, &inventory);
     for text in &found.warnings {
-        log.warn_once(text);
+        log.warn_once(LogCode::TableRenamed, text);
     }
     Ok(found.problems)
 }

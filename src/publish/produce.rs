@@ -6,6 +6,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::producer_options;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::common::record::{Origin, Record, TableIndex};
 use crate::common::text::counted;
@@ -74,7 +75,8 @@ pub(super) async fn flush_within(
             "kafka has not acknowledged {} within {} s{trouble}",
             counted(producer.in_flight().records, "record", "records"),
             timeout.as_secs(),
-        )));
+        ))
+        .coded(LogCode::DeliveryStalled));
     }
     Ok(())
 }

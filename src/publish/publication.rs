@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::context::Context;
 use super::heartbeat::LastWarning;
@@ -17,6 +17,7 @@ use super::ownership::{report_deselected, track_renames};
 use super::startup::Prepared;
 use super::table_findings::TableFindings;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::comparison::recovery::horizon::postpone_recovery;
 use crate::config::internal::SourceConnector;
 use crate::observability::{ConcernKind, Telemetry, Trouble};
@@ -73,9 +74,9 @@ impl TableLog {
         }
     }
 
-    pub(super) fn warn_once(&self, text: &str) {
+    pub(super) fn warn_once(&self, code: LogCode, text: &str) {
         if self.logged().warnings.insert(text.to_owned()) {
-            warn!("{text}");
+            warn!(code, "{text}");
         }
     }
 
@@ -87,7 +88,7 @@ impl TableLog {
     ) -> Result<(), Failure> {
         let findings = TableFindings::read(session, connector).await?;
         for text in &findings.shared_topics {
-            self.warn_once(text);
+            self.warn_once(LogCode::TablesShareTopic, text);
         }
         telemetry.set_concerns(ConcernKind::ExposedColumn, findings.exposed_columns);
         Ok(())
@@ -96,7 +97,7 @@ impl TableLog {
     /// Logs what is new, and fails readiness while there are problems.
     fn report(&self, coverage: &Coverage, telemetry: &Telemetry) {
         for text in coverage.warnings() {
-            self.warn_once(text);
+            self.warn_once(LogCode::PublicationMismatch, text);
         }
         telemetry.set_concerns(ConcernKind::WithheldTable, coverage.withheld().clone());
         for table in coverage.added_late() {
@@ -106,6 +107,7 @@ impl TableLog {
                 continue;
             }
             warn!(
+                LogCode::TablePublishedLate,
                 "changed the publication of an existing slot: added {table}; {}",
                 self.earlier_events
             );
@@ -118,7 +120,7 @@ impl TableLog {
         let current = problems.iter().cloned().collect();
         let known = std::mem::replace(&mut self.logged().problems, current);
         for text in problems.iter().filter(|text| !known.contains(*text)) {
-            warn!("{text}");
+            warn!(LogCode::TableNotPublished, "{text}");
         }
         if problems.len() > LISTED_PROBLEMS {
             let more = problems.split_off(LISTED_PROBLEMS).len();
@@ -178,9 +180,11 @@ impl TableLog {
             self.causes.add_late_table(&table.label, &[table.oid]);
             if !was_reported {
                 warn!(
+                    LogCode::TablePublishedLate,
                     "{} existed before it was added to the publication. Unless it had no events or only its \
                      column list or row filter was changed, {}",
-                    table.label, self.earlier_events
+                    table.label,
+                    self.earlier_events
                 );
             }
         }

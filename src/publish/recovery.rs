@@ -11,13 +11,14 @@
 
 use std::collections::BTreeMap;
 
-use tracing::{info, warn};
+use tracing::info;
 
 use super::attempt::{Attempt, Started};
 use super::dead_letters::ReadFrom;
 use super::startup::Prepared;
 use super::{publication, snapshot};
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::LateTables;
 use crate::comparison::recovery::{GapSearch, History, Recovery};
@@ -153,7 +154,7 @@ impl<'c> Attempt<'c> {
         if failure.class() != Class::Retriable
             && let Err(second) = undoing.await
         {
-            warn!(error = %second, "could not undo the recovery's preparations");
+            warn!(second.code(), error = %second, "could not undo the recovery's preparations");
         }
         recovery.explain(failure)
     }
@@ -245,11 +246,13 @@ impl Recovery {
 fn warn_about_order(report: &Report) {
     if report.has_key_in_several_tables {
         warn!(
+            LogCode::RecoveryOrderUnknown,
             "the order of recovered events is not guaranteed: a key has events in several outbox tables"
         );
     }
     if report.lower_versions > 0 {
         warn!(
+            LogCode::RecoveryOrderUnknown,
             events = report.lower_versions,
             "the times of recovered events contradict the version column: in the order of their key, they follow \
              a higher version that Kafka already had"
@@ -257,6 +260,7 @@ fn warn_about_order(report: &Report) {
     }
     if report.unordered > 0 {
         warn!(
+            LogCode::RecoveryOrderUnknown,
             events = report.unordered,
             "the order of recovered events is not guaranteed: a compacted topic may keep an older event of their keys"
         );
@@ -264,8 +268,8 @@ fn warn_about_order(report: &Report) {
     if report.overtaken > report.superseded {
         let events = report.overtaken - report.superseded;
         warn!(
-            events,
-            "recovered events may follow a later event of their key that Kafka already had"
+            LogCode::RecoveryOrderUnknown,
+            events, "recovered events may follow a later event of their key that Kafka already had"
         );
     }
 }
@@ -273,18 +277,21 @@ fn warn_about_order(report: &Report) {
 fn log_result(cause: &str, report: &Report, at: ResumePoint) {
     if let Some(rows) = report.unknown.get(&Reason::BeforeGap) {
         warn!(
+            LogCode::RecoveryMayBeIncomplete,
             rows = rows.count,
             "left out rows that Kafka lacks, because they are dated before the gap"
         );
     }
     if report.removed_rows > 0 {
         warn!(
+            LogCode::CommitsLost,
             events = report.removed_rows,
             "Kafka has events whose rows the failover or restore has removed from the database; on a shared \
              topic, this count includes the events of other producers"
         );
     }
     warn!(
+        LogCode::RecoveryCompleted,
         cause,
         published = report.count(State::Missing),
         already_in_kafka = report.count(State::Published),

@@ -5,10 +5,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use tracing::{info, warn};
+use tracing::info;
 
 use super::context::Context;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::observability::Trouble;
 use crate::postgres::Session;
 use crate::source::{CreatedSlot, ReplicationSlot};
@@ -53,7 +54,7 @@ pub(super) async fn wait_and_log_blockers(
                 if began.elapsed() < WARN_INTERVAL {
                     info!("{text}");
                 } else {
-                    warn!("{text}");
+                    warn!(LogCode::SlotCreationBlocked, "{text}");
                 }
                 last_logged = Some((pids, Instant::now()));
             }

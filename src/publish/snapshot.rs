@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::task::yield_now;
 use tokio::time::{Instant, interval};
-use tracing::{info, warn};
+use tracing::info;
 
 use super::context::{Context, Learned};
 use super::incremental::{automatic_tables, forget_tables, stored_listing};
@@ -14,6 +14,7 @@ use super::pipeline::{EventSource, OffsetProgress};
 use super::startup::Prepared;
 use crate::common::error::Failure;
 use crate::common::foreign::release_free_memory;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
 use crate::config::internal::SourceConnector;
 use crate::mark::checked_tables;
@@ -48,7 +49,10 @@ pub(super) async fn take(
     report_state(context);
     let mut rows = SnapshotReader::start(&connector.database, connector, snapshot_name, at).await?;
     for table in rows.leave_out(withheld) {
-        warn!("the snapshot leaves out {table}, which has lost a rule, column list or row filter");
+        warn!(
+            LogCode::TableWithheld,
+            "the snapshot leaves out {table}, which has lost a rule, column list or row filter"
+        );
     }
     let taken = if connector.change_events.is_some() {
         let topics = topics_of_rows(&ready.session, connector, &rows).await;

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tracing::warn;
-
 use super::attempt::open_producer;
 use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
 use super::context::{Context, Learned};
@@ -16,6 +14,7 @@ use super::table_findings::verify_keys;
 use super::table_wait;
 use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::Sampler;
 use crate::comparison::recovery::{Facts, Recovery, server_facts, slot_facts};
@@ -57,6 +56,8 @@ pub(super) struct Prepared {
     pub(super) sampler: Sampler,
     /// The connector has waited for its tables, and has not delivered their rows yet.
     pub(super) has_waited: bool,
+    /// The cause of the gap between the stored offset and the slot, if there is one.
+    pub(super) gap: Option<LogCode>,
 }
 
 /// How an attempt starts.
@@ -197,6 +198,7 @@ pub(super) async fn prepare(
         slot_confirmed: observed.slot_confirmed,
         permit: claim.permit,
         has_waited: observed.has_waited,
+        gap: observed.gap,
     };
     Ok(Some((ready, start)))
 }
@@ -267,6 +269,7 @@ fn policy(context: &Context, learned: &Learned) -> Policy {
 
 /// What was found while making the startup decision.
 struct Observed {
+    gap: Option<LogCode>,
     server: ServerIdentity,
     /// The slot's `failover` flag, if the server reports one.
     failover: Option<bool>,
@@ -348,7 +351,12 @@ async fn load_and_decide(
         Some(recovery) => Start::Recover(Box::new(recovery)),
         None => Start::Decided(decision),
     };
+    // An unfinished snapshot is repeated whatever has become of its slot.
+    let stored = facts.stored.as_ref();
+    let was_in_snapshot = stored.is_some_and(|it| it.snapshot == SnapshotState::Unfinished);
+    let gap = facts.gap(&policy).ok().and_then(|(gap, _)| gap);
     let observed = Observed {
+        gap: gap.filter(|_| !was_in_snapshot).map(|gap| gap.code()),
         slot_confirmed: facts.slot.as_ref().and_then(|slot| slot.confirmed),
         failover: facts.slot.and_then(|slot| slot.failover),
         has_waited: facts.has_waited,
@@ -420,6 +428,7 @@ fn prefer_invalidation_error(
 /// Warns that the slot was created without `slot.failover`, which only applies at creation.
 fn warn_slot_lacks_failover(slot: &str) {
     warn!(
+        LogCode::SlotLacksFailover,
         slot,
         "slot.failover is set, but the slot was created without it and will not survive a failover; \
          stop the connector and run ALTER_REPLICATION_SLOT {slot} (FAILOVER true) on a replication \
@@ -455,11 +464,14 @@ pub(crate) fn combine_failures(mut failures: Vec<Failure>) -> Failure {
         .map(Failure::class)
         .find(|class| *class != Class::Retriable)
         .unwrap_or(Class::Retriable);
+    let decisive = failures.iter().find(|failure| failure.class() == class);
+    let code = decisive.map_or(class.code(), Failure::code);
     let texts: Vec<String> = failures.iter().map(ToString::to_string).collect();
     let failure = Failure::new(
         class,
         format!("{} problems: {}", texts.len(), texts.join("; ")),
-    );
+    )
+    .coded(code);
     if about_access {
         failure.about_access()
     } else {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, error, info, warn};
+use tracing::{debug, info};
 
 use super::Recovered;
 use super::attempt::{self, AttemptEnd};
@@ -18,6 +18,7 @@ use super::retry::{Next, Reason, Remedy, Situation, decide};
 use super::slot_monitor::{DropOutcome, SlotMonitor};
 use crate::common::control::{Control, SlotPermits};
 use crate::common::error::{Class, Failure, Restart};
+use crate::common::log::{LogCode, error, warn};
 use crate::comparison::recovery::RecoverOptions;
 use crate::config::internal::{Definition, SourceConnector};
 use crate::config::{OffsetStorage, Worker};
@@ -94,7 +95,8 @@ pub(crate) async fn recover(
         return Err(Failure::retriable(
             "the recovery is complete, but not all delivered rows are marked as sent; see the log, and \
              run the command again",
-        ));
+        )
+        .coded(LogCode::MarkingIncomplete));
     }
     recovered.ok_or_else(|| Failure::internal("the recovery ended without a result"))
 }
@@ -127,6 +129,7 @@ async fn supervise(
             }
             DropOutcome::Kept(why) => {
                 error!(
+                    LogCode::SlotDropFailed,
                     slot = context.connector.slot.name,
                     "{reason}; did not drop it: {why}"
                 );
@@ -189,8 +192,12 @@ async fn run_attempts(
                 }
             }
             Next::Stop => {
-                warn!(error = %failure, "stopped without confirming the final LSN; the events since the stored \
-                    offset will be redelivered");
+                warn!(
+                    LogCode::ShutdownIncomplete,
+                    error = %failure,
+                    "stopped without confirming the final LSN; the events since the stored \
+                    offset will be redelivered"
+                );
                 report_stopped(context).await;
                 return Ok(None);
             }
@@ -216,7 +223,11 @@ fn report_remedy(context: &Context, remedy: Remedy, failure: &Failure) {
             info!(error = %failure, "kafka rejects an event, rereading to dead-letter it");
         }
         Remedy::Skip => {
-            error!(error = %failure, "kafka rejects an event, skipping it (errors.tolerance=all)");
+            error!(
+                LogCode::EventDropped,
+                error = %failure,
+                "kafka rejects an event, skipping it (errors.tolerance=all)"
+            );
             context.telemetry.dropped("poison", 1);
         }
     }
@@ -236,6 +247,7 @@ async fn wait_to_retry(
     let next_in_ms = wait.as_millis() as u64;
     if backoff.is_news(&failure) {
         warn!(
+            failure.code(),
             error = %failure,
             attempt,
             next_in_ms,
@@ -283,6 +295,8 @@ fn give_up(context: &Context, failure: Failure) -> Failure {
         ),
         Some(_) => failure.to_string(),
     };
-    context.telemetry.failed(failure.class(), text);
+    context
+        .telemetry
+        .failed_with(failure.code(), failure.class(), text);
     failure
 }

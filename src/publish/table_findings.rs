@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::records::{exposed_columns, incomplete_key, shared_topics};
@@ -71,6 +72,9 @@ pub(super) async fn verify_keys(
     let findings = TableFindings::read(session, connector).await;
     match findings.map_err(|failure| vec![failure])?.incomplete_keys {
         problems if problems.is_empty() => Ok(()),
-        problems => Err(problems.into_iter().map(Failure::config).collect()),
+        problems => Err(problems
+            .into_iter()
+            .map(|text| Failure::config(text).coded(LogCode::KeyIncomplete))
+            .collect()),
     }
 }

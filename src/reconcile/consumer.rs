@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tracing::warn;
 
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::ReadModel;
 use crate::kafka::{CommittedOffset, ConsumerGroup, Inspector, PartitionRange, TopicPartition};
 use crate::postgres::Transactional;
@@ -95,7 +95,9 @@ impl Consumer {
                 return Ok(false);
             } else {
                 let attempt = format!("follow consumer group {:?}", self.group_id());
-                return Err(Failure::config(attempt).caused_by(UnknownGroup));
+                return Err(Failure::config(attempt)
+                    .coded(LogCode::ReconcileGroupUnknown)
+                    .caused_by(UnknownGroup));
             }
         }
     }
@@ -163,10 +165,10 @@ impl Consumer {
                 "the sink's offsets are needed to detect a restore; grant SELECT on its inbox: {error}"
             );
             if self.repairs {
-                return Err(Failure::config(text));
+                return Err(Failure::config(text).coded(LogCode::PostgresPrivilegeMissing));
             }
             if !std::mem::replace(&mut self.has_warned, true) {
-                warn!("{text}");
+                warn!(LogCode::PostgresPrivilegeMissing, "{text}");
             }
         }
         Ok(None)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::database::ComparedDatabase;
 use super::verdict::KeySides;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::Reconciliation;
 use crate::config::{Query, Statement};
 use crate::source::catalog::locked::{CLEANUP_TABLES, policies_hide_nothing};
@@ -79,7 +80,8 @@ impl Cutoff {
         if answer(1) == Some("f") {
             return Err(Failure::config(
                 "row-level security hides the cutoff; run: CREATE POLICY walpost ON walpost_cleanup FOR SELECT USING (true)",
-            ));
+            )
+            .coded(LogCode::RowSecurityHidesRows));
         }
         Ok(answer(0).map(str::to_owned))
     }
@@ -95,7 +97,8 @@ impl Cutoff {
             return Ok(HashSet::new());
         }
         if std::mem::take(&mut self.unrecorded) {
-            tracing::warn!(
+            warn!(
+                LogCode::ReconcileCutoffUnknown,
                 "the installed outbox cleanup records no cutoff, so deleted events are reported as \
                  MISSING_EVENT; run sql/cleanup.sql again or set reconcile.log.retention.ms"
             );
@@ -105,7 +108,8 @@ impl Cutoff {
         };
         let keys: Vec<String> = lacking.iter().map(|(key, _)| (*key).clone()).collect();
         if !self.rows_are_dated {
-            tracing::warn!(
+            warn!(
+                LogCode::ReconcileCutoffUnknown,
                 keys = keys.len(),
                 "cannot tell missing events from deleted ones; filter reconcile.business by :since"
             );

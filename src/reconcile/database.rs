@@ -7,6 +7,7 @@ use tokio_postgres::{Row, SimpleQueryRow};
 use super::key_type::KeyType;
 use super::verdict::VersionedState;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::Database;
 use crate::config::{Parameter, Query, Statement};
 use crate::postgres::{BACKEND, BlockingWatch, Prepared, Rows, Session};
@@ -142,7 +143,8 @@ async fn refuse_standby(session: &Session) -> Result<(), Failure> {
         Some("t") => Err(Failure::config(format!(
             "reconcile on {}: it is a standby and may lack committed rows; connect to its primary",
             session.host()
-        ))),
+        ))
+        .coded(LogCode::PostgresWrongServer)),
         _ => Ok(()),
     }
 }

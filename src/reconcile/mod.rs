@@ -47,6 +47,7 @@ use row_security::with_remedy;
 use verdict::ComparedSides;
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::Host;
 use crate::config::internal::{Database, Reconciliation};
 use crate::postgres::transaction_pooler;
@@ -171,6 +172,7 @@ fn pooler_rejected(database: &Database, host: &Host) -> Failure {
         "{host} is a connection pooler in transaction mode (such as PgBouncer), which reconcile does not \
          support; point database.hostname and its port at Postgres itself or at a pool in session mode"
     ))
+    .coded(LogCode::PostgresConnectionRejected)
     .in_words(database.words())
 }
 

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::consumer::Consumer;
 use super::verdict::Arrival;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::internal::{Database, ReadModel};
 use crate::postgres::{Session, number};
@@ -126,11 +127,13 @@ impl Pipeline {
             None => Err(Failure::retriable(format!(
                 "follow events to the read model: slot {name:?} does not exist; set slot.name to the one \
                  that they are published from, or start its connector"
-            ))),
+            ))
+            .coded(LogCode::SlotMissing)),
             Some(slot) if slot.is_lost() => Err(Failure::retriable(format!(
                 "follow events to the read model: slot {name:?} was invalidated; start its connector, \
                  which logs the remedy"
-            ))),
+            ))
+            .coded(LogCode::SlotInvalidated)),
             Some(slot) => Ok(slot.confirmed),
         }
     }

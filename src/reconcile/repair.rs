@@ -11,6 +11,7 @@ use super::finding::KeyFinding;
 use super::pipeline::mark;
 use super::verdict::{FindingClass, VersionedState};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, error, warn};
 use crate::config::internal::{Database, Reconciliation};
 use crate::config::{Parameter, Statement};
 use crate::postgres::{Prepared, Session, WRITE};
@@ -101,7 +102,8 @@ impl Repairs {
     /// Logs the repairs that the servers rejected, or that had no effect.
     pub(super) fn log_failures(&self) {
         for (property, keys) in &self.unchanged {
-            tracing::warn!(
+            warn!(
+                LogCode::ReconcileRepairFailed,
                 keys,
                 "{property} changed no row for some keys, which are therefore not repaired; run reconcile \
                  again, since they may have changed meanwhile; if they remain, correct the statement's \
@@ -109,7 +111,7 @@ impl Repairs {
             );
         }
         for ((refusal, class), keys) in &self.refused {
-            tracing::error!(class, keys, "{refusal}");
+            error!(LogCode::ReconcileRepairFailed, class, keys, "{refusal}");
         }
     }
 }

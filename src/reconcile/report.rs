@@ -9,6 +9,7 @@ use super::database::BEGINNING;
 use super::finding::{KeyFinding, RunTotals, json};
 use super::verdict::FindingClass;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::Reconciliation;
 use crate::config::{Parameter, SqlType, Statement};
 use crate::postgres::{Session, WRITE, literal};
@@ -180,12 +181,14 @@ async fn has_table(session: &Session) -> Result<bool, Failure> {
         Some(_) if row.get(1) == Some("t") => Err(Failure::config(
             "store reports: table reconcile_report has row-level security and no policy; create one for \
              database.user",
-        )),
+        )
+        .coded(LogCode::RowSecurityHidesRows)),
         Some("t") => Ok(true),
         Some(_) => Err(Failure::config(
             "store reports: permission denied; GRANT SELECT, INSERT, DELETE ON reconcile_report to the user of \
              database.user",
-        )),
+        )
+        .coded(LogCode::PostgresPrivilegeMissing)),
     }
 }
 

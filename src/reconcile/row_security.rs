@@ -2,6 +2,7 @@
 //! `row_security = off`, which makes a policy an error, unless the policies hide nothing.
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 
 /// Adds the remedies that the server's error lacks.
 pub(super) fn with_remedy(failure: Failure) -> Failure {
@@ -13,6 +14,7 @@ pub(super) fn with_remedy(failure: Failure) -> Failure {
             "{failure}; give the role BYPASSRLS or a policy FOR SELECT USING (true) on each such table, or set \
              reconcile.row.security=true to compare only the visible rows"
         ))
+        .coded(LogCode::RowSecurityHidesRows)
         .about_access()
     } else {
         failure

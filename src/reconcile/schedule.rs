@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::consumer::UnknownGroup;
 use super::{FindingClass, ReconcileRequest, Run, Since, with_remedy};
 use crate::common::control::Control;
 use crate::common::error::{Class, Failure};
+use crate::common::log::warn;
 use crate::config::internal::{Connector, Definition, Reconciliation};
 use crate::observability::{About, Direction, State, Telemetry};
 use crate::outbound::credentials::{self, CredentialSource, Credentials};
@@ -73,7 +74,7 @@ pub(crate) async fn run(
             Err(failure) => {
                 let failure = if failure.is_caused_by::<UnknownGroup>() {
                     // The consumer may start later, and other connectors may share this process.
-                    Failure::retriable(failure.to_string())
+                    Failure::retriable(failure.to_string()).coded_like(&failure)
                 } else if has_worked {
                     failure.once_worked()
                 } else {
@@ -146,11 +147,11 @@ fn bear(
 ) -> Result<(), Failure> {
     telemetry.error(failure.class());
     if failure.class() != Class::Retriable {
-        telemetry.failed(failure.class(), failure.to_string());
+        telemetry.failed_with(failure.code(), failure.class(), failure.to_string());
         return Err(failure);
     }
     match attempt {
-        NEWS => warn!(error = %failure, attempt, "reconciliation failed; retrying"),
+        NEWS => warn!(failure.code(), error = %failure, attempt, "reconciliation failed; retrying"),
         _ => debug!(error = %failure, attempt, "reconciliation failed"),
     }
     telemetry.retry();

@@ -2,10 +2,11 @@
 
 use std::collections::HashSet;
 
-use tracing::warn;
+use crate::common::log::{LogCode, warn};
 
 /// One kind of loss.
 pub(super) struct Losses {
+    code: LogCode,
     label: &'static str,
     warning: &'static str,
     count: u64,
@@ -16,6 +17,7 @@ impl Losses {
     /// Counts fields.
     pub(super) fn omitted_fields() -> Self {
         Self::new(
+            LogCode::SchemaLacksFields,
             "omitted_field",
             "events have fields that the registered schema lacks; those fields are not published",
         )
@@ -24,14 +26,16 @@ impl Losses {
     /// Counts events.
     pub(super) fn json_expansion() -> Self {
         Self::new(
+            LogCode::JsonExpansionLossy,
             "json_expansion",
             "JSON expansion dropped or altered a value; for lossless settings see \
              docs/routing.md#json-expansion",
         )
     }
 
-    fn new(label: &'static str, warning: &'static str) -> Self {
+    fn new(code: LogCode, label: &'static str, warning: &'static str) -> Self {
         Self {
+            code,
             label,
             warning,
             count: 0,
@@ -43,7 +47,7 @@ impl Losses {
         self.count += count;
         if count > 0 && !self.warned_topics.contains(topic) {
             self.warned_topics.insert(topic.into());
-            warn!(topic, "{}", self.warning);
+            warn!(self.code, topic, "{}", self.warning);
         }
     }
 

@@ -6,6 +6,7 @@ use super::changes::with_record_key;
 use super::columns::Table;
 use super::problem::RowProblem;
 use super::{route_table, transform};
+use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
 use crate::source::row::Relation;
 use crate::source::{ResolvedTable, TableRouting};
@@ -68,7 +69,7 @@ pub(crate) fn omission_warnings(
     connector: &SourceConnector,
     relation: &Relation,
     resolved: &ResolvedTable,
-) -> Vec<String> {
+) -> Vec<(LogCode, String)> {
     let has_change_events = has_change_events(connector, relation);
     // A router publishes only the columns that it names, and only a placement can do without its column.
     let is_wanted = |name: &str| {
@@ -83,30 +84,33 @@ pub(crate) fn omission_warnings(
     for (index, ((column, facts), rule)) in columns.zip(&resolved.rules).enumerate() {
         let is_published = table.columns.iter().any(|it| it.index == index);
         if rule.is_shown && !is_published && is_wanted(&column.name) {
-            warnings.push(format!(
+            let text = format!(
                 "column {label}.{} is left out, because its type {} is not supported; {}",
                 column.name,
                 facts.pg_type.name,
                 unknown_type_remedy(connector)
-            ));
+            );
+            warnings.push((LogCode::ColumnOmitted, text));
         }
     }
     for column in resolved.unsent.iter().filter(|it| is_wanted(&it.name)) {
         if column.is_shown {
-            warnings.push(format!(
+            let text = format!(
                 "column {label}.{} is left out of the stream and of incremental snapshots, because it is \
                  generated; name it in column.exclude.list, or, for a stored one from Postgres 18, set the \
                  publication's publish_generated_columns = stored",
                 column.name
-            ));
+            );
+            warnings.push((LogCode::ColumnOmitted, text));
         }
     }
     if resolved.is_key_unknown && has_change_events {
-        warnings.push(format!(
+        let text = format!(
             "the key that {label} had is no longer in the catalog, so its waiting changes get the columns \
              of their replica identity in the table's order, or a null key without such an index; they \
              may not replace or delete its earlier records"
-        ));
+        );
+        warnings.push((LogCode::KeyChanged, text));
     }
     warnings
 }

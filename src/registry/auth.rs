@@ -9,6 +9,7 @@ use hyper::{Request, StatusCode};
 use serde_json::Value;
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::{RegistryAuth, Secret};
 use crate::outbound::http_client::{HttpClient, encode_component};
 
@@ -69,9 +70,13 @@ async fn fetch(
         .header(AUTHORIZATION, basic(client))
         .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
         .body(format!("grant_type=client_credentials{scope}").into())
-        .map_err(|_| Failure::config("the token endpoint is not a valid URL"))?;
+        .map_err(|_| {
+            Failure::config("the token endpoint is not a valid URL")
+                .coded(LogCode::CredentialsUnavailable)
+        })?;
     let requested = Instant::now();
-    let response = Box::pin(http.send(request)).await?;
+    let response = Box::pin(http.send(request)).await;
+    let response = response.map_err(|it| it.or_coded(LogCode::CredentialsUnavailable))?;
     let status = response.status();
     if matches!(
         status,
@@ -80,14 +85,17 @@ async fn fetch(
         return Err(Failure::config(format!(
             "HTTP {status}; check the client id, secret and scope"
         ))
+        .coded(LogCode::CredentialsUnavailable)
         .about_access());
     }
     let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let token = body["access_token"]
         .as_str()
         .filter(|_| status.is_success());
-    let token = token
-        .ok_or_else(|| Failure::retriable(format!("HTTP {status} without an access token")))?;
+    let token = token.ok_or_else(|| {
+        Failure::retriable(format!("HTTP {status} without an access token"))
+            .coded(LogCode::CredentialsUnavailable)
+    })?;
     Ok(Token {
         value: Secret::new(token),
         requested,

@@ -8,6 +8,7 @@ use super::{Document, Location, apicurio, confluent, spelling};
 use crate::avro::frame::SchemaId;
 use crate::avro::{Registered, Schema, Subject};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::{AvroConverter, RegistryApi, SchemaSelection};
 
 const MAX_REFERENCES: usize = 1000;
@@ -80,11 +81,13 @@ impl Client {
             }
             Ok(Some(found)) => {
                 Failure::config(format!("schema id {} does not fit in 4 bytes", found.id))
+                    .coded(LogCode::SchemaUnsupported)
             }
             // Like a topic, it often appears after the first event, and waiting loses nothing.
             Ok(None) => Failure::retriable(
                 "subject or version not found; register the schema, or enable auto-registration",
-            ),
+            )
+            .coded(LogCode::SchemaMissing),
             Err(failure) => failure,
         };
         Err(self.named(failure.within(&format!("subject {:?}", subject.name))))
@@ -127,9 +130,9 @@ impl Client {
         for earlier in ids::others(&self.options.registry, id, fingerprint) {
             let current = self.load(Location::Id(id, earlier.subject)).await?;
             if current.is_none_or(|it| it.schema.fingerprint() != earlier.fingerprint) {
-                return Err(
-                    Failure::config("the id named another schema before").caused_by(ReusedId)
-                );
+                return Err(Failure::config("the id named another schema before")
+                    .coded(LogCode::SchemaIdReused)
+                    .caused_by(ReusedId));
             }
         }
         ids::remember(

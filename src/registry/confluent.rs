@@ -7,6 +7,7 @@ use super::{Document, Location};
 use crate::avro::Subject;
 use crate::avro::frame::SchemaId;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::{AvroConverter, SchemaSelection};
 use crate::outbound::http_client::encode_component;
 
@@ -127,9 +128,10 @@ fn reject_rules(found: &Value) -> Result<(), Failure> {
         .filter_map(|kind| found["ruleSet"][kind].as_array())
         .flatten();
     if rules.any(|rule| rule["disabled"] != true) {
-        Err(Failure::config(
-            "the schema has data contract rules, which are not supported",
-        ))
+        Err(
+            Failure::config("the schema has data contract rules, which are not supported")
+                .coded(LogCode::SchemaUnsupported),
+        )
     } else {
         Ok(())
     }

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::auth::{self, Token};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::RegistryAccess;
 use crate::outbound::http_client::{HttpClient, HttpOptions, Proxy, is_transient};
 
@@ -115,7 +116,8 @@ impl Transport {
         let request = request.body(call.body.clone());
         let request = request
             .map_err(|_| Failure::config("a token or id is not a valid HTTP header value"))?;
-        let response = Box::pin(http.send(request)).await?;
+        let response = Box::pin(http.send(request)).await;
+        let response = response.map_err(|it| it.or_coded(LogCode::RegistryUnreachable))?;
         self.token
             .take_if(|_| response.status() == StatusCode::UNAUTHORIZED);
         self.http = Some(http);
@@ -143,6 +145,7 @@ fn client(access: &RegistryAccess) -> Result<HttpClient, Failure> {
 
 pub(super) fn unexpected() -> Failure {
     Failure::retriable("unexpected response; check that the URL points to a schema registry")
+        .coded(LogCode::RegistryError)
 }
 
 fn interpret(response: &Response<Bytes>) -> Result<Option<Value>, Failure> {
@@ -177,7 +180,9 @@ fn interpret(response: &Response<Bytes>) -> Result<Option<Value>, Failure> {
             | "BranchNotFound",
         ) => return Ok(None),
         // Two clients created the subject at once; Apicurio's compatible API has no code for it.
-        (409, ..) if message.contains("already exists") => Failure::retriable(http),
+        (409, ..) if message.contains("already exists") => {
+            Failure::retriable(http).coded(LogCode::RegistryError)
+        }
         (409, Some(_), "") | (400 | 409, _, "RuleViolation") => Failure::poison(format!(
             "the schema is incompatible with an earlier version ({http}); change the event or the \
              subject's compatibility level"
@@ -190,10 +195,14 @@ fn interpret(response: &Response<Bytes>) -> Result<Option<Value>, Failure> {
         (401, ..) => Failure::config(format!(
             "authentication failed ({http}); check the converter's credentials"
         ))
+        .coded(LogCode::RegistryAccessDenied)
         .about_access(),
-        (403, ..) => Failure::retriable(http).caused_by(Forbidden),
+        (403, ..) => Failure::retriable(http)
+            .coded(LogCode::RegistryAccessDenied)
+            .caused_by(Forbidden),
         (300..400 | 404 | 405, ..) => unexpected().within(&http),
-        _ => Failure::retriable(http),
+        _ if is_transient(status) => Failure::retriable(http).coded(LogCode::RegistryUnreachable),
+        _ => Failure::retriable(http).coded(LogCode::RegistryError),
     })
 }
 

@@ -7,6 +7,7 @@ use super::store::StoredOffsets;
 use super::targets::durability_warning;
 use crate::common::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::SinkConnector;
 use crate::config::{Statement, Topics, Versions};
 use crate::postgres::Transactional;
@@ -50,7 +51,8 @@ pub(crate) async fn check_topics(
     if !denied.is_empty() {
         return Err(Failure::config(format!(
             "read topics {denied:?}: not authorized; grant the Read ACL to the sink's principal"
-        )));
+        ))
+        .coded(LogCode::KafkaAclMissing));
     }
     if has_inbox {
         reject_if_renamed(sink, db, &stored, &logs).await?;
@@ -99,7 +101,8 @@ async fn check_server(db: &Transactional) -> Result<String, Failure> {
     match standby {
         "t" => Err(Failure::config(format!(
             "{found}: it is a standby, which is read-only; connect to its primary"
-        ))),
+        ))
+        .coded(LogCode::PostgresWrongServer)),
         _ => Ok(found),
     }
 }
@@ -146,7 +149,8 @@ async fn check_inbox(db: &Transactional, sink: &SinkConnector) -> Result<String,
     match (row.get(0), row.get(1)) {
         (Some(tables), _) => Err(Failure::config(format!(
             "apply events: GRANT SELECT, INSERT, UPDATE, DELETE ON {tables} to the sink's user"
-        ))),
+        ))
+        .coded(LogCode::PostgresPrivilegeMissing)),
         (None, Some("t")) => Ok("sql/inbox.sql is installed".to_owned()),
         (None, _) => Ok(
             "an older sql/inbox.sql is installed; run the current one to detect events that \

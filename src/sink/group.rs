@@ -11,7 +11,7 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::BorrowedMessage;
 use rdkafka::topic_partition_list::Offset;
-use tracing::{Span, info, warn};
+use tracing::{Span, info};
 
 use super::credentials::AuthenticatedOnce;
 use super::membership::{ConsumerState, Membership, commit, offsets_of};
@@ -20,6 +20,7 @@ use super::position::{Checkpoint, TopicPartition};
 use super::topics;
 use crate::common::error::{Class, Failure};
 use crate::common::foreign::with_utf8_header_names;
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::SinkConnector;
 use crate::kafka::{Role, Settings, classify, failed, partition_list, rebootstrap_if_lost};
 
@@ -116,6 +117,7 @@ impl Group {
             .is_some()
         {
             warn!(
+                LogCode::ConsumerRebalanceTimedOut,
                 seconds = self.rebalance_timeout.as_secs(),
                 "the rebalance timed out; rejoining the consumer group"
             );
@@ -135,6 +137,7 @@ impl Group {
             }
             Code::PollExceeded => {
                 warn!(
+                    LogCode::ConsumerPollIntervalExceeded,
                     "a batch took longer than max.poll.interval.ms, so its partitions were reassigned; \
                      lower batch.size or raise consumer.override.max.poll.interval.ms"
                 );
@@ -144,11 +147,13 @@ impl Group {
             Code::BadMessage | Code::BadCompression | Code::NotImplemented => {
                 Err(Failure::retriable(format!(
                     "{ATTEMPT}: records do not match their checksum, or cannot be decompressed"
-                )))
+                ))
+                .coded(LogCode::KafkaError))
             }
             Code::Fatal | Code::FencedInstanceId => Err(Failure::retriable(format!(
                 "{ATTEMPT}: another process has this group.instance.id"
-            ))),
+            ))
+            .coded(LogCode::ConsumerGroupConflict)),
             code if classify(code).0 == Class::Retriable => Ok(()),
             _ => Err(self
                 .membership()
@@ -184,7 +189,9 @@ impl Group {
                 }
                 Err(error) => {
                     self.state().needs_replacement = true;
-                    return Err(Failure::retriable("seek to the stored offsets").caused_by(error));
+                    return Err(Failure::retriable("seek to the stored offsets")
+                        .coded(LogCode::KafkaError)
+                        .caused_by(error));
                 }
             }
         }
@@ -236,7 +243,9 @@ impl Group {
     ) -> Result<(), Failure> {
         let committed = commit(&self.consumer, checkpoints, CommitMode::Sync);
         committed.map_err(|error| {
-            Failure::retriable("commit the consumer group's offsets").caused_by(error)
+            Failure::retriable("commit the consumer group's offsets")
+                .coded(LogCode::ConsumerCommitFailed)
+                .caused_by(error)
         })
     }
 

@@ -15,6 +15,7 @@ use super::needs::{self, Need};
 use super::offset_client::OffsetClient;
 use crate::common::check_result::name_topics;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::SinkConnector;
 use crate::kafka::{Offsets, scan_ranges, spawn_detached};
 
@@ -144,7 +145,9 @@ pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<String>, F
         Ok(mismatches.current())
     };
     let checked = tokio::time::timeout(SAMPLE_TIMEOUT, checking).await;
-    checked.unwrap_or_else(|_| Err(Failure::retriable("sample the topics: timed out")))
+    checked.unwrap_or_else(|_| {
+        Err(Failure::retriable("sample the topics: timed out").coded(LogCode::KafkaUnreachable))
+    })
 }
 
 /// Reads the last records of some partitions, without waiting for open transactions. Blocks.

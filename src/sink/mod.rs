@@ -195,7 +195,11 @@ pub(crate) async fn run(
         }
         Err(failure) => {
             telemetry.error(failure.class());
-            telemetry.failed(failure.class(), connector.errors.explain(failure));
+            telemetry.failed_with(
+                failure.code(),
+                failure.class(),
+                connector.errors.explain(failure),
+            );
         }
     }
     outcome

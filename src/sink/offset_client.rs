@@ -11,6 +11,7 @@ use super::position::{Commit, PartitionLog, TopicId, TopicPartition};
 use super::store::StoredOffsets;
 use crate::common::error::Failure;
 use crate::common::foreign::TopicDescription;
+use crate::common::log::LogCode;
 use crate::config::Topics;
 use crate::config::internal::SinkConnector;
 use crate::kafka::{Inspector, failed, failed_with, partition_list, partitions_of};
@@ -221,7 +222,8 @@ impl OffsetClient {
         {
             Some((topic, partition)) => Err(Failure::retriable(format!(
                 "topic {topic:?}, partition {partition} has no leader"
-            ))),
+            ))
+            .coded(LogCode::KafkaPartitionUnavailable)),
             None => Ok(logs),
         }
     }

@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
-use tracing::warn;
 
 use super::legacy_metadata::InboxEvidence;
 use super::offset_client::OffsetClient;
@@ -13,6 +12,7 @@ use super::position::{self, Commit, TopicPartition};
 use super::store::{self, StoredOffsets};
 use super::{blocks, rebuild};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::text::counted;
 use crate::config::Versions;
 use crate::config::internal::SinkConnector;
@@ -258,7 +258,7 @@ pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<Stri
     for warning in
         warnings.unwrap_or_else(|failure| vec![format!("the topics were not checked: {failure}")])
     {
-        warn!("{warning}");
+        warn!(LogCode::SinkResetIncomplete, "{warning}");
     }
     let consumer = literal(&sink.name);
     let offsets = store::consumer(sink);

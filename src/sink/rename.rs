@@ -12,6 +12,7 @@ use super::offsets::{inbox_tables, require_empty_group};
 use super::position::{PartitionLog, TopicPartition};
 use super::store::{self, StoredOffsets};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::SinkConnector;
 use crate::deadletter::Log;
 use crate::postgres::{Transactional, literal};
@@ -53,7 +54,8 @@ pub(super) async fn reject_if_renamed(
          offsets adopt FILE --from {}`. Otherwise give this sink its own consumer.override.group.id",
         sink.name,
         shell_word(name)
-    )))
+    ))
+    .coded(LogCode::ConsumerGroupConflict))
 }
 
 pub(super) fn default_group(name: &str) -> String {

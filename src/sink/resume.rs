@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tracing::{info, warn};
+use tracing::info;
 
 use super::history::History;
 use super::legacy_metadata::LegacyCommitMetadata;
@@ -15,6 +15,7 @@ use super::retention::compacted_topics;
 use super::search::{self, Finding, Search, Searches};
 use super::store::{self, OffsetChanges, StoredOffsets};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::text::counted;
 use crate::config::internal::SinkConnector;
 
@@ -137,7 +138,8 @@ pub(super) async fn decide(
                 "topic {:?}, partition {} has no stored offset, and auto.offset.reset=none; choose one \
                  with `walpost offsets set`, or use earliest or latest",
                 topic_partition.0, topic_partition.1
-            )));
+            ))
+            .coded(LogCode::SinkPositionAmbiguous));
         }
         if reason == Reason::New && stored.was_added(topic_partition, log) {
             // Start at 0, so that records already deleted from the new partition count as a gap.
@@ -258,7 +260,8 @@ fn fail_if_ambiguous(resumptions: &Resumptions) -> Result<(), Failure> {
          topic is new, OFFSET is earliest",
         partitions.join(", "),
         partitions.join("=OFFSET ")
-    )))
+    ))
+    .coded(LogCode::SinkPositionAmbiguous))
 }
 
 /// Moves checkpoints past deleted records where that is allowed, and fails otherwise.
@@ -298,6 +301,7 @@ async fn skip_or_fail_on_gaps(
     if ranges.is_empty() || sink.skip_gaps {
         for range in ranges {
             warn!(
+                LogCode::SinkRecordsDeleted,
                 "skipping records that Kafka deleted before they were applied (offset.gap.strategy=skip): {range}"
             );
         }
@@ -324,7 +328,8 @@ async fn skip_or_fail_on_gaps(
          offset.gap.strategy=skip, or run `walpost offsets set FILE {}=earliest`{with_kafka_tools}",
         ranges.join("; "),
         partitions.join("=earliest ")
-    )))
+    ))
+    .coded(LogCode::SinkRecordsDeleted))
 }
 
 fn log_resume_reason((topic, partition): &TopicPartition, offset: i64, reason: Reason) {
@@ -339,22 +344,23 @@ fn log_resume_reason((topic, partition): &TopicPartition, offset: i64, reason: R
             partition, offset, "verified and adopted the offset of an older version"
         ),
         Reason::Restored => warn!(
-            topic,
-            partition, offset, "the database has lost its latest commits; rewinding"
+            LogCode::SinkDatabaseRestored,
+            topic, partition, offset, "the database has lost its latest commits; rewinding"
         ),
         Reason::Recreated => warn!(
-            topic,
-            partition, "the topic was recreated; reading it from the beginning"
+            LogCode::SinkTopicReplaced,
+            topic, partition, "the topic was recreated; reading it from the beginning"
         ),
         Reason::Mirrored => warn!(
+            LogCode::SinkTopicReplaced,
             topic,
             partition,
             offset,
             "the topic was replaced by a copy; resuming behind the applied records"
         ),
         Reason::Truncated => warn!(
-            topic,
-            partition, offset, "Kafka has truncated the log; rewinding"
+            LogCode::SinkTopicReplaced,
+            topic, partition, offset, "Kafka has truncated the log; rewinding"
         ),
     }
 }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::topic_partition_list::Offset;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::Context;
 use super::offset_client::{OffsetClient, blocking};
 use super::position::TopicPartition;
 use crate::common::check_result::Outcome;
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
 use crate::common::text::counted;
 use crate::config::internal::SinkConnector;
@@ -93,7 +94,8 @@ async fn inbox_retention(
         InboxRetention::Invalid(Failure::config(format!(
             "apply.inbox.keep.ms is shorter than the retention of topic {topic:?} ({limit}), so a \
              duplicate could be applied again; raise or remove the property"
-        )))
+        ))
+        .coded(LogCode::InboxRetentionTooShort))
     };
     Ok(match (longest, sink.inbox_keep) {
         (Some((Retention::Limited(limit), topic)), Some(keep)) if keep < limit => {
@@ -150,7 +152,10 @@ pub(super) async fn run(mut context: Context) -> Failure {
             Err(failure) => {
                 // The tasks report an outage, or stop, long before the fourth attempt.
                 if failure.class() != Class::Retriable && retry > RETRY * 4 || retry == INTERVAL {
-                    warn!("inbox cleanup failed: {failure}");
+                    warn!(
+                        LogCode::InboxCleanupFailed,
+                        "inbox cleanup failed: {failure}"
+                    );
                 } else {
                     debug!("inbox cleanup failed: {failure}");
                 }
@@ -181,7 +186,7 @@ async fn clean(context: &Context) -> Result<Option<Failure>, Failure> {
             }
         }
         InboxRetention::Forever => {}
-        InboxRetention::Unknown(warning) => warn!("{warning}"),
+        InboxRetention::Unknown(warning) => warn!(LogCode::TopicSettingsUnknown, "{warning}"),
         InboxRetention::Invalid(failure) => return Ok(Some(failure)),
     }
     Ok(None)

@@ -19,6 +19,7 @@ use super::legacy_metadata::InboxEvidence;
 use super::position::{Checkpoint, PartitionLog, Position, TopicPartition};
 use super::retention::RETENTION_MARGIN;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::SinkConnector;
 use crate::config::{Parameter, SqlType, Statement, Versions};
 use crate::postgres::{Query, Transactional, literal, number};
@@ -175,6 +176,7 @@ impl StoredOffsets {
                 key(topic_partition),
                 start_key(topic_partition)
             ))
+            .coded(LogCode::OffsetInvalid)
         })
     }
 }
@@ -326,7 +328,9 @@ impl OffsetWriter {
                 .map_err(|failure| match failure.class() {
                     // A constraint or trigger that rejects offset rows is a configuration error, not a
                     // poison event.
-                    crate::common::error::Class::Poison => Failure::config(failure.to_string()),
+                    crate::common::error::Class::Poison => {
+                        Failure::config(failure.to_string()).coded(LogCode::PostgresError)
+                    }
                     _ => failure,
                 })?;
         // A restore may have the same offsets, and may not have recreated the triggers yet.
@@ -334,9 +338,10 @@ impl OffsetWriter {
             .first()
             .is_some_and(|row| row.get::<_, i64>(1) != self.inbox)
         {
-            return Err(Failure::retriable(
-                "the inbox was recreated, as by pg_restore",
-            ));
+            return Err(
+                Failure::retriable("the inbox was recreated, as by pg_restore")
+                    .coded(LogCode::SinkDatabaseRestored),
+            );
         }
         let written = rows.first().map_or(0, |row| row.get::<_, i64>(0));
         Ok(usize::try_from(written) == Ok(changes.rows.len()))
@@ -401,7 +406,8 @@ pub(super) async fn ensure_no_restore_running(db: &Transactional) -> Result<(), 
     {
         Ok(())
     } else {
-        Err(Failure::retriable("waiting for pg_restore to finish"))
+        Err(Failure::retriable("waiting for pg_restore to finish")
+            .coded(LogCode::SinkDatabaseRestored))
     }
 }
 

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use tracing::{info, warn};
+use tracing::info;
 
 use super::RouteTable;
 use super::catalog::{Catalog, Table};
@@ -18,6 +18,7 @@ use super::replication::first;
 use super::restrictions::LastListing;
 use super::snapshot::{LockFailure, SnapshotReader, select_override, statements};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal};
 
@@ -187,6 +188,7 @@ impl ChangedTables {
             match described.iter().position(is_same) {
                 Some(index) if !has_loss => {
                     warn!(
+                        LogCode::SnapshotTableChanged,
                         "{label} was truncated or altered during the snapshot, and cannot have an incremental \
                          one; its latest rows are read instead, so its changes since then may be duplicates"
                     );
@@ -194,6 +196,7 @@ impl ChangedTables {
                 }
                 _ => {
                     warn!(
+                        LogCode::SnapshotTableChanged,
                         "the snapshot leaves out {label}, which was dropped or renamed meanwhile, or has lost \
                          what hid its values"
                     );

@@ -6,6 +6,7 @@
 use sha2::{Digest, Sha256};
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal};
 
@@ -66,7 +67,8 @@ impl SlotHolder {
                  the same name and topic.prefix as the active instance",
                 row.get(0).unwrap_or_default(),
                 connector.name
-            ))),
+            ))
+            .coded(LogCode::SlotShared)),
         }
     }
 }

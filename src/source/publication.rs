@@ -14,6 +14,7 @@ use super::preflight::{RouteTable, coverage_at_start};
 use super::replica_identity::set_identities;
 use super::restrictions::{LastListing, Loss};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{Autocreate, InvalidOp};
 use crate::postgres::{Session, identifier, qualified};
@@ -78,7 +79,8 @@ async fn create_publication(
         return Err(Failure::config(format!(
             "publication \"{name}\" does not exist and publication.autocreate.mode is \
              disabled; run: {statement}"
-        )));
+        ))
+        .coded(LogCode::PublicationMissing));
     }
     match session.run(&format!("run: {statement}"), &statement).await {
         Ok(()) => Ok(Some(statement)),
@@ -103,7 +105,8 @@ pub(super) fn verify_mode(connector: &SourceConnector, state: &Publication) -> R
             "publication \"{}\" is FOR ALL TABLES, so publication.autocreate.mode = filtered \
              cannot narrow it; drop it or use the mode disabled",
             connector.publication.name
-        )));
+        ))
+        .coded(LogCode::PublicationMismatch));
     }
     Ok(())
 }
@@ -163,7 +166,8 @@ pub(super) fn create_statement(
              {:?} matches table.include.list{hint}{}",
             connector.database.dbname,
             wait_advice(connector)
-        )));
+        ))
+        .coded(LogCode::TableMissing));
     }
     let has_tables = connector.publication.autocreate != Autocreate::NoTables;
     let (publish, further) = if connector.change_events.is_some() {

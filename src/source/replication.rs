@@ -6,6 +6,7 @@ use super::messages::MESSAGES_SINCE;
 use super::stream::Source;
 use super::streaming::{Protocol, ProtocolSwitch};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::{Database, SourceConnector};
 use crate::config::{Slot, TableFilter};
@@ -208,7 +209,8 @@ impl Replication {
             timeline.unwrap_or_default(),
             server.system_id,
             server.timeline
-        )))
+        ))
+        .coded(LogCode::PostgresWrongServer))
     }
 
     /// Where each timeline before `timeline` ended. Empty, with a warning, when the server has lost
@@ -320,7 +322,8 @@ pub(super) fn first(rows: &[TextRow], column: usize) -> Option<&str> {
 }
 
 fn warn_history_unknown(failure: Failure) -> Vec<(u32, Lsn)> {
-    tracing::warn!(
+    warn!(
+        LogCode::CheckNotRun,
         error = %failure,
         "cannot check whether the promoted server had every commit of its predecessor"
     );

@@ -5,12 +5,11 @@
 //! offset, because a partition may be detached while its changes wait. The offset keeps a lost root until it
 //! has passed those changes.
 
-use tracing::warn;
-
 use super::catalog::{Catalog, Description, Hints, Publication, Table, TableName, text_type};
 use super::row::{PgTypeKind, Relation, TableFacts};
 use super::stream_facts::StreamFacts;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::SourceConnector;
 use crate::config::{ColumnRules, Pattern, TableFilter};
 use crate::offset::{Own, Ownership};
@@ -231,6 +230,7 @@ impl RuleNames {
             let rule = self.rule(rules, column);
             if let Some(path) = rule.hidden_as.filter(|_| certain.hidden_as.is_none()) {
                 warn!(
+                    LogCode::TablePartitionUnknown,
                     "{} may have been a partition, so the rule for {path} applies to its waiting changes",
                     self.names[0]
                 );

@@ -15,6 +15,7 @@ use super::projection::Projection;
 use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::Pattern;
 use crate::config::internal::{Database, SourceConnector};
@@ -337,7 +338,8 @@ impl SnapshotReader {
         } else {
             Err(Failure::retriable(format!(
                 "{attempt}: the table was rewritten or truncated meanwhile, so rows may be hidden"
-            )))
+            ))
+            .coded(LogCode::SnapshotTableChanged))
         }
     }
 
@@ -505,7 +507,8 @@ pub(super) fn reject_row_security(tables: &[Table], user: &str) -> Result<(), Fa
          USING (true); streaming is not affected, so snapshot.mode=no_data needs neither",
         labels.join(", "),
         first.qualified()
-    )))
+    ))
+    .coded(LogCode::RowSecurityHidesRows))
 }
 
 /// The tables to read, each with its statement.

@@ -12,12 +12,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tracing::warn;
 
 use super::pgoutput::TypeName;
 use super::row::Relation;
 use super::server::synchronous;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::postgres::Session;
 
 const ATTEMPT: &str = "check whether a commit is visible";
@@ -109,6 +109,7 @@ impl StreamFacts {
             .insert(relation.oid, relation.clone());
         if earlier.is_none() {
             warn!(
+                LogCode::ReplicaAwaited,
                 xid,
                 "a transaction that alters {}.{} is not visible in the catalog yet, because its commit \
                  waits for a synchronous standby; its changes are described from the WAL: columns are \

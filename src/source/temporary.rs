@@ -13,6 +13,7 @@ use super::{
     Server, Source, StartOptions, publication_problems,
 };
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::Slot;
 use crate::config::internal::SourceConnector;
@@ -58,7 +59,8 @@ impl SpillWatch {
         let spilled = self.session.number("read the slot's statistics", &sql);
         let bytes: u64 = spilled.await.unwrap_or(0);
         if bytes > 0 {
-            tracing::warn!(
+            warn!(
+                LogCode::SlotSpills,
                 slot = self.slot,
                 bytes,
                 "the temporary slot spills a large transaction to pg_replslot on the server's disk, \
@@ -227,14 +229,17 @@ async fn require_stream(
         return Err(Failure::config(format!(
             "publication {name:?} does not exist, and this command creates none; check \
              publication.name, or create it for {tables}"
-        )));
+        ))
+        .coded(LogCode::PublicationMissing));
     }
     if let Some(problem) = publication_problems(session, connector, routing, listing).await? {
-        return Err(Failure::config(problem));
+        return Err(Failure::config(problem).coded(LogCode::TableNotPublished));
     }
     // Our confirmations would release commits that no replica has.
     if Server::new(session).would_be_synchronous_standby().await? {
-        return Err(Failure::config(SYNCHRONOUS_STANDBY).within("read a temporary slot"));
+        return Err(Failure::config(SYNCHRONOUS_STANDBY)
+            .coded(LogCode::SynchronousStandbyMatched)
+            .within("read a temporary slot"));
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use tracing::{Instrument, info_span};
 use crate::admin::dlq::Monitor;
 use crate::common::control::{Control, SlotPermits};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, error};
 pub use crate::common::state::RunState;
 pub use crate::compat::types::Assignment;
 use crate::config::Worker;
@@ -359,7 +360,10 @@ impl Runner {
             .spawn(work);
         self.thread = Some(Running { stop, ended });
         if let Err(error) = spawned {
-            tracing::error!("start the thread of connector {name:?}: {error}");
+            error!(
+                LogCode::InternalError,
+                "start the thread of connector {name:?}: {error}"
+            );
         }
         self.tell_at_work();
     }

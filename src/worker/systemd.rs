@@ -13,6 +13,7 @@ use std::{env, io, process};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use crate::common::log::{LogCode, warn};
 use crate::observability::{Health, Observability, summary};
 
 /// How often the line on the state is looked at, unless the watchdog wants to hear of us more often.
@@ -37,7 +38,10 @@ pub(crate) fn attend(observability: Observability, stop: CancellationToken) {
             let state = move || summary(&observability);
             tokio::spawn(Reports { socket, watchdog }.go_on(alive, state, stop));
         }
-        Err(error) => tracing::warn!("reach the service manager at NOTIFY_SOCKET: {error}"),
+        Err(error) => warn!(
+            LogCode::SystemdUnreachable,
+            "reach the service manager at NOTIFY_SOCKET: {error}"
+        ),
     }
 }
 

@@ -11,9 +11,10 @@ use rdkafka::Message as _;
 use rdkafka::message::BorrowedMessage;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::{Connector, Definition};
 use crate::config::{DeadLetters, Worker};
 use crate::deadletter::{Action, LOSS_REMEDY, Ledger, Log};
@@ -186,13 +187,15 @@ impl Counter {
         let scanned = scanned?;
         let is_scanned = |name: &String| scanned.iter().any(|one| one.topic == *name);
         if let Some(name) = intact.iter().find(|name| !is_scanned(name)) {
-            return Err(Failure::retriable(format!(
-                "topic {name:?} has disappeared"
-            )));
+            return Err(
+                Failure::retriable(format!("topic {name:?} has disappeared"))
+                    .coded(LogCode::TopicMissing),
+            );
         }
         let lost = seen.lost(topic, &scanned);
         if lost > 0 {
             warn!(
+                LogCode::DeadLettersLost,
                 topic,
                 "{lost} pending dead-letter {} lost: the topic was deleted, or retention or a \
                  truncation removed records. {LOSS_REMEDY}",

@@ -5,9 +5,9 @@
 use std::collections::HashMap;
 
 use sha2::{Digest as _, Sha256};
-use tracing::warn;
 
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::record::Record;
 use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
@@ -76,6 +76,7 @@ impl Repeats {
         }
         if is_sent {
             warn!(
+                LogCode::ReplayMayDuplicate,
                 event_id = id,
                 "replaying an event whose row is no longer unsent; Kafka may now have it twice"
             );

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::ListFormat;
 use crate::common::error::Failure;
+use crate::common::log::error;
 use crate::config::internal::{Config, Connector};
 use crate::reconcile::{ReconcileRequest, json, run_once};
 
@@ -49,7 +50,10 @@ pub(crate) async fn reconcile(
                 }
             }
             Err(failure) if failed.is_none() => failed = Some(failure.within(connector.name())),
-            Err(failure) => tracing::error!("{}", failure.within(connector.name())),
+            Err(failure) => {
+                let failure = failure.within(connector.name());
+                error!(failure.code(), "{failure}");
+            }
         }
     }
     failed.map_or(Ok(code), Err)

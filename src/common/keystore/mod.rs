@@ -11,6 +11,7 @@ pub use formats::{certificates, identity, private_key};
 pub(crate) use formats::{certificates_to_pem, key_to_pem};
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 
 /// The properties that supply the CA certificates, and those that supply the private key.
 pub(crate) const TRUST_SOURCES: [&str; 2] = ["truststore.location", "truststore.certificates"];
@@ -156,7 +157,8 @@ impl Stores {
             _ => Err(Failure::config(format!(
                 "{0}{key_name} and {0}{chain_name} must be set together",
                 self.prefix
-            ))),
+            ))
+            .coded(LogCode::KeyStoreInvalid)),
         }
     }
 
@@ -168,7 +170,9 @@ impl Stores {
 
     fn require_single(&self, sources: &[&str]) -> Result<(), Failure> {
         let conflict = conflict(&self.prefix, sources, |name| self.get(name).is_some());
-        conflict.map_or(Ok(()), |text| Err(Failure::config(text)))
+        conflict.map_or(Ok(()), |text| {
+            Err(Failure::config(text).coded(LogCode::KeyStoreInvalid))
+        })
     }
 
     fn get(&self, name: &str) -> Option<&str> {
@@ -186,8 +190,11 @@ impl Stores {
         };
         let prefix = &self.prefix;
         // During a renewal a file may be missing or half written.
-        let failure =
-            |text: String| Failure::config(format!("{prefix}{name}{text}")).about_access();
+        let failure = |text: String| {
+            Failure::config(format!("{prefix}{name}{text}"))
+                .coded(LogCode::KeyStoreInvalid)
+                .about_access()
+        };
         let (file, bytes) = if name.ends_with(".location") {
             (format!(" {value}"), crate::common::file::read(value))
         } else if APICURIO_PEM.contains(&name) && !value.contains("-----BEGIN ") {

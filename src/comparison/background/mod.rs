@@ -36,12 +36,12 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::warn;
 
 use super::fingerprints::Fingerprint;
 use super::id_header;
 use super::topics::Topics;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::SourceConnector;
 use crate::offset::{ComparedEvents, HorizonTracker, Verified};
 use crate::postgres::Session;
@@ -241,11 +241,15 @@ impl Verification {
             let settings = follower.settings(topic);
             settings.is_some_and(|settings| settings.cleanup_policy.is_none())
         };
-        let unreadable = follower.unreadable().map(|topic| (topic, UNREADABLE));
+        let unreadable = follower
+            .unreadable()
+            .map(|topic| (topic, LogCode::KafkaAclMissing, UNREADABLE));
         let undescribed = follower.existing().filter(is_undescribed);
-        for (topic, text) in unreadable.chain(undescribed.map(|topic| (topic, UNDESCRIBED))) {
+        let undescribed =
+            undescribed.map(|topic| (topic, LogCode::TopicSettingsUnknown, UNDESCRIBED));
+        for (topic, code, text) in unreadable.chain(undescribed) {
             if searched.needed.contains_key(topic) && self.warned.insert((topic.clone(), text)) {
-                warn!(topic, "{text}");
+                warn!(code, topic, "{text}");
             }
         }
     }

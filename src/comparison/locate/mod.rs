@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use rdkafka::Message as _;
 use rdkafka::message::{Headers as _, OwnedMessage};
-use tracing::warn;
 
 use super::absent::find_absent;
 use super::decision::{Rules, TableRules};
@@ -17,6 +16,7 @@ use super::rows::Row;
 use super::{Comparison, SCAN_MARGIN_MS, State, letters};
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
+use crate::common::log::{LogCode, warn};
 use crate::config::Topics as Subscription;
 use crate::offset::Horizon;
 use crate::source::Condition;
@@ -223,7 +223,12 @@ impl<'a> Locator<'a> {
             {
                 Ok(()) => topics.push(topic),
                 Err(failure) if failure.class() == Class::Config => {
-                    warn!(topic, error = %failure, "a topic was not searched");
+                    warn!(
+                        LogCode::CheckNotRun,
+                        topic,
+                        error = %failure,
+                        "a topic was not searched"
+                    );
                 }
                 Err(failure) => return Err(failure),
             }

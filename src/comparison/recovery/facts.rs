@@ -5,6 +5,7 @@
 //! stored offset. `check` never occupies the slot.
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
@@ -219,7 +220,8 @@ impl Facts {
             "the server is a standby at {}, and {lacks}; waiting until it is promoted or \
              database.hostname leads to the primary",
             self.server.wal_position
-        )))
+        ))
+        .coded(LogCode::PostgresWrongServer))
     }
 }
 

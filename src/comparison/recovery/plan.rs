@@ -1,6 +1,7 @@
 //! Decides whether a start begins with a recovery, and of which kind.
 
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
 use crate::comparison::Comparison;
 use crate::comparison::recovery::gap::lacks_transactions;
@@ -61,7 +62,8 @@ impl Recovery {
         let (gap, slot) = facts.gap(policy)?;
         let mut recovery = Self::new(facts, slot, command.unwrap_or_default());
         if has_unfinished_snapshot(facts) {
-            tracing::warn!(
+            warn!(
+                LogCode::SnapshotRepeated,
                 "the snapshot has not finished; its remaining rows are selected by mark.unsent.condition, \
                  whatever snapshot.select.statement.overrides says"
             );
@@ -93,7 +95,8 @@ impl Recovery {
                     (None, Decision::Stop(_)) => Err(Failure::gap(format!(
                         "{}; only \"walpost recover\" {limit}, not offset.gap.strategy=recover",
                         recovery.reason
-                    ))),
+                    ))
+                    .coded(gap.code())),
                     (None, _) => Ok(None),
                 }
             }
@@ -249,5 +252,5 @@ fn verify_recoverable(
     } else {
         return Ok(());
     };
-    Err(Failure::config(format!("cannot recover: {problem}")))
+    Err(Failure::config(format!("cannot recover: {problem}")).coded(LogCode::RecoveryRejected))
 }

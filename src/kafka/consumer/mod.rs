@@ -18,6 +18,7 @@ pub(crate) use single_topic::{EndOffsets, IfMissing, ReadEnd, read_topic, read_t
 
 use super::{LoggingContext, Settings, classify, describe, failed, failed_with};
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 
 /// Properties of a consumer with manually assigned partitions. They override the user's.
 const READER_SETTINGS: [(&str, &str); 7] = [
@@ -67,8 +68,11 @@ pub(super) fn read_failure(attempt: &str, code: Code) -> Failure {
         Code::TopicAuthorizationFailed => Failure::retriable(format!(
             "{text}; grant the client's principal READ on the topic"
         ))
+        .coded(LogCode::KafkaAclMissing)
         .about_rights(),
-        Code::UnknownTopicOrPartition | Code::UnknownPartition => Failure::retriable(text),
+        Code::UnknownTopicOrPartition | Code::UnknownPartition => {
+            Failure::retriable(text).coded(LogCode::TopicMissing)
+        }
         Code::InvalidTopic => Failure::config(text),
         _ => failed_with(attempt, code),
     }

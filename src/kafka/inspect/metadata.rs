@@ -16,6 +16,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::foreign::{
     ANY_TOPIC, TopicDescription, describe_topics, describe_topics_with_acls,
 };
+use crate::common::log::LogCode;
 use crate::kafka::{
     ClientErrors, RebootstrapContext, advertised, code_of, describe, rebootstrap_if_lost,
     unreachable,
@@ -141,7 +142,8 @@ impl Inspector {
         match unreachable.len() {
             0 => Ok(None),
             count if count < brokers => Ok(Some(format!("a broker is unreachable; {hint}"))),
-            _ => Err(Failure::retriable(format!("connect to Kafka: {hint}"))),
+            _ => Err(Failure::retriable(format!("connect to Kafka: {hint}"))
+                .coded(LogCode::KafkaUnreachable)),
         }
     }
 
@@ -227,7 +229,8 @@ fn lookup_failure(topic: &str, error: &RequestError) -> Failure {
     match error.code {
         Code::LeaderNotAvailable => Failure::retriable(format!(
             "wait for topic {topic:?}: not every partition has a leader"
-        )),
+        ))
+        .coded(LogCode::KafkaPartitionUnavailable),
         _ => error.failure(&format!("look up topic {topic:?}")),
     }
 }

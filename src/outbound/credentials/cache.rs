@@ -8,6 +8,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::task::{JoinError, JoinHandle};
 
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 
 /// Failures are cached too, so that many connectors do not flood an issuer that is struggling.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,7 +75,10 @@ impl<T> Entry<T> {
             (Ok(lease), _) => (Ok(lease.value), lease.renew_after, lease.expires_at),
             (Err(failure), Some(previous)) if previous.is_useful() => {
                 if !previous.renewal_failed {
-                    tracing::warn!("{failure}; retrying while the current credentials are valid");
+                    warn!(
+                        LogCode::CredentialsUnavailable,
+                        "{failure}; retrying while the current credentials are valid"
+                    );
                 }
                 (previous.outcome, RETRY_INTERVAL, previous.expires_at)
             }
@@ -165,8 +169,10 @@ impl<K: Ord, T: Clone + Send + 'static> Cache<K, T> {
             .unwrap_or_else(Err)
             .map_err(|_| Failure::internal("a request for credentials panicked"))?
             .map_err(|(class, text)| match class {
-                Class::Config => Failure::config(text).about_access(),
-                _ => Failure::new(class, text),
+                Class::Config => Failure::config(text)
+                    .coded(LogCode::CredentialsUnavailable)
+                    .about_access(),
+                _ => Failure::new(class, text).coded(LogCode::CredentialsUnavailable),
             })
     }
 

@@ -10,6 +10,7 @@ use super::aws::secrets;
 use super::cache::{Cache, Lease};
 use super::kubernetes;
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::config::Secret;
 use crate::config::internal::Definition;
 use crate::config::remote::{Reference, Resource, Service};
@@ -55,9 +56,14 @@ pub(crate) async fn fetch(definition: &Definition) -> Result<(), Failure> {
     }
     let was_current = known.update(values, kept.is_none());
     if let Some(text) = kept.filter(|_| was_current) {
-        tracing::warn!("{text}; keeping the last values of the config provider");
+        warn!(
+            LogCode::ConfigProviderUnavailable,
+            "{text}; keeping the last values of the config provider"
+        );
     }
-    outage.map_or(Ok(()), |text| Err(Failure::retriable(text)))
+    outage.map_or(Ok(()), |text| {
+        Err(Failure::retriable(text).coded(LogCode::ConfigProviderUnavailable))
+    })
 }
 
 async fn request(resource: Resource) -> Result<Lease<Option<Arc<Value>>>, Failure> {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::task::JoinHandle;
 
 use super::providers::{self, MAX_AGE};
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::{
     Config, Connector, Database, Definition, SinkConnector, SourceConnector,
 };
@@ -183,7 +184,10 @@ impl Resolved {
                 let texts: Vec<String> = problems.iter().map(ToString::to_string).collect();
                 let text = texts.join("; ");
                 if logged.as_ref() != Some(&text) {
-                    tracing::warn!("keeping the last valid credentials and addresses: {text}");
+                    warn!(
+                        LogCode::CredentialsUnavailable,
+                        "keeping the last valid credentials and addresses: {text}"
+                    );
                 }
                 self.problem = Some((text, Instant::now()));
             }
@@ -252,7 +256,8 @@ impl CredentialSource {
             return state;
         };
         if began.elapsed() > HUNG_AFTER && !std::mem::replace(&mut state.warned, true) {
-            tracing::warn!(
+            warn!(
+                LogCode::CredentialsUnavailable,
                 "keeping the last valid credentials and addresses: reading their files timed out"
             );
         }

@@ -27,6 +27,7 @@ use tower_service::Service as _;
 
 use crate::common::error::Failure;
 use crate::common::keystore::Identity;
+use crate::common::log::LogCode;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type Connection = SendRequest<Full<Bytes>>;
@@ -149,7 +150,8 @@ impl HttpClient {
                 "{attempt}: the response exceeds {max_response_bytes} bytes"
             ))),
             Ok(Err(error)) if tls::is_rejection(&*error) => {
-                let failure = Failure::config(format!("{attempt}: TLS handshake failed"));
+                let failure = Failure::config(format!("{attempt}: TLS handshake failed"))
+                    .coded(LogCode::HttpsHandshakeFailed);
                 Err(failure.about_access().caused_by(error))
             }
             Ok(Err(error)) => Err(Failure::retriable(attempt).caused_by(error)),

@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 
 use super::{BoxError, HttpOptions};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::tls::{self, TlsStream};
 
 /// Loaded at the first handshake that needs them; most processes have none.
@@ -36,6 +37,7 @@ impl Connector {
         if let Some(identity) = &options.identity {
             tls::set_identity(&mut builder, identity).map_err(|error| {
                 Failure::config("invalid client certificate or key")
+                    .coded(LogCode::KeyStoreInvalid)
                     .about_access()
                     .caused_by(error)
             })?;

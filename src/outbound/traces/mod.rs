@@ -27,11 +27,13 @@ use opentelemetry_sdk::resource::{EnvResourceDetector, TelemetryResourceDetector
 use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider};
 use rdkafka::Message;
 use rdkafka::message::Headers;
-use tracing::{info, warn};
+use tracing::info;
 
 use collector::Collector;
 pub(crate) use queue::Counts;
 use queue::Queue;
+
+use crate::common::log::{LogCode, warn};
 
 /// The header with the context that a span continues.
 pub(crate) const PARENT: &str = "traceparent";
@@ -62,7 +64,7 @@ pub fn start() {
             // The process starts once.
             let _ = EXPORT.set(export);
         }
-        Err(problem) => warn!("tracing is disabled: {problem}"),
+        Err(problem) => warn!(LogCode::TraceExportFailed, "tracing is disabled: {problem}"),
     }
 }
 

@@ -11,10 +11,11 @@ use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, OTEL_BSP_MAX_QUEUE_SIZE,
     OTEL_BSP_MAX_QUEUE_SIZE_DEFAULT, Span, SpanData, SpanExporter, SpanProcessor,
 };
-use tracing::{info, warn};
+use tracing::info;
 
 use super::Environment;
 use super::collector::Collector;
+use crate::common::log::{LogCode, warn};
 
 /// How many spans have left, and how many were lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,6 +132,7 @@ impl SpanExporter for Counting {
         spans.waiting.fetch_sub(number, Ordering::Relaxed);
         match (arrived, spans.stuck.swap(!arrived, Ordering::Relaxed)) {
             (false, false) => warn!(
+                LogCode::TraceExportFailed,
                 "{}; events are still delivered, and spans are dropped until the collector accepts them",
                 self.collector.trouble()
             ),

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::{Dispatcher, Urgency};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::producer::retention::TIMELY_MS;
 use crate::producer::watch::{LookupResult, UnassignedRecords};
 
@@ -122,7 +123,9 @@ impl Dispatcher {
             self.deleted_in_flight.push(name.to_owned());
         }
         let attempt = format!("produce to topic {name:?}");
-        self.fail(Failure::reread(attempt, "it was deleted or recreated"));
+        self.fail(
+            Failure::reread(attempt, "it was deleted or recreated").coded(LogCode::TopicMissing),
+        );
     }
 
     /// Records how long records have waited, and fails the producer if it has stalled.
@@ -149,7 +152,8 @@ impl Dispatcher {
                 "produce to topic {topic:?}: no acknowledgement for {} s{}; trying new Kafka clients",
                 since.elapsed().as_secs(),
                 self.pool.client(0).errors().message_suffix()
-            )));
+            ))
+            .coded(LogCode::DeliveryStalled));
         }
     }
 

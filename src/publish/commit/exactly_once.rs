@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::time::Instant;
-use tracing::warn;
 
 use super::schedule::CommitSchedule;
 use super::{Committer, Position, Write};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config;
 use crate::offset::{OffsetStore, Partial, Stored};
@@ -148,6 +148,7 @@ impl Committer for ExactlyOnce {
             None => {
                 if self.schedule.is_first() {
                     warn!(
+                        LogCode::SnapshotCommittedInParts,
                         "the existing rows do not fit into one kafka transaction and are committed \
                          in parts: if the snapshot is interrupted, they are redelivered; raise \
                          transaction.max.records and producer.override.transaction.timeout.ms to \

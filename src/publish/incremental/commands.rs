@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::queue::wholly_requested;
 use super::{Active, Asked, IncrementalSnapshots};
 use crate::common::error::Failure;
+use crate::common::log::warn;
 use crate::observability::{ConcernKind, SnapshotPhase};
 use crate::records::delete_refusal;
 use crate::source::incremental::{
@@ -230,8 +231,8 @@ impl IncrementalSnapshots {
         if before.as_ref() != Some(&cause) {
             if failure.is_about_access() {
                 warn!(
-                    "the incremental snapshot of {} is waiting: {cause}",
-                    job.table
+                    failure.code(),
+                    "the incremental snapshot of {} is waiting: {cause}", job.table
                 );
             } else {
                 info!(

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use tracing::{info, warn};
+use tracing::info;
 
 use super::{IncrementalSnapshots, Uncommitted};
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotRequest;
 use crate::observability::SnapshotPhase;
@@ -216,6 +217,7 @@ impl IncrementalSnapshots {
         match request {
             Ok(request) => self.uncommitted.signals.extend(request),
             Err(cause) => warn!(
+                LogCode::SignalIgnored,
                 "ignoring the signal {:.100}: {cause}",
                 id.unwrap_or_default()
             ),

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
@@ -164,6 +164,7 @@ impl Known {
         }
         for (table, column) in filled {
             warn!(
+                LogCode::RowsChangedWithoutEvents,
                 "column {column} was added to {table} with a default, which changes the existing rows \
                  without change events, so their records lack the value; to publish them again, run \
                  \"walpost snapshot\" for the table"

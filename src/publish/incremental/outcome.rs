@@ -1,7 +1,6 @@
 //! What a request has done, for the client that has sent it or for the log.
 
-use tracing::warn;
-
+use crate::common::log::{LogCode, warn};
 use crate::observability::SnapshotReceipt;
 
 const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
@@ -48,12 +47,21 @@ impl Outcome {
     pub(super) fn log_for_signal(&self) {
         for refusal in &self.refusals {
             match refusal {
-                Refusal::Outbox(table) => warn!("a signal starts no snapshot of {table}: {OUTBOX}"),
+                Refusal::Outbox(table) => warn!(
+                    LogCode::SignalIgnored,
+                    "a signal starts no snapshot of {table}: {OUTBOX}"
+                ),
                 Refusal::Withheld(table) => {
-                    warn!("a signal starts no snapshot of {table}: {WITHHELD}")
+                    warn!(
+                        LogCode::SignalIgnored,
+                        "a signal starts no snapshot of {table}: {WITHHELD}"
+                    )
                 }
                 Refusal::Failed { .. } => {}
-                Refusal::Unmatched(text) => warn!("ignoring {text:?} in a signal: {NO_MATCH}"),
+                Refusal::Unmatched(text) => warn!(
+                    LogCode::SignalIgnored,
+                    "ignoring {text:?} in a signal: {NO_MATCH}"
+                ),
             }
         }
     }

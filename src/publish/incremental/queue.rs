@@ -6,10 +6,11 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::known::{Known, exclusion, loss_of};
 use super::outcome::{Outcome, Refusal};
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::redact::redact;
 use crate::config::SnapshotRequest;
@@ -75,6 +76,7 @@ pub(super) fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
     let decoded = serde_json::from_str(text?).ok();
     if decoded.is_none() {
         warn!(
+            LogCode::OffsetInvalid,
             "the offset has an invalid state of incremental snapshots; request unfinished ones again"
         );
     }
@@ -206,6 +208,7 @@ impl Queue {
             };
             if let Some(property) = excluded_by {
                 warn!(
+                    LogCode::TablePublishedLate,
                     "{} is newly selected or published, or has a newly attached partition, so rows may be \
                      missing from Kafka; {property} rules out an automatic snapshot, \"walpost snapshot\" takes one",
                     table.label
@@ -370,6 +373,7 @@ impl Queue {
         };
         if let Some(cause) = cause {
             warn!(
+                LogCode::IncrementalSnapshotFailed,
                 "the incremental snapshot of {} has failed, so rows may be missing from Kafka: {cause}",
                 job.table
             );

@@ -9,11 +9,12 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tracing::{Instrument as _, debug, error, warn};
+use tracing::{Instrument as _, debug};
 
 use super::LossCauses;
 use crate::common::background;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, error, warn};
 use crate::comparison::{Finished, LOG_LOST, Request, Verification, explain_unverified};
 use crate::config::internal::SourceConnector;
 use crate::observability::{Proof, Telemetry, Unproven};
@@ -108,7 +109,7 @@ impl Verifier {
         match background::spawn("verify", async move || self.run().await) {
             Ok(_thread) => std::future::pending().await,
             Err(failure) => {
-                warn!(error = %failure, "cannot verify delivery");
+                warn!(LogCode::VerificationFailed, error = %failure, "cannot verify delivery");
                 telemetry.verified(Err(&failure.to_string()));
                 causes.failed(std::time::Instant::now(), &failure);
             }
@@ -192,7 +193,7 @@ impl Verifier {
                 self.telemetry.verified(Err(&text));
                 self.causes.failed(began, &failure);
                 if state.logged.replace(Err(text.clone())) != Some(Err(text)) {
-                    warn!(error = %failure, "cannot verify delivery");
+                    warn!(LogCode::VerificationFailed, error = %failure, "cannot verify delivery");
                 }
             }
             Ok(Some(run)) => {
@@ -232,6 +233,7 @@ impl Verifier {
         }
         match verification.missing_ids().first() {
             Some(example) => error!(
+                LogCode::EventsMissing,
                 missing,
                 example,
                 "events are missing from Kafka; \"walpost verify --all --repair\" publishes them"

@@ -4,13 +4,13 @@
 //! A row that the broker rejects cannot be skipped, because the rows of a `COPY` share an LSN and have no id.
 
 use smallvec::SmallVec;
-use tracing::warn;
 
 use super::held::HeldPart;
 use super::poison::report_skipped;
 use super::sender::PreparedTopic;
 use super::{EventSource, Pipeline, resume_point_after};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::record::{Now, Origin, TableIndex};
 use crate::postgres::Session;
 use crate::records::{Item, Op, omission_warnings};
@@ -40,6 +40,7 @@ impl Pipeline {
             && before != now
         {
             warn!(
+                LogCode::KeyChanged,
                 "the key columns of {}.{} have changed from ({}) to ({}); records with the old key stay in \
                  the topic, and no later delete removes them",
                 relation.schema,
@@ -64,6 +65,7 @@ impl Pipeline {
             let lookup = async { Ok(toast_remedy(session, connector, oid).await.ok().flatten()) };
             if let Some(remedy) = events.with_keepalive(lookup).await? {
                 warn!(
+                    LogCode::ToastValueOmitted,
                     "updates of {table} omit unchanged TOAST values whose type has no placeholder; for later \
                      updates, {remedy}"
                 );
@@ -73,8 +75,8 @@ impl Pipeline {
     }
 
     pub(super) fn warn_of_omissions(&self, relation: &Relation, table: &ResolvedTable) {
-        for text in omission_warnings(self.record_builder.connector(), relation, table) {
-            self.table_log.warn_once(&text);
+        for (code, text) in omission_warnings(self.record_builder.connector(), relation, table) {
+            self.table_log.warn_once(code, &text);
         }
     }
 

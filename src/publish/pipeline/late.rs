@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 
-use tracing::{info, warn};
+use tracing::info;
 
+use crate::common::log::{LogCode, warn};
 use crate::observability::Telemetry;
 use crate::producer::Lateness;
 
@@ -32,6 +33,7 @@ impl LateRecords {
             );
         } else {
             warn!(
+                LogCode::EventsNearRetention,
                 topic,
                 "events are older than half of the topic's retention.ms by their timestamp column, so \
                  Kafka may delete them before they are consumed; raise retention.ms, or set \

@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 
 use tokio::time::Instant;
-use tracing::error;
 
 use super::sender::Sender;
 use super::{Pipeline, wall_clock_ms};
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, error};
 use crate::common::lsn::Lsn;
 use crate::common::record::{Now, Origin, Record, TableIndex};
 use crate::deadletter::{Audit, Letter};
@@ -199,5 +199,5 @@ fn enqueue_internal(
 pub(super) fn report_skipped(telemetry: &Telemetry, why: &impl std::fmt::Display) {
     telemetry.error(Class::Poison);
     telemetry.dropped("poison", 1);
-    error!(error = %why, "skipping an event (errors.tolerance=all)");
+    error!(LogCode::EventDropped, error = %why, "skipping an event (errors.tolerance=all)");
 }

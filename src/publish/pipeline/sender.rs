@@ -1,9 +1,8 @@
 //! Passes records to the producer, and reports what becomes of them.
 
-use tracing::warn;
-
 use super::late::LateRecords;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::record::{Now, Origin, Record};
 use crate::observability::{Queue, Telemetry, Trouble};
 use crate::producer::Producer;
@@ -183,6 +182,7 @@ impl Sender {
         for (topic, records) in anomalies.unconfirmed {
             self.telemetry.unconfirmed(records);
             warn!(
+                LogCode::DeliveryUnconfirmed,
                 topic,
                 records,
                 "a record was not acknowledged with an offset; it will be sent again and may be a \
@@ -192,6 +192,7 @@ impl Sender {
         for topic in anomalies.reordered {
             self.telemetry.possible_reordering();
             warn!(
+                LogCode::RecordsOutOfOrder,
                 topic,
                 "records may be out of order: while requests were in flight, the topic was deleted or \
                  the broker lost the producer's sequence numbers"

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::{EventSource, Pipeline};
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::source::ReplicationSlot;
@@ -62,7 +63,8 @@ impl SlotGuard {
                         let slot = &self.slot;
                         return Err(Failure::retriable(format!(
                             "stream from slot {slot:?}: this process no longer holds the slot"
-                        )));
+                        ))
+                        .coded(LogCode::SlotInUse));
                     }
                 }
                 Exclusion::Reconnect => return Ok(()),

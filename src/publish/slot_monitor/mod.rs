@@ -13,9 +13,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::SourceConnector;
 use crate::observability::{SAMPLE_INTERVAL, ServerHealth, Telemetry, Trouble};
 use crate::outbound::credentials::CredentialSource;
@@ -276,12 +277,12 @@ impl SlotMonitor {
             .as_ref()
             .filter(|_| standby_wait != self.standby_wait)
         {
-            warn!("{text}");
+            warn!(LogCode::ReplicaAwaited, "{text}");
         }
         self.standby_wait.clone_from(&standby_wait);
         self.telemetry.standby_wait(standby_wait);
         if synchronous && !self.synchronous {
-            warn!("{SYNCHRONOUS_STANDBY}");
+            warn!(LogCode::SynchronousStandbyMatched, "{SYNCHRONOUS_STANDBY}");
         }
         self.synchronous = synchronous;
         self.telemetry.synchronous_standby(synchronous);
@@ -320,8 +321,13 @@ impl SlotMonitor {
         }));
         self.telemetry
             .trouble(Trouble::Slot, assessment.unready.clone());
+        let code = match slot.and_then(|slot| slot.wal_status.as_deref()) {
+            Some("lost") => LogCode::SlotInvalidated,
+            Some("unreserved") => LogCode::SlotAtRisk,
+            _ => LogCode::SlotRetainsWal,
+        };
         match &assessment.warning {
-            Some((kind, text)) => self.warn_if_new(kind, text),
+            Some((kind, text)) => self.warn_if_new(code, kind, text),
             None => self.last_warning = None,
         }
         assessment
@@ -340,15 +346,15 @@ impl SlotMonitor {
         let stream = attempt.walsender_pid;
         let is_repeated = std::mem::replace(&mut self.failed_beside, stream) == stream;
         if stream.is_some() && is_repeated && !failure.is_server_stopping() {
-            self.warn_if_new("blind", &failure.to_string());
+            self.warn_if_new(failure.code(), "blind", &failure.to_string());
         } else {
             debug!(error = %failure, "cannot query the slot");
         }
     }
 
-    fn warn_if_new(&mut self, kind: &'static str, text: &str) {
+    fn warn_if_new(&mut self, code: LogCode, kind: &'static str, text: &str) {
         if self.last_warning != Some(kind) {
-            warn!("{text}");
+            warn!(code, "{text}");
             self.last_warning = Some(kind);
         }
     }
@@ -377,4 +383,5 @@ fn slot_dropped_failure(name: &str, reason: &str, last: &ServerSample) -> Failur
          offset.gap.strategy=recover; otherwise publish every row again with snapshot.mode=when_needed, or continue without these rows with \"walpost offsets reset\" and \
          snapshot.mode=no_data"
     ))
+    .coded(LogCode::SlotDropped)
 }

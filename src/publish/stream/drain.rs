@@ -1,10 +1,11 @@
 //! Ends a stream: reads to a transaction boundary, and stores and confirms what Kafka has.
 
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tracing::{info, warn};
+use tracing::info;
 
 use super::RunningStream;
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::observability::State;
 use crate::publish::forced_commits::Aborted;
 use crate::source::ReplicationSlot;
@@ -59,9 +60,13 @@ impl RunningStream<'_> {
         self.pipeline.sender.abort().await;
         flushed?;
         if self.reader.source.in_transaction() {
-            warn!("stopped inside a transaction, its events will be redelivered");
+            warn!(
+                LogCode::ShutdownIncomplete,
+                "stopped inside a transaction, its events will be redelivered"
+            );
         } else if left > 0 {
             warn!(
+                LogCode::ShutdownIncomplete,
                 events = left,
                 "stopped before kafka acknowledged all events; the rest will be redelivered"
             );
@@ -71,6 +76,7 @@ impl RunningStream<'_> {
             let slot = &self.context.connector.slot.name;
             ReplicationSlot::new(&self.session, slot).drop().await?;
             warn!(
+                LogCode::SlotDropOnStop,
                 slot,
                 "dropped the slot (slot.drop.on.stop); rows written from now on are not streamed"
             );

@@ -18,6 +18,7 @@ use super::slot_reader::SlotReader;
 use super::timer::Timer;
 use crate::common::control::SlotPermit;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::observability::State;
 use crate::outbound::credentials;
@@ -84,7 +85,10 @@ impl RunningStream<'_> {
                 changed = self.observers.changed() => changed?,
                 _ = credential_checks.tick(), if waits => self.reconnect_if_credentials_changed(),
                 admitted = self.heartbeat.admit_next(), if beats => admitted?,
-                () = &mut server_stopping => return Err(Failure::retriable("the server is shutting down")),
+                () = &mut server_stopping => {
+                    let failure = Failure::retriable("the server is shutting down");
+                    return Err(failure.coded(LogCode::PostgresUnreachable));
+                }
                 input = IncrementalSnapshots::next_input(&mut self.snapshots), if has_snapshots => {
                     if let (Some(snapshots), Some(at)) = (&mut self.snapshots, self.pipeline.resume_lsn()) {
                         snapshots.on_input(input, at)?;

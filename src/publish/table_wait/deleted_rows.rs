@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::observability::{ConcernKind, Telemetry};
 use crate::postgres::Session;
 use crate::publish::context::Context;
@@ -38,6 +39,7 @@ pub(in crate::publish) async fn report(
             TableWrites::Removals if is_outbox => ask_for_attention(&telemetry, &table),
             TableWrites::Removals | TableWrites::Rows => {
                 warn!(
+                    LogCode::TablePublishedLate,
                     "{} was in use before it was published; a snapshot delivers its rows, except any that \
                      were deleted by then",
                     table.label()

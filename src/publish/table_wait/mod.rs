@@ -16,6 +16,7 @@ use super::context::{Context, Learned};
 use super::startup::combine_failures;
 use super::table_findings::TableFindings;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::observability::Awaited;
@@ -61,7 +62,7 @@ pub(super) async fn verify_tables(
     connector: &SourceConnector,
 ) -> Result<(), Failure> {
     match table_problem(session, connector).await? {
-        Some(problem) => Err(Failure::retriable(problem)),
+        Some(problem) => Err(Failure::retriable(problem).coded(LogCode::TableMissing)),
         None => Ok(()),
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use serde_json::value::RawValue;
 
+use crate::common::log::{LogCode, warn};
 use crate::records::draft::{DraftHeader, Part};
 use crate::records::problem::RowProblem;
 use crate::records::schema::{Kind, Schema};
@@ -108,7 +109,8 @@ impl JsonHeaders {
 
     fn warn(&mut self, column: &str, header: String) {
         if !self.warned.contains(&header) {
-            tracing::warn!(
+            warn!(
+                LogCode::HeaderConflict,
                 column,
                 header,
                 "a member of the headers column is not published, because the record already has a \

@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 
 use rdkafka::message::{BorrowedMessage, Headers as _, Message, OwnedMessage};
 use tokio::time::timeout;
-use tracing::warn;
 
 use super::blocks::Aggregate;
 use super::dlq_writer::{DlqWriter, Origin};
@@ -25,6 +24,7 @@ use super::event::{Decoder, Event};
 use super::history::IdSuffix;
 use super::{inbox, store};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::DeadLetters;
 use crate::config::internal::SinkConnector;
 use crate::deadletter::{Action, Audit, FoundLetter, Ledger, LetterId, Log, Unlike};
@@ -146,7 +146,10 @@ async fn read_letters(
     let mut lost = lost_replays(sink, &replays.collect())
         .await
         .unwrap_or_else(|failure| {
-            warn!("replayed records were not compared with the inbox: {failure}");
+            warn!(
+                LogCode::CheckNotRun,
+                "replayed records were not compared with the inbox: {failure}"
+            );
             HashSet::new()
         });
     let (sender, found) = std::sync::mpsc::channel();
@@ -211,7 +214,10 @@ impl LostReplays {
             // An outage of the database does not hide what Kafka shows.
             _ if self.compared_at.is_some() => self.events.clone(),
             Ok(Err(failure)) => return Err(failure),
-            Err(_) => return Err(Failure::retriable("read the inbox: timed out")),
+            Err(_) => {
+                return Err(Failure::retriable("read the inbox: timed out")
+                    .coded(LogCode::PostgresUnreachable));
+            }
         };
         if events.is_empty() {
             self.count = 0;

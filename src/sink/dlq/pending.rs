@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::warn;
-
 use super::{Found, Selector, read_letters};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::DeadLetters;
 use crate::config::internal::SinkConnector;
 use crate::deadletter::{Action, LetterId, Log};
@@ -182,6 +181,7 @@ async fn release_settled(
                 continue;
             }
             None if !discarded.contains(id) => warn!(
+                LogCode::DeadLettersLost,
                 "the dead-letter topic has lost event \"{}\", which no longer blocks its key; resend \
                  it if it is needed, and keep retention.ms=-1 on the topic",
                 block.event

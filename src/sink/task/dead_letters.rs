@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use rdkafka::message::Message as _;
-use tracing::{error, warn};
 
 use super::Task;
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, error, warn};
 use crate::deadletter::Cause;
 use crate::sink::assignment::Record;
 use crate::sink::blocks::{self, Aggregate, Block};
@@ -149,7 +149,10 @@ impl Task {
         }
         telemetry.error(Class::Poison);
         if sink.errors.dead_letters.is_none() {
-            error!("{event}: {reason}; skipped (errors.tolerance=all)");
+            error!(
+                LogCode::EventDropped,
+                "{event}: {reason}; skipped (errors.tolerance=all)"
+            );
             telemetry.dropped("poison", 1);
             return Ok(None);
         }
@@ -176,6 +179,7 @@ impl Task {
         self.dlq_writer = Some(dlq_writer);
         for event in events {
             warn!(
+                LogCode::EventDeadLettered,
                 error = event.reason,
                 "{event} goes to the dead-letter topic"
             );

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::assignment::Assignment;
 use super::dlq_writer::DlqWriter;
@@ -24,6 +24,7 @@ use super::progress::Progress;
 use super::read_model::{Fenced, ReadModel};
 use super::{Context, resume, store};
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::kafka::is_refusal;
 use crate::observability::State;
 use crate::outbound::backoff::Backoff;
@@ -268,9 +269,9 @@ impl Task {
     }
 
     fn read_model(&self) -> Result<&ReadModel, Failure> {
-        self.read_model
-            .as_ref()
-            .ok_or_else(|| Failure::retriable("not connected to the database"))
+        self.read_model.as_ref().ok_or_else(|| {
+            Failure::retriable("not connected to the database").coded(LogCode::PostgresUnreachable)
+        })
     }
 
     /// Clears the reported error and resets the backoff after a success.
@@ -321,7 +322,7 @@ impl Task {
         let attempt = self.backoff.attempts();
         let error = failure.to_string();
         if self.backoff.is_news(&failure) {
-            warn!(%error, attempt, "interrupted, will try again");
+            warn!(failure.code(), %error, attempt, "interrupted, will try again");
         } else {
             debug!(%error, attempt, "interrupted again");
         }
@@ -383,7 +384,7 @@ impl Task {
             self.has_connected || self.block_on(ReadModel::open(&self.context.sink)).is_ok();
         let since = self.schema_error_since.get_or_insert_with(Instant::now);
         if has_worked && since.elapsed() < SCHEMA_GRACE {
-            Failure::retriable(failure.to_string())
+            Failure::retriable(failure.to_string()).coded_like(&failure)
         } else {
             failure
         }
@@ -419,7 +420,7 @@ impl Task {
 fn retry_if_throttled(failure: Failure, group: &Group) -> Failure {
     match group.recent_error() {
         Some(text) if failure.is_about_access() && is_refusal(&text) => {
-            Failure::retriable(format!("connect to Kafka: {text}"))
+            Failure::retriable(format!("connect to Kafka: {text}")).coded(LogCode::KafkaUnreachable)
         }
         _ => failure,
     }

@@ -5,10 +5,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::Task;
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::sink::assignment::Assignment;
 use crate::sink::position::{Commit, TopicId};
 use crate::sink::read_model::Fenced;
@@ -249,7 +250,11 @@ impl Task {
             Err(failure) if std::mem::replace(&mut self.is_commit_failing, true) => {
                 debug!("{failure}")
             }
-            Err(failure) => warn!(error = %failure, "offset commit failed and will be retried"),
+            Err(failure) => warn!(
+                LogCode::ConsumerCommitFailed,
+                error = %failure,
+                "offset commit failed and will be retried"
+            ),
         }
     }
 

@@ -2,10 +2,11 @@
 
 use std::sync::{MutexGuard, PoisonError};
 
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::Task;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::postgres::is_refusal;
 use crate::sink::event::Event;
 use crate::sink::mismatch::Mismatches;
@@ -16,7 +17,7 @@ impl Task {
         let mut mismatches = self.mismatches();
         if let Some(new) = mismatches.observe(events) {
             for warning in new {
-                warn!("{warning}");
+                warn!(LogCode::SinkRecordsMismatch, "{warning}");
             }
             self.context.telemetry.warnings(mismatches.current());
         }
@@ -36,7 +37,7 @@ impl Task {
         let mut mismatches = self.mismatches();
         if mismatches.durability != warning {
             if let Some(warning) = &warning {
-                warn!("{warning}");
+                warn!(LogCode::SinkTableUnlogged, "{warning}");
             }
             mismatches.durability = warning;
             self.context.telemetry.warnings(mismatches.current());

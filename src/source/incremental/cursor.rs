@@ -65,7 +65,7 @@ impl<'p> TableCursor<'p> {
                 }
                 // Any error of a chunk's statement has the class of a wrong condition.
                 Err(failure) if is_transient(&failure) && sqlstate(&failure) != Some(DENIED) => {
-                    return Err(Failure::retriable(failure.to_string()));
+                    return Err(Failure::retriable(failure.to_string()).coded_like(&failure));
                 }
                 read => break read?,
             }

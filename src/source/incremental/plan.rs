@@ -6,6 +6,7 @@ use super::order::ColumnOrder;
 use super::tables::{CapturedTable, Exposure, usable_key};
 use super::{Key, Range, Wanted, key_of};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::{Database, SourceConnector};
 use crate::postgres::row::{Cell, Column, OwnedTuple, Tuple};
 use crate::postgres::{Connection, Doing, Purpose, Session, identifier, literal};
@@ -302,7 +303,9 @@ fn verify_access(table: &Table, user: &str) -> Result<(), Failure> {
     if !table.may_select {
         let grant = table.grant_statements(user);
         return Err(
-            Failure::config(format!("the table cannot be read; run {grant}")).about_access(),
+            Failure::config(format!("the table cannot be read; run {grant}"))
+                .coded(LogCode::PostgresPrivilegeMissing)
+                .about_access(),
         );
     }
     reject_row_security(std::slice::from_ref(table), user).map_err(Failure::about_access)
@@ -324,7 +327,8 @@ async fn search_path(session: &Session, oid: u32, index: &str) -> Result<String,
     let statements = schemas.iter().map(|(schema, is_usable)| {
         let schema = identifier(schema);
         let text = format!("the key's operators need USAGE on schema {schema}");
-        is_usable.then_some(()).ok_or_else(|| Failure::config(text).about_access())?;
+        let denied = Failure::config(text).coded(LogCode::PostgresPrivilegeMissing);
+        is_usable.then_some(()).ok_or_else(|| denied.about_access())?;
         Ok(format!(
             "; SELECT set_config('search_path', concat_ws(', ', nullif(current_setting('search_path'), ''), {}), false)",
             literal(&schema)

@@ -17,12 +17,11 @@ use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use tracing::warn;
-
 use super::SnapshotProgress;
 use super::row::{Change, Event, Operation, Relation, TableFacts};
 use super::snapshot::{SnapshotReader, Step};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::FastMap;
 use crate::config::internal::Database;
@@ -342,7 +341,10 @@ impl OutboxReader {
         // Before the row is published, so that an interrupted run has warned too.
         let is_raised = |(code, _): &mut (&str, _)| doubt == Some(code.as_bytes());
         for (_, cause) in self.unreported_doubts.extract_if(.., is_raised) {
-            warn!("the order of recovered events is not guaranteed: {cause}");
+            warn!(
+                LogCode::RecoveryOrderUnknown,
+                "the order of recovered events is not guaranteed: {cause}"
+            );
         }
         let change = Change {
             relation: self.relations.get(&tableoid).ok_or_else(undescribed)?,

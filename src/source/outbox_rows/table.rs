@@ -8,6 +8,7 @@ use super::cleanup::has_cutoff;
 use super::columns::RowColumns;
 use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables, insert_order};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::RecoveryOptions;
 use crate::config::internal::{Router, SourceConnector};
 use crate::postgres::{Session, epoch_microseconds, identifier, literal, number, qualified};
@@ -281,13 +282,15 @@ impl ComparedTable {
                 "comparing table {} with Kafka needs SELECT on it for role {user:?}; run: {}",
                 self.label,
                 self.state.grant_statements(user)
-            )));
+            ))
+            .coded(LogCode::PostgresPrivilegeMissing));
         }
         if let Some(property) = self.columns.unmatched_property(options) {
             return Err(Failure::config(format!(
                 "{property}: table {} has no such column, or its type does not fit",
                 self.label
-            )));
+            ))
+            .coded(LogCode::ColumnMissing));
         }
         reject_row_security(std::slice::from_ref(&self.state), user)
     }

@@ -3,6 +3,7 @@
 
 use super::{Check, Severity};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::Autocreate;
 use crate::postgres::identifier;
 use crate::source::catalog::{Catalog, Publication, Table};
@@ -26,11 +27,12 @@ impl Check<'_> {
         };
         let children: Vec<Table> = tables.extract_if(.., is_child).collect();
         if !children.is_empty() {
-            self.problem(format!(
+            let text = format!(
                 "a child by INHERITS is not published in its parent's topic, where their keys could \
                  collide: {}; select it by its own name, or set include.partitions=false to leave it out",
                 labels(&Vec::from_iter(&children))
-            ));
+            );
+            self.problem(LogCode::TableNotPublished, text);
         }
     }
 
@@ -61,7 +63,8 @@ impl Check<'_> {
         } else {
             Severity::Fatal
         };
-        self.table_problems.push((table.oid, severity, text));
+        self.table_problems
+            .push((table.oid, severity, LogCode::TableNotPublished, text));
     }
 
     fn find_signal_table(&mut self, tables: &[Table]) {
@@ -113,7 +116,10 @@ impl Check<'_> {
         }
         match self.unless_accepted(self.not_published(table, publication), in_use) {
             Some((Severity::Fatal, text)) => self.reject_table(table, text),
-            Some((severity, text)) => self.table_problems.push((table.oid, severity, text)),
+            Some((severity, text)) => {
+                self.table_problems
+                    .push((table.oid, severity, LogCode::TableNotPublished, text))
+            }
             None => {}
         }
     }

@@ -22,6 +22,7 @@ use super::slot::{ReplicationSlot, SlotState};
 use super::snapshot::is_read_with_parent;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{ServerIdentity, Session, number};
@@ -207,7 +208,7 @@ struct Check<'a> {
     problems: Vec<Failure>,
     outdated: Vec<Failure>,
     /// Problems of individual tables, until [`Check::classify`] has sorted them.
-    table_problems: Vec<(u32, Severity, String)>,
+    table_problems: Vec<(u32, Severity, LogCode, String)>,
     /// Problems of individual tables with which the connector runs.
     isolated: Vec<String>,
     /// Tables whose rows become events.
@@ -346,10 +347,10 @@ impl<'a> Check<'a> {
         let problems = std::mem::take(&mut self.table_problems);
         let affected: HashSet<u32> = problems.iter().map(|(oid, ..)| *oid).collect();
         let others_work = self.has_backlog && self.routed.iter().any(|oid| !affected.contains(oid));
-        for (_, severity, text) in problems {
+        for (_, severity, code, text) in problems {
             match severity {
-                Severity::Fatal if !others_work => self.problem(text),
-                Severity::Outdated if !others_work => self.gone(text),
+                Severity::Fatal if !others_work => self.problem(code, text),
+                Severity::Outdated if !others_work => self.gone(code, text),
                 _ => self.isolated.push(text),
             }
         }
@@ -379,7 +380,8 @@ impl<'a> Check<'a> {
         }
         if slot.is_none() && self.connector.snapshot.mode != SnapshotMode::NoData {
             for text in self.unreadable(&tables) {
-                self.problem(format!("{text} (or set snapshot.mode=no_data)"));
+                let text = format!("{text} (or set snapshot.mode=no_data)");
+                self.problem(LogCode::PostgresPrivilegeMissing, text);
             }
         }
         self.advice.append(&mut self.warnings);
@@ -395,21 +397,22 @@ impl<'a> Check<'a> {
     /// [`Check::run`], with the problems of individual tables as failures.
     async fn run_strictly(&mut self) -> Result<Found, Failure> {
         let found = self.run().await;
-        self.problems
-            .extend(self.isolated.drain(..).map(Failure::config));
+        for text in std::mem::take(&mut self.isolated) {
+            self.problem(LogCode::TableNotPublished, text);
+        }
         found
     }
 
-    fn problem(&mut self, text: String) {
-        self.problems.push(Failure::config(text));
+    fn problem(&mut self, code: LogCode, text: String) {
+        self.problems.push(Failure::config(text).coded(code));
     }
 
     /// A problem with what is gone from the catalog.
-    fn gone(&mut self, text: String) {
+    fn gone(&mut self, code: LogCode, text: String) {
         if self.has_backlog {
-            self.outdated.push(Failure::config(text));
+            self.outdated.push(Failure::config(text).coded(code));
         } else {
-            self.problem(text);
+            self.problem(code, text);
         }
     }
 
@@ -437,17 +440,19 @@ impl<'a> Check<'a> {
             // That it belongs to this database is part of the start-up decision.
             if slot.plugin.as_deref() != Some("pgoutput") {
                 let plugin = slot.plugin.as_deref().unwrap_or("none, it is physical");
-                self.problem(format!(
+                let text = format!(
                     "slot \"{name}\" exists with another output plugin ({plugin}); set another slot.name, \
                      and to keep its pending events follow \
                      docs/migrating-from-debezium.md#decoderbufs-slots"
-                ));
+                );
+                self.problem(LogCode::SlotUnsuitable, text);
             } else if slot.two_phase {
-                self.problem(format!(
+                let text = format!(
                     "slot \"{name}\" was created with two_phase, so it sends the rows of a prepared \
                      transaction before they are committed; give slot.name another value, or drop \
                      the slot and create it without two_phase"
-                ));
+                );
+                self.problem(LogCode::SlotUnsuitable, text);
             }
             return Ok(());
         }
@@ -458,10 +463,11 @@ impl<'a> Check<'a> {
         let used: u64 = number(ATTEMPT, row.get(0).unwrap_or_default())?;
         let most: u64 = number(ATTEMPT, row.get(1).unwrap_or_default())?;
         if used >= most {
-            self.problem(format!(
+            let text = format!(
                 "slot \"{name}\" does not exist and cannot be created: all {most} replication \
                  slots are in use; raise max_replication_slots or drop an unused slot"
-            ));
+            );
+            self.problem(LogCode::SlotLimitReached, text);
         } else {
             self.notes.push(format!(
                 "slot \"{name}\" does not exist and will be created"
@@ -530,7 +536,7 @@ impl<'a> Check<'a> {
         if needless {
             self.notes.push(text);
         } else {
-            self.gone(text);
+            self.gone(LogCode::TableMissing, text);
         }
         Ok(())
     }

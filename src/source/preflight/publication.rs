@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::{Check, Severity};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::text::counted;
 use crate::config::Autocreate;
 use crate::postgres::identifier;
@@ -52,7 +53,11 @@ impl Check<'_> {
                     let reason = self.reason_to_withhold(table);
                     self.withheld.extend(reason);
                     let routers = self.routers(table, settings.via_partition_root);
-                    self.add_problems(table, self.column_problems(table, &routers, None));
+                    self.add_problems(
+                        table,
+                        LogCode::ColumnMissing,
+                        self.column_problems(table, &routers, None),
+                    );
                 }
             }
             return Ok(());
@@ -136,10 +141,10 @@ impl Check<'_> {
             || self.connector.publication.autocreate == Autocreate::NoTables
     }
 
-    fn add_problems(&mut self, table: &Table, problems: Vec<(Severity, String)>) {
+    fn add_problems(&mut self, table: &Table, code: LogCode, problems: Vec<(Severity, String)>) {
         let problems = problems.into_iter();
         self.table_problems
-            .extend(problems.map(|(severity, text)| (table.oid, severity, text)));
+            .extend(problems.map(|(severity, text)| (table.oid, severity, code, text)));
     }
 
     fn without_inserts(&mut self, existing: &Existing) {
@@ -157,7 +162,7 @@ impl Check<'_> {
     pub(super) fn mismatch(&mut self, text: String, in_use: bool) {
         match self.unless_accepted(text, in_use) {
             Some((Severity::Tolerated, text)) => self.isolated.push(text),
-            Some((_, text)) => self.problem(text),
+            Some((_, text)) => self.problem(LogCode::TableNotPublished, text),
             None => {}
         }
     }
@@ -186,7 +191,11 @@ impl Check<'_> {
 
     pub(super) fn undeliverable(&mut self, table: &Table, text: String, in_use: bool) {
         let problem = self.unless_accepted(text, in_use);
-        self.add_problems(table, problem.into_iter().collect());
+        self.add_problems(
+            table,
+            LogCode::TableNotPublished,
+            problem.into_iter().collect(),
+        );
     }
 
     /// Without lists, the publication chooses the tables.
@@ -230,7 +239,7 @@ impl Check<'_> {
         } else if unfit.is_empty() {
             self.addition(table, &missing, existing);
         } else if entry.is_some() || mode == Autocreate::Filtered {
-            self.add_problems(table, unfit);
+            self.add_problems(table, LogCode::ColumnMissing, unfit);
         } else {
             // Its first row would be poison, and stop the other tables.
             for (_, reason) in unfit {
@@ -421,7 +430,7 @@ impl Check<'_> {
             if self.has_backlog {
                 self.warnings.push(text);
             } else {
-                self.problem(text);
+                self.problem(LogCode::PublicationMismatch, text);
             }
         }
     }
@@ -480,14 +489,16 @@ impl Check<'_> {
         };
         let name = &self.connector.publication.name;
         if self.streaming {
-            self.problem(format!("publication \"{name}\" is gone; run: {statement}"));
+            let text = format!("publication \"{name}\" is gone; run: {statement}");
+            self.problem(LogCode::PublicationMissing, text);
             return Ok(());
         }
         if self.connector.publication.autocreate == Autocreate::Disabled {
-            self.problem(format!(
+            let text = format!(
                 "publication \"{name}\" does not exist and publication.autocreate.mode is \
                  disabled; run: {statement}"
-            ));
+            );
+            self.problem(LogCode::PublicationMissing, text);
             return Ok(());
         }
         let sql = "SELECT has_database_privilege(current_database(), 'CREATE')";
@@ -510,11 +521,12 @@ impl Check<'_> {
                 ));
             }
         } else {
-            self.problem(format!(
+            let text = format!(
                 "publication \"{name}\" does not exist and role {:?} may not create it (it needs \
                  CREATE on the database and must own the tables); run as their owner: {statement}",
                 self.connector.database.user
-            ));
+            );
+            self.problem(LogCode::PublicationMissing, text);
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 use super::Server;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::Database;
 use crate::postgres::{Doing, ServerIdentity, Session, number};
 use crate::source::replication::{Replication, first};
@@ -22,7 +23,8 @@ impl Replication {
                 "{ATTEMPT}: two connections to {} reached different servers; list the servers \
                  themselves in database.hostname, not a load balancer",
                 session.host()
-            )));
+            ))
+            .coded(LogCode::PostgresWrongServer));
         }
         let rows = connection
             .query(ATTEMPT, Doing::ReadingWal, "IDENTIFY_SYSTEM")

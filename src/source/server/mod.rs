@@ -5,6 +5,7 @@ mod service;
 pub(super) mod synchronous;
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::postgres::Session;
 pub(super) use service::UNMANAGED;
@@ -32,7 +33,11 @@ impl<'a> Server<'a> {
         // Since Postgres 19, the first logical slot of a primary raises the effective level.
         match (row.get(2), row.get(3) == Some("t")) {
             (Some("logical"), _) | (Some("replica"), false) => return Ok(None),
-            (Some(_), true) => return Ok(Some(Failure::config(STANDBY_CANNOT_DECODE))),
+            (Some(_), true) => {
+                return Ok(Some(
+                    Failure::config(STANDBY_CANNOT_DECODE).coded(LogCode::WalLevelInsufficient),
+                ));
+            }
             _ if level == "logical" => return Ok(None),
             _ => {}
         }
@@ -44,9 +49,12 @@ impl<'a> Server<'a> {
                  can publish events in commit order"
             }
         };
-        Ok(Some(Failure::config(format!(
-            "wal_level is {level}, but logical decoding needs logical; {remedy}{also}"
-        ))))
+        Ok(Some(
+            Failure::config(format!(
+                "wal_level is {level}, but logical decoding needs logical; {remedy}{also}"
+            ))
+            .coded(LogCode::WalLevelInsufficient),
+        ))
     }
 
     /// No slot has been sent anything beyond this position.

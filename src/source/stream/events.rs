@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::Source;
 use super::parts::{ChangeParts, EventParts};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::observability::ConcernKind;
 use crate::postgres::protocol::{ReplicationFrame, parse_frame, unix_time_us};
@@ -97,7 +98,8 @@ impl Source {
             b'c' | b'C' | b'Z' => Err(Failure::retriable(format!(
                 "{}: the server has ended the stream; it is probably shutting down",
                 self.attempt
-            ))),
+            ))
+            .coded(LogCode::PostgresUnreachable)),
             b'N' => {
                 let notice = self.connection()?.notice(frame)?;
                 if notice.skips(&self.publication) {
@@ -371,7 +373,8 @@ impl Source {
                 "table.include.list matches no existing table, and the slot has rows of {name}; \
                  add that table to the list if it is wanted, otherwise remove it from the \
                  publication"
-            ))),
+            ))
+            .coded(LogCode::TableMissing)),
             Described::Foreign => Ok(Handled::Nothing),
             Described::AskCatalog(relation) => {
                 self.partitions.ask(relation, self.facts.clone());

@@ -28,6 +28,7 @@ use super::stream_facts::StreamFacts;
 use super::streaming::{ProtocolSwitch, Replay};
 use super::transaction::{TransactionState, Unfinished};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::{Database, SourceConnector};
 use crate::observability::Telemetry;
@@ -280,7 +281,8 @@ impl Source {
             "{}: timed out after {} s without a message from the server",
             self.attempt,
             self.status.reply_timeout.as_secs()
-        )))
+        ))
+        .coded(LogCode::PostgresUnreachable))
     }
 
     /// The next event in the read buffer; on `None`, call [`Source::fill`].
@@ -485,6 +487,7 @@ impl fmt::Debug for Source {
 
 fn disconnected() -> Failure {
     Failure::retriable("change the pgoutput protocol version: no new replication connection")
+        .coded(LogCode::PostgresUnreachable)
 }
 
 /// Caps the configured status interval at a third of `wal_sender_timeout`, so that the server does

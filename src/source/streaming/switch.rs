@@ -20,6 +20,7 @@ use tracing::{debug, info};
 
 use super::{CommitCheck, Fallback};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
 use crate::outbound::credentials::CredentialSource;
@@ -215,7 +216,8 @@ impl ProtocolSwitch {
         }
         Err(Failure::retriable(
             "change the pgoutput protocol version: another session holds the slot setup lock",
-        ))
+        )
+        .coded(LogCode::SlotInUse))
     }
 
     /// After the timeout, START_REPLICATION reports that the slot is in use.

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::taken;
+use crate::common::log::{LogCode, warn};
 use crate::common::state::Target;
 use crate::config::Properties;
 use crate::kafka::{Record, TopicContent};
@@ -294,7 +295,10 @@ impl TopicContent for Configs {
         let value = match value.map(serde_json::from_slice).transpose() {
             Ok(value) => value,
             Err(error) => {
-                tracing::warn!(key, "skipped a record of the config topic: {error}");
+                warn!(
+                    LogCode::StorageRecordInvalid,
+                    key, "skipped a record of the config topic: {error}"
+                );
                 return;
             }
         };

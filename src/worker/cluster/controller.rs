@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use super::configs::{Configs, Entry};
 use super::{Cluster, Target, Verdict, taken};
 use crate::admin::load::decide_modes;
+use crate::common::log::{LogCode, error, warn};
 use crate::config::Problem;
 use crate::config::internal::Definition;
 use crate::kafka::Materialized;
@@ -52,7 +53,10 @@ impl ConnectorController {
                 let seen = self.configs.borrow_and_update();
                 for (logger, level) in seen.content.levels_after(orders) {
                     if set_logger(logger, level).is_none() {
-                        tracing::warn!(logger, level, "ignored a request for an unknown log level");
+                        warn!(
+                            LogCode::ConfigWarning,
+                            logger, level, "ignored a request for an unknown log level"
+                        );
                     }
                 }
                 orders = seen.content.orders();
@@ -85,9 +89,9 @@ impl ConnectorController {
             if before.as_ref() != Some(&now) {
                 let outcome = self.follow(&name, before.as_ref(), &now).await;
                 let was_waiting = std::mem::replace(&mut is_waiting, outcome.is_err());
-                let verdict = outcome.unwrap_or_else(|text| {
+                let verdict = outcome.unwrap_or_else(|(code, text)| {
                     if !was_waiting {
-                        tracing::warn!(connector = name, "{text}");
+                        warn!(code, connector = name, "{text}");
                     }
                     Verdict::Invalid(text)
                 });
@@ -116,7 +120,7 @@ impl ConnectorController {
         name: &str,
         before: Option<&Entry>,
         now: &Entry,
-    ) -> Result<Verdict, String> {
+    ) -> Result<Verdict, (LogCode, String)> {
         let state = self.fleet.state(name);
         let changed = before.is_none_or(|before| before.properties != now.properties);
         let starts = changed || state.is_none() || is_restarted(before, now, state.as_ref());
@@ -124,7 +128,7 @@ impl ConnectorController {
         if starts && definition.has_undecided() {
             fetch(&definition).await?;
             let decided = decide_modes(&mut definition).await;
-            decided.map_err(|failure| format!("{failure}; retrying"))?;
+            decided.map_err(|failure| (failure.code(), format!("{failure}; retrying")))?;
         }
         if let Some(reason) = taken::refusal(&definition) {
             self.remove(name).await;
@@ -169,7 +173,11 @@ impl ConnectorController {
         let loaded = definition.resolve().map_err(|problems| {
             let problems: Vec<_> = problems.iter().map(Problem::to_string).collect();
             let text = problems.join("; ");
-            tracing::error!(connector = name, "invalid connector configuration: {text}");
+            error!(
+                LogCode::ConfigInvalid,
+                connector = name,
+                "invalid connector configuration: {text}"
+            );
             text
         })?;
         for notice in loaded.notices.iter().filter(|_| tell) {
@@ -191,7 +199,7 @@ impl ConnectorController {
             self.fleet.insert(assignment, paused)
         };
         if let Err(failure) = done {
-            tracing::error!("{failure}");
+            error!(failure.code(), "{failure}");
         }
     }
 
@@ -201,9 +209,12 @@ impl ConnectorController {
     }
 }
 
-async fn fetch(definition: &Definition) -> Result<(), String> {
+async fn fetch(definition: &Definition) -> Result<(), (LogCode, String)> {
     let fetched = credentials::providers::fetch(definition).await;
-    fetched.map_err(|outage| format!("{outage}; retrying until the config provider is available"))
+    fetched.map_err(|outage| {
+        let text = format!("{outage}; retrying until the config provider is available");
+        (outage.code(), text)
+    })
 }
 
 /// Whether a restart was ordered that concerns a connector in this state.

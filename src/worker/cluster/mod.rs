@@ -28,6 +28,7 @@ pub use configs::{Configs, Entry, Restart, task};
 pub use states::{Known, States, StatusRecord, StatusRecord as Said};
 
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::{Config, Definition};
 use crate::config::{OffsetStorage, Properties};
 use crate::kafka::{CompactedTopic, Inspector, Record, SharedCredentials, StorageKind};
@@ -133,7 +134,7 @@ impl Cluster {
                 Err(failure) if failure.class() == Class::Retriable => {
                     let text = failure.to_string();
                     if told.as_ref() != Some(&text) {
-                        tracing::warn!("{text}; retrying");
+                        warn!(failure.code(), "{text}; retrying");
                         told = Some(text);
                     }
                     sleep(PAUSE).await;
@@ -157,7 +158,8 @@ impl Cluster {
                 "{} {:?} has several partitions, so changes are unordered; set config.storage.topic to a \
                  topic with a single partition, as Connect requires",
                 CONFIGS.what, topics.configs.name
-            )));
+            ))
+            .coded(LogCode::TopicMisconfigured));
         }
         STATES.ensure(&admin, &topics.states).await?;
         if let OffsetStorage::Topic(topic) = &worker.offsets {

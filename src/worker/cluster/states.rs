@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::common::log::{LogCode, warn};
 use crate::common::state::ConnectorState;
 use crate::kafka::{Record, TopicContent};
 
@@ -112,7 +113,10 @@ impl TopicContent for States {
         let value = match value.map(serde_json::from_slice).transpose() {
             Ok(value) => value,
             Err(error) => {
-                tracing::warn!(key, "skipped a record of the status topic: {error}");
+                warn!(
+                    LogCode::StorageRecordInvalid,
+                    key, "skipped a record of the status topic: {error}"
+                );
                 return;
             }
         };

@@ -17,6 +17,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::states::{Known, StatusRecord, say, say_topic};
 use super::{Cluster, GROUP_LOOK, Verdict};
 use crate::common::error::Class;
+use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
 use crate::common::state::{ConnectorState, Target, TaskState};
 use crate::kafka::Record;
@@ -123,7 +124,10 @@ impl StatusPublisher {
                     }
                 }
                 Err(failure) if !std::mem::replace(&mut self.told, true) => {
-                    tracing::warn!("{failure}; running connectors are not affected");
+                    warn!(
+                        failure.code(),
+                        "{failure}; running connectors are not affected"
+                    );
                 }
                 Err(_) => {}
             }
@@ -226,7 +230,8 @@ impl StatusPublisher {
             // What passes by itself has changed nothing in the group.
             Err(failure) => {
                 if failure.class() != Class::Retriable && !std::mem::replace(&mut self.told, true) {
-                    tracing::warn!(
+                    warn!(
+                        failure.code(),
                         "{failure}; if Connect workers are running, their connector \
                         states may be overwritten"
                     );
@@ -237,7 +242,8 @@ impl StatusPublisher {
         if workers.is_empty() && !self.workers.is_empty() {
             tracing::info!("the cluster's Connect workers have left it");
         } else if !workers.is_empty() && self.workers.is_empty() {
-            tracing::warn!(
+            warn!(
+                LogCode::ConnectWorkersPresent,
                 "Connect workers run in this cluster ({}): walpost takes over their connectors when \
                  they stop",
                 workers.join(", ")

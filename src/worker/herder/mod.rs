@@ -25,6 +25,7 @@ use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::{Config, Definition};
 use crate::config::{Endpoints, KafkaProperties, Properties};
 use crate::kafka::Inspector;
@@ -168,7 +169,10 @@ impl Herder {
             apart(async move {
                 let admin = Inspector::open(&client)?;
                 let id = admin.cluster_id(CLUSTER_PATIENCE);
-                id.ok_or_else(|| Failure::retriable("fetch the cluster id: timed out"))
+                id.ok_or_else(|| {
+                    Failure::retriable("fetch the cluster id: timed out")
+                        .coded(LogCode::KafkaUnreachable)
+                })
             })
         };
         let id = timeout(CLUSTER_PATIENCE, self.cluster_id.get_or_try_init(ask)).await;

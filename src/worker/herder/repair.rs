@@ -9,6 +9,7 @@ use super::offsets::apart_from;
 use super::{Herder, PATIENCE, Refusal};
 use crate::admin::findings::Findings;
 use crate::admin::verify::{Verified, verify};
+use crate::common::log::{LogCode, warn};
 
 /// The most ids that a message names for one finding.
 const NAMED_IDS: usize = 20;
@@ -44,8 +45,14 @@ impl Herder {
                 Ok(done) if !done.has_failed => {
                     tracing::info!(connector = name, by, "repair: {}", done.message);
                 }
-                Ok(done) => tracing::warn!(connector = name, by, "repair: {}", done.message),
-                Err(failure) => tracing::warn!(connector = name, by, "repair: {failure}"),
+                Ok(done) => warn!(
+                    LogCode::RepairFailed,
+                    connector = name,
+                    by,
+                    "repair: {}",
+                    done.message
+                ),
+                Err(failure) => warn!(failure.code(), connector = name, by, "repair: {failure}"),
             }
             observability.request_verification(&name);
             repair

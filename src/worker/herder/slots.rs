@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use super::Herder;
 use super::letters::resolved;
 use super::offsets::apart_from;
+use crate::common::log::{LogCode, warn};
 use crate::config::internal::{Connector, Database, Definition};
 use crate::config::{Host, Problem, Properties};
 use crate::postgres::Session;
@@ -59,7 +60,8 @@ pub(super) fn warn_if_slot_remains(deleted: Definition) {
             Ok(Some(_)) => "remains".to_owned(),
             Err(failure) => format!("probably remains ({failure})"),
         };
-        tracing::warn!(
+        warn!(
+            LogCode::SlotOrphaned,
             connector = source.name,
             slot,
             "the connector is deleted, but its replication slot {remains} and retains WAL until the \

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tracing::warn;
 
 use super::offsets::apart_from;
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::publish::register_table_wait;
@@ -31,6 +31,7 @@ pub(super) async fn begin(worker: Worker, source: Arc<SourceConnector>) {
     tokio::spawn(async move {
         if let Err(error) = storing.await {
             warn!(
+                LogCode::CheckNotRun,
                 connector = name,
                 %error,
                 "could not record whether the table exists; with snapshot.mode=no_data, rows that are \

@@ -6,6 +6,7 @@ use tokio::time::timeout;
 
 use super::{Herder, Refusal, offsets::apart, table_wait};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::internal::{Config, Connector, Definition};
 use crate::config::{Field, Plugin, Problem, Properties, Validation, Worker, plugins};
 use crate::postgres::Session;
@@ -108,7 +109,8 @@ impl Herder {
                 Err(Failure::retriable(format!(
                     "connect to the database: timed out after {} s",
                     LOGIN.as_secs()
-                )))
+                ))
+                .coded(LogCode::PostgresUnreachable))
             })?;
             Ok(())
         });

@@ -20,6 +20,7 @@ use super::peers::Peers;
 use super::router;
 use super::tls::{self, ListenerTls};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::{Listener, Login, Worker, Writers};
 use crate::worker::herder::Herder;
 
@@ -230,6 +231,7 @@ fn refused(listener: &Listener, error: io::Error) -> Failure {
     Failure::config(format!(
         "listen on {scheme}://{host}:{port} (property listeners): {remedy}"
     ))
+    .coded(LogCode::ListenerFailed)
     .caused_by(error)
 }
 
@@ -316,7 +318,7 @@ async fn attend(stream: TcpStream, https: Option<Arc<ListenerTls>>, router: Rout
                 Ok(stream) => converse(stream, router).await,
                 Err(error) => tracing::debug!(%error, "TLS handshake with an HTTP client"),
             },
-            Err(failure) => tracing::warn!("{failure}"),
+            Err(failure) => warn!(LogCode::ListenerFailed, "{failure}"),
         }
     };
     if tokio::time::timeout(CONNECTION_TIMEOUT, attended)

@@ -7,6 +7,7 @@ use tokio::net::TcpStream;
 
 use crate::common::error::Failure;
 use crate::common::keystore::Stores;
+use crate::common::log::LogCode;
 use crate::common::tls::{self, TlsStream};
 use crate::config::{ClientAuth, Pem, Secret, ServerTls};
 use crate::outbound::http_client::{HttpClient, HttpOptions};
@@ -86,7 +87,8 @@ impl ListenerTls {
     }
 
     fn load(&self) -> Result<SslContext, Failure> {
-        let invalid = |text: &str| Failure::config(format!("{PREFIX}{text}"));
+        let invalid =
+            |text: &str| Failure::config(format!("{PREFIX}{text}")).coded(LogCode::ListenerFailed);
         let mut builder = tls::context(SslMethod::tls_server())?;
         builder.set_cipher_list(CIPHERS).map_err(tls::setup)?;
         // Without it, OpenSSL fails a client that resumes a verified session.

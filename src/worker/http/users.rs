@@ -11,6 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
+use crate::common::log::{LogCode, warn};
 use crate::config::{Login, users};
 
 /// What probes and scrapers ask for; they have no passwords.
@@ -59,7 +60,11 @@ async fn user(headers: &HeaderMap, file: Option<&Path>) -> Option<String> {
     match read.unwrap_or_else(|error| Err(error.into())) {
         Ok(bytes) => is_one_of(&users(&bytes), &name, &password).then_some(name),
         Err(error) => {
-            tracing::warn!("read rest.users.file {}: {error}", file.display());
+            warn!(
+                LogCode::ListenerFailed,
+                "read rest.users.file {}: {error}",
+                file.display()
+            );
             None
         }
     }

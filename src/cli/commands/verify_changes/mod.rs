@@ -122,4 +122,5 @@ fn with_url_hint(failure: Failure) -> Failure {
         failure.class(),
         format!("{failure}; --url names the walpost that runs the connector"),
     )
+    .coded_like(&failure)
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::comparison::decision::Rules;
 use crate::comparison::fingerprints::is_uuid;
@@ -92,7 +93,8 @@ impl<'a> GapSearch<'a> {
             .iter()
             .any(|table| table.unsent_condition.is_none());
         if request.horizon.samples.is_empty() && !has_slot && needs_evidence {
-            tracing::warn!(
+            warn!(
+                LogCode::RecoveryMayBeIncomplete,
                 "the offset has no horizon, so rows that were deleted from the gap may go unnoticed"
             );
         }
@@ -219,7 +221,8 @@ fn refuse_doubtful_rows(report: &Report) -> Result<(), Failure> {
     Err(Failure::gap(format!(
         "Kafka lacks {}; {FORCE} publishes them{afterwards}",
         Vec::from_iter(doubts).join(", and ")
-    )))
+    ))
+    .coded(LogCode::RecoveryRejected))
 }
 
 /// Whether the row is certainly the witness's. A restored sequence gives its ids to other rows.
@@ -236,8 +239,12 @@ fn refuse_unless_forced(request: &GapRequest, reason: &str) -> Result<(), Failur
     if !request.force {
         return Err(Failure::gap(format!(
             "{reason}; {FORCE} publishes the rows that exist, and accepts the loss of the others"
-        )));
+        ))
+        .coded(LogCode::RecoveryRejected));
     }
-    tracing::warn!("events may be lost: {reason}");
+    warn!(
+        LogCode::RecoveryMayBeIncomplete,
+        "events may be lost: {reason}"
+    );
     Ok(())
 }

@@ -10,11 +10,12 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{Instrument as _, debug, warn};
+use tracing::{Instrument as _, debug};
 
 use super::deletes::DeleteWatch;
 use super::reading::{OpenTransactions, Reading};
 use crate::common::error::{Class, Failure};
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
 use crate::comparison::recovery::Facts;
@@ -218,7 +219,11 @@ impl Sampler {
             Err(failure) if failure.class() == Class::Retriable => Err(failure),
             Err(failure) => {
                 if !std::mem::replace(&mut self.has_warned, true) {
-                    warn!(error = %failure, "the horizon does not advance, so a recovery reads more rows");
+                    warn!(
+                        LogCode::HorizonStalled,
+                        error = %failure,
+                        "the horizon does not advance, so a recovery reads more rows"
+                    );
                 }
                 Ok(None)
             }

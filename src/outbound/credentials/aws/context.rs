@@ -16,6 +16,7 @@ use reqsign_core::{Context, Error, ErrorKind, FileRead, HttpSend, OsEnv, StaticE
 
 use crate::common::error::Failure;
 use crate::common::keystore;
+use crate::common::log::LogCode;
 use crate::outbound::http_client::{HttpClient, HttpOptions, Proxy, is_transient};
 
 /// No file can have this path.
@@ -26,7 +27,10 @@ pub(super) fn context() -> Result<Context, Failure> {
         .ok()
         .filter(|path| !path.is_empty());
     let trust = bundle.map(|path| {
-        let invalid = |text: String| Failure::config(format!("AWS_CA_BUNDLE {path} {text}"));
+        let invalid = |text: String| {
+            Failure::config(format!("AWS_CA_BUNDLE {path} {text}"))
+                .coded(LogCode::CredentialsUnavailable)
+        };
         let bytes = crate::common::file::read(&path)
             .map_err(|error| invalid(format!("cannot be read: {error}")))?;
         keystore::certificates(&bytes, None).map_err(|error| invalid(error.to_string()))
@@ -83,9 +87,13 @@ pub(super) fn failure(attempt: &str, error: &Error) -> Failure {
     let is_outage =
         transport.is_some() || error.is_retryable() || message.starts_with("IDPCommunicationError");
     match error.kind() {
-        ErrorKind::Unexpected | ErrorKind::RateLimited => Failure::retriable(text),
-        _ if is_outage => Failure::retriable(text),
-        _ => Failure::config(text).about_access(),
+        ErrorKind::Unexpected | ErrorKind::RateLimited => {
+            Failure::retriable(text).coded(LogCode::CredentialsUnavailable)
+        }
+        _ if is_outage => Failure::retriable(text).coded(LogCode::CredentialsUnavailable),
+        _ => Failure::config(text)
+            .coded(LogCode::CredentialsUnavailable)
+            .about_access(),
     }
 }
 

@@ -24,6 +24,7 @@ use reqsign_core::{
 
 use super::cache::{Cache, Lease, RETRY_INTERVAL};
 use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
 use crate::config::Secret;
 use context::{context, failure};
 use profile::{Profiles, selected};
@@ -90,7 +91,7 @@ impl AssumeRole {
             .provide_credential(context)
             .await
             .map_err(|error| failure(&attempt, &error))?;
-        keys.ok_or_else(|| Failure::retriable(attempt))
+        keys.ok_or_else(|| Failure::retriable(attempt).coded(LogCode::CredentialsUnavailable))
     }
 }
 
@@ -114,9 +115,10 @@ impl AwsIdentity {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         };
-        region
-            .filter(valid)
-            .ok_or_else(|| Failure::config("the AWS region is unknown or invalid; set AWS_REGION"))
+        region.filter(valid).ok_or_else(|| {
+            Failure::config("the AWS region is unknown or invalid; set AWS_REGION")
+                .coded(LogCode::CredentialsUnavailable)
+        })
     }
 
     async fn configured_region(&self, context: &Context) -> Result<Option<String>, Failure> {
@@ -216,7 +218,8 @@ impl AwsIdentity {
         Err(Failure::config(format!(
             "no AWS credentials in the environment, web identity, profile, container or instance{}",
             named.chain(variable).collect::<String>()
-        )))
+        ))
+        .coded(LogCode::CredentialsUnavailable))
     }
 
     /// Presigns `GET url`, and returns it with its expiry.
@@ -230,7 +233,10 @@ impl AwsIdentity {
         let lifetime = remaining(&keys).map_or(TOKEN_LIFETIME, |left| left.min(TOKEN_LIFETIME));
         let request = hyper::Request::get(url).body(());
         let (mut request, ()) = request
-            .map_err(|_| Failure::config("invalid host for an AWS IAM token"))?
+            .map_err(|_| {
+                Failure::config("invalid host for an AWS IAM token")
+                    .coded(LogCode::CredentialsUnavailable)
+            })?
             .into_parts();
         let expires_at = SystemTime::now() + lifetime;
         // As in AWS's libraries the URL states the full lifetime, even if the keys expire sooner.
@@ -282,7 +288,7 @@ fn warn_once(text: String) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
     if warned.insert(text.clone()) {
-        tracing::warn!("{text}");
+        warn!(LogCode::ConfigWarning, "{text}");
     }
 }
 

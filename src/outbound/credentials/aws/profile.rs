@@ -9,6 +9,7 @@ use reqsign_core::Context;
 use super::context::with_config;
 use super::ini::{self, Section, Setting};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 
 /// A profile with one of these, or of [`SSO`], is meant to provide credentials.
 const CREDENTIALS: [&str; 9] = [
@@ -61,7 +62,10 @@ impl File {
         let Some(path) = path.filter(|path| may_exist(Path::new(path))) else {
             return Ok(Self::default());
         };
-        let invalid = |text| Failure::config(format!("read the AWS profiles in {path}: {text}"));
+        let invalid = |text| {
+            Failure::config(format!("read the AWS profiles in {path}: {text}"))
+                .coded(LogCode::CredentialsUnavailable)
+        };
         let unreadable = |error: io::Error| invalid(error.to_string()).about_access();
         let bytes = crate::common::file::read(&path).map_err(unreadable)?;
         let sections = ini::parse(&bytes).map_err(invalid)?;
@@ -222,7 +226,8 @@ impl<'a> Profile<'a> {
                     return Err(Failure::config(format!(
                         "read the AWS profiles in {path}: line {} repeats {name} in its section",
                         setting.line
-                    )));
+                    ))
+                    .coded(LogCode::CredentialsUnavailable));
                 }
                 let is_one_line = is_credential(name) && name != "credential_process";
                 let has_value = !setting.value.is_empty() || setting.is_repeated;
@@ -231,7 +236,8 @@ impl<'a> Profile<'a> {
                     return Err(Failure::config(format!(
                         "read the AWS profiles in {path}: the lines below line {} are indented further, so they continue its value",
                         setting.line
-                    )));
+                    ))
+                    .coded(LogCode::CredentialsUnavailable));
                 }
             }
         }
@@ -251,5 +257,6 @@ impl<'a> Profile<'a> {
 
     pub(super) fn invalid(&self, problem: &str) -> Failure {
         Failure::config(format!("the AWS profile {:?} {problem}", self.name))
+            .coded(LogCode::CredentialsUnavailable)
     }
 }

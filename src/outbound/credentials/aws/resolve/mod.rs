@@ -9,6 +9,7 @@ use reqsign_core::{Context, ProvideCredential as _};
 use super::profile::{Profile, Profiles, SSO, selected};
 use super::{AssumeRole, SESSION_NAME, environment_region, failure, warn_once};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::config::Secret;
 
 /// Where the first credentials come from.
@@ -198,7 +199,11 @@ async fn first_keys(
     let attempt = format!("load AWS credentials for profile {:?}", profile.name);
     let source = profile.get("credential_source").unwrap_or("its source");
     keys.map_err(|error| failure(&attempt, &error))?
-        .ok_or_else(|| Failure::config(format!("{attempt}: {source} provides none")).about_access())
+        .ok_or_else(|| {
+            Failure::config(format!("{attempt}: {source} provides none"))
+                .coded(LogCode::CredentialsUnavailable)
+                .about_access()
+        })
 }
 
 fn web_identity(
