@@ -1,7 +1,7 @@
 //! A walpost that runs, watched from outside.
 //!
 //! Every process is held to what a careful operator would ask: no warning or error that the test
-//! did not announce, and never one of the planted secrets in anything it says.
+//! did not announce or that lacks a code, and never one of the planted secrets in anything it says.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -15,7 +15,7 @@ use super::cleanup::{self, Service, Signal};
 use super::command::{no_secret, through};
 use super::connector::{Connector, Worker, write_files};
 use super::http::{self, Answer, Metrics};
-use super::{random, usage, wait};
+use super::{codes, random, usage, wait};
 
 /// A running `walpost run`. Its log goes to a file, so that it may outlive its starter.
 #[derive(Debug)]
@@ -24,6 +24,7 @@ pub(crate) struct Walpost {
     log: PathBuf,
     started: Instant,
     allowed: Vec<String>,
+    allowed_codes: Vec<&'static str>,
     files: Vec<String>,
     environment: Vec<(String, String)>,
     surroundings: Vec<String>,
@@ -74,6 +75,7 @@ impl Walpost {
             self.surroundings.clone(),
         );
         next.allowed.clone_from(&self.allowed);
+        next.allowed_codes.clone_from(&self.allowed_codes);
         next
     }
 
@@ -111,6 +113,7 @@ impl Walpost {
             log,
             started,
             allowed: Vec::new(),
+            allowed_codes: Vec::new(),
             files: Vec::new(),
             environment: Vec::new(),
             surroundings: Vec::new(),
@@ -124,6 +127,23 @@ impl Walpost {
 
     pub(crate) fn started(&self) -> Instant {
         self.started
+    }
+
+    /// Announces warnings and errors with these codes, such as [`codes::KAFKA_OUTAGE`].
+    #[must_use]
+    #[track_caller]
+    pub(crate) fn allowing_codes(mut self, allowed: &[&'static str]) -> Self {
+        self.allow_codes(allowed);
+        self
+    }
+
+    /// As [`Walpost::allowing_codes`].
+    #[track_caller]
+    pub(crate) fn allow_codes(&mut self, allowed: &[&'static str]) {
+        for code in allowed {
+            codes::assert_known(code);
+        }
+        self.allowed_codes.extend_from_slice(allowed);
     }
 
     /// Announces warnings and errors that contain `text`.
@@ -140,7 +160,7 @@ impl Walpost {
     }
 
     /// Turns off the rule that an unexpected warning or error fails the test. This is for faults whose
-    /// messages depend on timing, such as an outage; otherwise use [`Walpost::allowing`].
+    /// codes cannot be listed; otherwise use [`Walpost::allowing_codes`].
     #[must_use]
     pub(crate) fn allowing_any_warning(mut self) -> Self {
         self.allow_any_warning();
@@ -193,11 +213,23 @@ impl Walpost {
     /// Waits for a warning or an error that contains all of `texts`, also of a process that ended.
     #[track_caller]
     pub(crate) fn wait_complaint(&mut self, texts: &[&str]) -> String {
+        self.wait_matching(texts, |line, text| line.contains(text))
+    }
+
+    /// Waits for a warning or an error with this code, also of a process that ended. It does not allow it.
+    #[track_caller]
+    pub(crate) fn wait_code(&mut self, code: &str) -> String {
+        codes::assert_known(code);
+        self.wait_matching(&[code], codes::matches)
+    }
+
+    #[track_caller]
+    fn wait_matching(&mut self, texts: &[&str], matches: fn(&str, &str) -> bool) -> String {
         let began = Instant::now();
         loop {
             let ended = self.service.ended().is_some();
             let complaints = self.complaints();
-            let holds = |line: &&String| texts.iter().all(|text| line.contains(text));
+            let holds = |line: &&String| texts.iter().all(|text| matches(line, text));
             if let Some(line) = complaints.iter().find(holds) {
                 return line.clone();
             }
@@ -404,12 +436,14 @@ impl Walpost {
         usage::cpu(self.pid())
     }
 
-    fn unannounced(&self) -> Vec<String> {
+    fn unannounced(&self, complaints: Vec<String>) -> Vec<String> {
         let announced = |line: &String| {
             let line = line.to_lowercase();
+            let has_code = |code: &&str| codes::matches(&line, code);
             self.allowed.iter().any(|text| line.contains(text))
+                || self.allowed_codes.iter().any(has_code)
         };
-        self.complaints()
+        complaints
             .into_iter()
             .filter(|line| !announced(line))
             .collect()
@@ -427,7 +461,13 @@ impl Drop for Walpost {
             return;
         }
         no_secret(&self.log());
-        let unannounced = self.unannounced();
+        let complaints = self.complaints();
+        if codes::are_logged()
+            && let Some(line) = complaints.iter().find(|line| codes::is_missing(line))
+        {
+            panic!("a warning or an error has no code:\n{line}");
+        }
+        let unannounced = self.unannounced(complaints);
         assert!(
             unannounced.is_empty(),
             "complaints the test did not announce:\n{}",

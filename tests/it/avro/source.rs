@@ -137,6 +137,7 @@ fn an_outage_inside_a_transaction_only_delays_events() {
         );
         relay.set(Weather::Down);
         walpost.wait_complaint(&["schema registry"]);
+        walpost.wait_code("registry_unreachable");
         for (code, text) in [
             (503, "HTTP 503"),
             (404, "HTTP 404"),

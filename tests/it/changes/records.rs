@@ -72,6 +72,7 @@ fn options_of_change_events_are_rejected_for_an_outbox() {
         "snapshot.include.collection.list",
     ];
     let connector = scene.connector().set(names[0], ".*").set(names[1], ".*");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.expect_exit(2, &[names[0], names[1], "without change.events=true"]);
+    walpost.wait_code("config_invalid");
 }

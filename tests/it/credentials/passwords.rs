@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::sink::{self, expect_effects};
 use crate::sql;
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::tls::Authority;
 use crate::support::{Postgres, Scene, Walpost, kafka, wait};
 use crate::tls::sasl_cluster;
@@ -84,7 +85,7 @@ fn a_kafka_password_rejected_in_the_first_snapshot_is_retried() {
     blocker
         .batch_execute("begin; select txid_current()")
         .unwrap();
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing_codes(KAFKA_OUTAGE);
     wait::until("slot creation has begun", wait::SOON, || {
         scene.number("select count(*) from pg_replication_slots") == Some(1)
     });

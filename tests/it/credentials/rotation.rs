@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::tls::{Authority, Identity};
 use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup};
@@ -31,7 +32,9 @@ fn a_postgres_password_that_changes_is_read_again() {
         .connector()
         .set("database.user", &role)
         .set("database.password", &placeholder);
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector])
+        .allowing_codes(POSTGRES_OUTAGE)
+        .allowing_codes(&["postgres_authentication_failed", "credentials_unavailable"]);
     walpost.wait_streaming();
     let mut tail = scene.tail("order");
     scene.event("k", 1);
@@ -88,7 +91,9 @@ fn a_kafka_client_certificate_that_changes_is_read_again() {
         .over_tls("SSL", &cluster.secure_bootstrap(), &authority)
         .set("ssl.keystore.type", "PEM")
         .set("ssl.keystore.location", &store.display().to_string());
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()])
+        .allowing_codes(KAFKA_OUTAGE)
+        .allowing_codes(&["credentials_unavailable", "key_store_invalid"]);
     walpost.wait_streaming();
     let mut tail = scene.tail("order");
     scene.event("k", 1);

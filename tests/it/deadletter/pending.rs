@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::queue::{dlq, listed, ordered, poison, start_with, tolerant, topic};
 use crate::sink::{self, Writer, expect_effects};
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::consumer::numbers;
 use crate::support::kafka::Options;
 use crate::support::{Kafka, Postgres, Scene, Walpost, http, wait};
@@ -156,7 +157,9 @@ fn a_topic_that_is_deleted_or_recreated_under_blocked_aggregates_is_reported() {
 fn the_count_is_unknown_while_kafka_is_unreachable() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("pending", Postgres::shared(), kafka);
-    let mut walpost = start_with(&scene.worker(), &tolerant(&scene)).allowing_any_warning();
+    let mut walpost = start_with(&scene.worker(), &tolerant(&scene))
+        .allowing_codes(KAFKA_OUTAGE)
+        .allowing_codes(&["event_dead_lettered"]);
     poison(&mut scene, "a", 1);
     wait_pending(&mut walpost, 1);
     scene.kafka.freeze();

@@ -556,7 +556,7 @@ fn the_time_for_retries_can_be_bounded() {
         .set("errors.retry.timeout", "700")
         .set("errors.retry.delay.max.ms", "100");
     let mut walpost = Walpost::start(&worker, &[&connector]);
-    walpost.allow_any_warning();
+    walpost.allow_codes(&["postgres_unreachable"]);
     assert_eq!(
         walpost.wait_exit(wait::SOON).code(),
         Some(5),

@@ -122,8 +122,9 @@ fn a_port_in_use_is_a_configuration_error() {
     let worker = scene
         .worker()
         .set("listeners", &format!("http://127.0.0.1:{port}"));
-    Walpost::start(&worker, &[&scene.connector()])
-        .expect_exit(2, &["listeners", &port.to_string()]);
+    let mut stopped = Walpost::start(&worker, &[&scene.connector()]);
+    stopped.expect_exit(2, &["listeners", &port.to_string()]);
+    stopped.wait_code("listener_failed");
 }
 
 /// One of two connectors stops; the other goes on, and readiness tells of it.

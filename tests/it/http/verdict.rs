@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::rest::send;
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::{Finished, run};
 use crate::support::kafka::Options;
 use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, http, ports, wait};
@@ -147,7 +148,7 @@ fn status_needs_a_running_walpost_and_its_credentials() {
 fn status_notices_a_kafka_outage_although_no_event_waits() {
     let kafka = Kafka::start(&Options::default());
     let scene = Scene::on("verdict", Postgres::shared(), Arc::clone(&kafka));
-    let mut walpost = scene.start().allowing_any_warning();
+    let mut walpost = scene.start().allowing_codes(KAFKA_OUTAGE);
     let url = format!("127.0.0.1:{}", walpost.port());
     status_with(&url, "All is well").expect(0);
     kafka.kill_node(0);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::PAYLOAD_MARKER;
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::relay::Weather;
@@ -112,7 +113,7 @@ fn a_full_queue_is_waited_out_without_doubles_and_without_a_busy_loop() {
     let connector = scene.connector().set("in.flight.max.records", "4");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
     // The partition is open by then: its first record is acknowledged, and walpost knows.
     scene.events("order", "k", 30_001, 30_001);
     tail.at_least(30_001);
@@ -333,7 +334,8 @@ fn a_right_taken_away_turns_readiness_red_and_its_return_is_enough() {
     walpost.wait_streaming();
     scene.event("k", 1);
     scene.tail("order").at_least(1);
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
+    walpost.allow_codes(&["kafka_acl_missing"]);
     let deny = ["--topic", &topic];
     scene
         .kafka
@@ -377,7 +379,7 @@ fn brokers_that_move_to_other_addresses_are_found_by_name() {
     let hosts = Hosts::new();
     let connector = scene.connector();
     let mut walpost = Walpost::start_in(hosts.surroundings(), &worker, &[&connector]);
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
     walpost.wait_complaint(&[NAME]);
     walpost.wait_readiness(503);
 

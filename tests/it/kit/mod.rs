@@ -15,7 +15,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Relay, Scene, kafka, ports};
+use crate::support::{Kafka, Postgres, Relay, Scene, codes, kafka, ports};
 
 #[test]
 fn a_server_of_our_own_stops_and_starts_with_its_data() {
@@ -168,6 +168,23 @@ fn a_process_whose_log_lost_its_port_can_be_asked() {
     let mut walpost = scene.spawn().allowing("dropped log lines");
     walpost.fill_disk(true);
     assert_eq!(walpost.get("/health/live").status, 200);
+}
+
+#[test]
+fn an_unknown_or_missing_log_code_is_detected() {
+    for code in [
+        codes::POSTGRES_OUTAGE,
+        codes::KAFKA_OUTAGE,
+        codes::REGISTRY_OUTAGE,
+    ]
+    .concat()
+    {
+        codes::assert_known(code);
+    }
+    assert!(codes::is_missing(r#"{"level":"WARN"}"#));
+    assert!(!codes::is_missing(r#"{"level":"WARN","code":"panic"}"#));
+    assert!(!codes::is_missing(r#"{"level":"INFO"}"#));
+    assert!(std::panic::catch_unwind(|| codes::assert_known("slot")).is_err());
 }
 
 #[test]

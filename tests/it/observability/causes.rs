@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::sink::{self, EFFECT};
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::run_files;
 use crate::support::kafka::Options;
 use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, ports, wait};
@@ -31,7 +32,7 @@ fn a_missing_topic_is_named_until_it_is_created() {
     let mut scene = Scene::on("missing", Postgres::shared(), kafka);
     let topic = scene.topic("order");
     let worker = scene.worker();
-    let mut source = Walpost::start(&worker, &[&scene.connector()]).allowing_any_warning();
+    let mut source = Walpost::start(&worker, &[&scene.connector()]).allowing_codes(KAFKA_OUTAGE);
     // A slow start is an obstacle too.
     scene.kafka.create_topic(&scene.topic("other"), 1, &[]);
     source.wait_streaming();
@@ -95,7 +96,7 @@ fn an_unreachable_advertised_address_is_named() {
     scene.create_slot();
     scene.event("k", 1);
     let worker = worker.positions_in(&cleanup::folder("offsets").join("offsets"));
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing_codes(KAFKA_OUTAGE);
     walpost.wait_complaint(&[&address, "advertised.listeners"]);
     wait::until("the status names the address", wait::SOON, || {
         let found = obstacles(&mut walpost);

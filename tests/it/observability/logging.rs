@@ -138,6 +138,7 @@ fn a_panic_is_logged_and_does_not_wait_for_a_blocked_log() {
             let mut log = String::new();
             reader.read_to_string(&mut log).unwrap();
             assert!(log.contains("panicked at") && log.contains("planted"));
+            assert!(log.contains("code=\"panic\""));
         }
         assert!(child.wait("the exit", wait::SOON).success());
     }

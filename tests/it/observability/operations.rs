@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::support::cleanup::Signal;
+use crate::support::codes::POSTGRES_OUTAGE;
 use crate::support::command::run_files;
 use crate::support::relay::Weather;
 use crate::support::{Postgres, Relay, Scene, Walpost, cleanup, surroundings, wait};
@@ -32,7 +33,8 @@ fn sigterm_ends_it_inside_a_large_transaction_and_with_a_frozen_database() {
     let relay = Relay::to(scene.postgres.port());
     let port = relay.port().to_string();
     let connector = scene.connector().set("database.port", &port);
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing_codes(POSTGRES_OUTAGE);
     walpost.wait_ready();
     relay.set(Weather::Stall);
     let (code, time) = walpost.terminate();
@@ -98,7 +100,8 @@ fn a_position_that_cannot_be_written_is_not_confirmed() {
     scene.tail("order").at_least(1);
     let position = scene.position();
     scene.wait_confirmed(position);
-    walpost.allow_any_warning();
+    walpost.allow_codes(POSTGRES_OUTAGE);
+    walpost.allow_codes(&["offset_store_failed"]);
     // The volume goes away, and comes back.
     let hidden = folder.with_extension("hidden");
     std::fs::rename(&folder, &hidden).unwrap();
@@ -128,7 +131,8 @@ fn lag_is_never_a_good_value_that_froze() {
     let relay = Relay::to(scene.postgres.port());
     let port = relay.port().to_string();
     let connector = scene.connector().set("database.port", &port);
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing_codes(POSTGRES_OUTAGE);
     walpost.wait_streaming();
     scene.event("k", 1);
     scene.tail("order").at_least(1);

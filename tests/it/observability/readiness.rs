@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::kafka::Options;
 use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, wait};
 
@@ -24,7 +25,7 @@ fn a_restart_with_an_old_backlog_is_unready_until_kafka_answers() {
     scene.kafka.freeze();
     let offsets = cleanup::folder("offsets").join("offsets");
     let worker = scene.worker().positions_in(&offsets);
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing_codes(KAFKA_OUTAGE);
     wait::until("the lag is reported", wait::SOON, || {
         let lag = walpost
             .metrics()

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::support::cleanup::{self, Signal};
+use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::command::{run_files, run_with};
 use crate::support::kafka::Options;
 use crate::support::pgbouncer::PgBouncer;
@@ -21,7 +22,7 @@ fn a_slot_held_by_a_vanished_host_is_waited_for() {
     let relay = Relay::to(scene.postgres.port());
     let port = relay.port().to_string();
     let distant = scene.connector().set("database.port", &port);
-    let mut first = Walpost::start(&scene.worker(), &[&distant]).allowing_any_warning();
+    let mut first = Walpost::start(&scene.worker(), &[&distant]).allowing_codes(POSTGRES_OUTAGE);
     first.wait_streaming();
     scene.event("k", 1);
     let mut tail = scene.tail("order");
@@ -48,7 +49,8 @@ fn undelivered_rows_do_not_keep_a_server_from_stopping() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("stopping", Postgres::private(&[]), kafka);
     let mut walpost = scene.start();
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
+    walpost.allow_codes(POSTGRES_OUTAGE);
     scene.event("k", 1);
     scene.tail("order").at_least(1);
     let position = scene.position();

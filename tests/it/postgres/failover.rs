@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::publish::restart::{Load, check_complete};
+use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::command::run_files;
 use crate::support::kafka::Options;
 use crate::support::postgres::Shutdown;
@@ -121,7 +122,6 @@ fn a_promoted_standby_behind_the_stored_position_is_a_gap() {
     scene.tail("order").at_least(100);
     let position = scene.position();
     scene.wait_confirmed(position);
-    walpost.allow_any_warning();
     scene.postgres.stop(Shutdown::Immediate);
     standby.start();
     standby.promote();
@@ -142,7 +142,6 @@ fn a_promoted_standby_without_the_slot_is_a_gap() {
     let position = scene.position();
     scene.wait_confirmed(position);
     wait_replayed(&mut scene, &standby);
-    walpost.allow_any_warning();
     scene.postgres.stop(Shutdown::Immediate);
     standby.promote();
     walpost.expect_exit(3, &["is gone", "bytes of changes may be missing"]);
@@ -227,7 +226,8 @@ fn a_server_can_stop_while_kafka_takes_nothing() {
     scene.event("k", 1);
     let mut tail = scene.tail("order");
     tail.at_least(1);
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
+    walpost.allow_codes(POSTGRES_OUTAGE);
     scene.kafka.freeze();
     scene.event("k", 2);
     let took = scene.postgres.stop(Shutdown::Fast);

@@ -10,6 +10,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use crate::deadletter::poison::{bad, insert_in_the_midst};
 use crate::publish::restart::{Load, wait_delivered};
 use crate::support::cleanup::Signal;
+use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::command::run_files;
 use crate::support::connector::{Connector, Worker};
 use crate::support::consumer::{self, Isolation, Record, numbers};
@@ -116,7 +117,8 @@ fn kills_under_load_double_nothing() {
         });
         if rng.bool() {
             // Only the stream ends, and what was open is given up.
-            walpost.allow_any_warning();
+            walpost.allow_codes(KAFKA_OUTAGE);
+            walpost.allow_codes(POSTGRES_OUTAGE);
             scene.sql(&end_stream);
             continue;
         }
@@ -155,7 +157,8 @@ fn a_zombie_writes_nothing_and_waits_as_standby() {
         role(&mut standby) == "active"
     });
     standby.wait_streaming();
-    active.allow_any_warning();
+    active.allow_codes(KAFKA_OUTAGE);
+    active.allow_codes(POSTGRES_OUTAGE);
     active.signal(Signal::CONT);
     wait::until("the zombie waits", wait::SOON, || {
         role(&mut active) == "standby"
@@ -213,7 +216,8 @@ fn a_transaction_that_timed_out_comes_again_and_once() {
         .set("transaction.boundary.interval.ms", "1500")
         .set("producer.override.transaction.timeout.ms", "3500");
     let mut walpost = start_with(&scene, &connector);
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
+    walpost.allow_codes(POSTGRES_OUTAGE);
     let uncommitted = |scene: &Scene| {
         let topic = scene.topic("order");
         consumer::read_as(&scene.kafka.bootstrap(), &[&topic], Isolation::Uncommitted).len() as i64
@@ -507,7 +511,8 @@ fn a_crowd_of_standbys_doubles_nothing() {
         crowd.push(standby);
     }
     for walpost in &mut crowd {
-        walpost.allow_any_warning();
+        walpost.allow_codes(KAFKA_OUTAGE);
+        walpost.allow_codes(POSTGRES_OUTAGE);
     }
     let load = Load::start(&scene, 2);
     let end_stream = end_stream(&scene);
@@ -531,7 +536,7 @@ fn a_kafka_that_dies_and_comes_back_doubles_nothing() {
     let kafka = Kafka::start(&kafka::Options::default());
     let scene = Scene::on("once", Postgres::shared(), kafka);
     let mut walpost = start(&scene);
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
     let load = Load::with_pauses(&scene, 2, 0.02);
     scene.tail("order").at_least(50);
     scene.kafka.kill_node(0);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::consumer::{self, Isolation};
 use crate::support::gateway::{Action, Gateway, METADATA, PRODUCE};
 use crate::support::kafka::Options;
@@ -211,7 +212,7 @@ fn a_stalled_attempt_starts_over_with_new_clients() {
     let worker = scene
         .worker()
         .set("bootstrap.servers", &gateway.bootstrap());
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_codes(KAFKA_OUTAGE);
     scene.event("k", 1);
     scene
         .tail("order")

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::run_files;
 use crate::support::gateway::produce::{NOT_ENOUGH_REPLICAS, Outcome, ProduceFault, Selection};
 use crate::support::gateway::{Action, DESCRIBE_CONFIGS, Gateway};
@@ -67,7 +68,7 @@ fn a_topic_that_is_recreated_on_another_broker_is_delivered_to() {
     let mut scene = Scene::on("changes", Postgres::shared(), kafka);
     let topic = scene.topic("order");
     scene.kafka.create_topic_on(&topic, 0);
-    let _walpost = scene.start().allowing_any_warning();
+    let _walpost = scene.start().allowing_codes(KAFKA_OUTAGE);
     write_keys(&mut scene);
     scene.kafka.reassign(&topic, &[1]);
     wait::until("the leader moves", wait::SOON, || {

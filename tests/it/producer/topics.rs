@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::run_files;
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::tls::Authority;
@@ -58,7 +59,8 @@ fn too_few_brokers_for_a_new_topic_are_waited_for() {
             .connector()
             .set("topic.creation.default.partitions", "1")
             .set("topic.creation.default.replication.factor", copies);
-        let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+        let mut walpost =
+            Walpost::start(&scene.worker(), &[&connector]).allowing_codes(KAFKA_OUTAGE);
         walpost.wait_streaming();
         scene.event("k", 1);
         walpost.wait_complaint(&["replication.factor", "more brokers than are registered"]);
@@ -112,7 +114,7 @@ fn a_missing_topic_is_waited_for_and_its_rows_arrive_when_it_appears() {
     });
     let mut scene = Scene::on("topics", Postgres::shared(), kafka);
     let mut walpost = scene.start();
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
     scene.events("order", "k", 1, 3);
     let end = scene.position();
     let topic = scene.topic("order");
@@ -166,7 +168,8 @@ fn a_missing_right_is_named_within_seconds() {
         .sasl("SCRAM-SHA-512", kafka::USER, kafka::PASSWORD);
     let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
     walpost.wait_ready();
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
+    walpost.allow_codes(&["kafka_acl_missing"]);
     scene.events("open", "k", 1, 1);
     scene.tail("open").at_least(1);
     scene.events("closed", "k", 1, 1);
@@ -207,7 +210,7 @@ fn deleted_topics_come_back(exactly_once: bool) {
     let connector = scene
         .connector()
         .set("producer.override.transaction.timeout.ms", "10000");
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_codes(KAFKA_OUTAGE);
     walpost.wait_streaming();
     let topic = scene.topic("order");
     scene.event("k", 1);

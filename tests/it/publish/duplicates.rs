@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
+use crate::support::codes::POSTGRES_OUTAGE;
 use crate::support::postgres::Shutdown;
 use crate::support::{Kafka, Postgres, Scene, random, wait};
 
@@ -82,7 +83,7 @@ fn a_restart_of_postgres_at_the_end_of_the_snapshot_does_not_repeat_it_in_silenc
     let mut scene = Scene::on("duplicates", Postgres::private(&[]), Kafka::shared());
     scene.events("order", "old", 1, ROWS.try_into().unwrap());
     let mut walpost = scene.spawn();
-    walpost.allow_any_warning();
+    walpost.allow_codes(POSTGRES_OUTAGE);
     let mut tail = scene.tail("order");
     tail.at_least(ROWS);
     scene.postgres.restart(Shutdown::Immediate);

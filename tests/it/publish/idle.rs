@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::kafka::Options;
 use crate::support::postgres::Shutdown;
 use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, wait};
@@ -45,7 +46,7 @@ fn a_frozen_kafka_holds_the_slot_before_the_waiting_row() {
         .positions_in(&cleanup::folder("offsets").join("positions"));
     let mut walpost = Walpost::start(&worker, &[&connector]);
     walpost.wait_streaming();
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
     scene.event("k", 1);
     scene.tail("order").at_least(1);
     let position = scene.position();
@@ -101,7 +102,7 @@ fn a_frozen_kafka_holds_the_slot_before_the_waiting_row() {
 fn an_idle_connector_does_not_hold_up_a_server_that_stops() {
     let mut scene = Scene::on("idle", Postgres::private(&[]), Kafka::shared());
     let mut walpost = scene.start();
-    walpost.allow_any_warning();
+    walpost.allow_codes(POSTGRES_OUTAGE);
     scene.event("k", 1);
     scene.tail("order").at_least(1);
     scene.sql("insert into other (note) values ('something to confirm')");
@@ -179,7 +180,7 @@ fn an_unavailable_heartbeat_topic_delays_no_event() {
         kafka.create_topic(&offsets, 1, &[("cleanup.policy", "compact")]);
         let worker = (scene.worker_for(exactly_once)).set("offset.storage.topic", &offsets);
         let connector = scene.connector().set("heartbeat.interval.ms", "100");
-        let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+        let mut walpost = Walpost::start(&worker, &[&connector]).allowing_codes(KAFKA_OUTAGE);
         walpost.wait_streaming();
         let mut delivers = |walpost: &mut Walpost, n: i64, cause: &str| {
             walpost.wait_complaint(&["skipping a heartbeat", cause]);

@@ -18,7 +18,6 @@ fn a_slot_made_anew_while_we_stream_is_a_gap() {
     let position = scene.position();
     scene.wait_confirmed(position);
     let slot = scene.name.clone();
-    walpost.allow_any_warning();
     wait::until("the slot is dropped under us", wait::SOON, || {
         let drop = format!(
             "select pg_terminate_backend(active_pid) from pg_replication_slots
@@ -58,6 +57,7 @@ fn a_publication_younger_than_its_slot_is_explained_and_nothing_is_passed_over()
     let mut walpost =
         crate::support::Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
     walpost.wait_log("written before the publication was created");
+    walpost.wait_code("publication_missing");
     wait::throughout("it waits", Duration::from_secs(3), || walpost.is_running());
     assert!(walpost.complaints().len() < 10, "it does not spin");
     assert_eq!(walpost.get("/health/ready").status, 503);

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::publish::restart::{Load, check, wait_delivered};
 use crate::support::cleanup::Signal;
+use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::consumer::Tail;
 use crate::support::kafka::Options;
 use crate::support::postgres::Shutdown;
@@ -17,7 +18,7 @@ fn kafka_may_stop_freeze_and_be_killed() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("outage", Postgres::shared(), kafka);
     let mut walpost = scene.start();
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
     let load = Load::with_pauses(&scene, 2, 0.04);
     scene.tail("order").at_least(50);
     scene.kafka.freeze();
@@ -58,12 +59,13 @@ fn an_event_that_waits_for_a_stopped_broker_costs_little_cpu_time() {
     const WINDOW: Duration = Duration::from_secs(8);
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("refused", Postgres::shared(), kafka);
-    let mut walpost = scene.start().allowing_any_warning();
+    let mut walpost = scene.start().allowing_codes(KAFKA_OUTAGE);
     scene.event("k", 1);
     let position = scene.position();
     scene.wait_confirmed(position);
     scene.kafka.kill_node(0);
     walpost.wait_log("brokers are down");
+    walpost.wait_code("kafka_unreachable");
     // The topic's metadata is stale by now, so the event waits for a lookup.
     std::thread::sleep(Duration::from_secs(1));
     let before = walpost.cpu_time();
@@ -101,7 +103,7 @@ fn survives_a_cluster_without_brokers(exactly_once: bool) {
     });
     let mut scene = Scene::on("fenced", Postgres::shared(), kafka);
     let worker = scene.worker_for(exactly_once);
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing_codes(KAFKA_OUTAGE);
     walpost.wait_streaming();
     let mut tail = scene.tail("order");
     let end = Instant::now() + Duration::from_secs(25);
@@ -135,7 +137,7 @@ fn a_cluster_that_moved_while_it_was_away_is_found_again() {
     });
     let mut scene = Scene::on("moved", Postgres::shared(), kafka);
     let mut walpost = scene.start();
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
     scene.event("k", 1);
     let topic = scene.topic("order");
     let mut tail = Tail::new(&scene.kafka.direct_bootstrap(), &[&topic]);
@@ -158,7 +160,7 @@ fn a_cluster_that_moved_while_it_was_away_is_found_again() {
 fn postgres_may_restart_crash_and_end_our_session() {
     let mut scene = Scene::on("outage", Postgres::private(&[]), Kafka::shared());
     let mut walpost = scene.start();
-    walpost.allow_any_warning();
+    walpost.allow_codes(POSTGRES_OUTAGE);
     let mut n = 0;
     let mut more = |scene: &mut Scene| {
         for _ in 0..20 {
@@ -229,7 +231,8 @@ fn a_cut_line_to_postgres_loses_nothing() {
     let connector = scene
         .connector()
         .set("database.port", &relay.port().to_string());
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing_codes(POSTGRES_OUTAGE);
     walpost.wait_streaming();
     let load = Load::start(&scene, 3);
     let mut rng = random::generator("cuts");
@@ -260,7 +263,8 @@ fn a_half_open_line_is_noticed_and_replaced() {
         .connector()
         .set("database.port", &relay.port().to_string())
         .set("status.update.interval.ms", "500");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing_codes(POSTGRES_OUTAGE);
     walpost.wait_streaming();
     scene.event("k", 1);
     scene.tail("order").at_least(1);
@@ -293,7 +297,8 @@ fn a_slow_kafka_does_not_cost_the_connection() {
     let connector = scene.connector().set("status.update.interval.ms", "500");
     let mut walpost = Walpost::start(&worker, &[&connector]);
     walpost.wait_streaming();
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
+    walpost.allow_codes(POSTGRES_OUTAGE);
     relay.set(Weather::Throttle(400_000));
     scene.sql(
         "insert into outbox (aggregatetype, aggregateid, payload)
@@ -351,7 +356,7 @@ fn a_start_without_kafka_waits_for_it() {
     let kafka = Kafka::start(&Options::default());
     kafka.stop_node(0);
     let mut scene = Scene::on("outage", Postgres::shared(), kafka);
-    let mut walpost = scene.spawn().allowing_any_warning();
+    let mut walpost = scene.spawn().allowing_codes(KAFKA_OUTAGE);
     walpost.wait_readiness(503);
     let (code, time) = walpost.terminate();
     assert_eq!(code, Some(0), "{}", walpost.log());
@@ -385,7 +390,7 @@ fn a_restart_with_a_backlog_and_no_kafka_says_what_it_waits_for() {
     walpost.stop();
     scene.event("k", 2);
     scene.kafka.freeze();
-    let mut walpost = walpost.again().allowing_any_warning();
+    let mut walpost = walpost.again().allowing_codes(KAFKA_OUTAGE);
     let lag = |walpost: &mut Walpost| {
         let metrics = walpost.metrics();
         metrics.get("walpost_lag_seconds", &[("stage", "delivered")])

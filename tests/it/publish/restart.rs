@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::cleanup::Signal;
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::process::Walpost;
 use crate::support::{Record, Scene, random, wait};
 
@@ -235,7 +236,7 @@ fn a_second_signal_ends_at_once() {
     scene.tail("order").at_least(1);
     scene.kafka.freeze();
     scene.event("k", 2);
-    walpost.allow_any_warning();
+    walpost.allow_codes(KAFKA_OUTAGE);
     walpost.signal(Signal::TERM);
     let log = |walpost: &Walpost| walpost.log().len();
     let before = log(&walpost);

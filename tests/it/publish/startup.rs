@@ -96,6 +96,7 @@ fn a_stored_position_without_slot_is_a_gap() {
     scene.event("k", 2);
     let mut walpost = scene.spawn();
     walpost.expect_exit(3, &[&scene.name.clone(), "offsets reset"]);
+    walpost.wait_code("slot_missing");
     let name = scene.name.clone();
     assert_eq!(
         scene.number(&format!(
@@ -122,6 +123,7 @@ fn a_slot_made_anew_behind_our_back_is_a_gap_until_it_is_trusted() {
     ));
     let mut walpost = scene.spawn();
     walpost.expect_exit(3, &["offset.mismatch.strategy"]);
+    walpost.wait_code("slot_ahead");
     let lsn = |text: &str| text.matches('/').count();
     assert!(
         lsn(&walpost.complaints().join("")) >= 2,
@@ -163,7 +165,9 @@ fn an_invalidated_slot_is_a_gap_with_the_servers_reason() {
         Some(1)
     );
     let said = ["max_slot_wal_keep_size", "stored offset"];
-    scene.spawn().expect_exit(3, &said);
+    let mut stopped = scene.spawn();
+    stopped.expect_exit(3, &said);
+    stopped.wait_code("slot_invalidated");
     // A comparison that waits for events says so instead of waiting in vain.
     let url = format!("postgresql://127.0.0.1:{}/{name}", scene.postgres.port());
     let file = reconciliation(&scene, "SELECT 'k' AS key, 'S' AS state")
@@ -249,7 +253,9 @@ fn a_wrong_password_or_database_is_a_configuration_error() {
     let wrong = scene
         .connector()
         .set("database.password", "planted-wrong-password");
-    Walpost::start(&scene.worker(), &[&wrong]).expect_exit(2, &["password"]);
+    let mut stopped = Walpost::start(&scene.worker(), &[&wrong]);
+    stopped.expect_exit(2, &["password"]);
+    stopped.wait_code("postgres_authentication_failed");
     let absent = scene.connector().set("database.dbname", "absent");
     Walpost::start(&scene.worker(), &[&absent]).expect_exit(2, &["absent"]);
 }

@@ -33,7 +33,6 @@ fn a_slot_given_up_while_kafka_is_away_is_foretold_and_a_gap() {
                 && line.ends_with(" 1")
         })
     });
-    walpost.allow_any_warning();
     scene.kafka.freeze();
     scene.event("k", 2);
     let fill = |scene: &mut Scene| {
@@ -48,6 +47,7 @@ fn a_slot_given_up_while_kafka_is_away_is_foretold_and_a_gap() {
     walpost.wait_log("wal_status of the slot is unreserved");
     scene.sql("checkpoint");
     walpost.expect_exit(3, &["max_slot_wal_keep_size", "stored offset"]);
+    walpost.wait_code("slot_invalidated");
     let slot = scene.name.clone();
     let left = format!(
         "select count(*) from pg_replication_slots where slot_name = '{slot}' and wal_status = 'lost'"

@@ -193,7 +193,7 @@ fn an_error_names_its_table_among_hundreds() {
     let connector = (scene.connector())
         .set("table.include.list", "public.outbox_[0-9]+")
         .set("producer.override.max.request.size", "3000");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     for n in 1..=260 {
         let size = if n == 259 { 5_000 } else { 1 };
@@ -203,4 +203,5 @@ fn an_error_names_its_table_among_hundreds() {
         ));
     }
     walpost.expect_exit(4, &["table public.outbox_259: "]);
+    walpost.wait_code("poison_event");
 }
