@@ -126,7 +126,9 @@ fn run_unchecked(arguments: &[&str], environment: &[(&str, &str)]) -> Finished {
             break status.code();
         }
         if Instant::now() > deadline {
+            eprintln!("killing `walpost {}` after 60 s", arguments.join(" "));
             child.kill().unwrap();
+            break child.wait().unwrap().code();
         }
         thread::sleep(wait::POLL);
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::cleanup::{self, Service, Signal};
-use super::{Connector, Scene, Worker, http, kafka, ports, services, wait};
+use super::{Connector, Scene, Worker, http, kafka, logs, ports, services, wait, weight};
 
 /// A worker starts slowly, and more so on a machine that has much else to do.
 const LONG: Duration = Duration::from_secs(240);
@@ -73,6 +73,7 @@ impl Connect {
 
     /// As [`Connect::start`], with more options for Java.
     pub(crate) fn start_with(worker: &Worker, options: &[&str]) -> Self {
+        weight::with_jvms(1);
         let folder = cleanup::folder("connect");
         let log = folder.join("connect.log");
         let port = ports::free();
@@ -89,7 +90,7 @@ impl Connect {
             })
             .arg(file)
             .stdin(Stdio::null())
-            .stdout(File::create(&log).unwrap())
+            .stdout(logs::open(&log))
             .stderr(File::options().append(true).open(&log).unwrap());
         Self {
             service: Service::start(&mut command, "KILL"),

@@ -10,7 +10,7 @@ use super::cleanup::{self, Service};
 use super::command::{Finished, binary};
 use super::connector::write_files;
 use super::plain::plain;
-use super::{Connector, Worker, wait};
+use super::{Connector, Worker, logs, wait};
 
 pub(crate) struct DryRun {
     pub(crate) process: Service,
@@ -25,8 +25,8 @@ impl DryRun {
         walpost
             .args(command.split(' '))
             .args(write_files(worker, &[connector]))
-            .stdout(File::create(folder.join("stdout")).unwrap())
-            .stderr(File::create(folder.join("stderr")).unwrap());
+            .stdout(logs::open(&folder.join("stdout")))
+            .stderr(logs::open(&folder.join("stderr")));
         let mut run = Self {
             process: Service::start(&mut walpost, "KILL"),
             folder,

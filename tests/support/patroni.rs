@@ -1,6 +1,6 @@
 //! Real Patroni and etcd, which manage servers of the kit.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::cleanup::{self, Service};
 use super::plain::plain;
 use super::postgres::{PASSWORD, USER, as_server, readable_copy};
-use super::{Postgres, http, ports, services, wait};
+use super::{Postgres, http, logs, ports, services, wait};
 
 const PYTHON: &str = "/usr/bin/python3";
 
@@ -145,7 +145,7 @@ impl Drop for Patroni {
 }
 
 fn start(command: &mut Command, folder: &Path, name: &str) -> Service {
-    let log = File::create(folder.join(format!("{name}.log"))).unwrap();
+    let log = logs::open(&folder.join(format!("{name}.log")));
     command.current_dir(folder).stdin(Stdio::null());
     command.stdout(log.try_clone().unwrap()).stderr(log);
     Service::start(command, "KILL")

@@ -1,7 +1,7 @@
 //! PgBouncer in front of a test server.
 
 use super::cleanup::{self, Service};
-use super::{Postgres, ports, postgres, wait};
+use super::{Postgres, logs, ports, postgres, wait};
 
 pub(crate) struct PgBouncer {
     pub(crate) port: u16,
@@ -38,7 +38,7 @@ impl PgBouncer {
         command
             .arg("-q")
             .arg(&file)
-            .stderr(std::fs::File::create(folder.join("log")).unwrap());
+            .stderr(logs::open(&folder.join("log")));
         let service = Service::start(&mut command, "KILL");
         wait::until("the pooler listens", wait::SOON, || {
             std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()

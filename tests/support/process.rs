@@ -4,7 +4,6 @@
 //! did not announce or that lacks a code, and never one of the planted secrets in anything it says.
 
 use std::cell::RefCell;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +14,7 @@ use super::cleanup::{self, Service, Signal};
 use super::command::{no_secret, through};
 use super::connector::{Connector, Worker, write_files};
 use super::http::{self, Answer, Metrics};
-use super::{codes, random, usage, wait};
+use super::{codes, logs, random, usage, wait};
 
 /// A running `walpost run`. Its log goes to a file, so that it may outlive its starter.
 #[derive(Debug)]
@@ -104,7 +103,7 @@ impl Walpost {
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(File::create(&log).unwrap());
+            .stderr(logs::open(&log));
         let started = Instant::now();
         let service = Service::start(&mut command, "KILL");
         STARTED.with_borrow_mut(|pids| pids.push(service.pid()));

@@ -1,6 +1,6 @@
 //! A Prometheus that scrapes one port and evaluates the published rules.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,7 +11,7 @@ use super::cleanup::{self, Service};
 use super::http::agent;
 use super::plain::plain;
 use super::services::cache;
-use super::{ports, wait};
+use super::{logs, ports, wait};
 
 /// A program of the distribution's package.
 pub(crate) fn program(name: &str) -> PathBuf {
@@ -52,7 +52,7 @@ impl Prometheus {
             .arg(format!("--web.listen-address=127.0.0.1:{port}"))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(File::create(&log).unwrap());
+            .stderr(logs::open(&log));
         let prometheus = Self {
             _service: Service::start(&mut command, "KILL"),
             port,

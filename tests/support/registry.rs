@@ -1,6 +1,5 @@
 //! A real Apicurio Registry, in memory. It also serves Confluent's API.
 
-use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::PathBuf;
@@ -12,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::cleanup::{self, Service};
 use super::plain::plain;
-use super::{Connector, http, ports, services, wait};
+use super::{Connector, http, logs, ports, services, wait};
 
 pub(crate) const CONFLUENT: &str = "io.confluent.connect.avro.AvroConverter";
 pub(crate) const APICURIO: &str = "io.apicurio.registry.utils.converter.AvroConverter";
@@ -44,7 +43,7 @@ impl Registry {
     pub(crate) fn start() -> Self {
         let port = ports::free();
         let log = cleanup::folder("registry").join("registry.log");
-        let output = File::create(&log).unwrap();
+        let output = logs::open(&log);
         let mut command = plain("java");
         command
             .args(["-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"])

@@ -12,6 +12,7 @@ pub(crate) mod cleanup;
 mod delay;
 pub(crate) mod gateway;
 pub(crate) mod kafka;
+mod logs;
 pub(crate) mod plain;
 pub(crate) mod ports;
 pub(crate) mod postgres;
@@ -21,6 +22,7 @@ mod timing;
 pub(crate) mod tls;
 mod usage;
 pub(crate) mod wait;
+mod weight;
 mod wire;
 
 use delay::DelayRelay;

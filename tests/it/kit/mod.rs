@@ -1,8 +1,10 @@
 //! The kit itself: what the other tests rely on.
 
 mod checker;
+mod logs;
 #[cfg(feature = "sabotage")]
 mod sabotage;
+mod weight;
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -16,7 +16,7 @@ pub(super) fn path(version: &str) -> PathBuf {
 pub(super) fn start_and_archive() -> Arc<Kafka> {
     let directory = cleanup::folder("classes");
     let [loaded, listed] = ["loaded", "listed"].map(|name| directory.join(name));
-    let kafka = Kafka::start(&Options {
+    let kafka = Kafka::start_shared(&Options {
         java_options: &[&format!("-XX:DumpLoadedClassList={}", loaded.display())],
         ..Options::default()
     });

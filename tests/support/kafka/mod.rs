@@ -10,7 +10,6 @@ mod settings;
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
-use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +32,7 @@ pub(crate) use super::services::cache;
 use super::cleanup::{self, Service, Signal};
 use super::plain::plain;
 use super::tls::Authority;
-use super::{ports, wait};
+use super::{logs, ports, wait, weight};
 
 /// The version that `tests/services/install.sh` fetches.
 pub(crate) const VERSION: &str = "4.3.1";
@@ -44,6 +43,9 @@ pub(crate) const OLDEST_VERSION: &str = "3.4.1";
 /// The secure listener's user, and its password, which no output of walpost may contain.
 pub(crate) const USER: &str = "walpost";
 pub(crate) const PASSWORD: &str = "planted-kafka-password";
+
+/// Each pause of a broker's JVM, with its time in UTC and the heap that a collection has left.
+const PAUSES_LOG: &str = "pauses.log";
 
 /// What a cluster is to be.
 #[derive(Debug, Default)]
@@ -123,16 +125,26 @@ impl Kafka {
     pub(crate) fn shared() -> Arc<Kafka> {
         static SHARED: LazyLock<Arc<Kafka>> = LazyLock::new(|| {
             if class_archive::path(broker_version()).exists() {
-                Kafka::start(&Options::default())
+                Kafka::start_shared(&Options::default())
             } else {
                 class_archive::start_and_archive()
             }
         });
+        weight::ordinary();
+        for name in ["server.log", PAUSES_LOG] {
+            logs::register(&SHARED.nodes[0].folder.join(name));
+        }
         Arc::clone(&SHARED)
     }
 
     /// A cluster for one test, which may stop or freeze it.
     pub(crate) fn start(options: &Options<'_>) -> Arc<Kafka> {
+        weight::with_jvms(options.nodes.max(1) + options.more_brokers.len());
+        Self::start_shared(options)
+    }
+
+    /// A cluster for a `static`. It adds no weight, because the tests that wait for it keep theirs.
+    pub(crate) fn start_shared(options: &Options<'_>) -> Arc<Kafka> {
         let controllers = (0..options.nodes.max(1)).map(|_| {
             let own = ports::free();
             (true, options.behind.unwrap_or((own, own)))
@@ -423,11 +435,7 @@ impl Node {
     }
 
     fn start(&self) {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.folder.join("server.log"))
-            .unwrap();
+        let log = logs::open(&self.folder.join("server.log"));
         let mut command = java_of(self.version);
         if self.version.starts_with("3.") {
             let file = concat!(
@@ -436,7 +444,10 @@ impl Node {
             );
             command.arg(format!("-Dlog4j.configuration=file:{file}"));
         }
+        let pauses = self.folder.join(PAUSES_LOG);
+        logs::register(&pauses);
         command
+            .arg(format!("-Xlog:gc,safepoint:{}:utctime", pauses.display()))
             .args(&self.java_options)
             .arg("kafka.Kafka")
             .arg(self.folder.join("server.properties"))

@@ -4,7 +4,6 @@ mod dump;
 mod external;
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -16,7 +15,7 @@ use super::cleanup::{self, Service, Signal};
 use super::plain::plain;
 use super::services::cache;
 use super::tls::{Authority, Identity};
-use super::{ports, random, wait};
+use super::{logs, ports, random, wait, weight};
 pub(crate) use external::{DEBIAN_BIN, upgrade_bin};
 
 /// The superuser.
@@ -89,7 +88,10 @@ impl Postgres {
     /// decode the WAL of all tests, and creating a slot would wait for all their transactions.
     pub(crate) fn shared() -> Arc<Postgres> {
         super::timing::record();
-        LEASE.with(|lease| Arc::clone(&lease.0))
+        weight::ordinary();
+        let server = LEASE.with(|lease| Arc::clone(&lease.0));
+        logs::register(&server.folder.join("server.log"));
+        server
     }
 
     /// [`Postgres::shared`], or a private server of this major version if that is older.
@@ -137,6 +139,7 @@ impl Postgres {
     }
 
     fn installed(bin: &Path, settings: &[(&str, &str)]) -> Arc<Postgres> {
+        weight::ordinary();
         let server = Self::over(bin, settings);
         server.start();
         Arc::new(server)
@@ -231,11 +234,7 @@ impl Postgres {
     }
 
     fn start_only(&self) {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.folder.join("server.log"))
-            .unwrap();
+        let log = logs::open(&self.folder.join("server.log"));
         let mut command = as_server(&self.bin.join("postgres"));
         command
             .arg("-D")

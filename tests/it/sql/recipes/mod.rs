@@ -24,7 +24,7 @@ const TOPIC: &str = "outbox.event.order";
 /// a broker of its own.
 static ORDER: LazyLock<Arc<Kafka>> = LazyLock::new(|| {
     let mut shop = scene(&["outbox.sql"]);
-    shop.kafka = Kafka::start(&Options::default());
+    shop.kafka = Kafka::start_shared(&Options::default());
     shop.kafka.create_topic(TOPIC, 1, &[]);
     let connector = shop
         .connector()
