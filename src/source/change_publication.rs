@@ -14,6 +14,10 @@ use crate::postgres::{identifier, literal};
 /// Without the mark, somebody has chosen its tables, and adding others would disclose their rows.
 const EVERY_TABLE: &str = "walpost adds every table of this database";
 
+/// The comment of a publication that a worker with `table.wait.enabled` has created for some tables. Debezium
+/// would have created it for all, so the other connectors of a deployment expect to find their tables in it.
+const SHARED: &str = "walpost adds the tables of each connector";
+
 /// The values of a publication's option `publish`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Operations([bool; 4]);
@@ -148,15 +152,29 @@ fn selects_every_table(connector: &SourceConnector) -> bool {
         && connector.publication.autocreate == Autocreate::AllTables
 }
 
-/// Whether every table of the database belongs into the publication.
-pub(super) fn takes_every_table(connector: &SourceConnector, publication: &Publication) -> bool {
-    selects_every_table(connector) && publication.comment.as_deref() == Some(EVERY_TABLE)
+/// Whether walpost has created the publication in place of one `FOR ALL TABLES`.
+pub(super) fn replaces_all_tables(publication: &Publication) -> bool {
+    matches!(publication.comment.as_deref(), Some(EVERY_TABLE | SHARED))
 }
 
-/// The statement after which a new publication [takes every table](takes_every_table), if it should.
+/// Whether every table of the database belongs into the publication.
+pub(super) fn takes_every_table(connector: &SourceConnector, publication: &Publication) -> bool {
+    selects_every_table(connector) && replaces_all_tables(publication)
+}
+
+/// The statement after which a new publication [replaces one for all tables](replaces_all_tables), if it should.
 pub(super) fn comment_statement(connector: &SourceConnector) -> Option<String> {
-    selects_every_table(connector).then(|| {
-        let name = identifier(&connector.publication.name);
-        format!("COMMENT ON PUBLICATION {name} IS {}", literal(EVERY_TABLE))
-    })
+    let settings = &connector.publication;
+    let comment = if selects_every_table(connector) {
+        EVERY_TABLE
+    } else if connector.waits_for_table && settings.autocreate == Autocreate::AllTables {
+        SHARED
+    } else {
+        return None;
+    };
+    let name = identifier(&settings.name);
+    Some(format!(
+        "COMMENT ON PUBLICATION {name} IS {}",
+        literal(comment)
+    ))
 }

@@ -172,7 +172,7 @@ pub(super) fn create_statement(
     let has_tables = connector.publication.autocreate != Autocreate::NoTables;
     let (publish, further) = if connector.change_events.is_some() {
         let operations = Operations::for_new(connector, tables);
-        (Some(operations.option()), comment_statement(connector))
+        (Some(operations.option()), None)
     } else if let Some(identities) = identity_statements(connector, tables) {
         let statements = format!("{EXCLUSIVE_LOCK_TIMEOUT}; {}", identities.join("; "));
         (
@@ -202,8 +202,10 @@ pub(super) fn create_statement(
     } else {
         format!(" FOR TABLE {}", members.join(", "))
     };
-    let further = further.map_or_else(String::new, |statements| format!("; {statements}"));
-    Ok(format!("CREATE PUBLICATION {name}{members}{with}{further}"))
+    let mut statements = vec![format!("CREATE PUBLICATION {name}{members}{with}")];
+    statements.extend(further);
+    statements.extend(comment_statement(connector));
+    Ok(statements.join("; "))
 }
 
 /// Whether the publication may be created although no table matches. An include list expects tables.

@@ -10,15 +10,13 @@ use crate::config::Autocreate;
 use crate::postgres::identifier;
 use crate::source::ReplicationSlot;
 use crate::source::catalog::{Catalog, Publication, Table, TableName};
-use crate::source::change_publication::takes_every_table;
+use crate::source::change_publication::{replaces_all_tables, takes_every_table};
 use crate::source::coverage::{MissingTable, PublicationChange};
 use crate::source::publication::{
     alter_statement, create_statement, identity_statements, inserts_only, may_be_empty,
     needs_updates, verify_mode,
 };
 use crate::source::replica_identity::lacks_identity;
-
-const DEFAULT_PUBLICATION: &str = "dbz_publication";
 
 const NEEDS_IDENTITY: &str = "first give it a primary key as its replica identity, or let the \
     publication publish only inserts; otherwise Postgres will reject its updates and deletes";
@@ -103,10 +101,7 @@ impl Check<'_> {
             // A publication without our tables may be another subscriber's. With a row filter it may be
             // one of several shards, each of which would publish all rows of an added table.
             Autocreate::AllTables => {
-                // Debezium's connectors share the default publication, which it creates for all tables. Of
-                // several connectors that wait for their tables, only the first would otherwise ever start.
-                let is_shared =
-                    self.connector.waits_for_table && settings.name == DEFAULT_PUBLICATION;
+                let is_shared = self.connector.waits_for_table && replaces_all_tables(&state);
                 let is_ours = in_use || is_shared || takes_every_table(self.connector, &state);
                 (is_ours || (self.has_backlog && !self.tables_are_optional()))
                     && !settings.tolerate_mismatch

@@ -228,14 +228,14 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
 #[test]
 fn no_slot_is_created_for_a_publication_that_another_process_has_created_without_the_table() {
     let mut scene = empty_scene("wait_raced");
-    let name = scene.name.clone();
-    let connector = scene.connector().without("publication.autocreate.mode");
+    let connector =
+        (scene.connector().without("publication.name")).without("publication.autocreate.mode");
     let lacks = "does not contain public.outbox";
     let mut walpost = start(&waiting_worker(&scene), &connector).allowing(lacks);
     walpost.wait_log(WAITING);
     let mut other = scene.connect();
     other
-        .batch_execute(&format!("begin; create publication {name}"))
+        .batch_execute("begin; create publication dbz_publication")
         .unwrap();
     scene.sql(OUTBOX);
     scene.wait_blocked(1);
