@@ -9,7 +9,7 @@ pub(super) mod deleted_rows;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
 use super::context::{Context, Learned};
@@ -35,21 +35,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// roles, for example.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long a registration waits for the setup lock. Its request has 9 s in all.
+const REGISTRATION_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Stores the wait of a connector that is being registered, if it has no table. The client may run its
 /// migrations right after the response, and so before the connector's first attempt.
 ///
-/// `holds_response` is dropped once the migrations may run. That is before Kafka has the wait, because the
+/// `began` is notified once the migrations may run. That is before Kafka has the wait, because the
 /// setup lock keeps the connector from starting until then.
 pub(crate) async fn register_table_wait(
     worker: &Worker,
     connector: &SourceConnector,
-    holds_response: oneshot::Sender<()>,
+    began: oneshot::Sender<()>,
 ) -> Result<(), Failure> {
     let session = Session::open(&connector.database, "validation").await?;
     let server = Server::new(&session).identify(&connector.database).await?;
     if let Some(wait) = find_table_wait(&session, connector, &server).await? {
-        let lock = acquire_setup_lock(&session, connector).await?;
-        drop(holds_response);
+        let locking = acquire_setup_lock(&session, connector);
+        let Ok(lock) = timeout(REGISTRATION_LOCK_TIMEOUT, locking).await else {
+            return Err(Failure::retriable(format!(
+                "another process is setting up slot \"{}\"; register the connector again",
+                connector.slot.name
+            )));
+        };
+        let lock = lock?;
+        // The request may have timed out.
+        let _ = began.send(());
         store_wait(worker, connector, &session, lock, &wait).await?;
     }
     Ok(())
@@ -93,12 +104,14 @@ pub(super) async fn wait_if_needed(
         return Ok(());
     }
     context.telemetry.awaits(Awaited::Offsets);
+    // A registration that is still storing its wait holds this lock.
+    let lock = acquire_setup_lock(session, connector).await?;
     let stored = match &learned.unstored_wait {
-        Some(wait) => {
-            let lock = acquire_setup_lock(session, connector).await?;
-            store_wait(&context.worker, connector, session, lock, wait).await?
+        Some(wait) => store_wait(&context.worker, connector, session, lock, wait).await?,
+        None => {
+            lock.release().await?;
+            load_wait(context).await?
         }
-        None => load_wait(context).await?,
     };
     learned.unstored_wait = None;
     context.telemetry.awaits(Awaited::Postgres);

@@ -1,4 +1,4 @@
-//! Begins the wait of a new source for its table, within the time that a request has.
+//! Begins the wait of a new source for its table, before its registration is answered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::Refusal;
 use super::offsets::apart_from;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -13,21 +14,24 @@ use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::publish::register_table_wait;
 
-/// How long the response to a registration waits for Postgres to show whether the table exists.
-const RESPONSE_DELAY: Duration = Duration::from_secs(3);
-
 /// How long storing the wait may take in all. The connector cannot start meanwhile.
 const STORE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A failure does not reject the connector, whose first attempt looks for the table again.
-pub(super) async fn begin(worker: Worker, source: Arc<SourceConnector>) {
+/// Succeeds once the client may create the table. With `snapshot.mode=no_data`, an earlier success would let
+/// the connector take the rows of a migration for old ones.
+pub(super) async fn begin(worker: Worker, source: Arc<SourceConnector>) -> Result<(), Refusal> {
     let name = source.name.clone();
-    let (holds_response, may_respond) = oneshot::channel();
-    let storing = apart_from(move || async move {
-        let storing = register_table_wait(&worker, &source, holds_response);
+    let (began, has_begun) = oneshot::channel();
+    let mut storing = Box::pin(apart_from(move || async move {
+        let storing = register_table_wait(&worker, &source, began);
         let stored = timeout(STORE_TIMEOUT, storing).await;
         stored.unwrap_or_else(|_| Err(Failure::retriable("timed out")))
-    });
+    }));
+    tokio::select! {
+        biased;
+        Ok(()) = has_begun => {}
+        result = &mut storing => return result,
+    }
     tokio::spawn(async move {
         if let Err(error) = storing.await {
             warn!(
@@ -39,5 +43,5 @@ pub(super) async fn begin(worker: Worker, source: Arc<SourceConnector>) {
             );
         }
     });
-    let _ = timeout(RESPONSE_DELAY, may_respond).await;
+    Ok(())
 }

@@ -60,7 +60,7 @@ impl Herder {
             && source.waits_for_table
             && self.info(config.name()).is_err()
         {
-            table_wait::begin(worker, source).await;
+            table_wait::begin(worker, source).await?;
         }
         Ok(())
     }

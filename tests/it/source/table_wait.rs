@@ -1,10 +1,10 @@
 //! `table.wait.enabled`: a first start waits for its table, and then delivers all its rows.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::changes;
 use crate::support::command::run_files;
-use crate::support::consumer::numbers;
+use crate::support::consumer::{self, numbers};
 use crate::support::scene::OUTBOX;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, connect, http, wait};
 
@@ -70,6 +70,11 @@ fn the_wait_outlasts_a_restart_and_an_interrupted_snapshot() {
     let mut walpost = (start(&worker, &connector).allowing(IN_USE))
         .allowing("written during the wait for the table");
     walpost.wait_streaming();
+    // The end of the watch for deleted rows does not concern the stream.
+    scene.sql(
+        "select pg_terminate_backend(pid) from pg_stat_activity
+         where application_name = 'walpost statistics'",
+    );
     scene.event("a", 3);
     assert_eq!(numbers(scene.tail("order").exactly(3)), [1, 2, 3]);
     wait_verdict(&mut walpost, "well", "All is well");
@@ -186,7 +191,7 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
     walpost.wait_ready();
     let port = walpost.port();
     // A stopped connector makes no attempt, so only its registration sees that the table is missing.
-    let register = |scene: &Scene, table: &str| {
+    let register = |scene: &Scene, table: &str, status: u16| {
         let name = format!("{}_{table}", scene.name);
         let connector = (scene.connector().named(&name))
             .without("publication.name")
@@ -197,10 +202,10 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
         let mut request: Value = serde_json::from_str(&connector.json()).unwrap();
         request["initial_state"] = "STOPPED".into();
         let post = http::agent(wait::SOON).post(format!("http://127.0.0.1:{port}/connectors"));
-        assert_eq!(post.send_json(&request).unwrap().status().as_u16(), 201);
+        assert_eq!(post.send_json(&request).unwrap().status().as_u16(), status);
         name
     };
-    let names = ["outbox", "second"].map(|table| register(&scene, table));
+    let names = ["outbox", "second"].map(|table| register(&scene, table, 201));
     scene.sql(OUTBOX);
     scene.event("a", 1);
     scene.sql("create table second (like outbox including all); insert into second table outbox");
@@ -220,7 +225,18 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
     scene.sql(&format!(
         "select pg_advisory_lock(hashtext('walpost'), hashtext('{slot}'))"
     ));
-    register(&scene, "third");
+    register(&scene, "third", 500);
+    assert_eq!(walpost.get(&format!("/connectors/{slot}")).status, 404);
+
+    // The response does not wait for Kafka.
+    let key = json!([format!("{}_fourth", scene.name), { "server": scene.name }]).to_string();
+    consumer::write(
+        &scene.kafka.bootstrap(),
+        &scene.offset_topic(),
+        &key,
+        "no offset",
+    );
+    register(&scene, "fourth", 201);
     walpost.wait_log(unrecorded);
     walpost.stop();
 }
