@@ -69,6 +69,7 @@ struct WatchedTopic {
     verified_at: Option<Instant>,
     /// It has had records since its last lookup began.
     is_used: bool,
+    last_record_at: Option<Instant>,
     is_in_lookup: bool,
     /// When an acknowledged offset last failed to prove that the topic is still the same.
     unverified_ack_at: Option<Instant>,
@@ -113,6 +114,7 @@ impl TopicWatch {
             added_at: Instant::now(),
             verified_at: Some(verified_at),
             is_used: true,
+            last_record_at: None,
             is_in_lookup: false,
             unverified_ack_at: None,
             waiting: Vec::new(),
@@ -128,9 +130,14 @@ impl TopicWatch {
     pub(super) fn admit(&mut self, index: usize, now: Instant) -> bool {
         let topic = &mut self.topics[index];
         topic.is_used = true;
+        let previous = topic.last_record_at.replace(now);
+        // Most records share their time with the previous one.
+        let was_idle = previous.is_some_and(|at| at != now && now - at >= 2 * self.interval);
         let due_at = self.due_at.get_or_insert(now + SLOW_INTERVAL);
         if topic.waiting.is_empty() {
             match topic.verified_at.map(|at| now - at) {
+                // Lookups continue after the last record, so a recent one may still precede a deletion.
+                _ if was_idle => *due_at = now,
                 // A busy topic does not pause for a slow response.
                 Some(age) if age < self.interval || topic.is_in_lookup => return true,
                 Some(age) if age < 2 * self.interval => {
@@ -308,10 +315,73 @@ impl WatchedTopic {
         }
         self.verified_at = Some(now);
         self.unverified_ack_at.take_if(|at| *at <= began);
+        // A lookup that began before the wait may have seen a topic that has been deleted since.
+        let records = match self.waiting.first() {
+            Some((_, first)) if first.tracking.queued_at > began => Vec::new(),
+            _ => std::mem::take(&mut self.waiting),
+        };
         Some(LookupResult::Current {
             topic,
             leaders: description.leaders,
-            records: std::mem::take(&mut self.waiting),
+            records,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::record::Record;
+    use crate::producer::queued::{RecordArena, Tracking};
+
+    /// How many records a lookup releases.
+    fn released(watch: &mut TopicWatch, began: Instant, now: Instant) -> usize {
+        let description = TopicDescription {
+            name: "orders".to_owned(),
+            error: Code::NoError,
+            id: 1,
+            leaders: vec![0],
+            is_read_denied: false,
+        };
+        match watch.topics[0].update(Some(description), began, now) {
+            Some(LookupResult::Current { records, .. }) => records.len(),
+            _ => panic!("the topic has not changed"),
+        }
+    }
+
+    #[test]
+    fn the_first_record_after_a_pause_waits_for_a_later_lookup() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let record = Record {
+            topic: "orders".into(),
+            partition: None,
+            key: None,
+            value: None,
+            headers: smallvec::SmallVec::new(),
+            timestamp_ms: None,
+        };
+        let tracking = Tracking {
+            queued_at: at(450),
+            size: 0,
+            opaque: 0,
+            alone: false,
+        };
+        for is_in_lookup in [false, true] {
+            let mut watch = TopicWatch::new();
+            watch.add("orders".into(), start);
+            assert!(watch.admit(0, start));
+            released(&mut watch, at(250), at(300));
+            watch.topics[0].is_in_lookup = is_in_lookup;
+            assert!(!watch.admit(0, at(450)));
+            watch.hold(
+                0,
+                Placement::Any,
+                RecordArena::default().copy(&record, tracking),
+            );
+            assert_eq!(released(&mut watch, at(440), at(460)), 0);
+            assert_eq!(released(&mut watch, at(460), at(470)), 1);
+            assert!(watch.admit(0, at(480)));
+        }
     }
 }
