@@ -1,5 +1,6 @@
 //! `walpost reconcile` with a read model: a consumer of another kind keeps it, in a database of its own.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -140,16 +141,27 @@ impl Reader {
                 .unwrap();
         }
         consumer.assign(&partitions).unwrap();
+        let topic = scene.topic("loan");
         let mut view = scene.postgres.connect(&format!("{}_view", scene.name));
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
+            let mut applied = BTreeMap::new();
             while !stopped.load(Ordering::Relaxed) {
-                if let Some(Ok(message)) = consumer.poll(Duration::from_millis(20)) {
+                // A commit for each event would queue up behind a slow broker.
+                let polled = std::iter::from_fn(|| consumer.poll(Duration::from_millis(20)));
+                for message in polled.take(50).flatten() {
                     apply(&mut view, &message);
-                    consumer
-                        .commit_message(&message, CommitMode::Async)
+                    applied.insert(message.partition(), Offset::Offset(message.offset() + 1));
+                }
+                let mut offsets = TopicPartitionList::new();
+                for (partition, offset) in &applied {
+                    offsets
+                        .add_partition_offset(&topic, *partition, *offset)
                         .unwrap();
+                }
+                if !applied.is_empty() && consumer.commit(&offsets, CommitMode::Sync).is_ok() {
+                    applied.clear();
                 }
             }
         });

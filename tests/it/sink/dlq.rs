@@ -79,7 +79,11 @@ fn a_replay_shares_transactions_and_keeps_only_rejected_records() {
         .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
     let worker = scene.worker();
     let mut walpost = Walpost::start(&worker, &[&connector]).allowing("dead-letter");
-    scene.tail("dlq").at_least(205);
+    // Each record takes several round trips, so the deadline is on progress.
+    let mut letters = scene.tail("dlq");
+    for count in 1..=205 {
+        letters.at_least(count);
+    }
     walpost.stop();
     scene.sql("alter table effect drop constraint closed");
     run_files(&["dlq", "replay", "--all"], &worker, &[&connector])

@@ -72,14 +72,21 @@ fn a_stop_in_the_midst_of_a_backlog_skips_nothing() {
     writer.events(1, 3000);
     let slow = format!("with pause as (select pg_sleep(0.002)) {}", EFFECT.trim());
     let connector = sink(&scene, &slow).set("batch.size", "10");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
-    let mut effects = || scene.number("select count(*) from effect");
-    for _ in 1..6 {
-        let before = effects();
-        wait::until("some events took effect", wait::SOON, || effects() > before);
+    for _ in 0..5 {
+        let before = scene.number("select count(*) from effect");
+        let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+        wait::until("some events took effect", wait::SOON, || {
+            scene.number("select count(*) from effect") > before
+        });
         walpost.stop();
-        walpost = walpost.again();
     }
+    let mut walpost = Walpost::start(&scene.worker(), &[&sink(&scene, EFFECT)]);
+    // These are the last events of all ten keys, so any event that is missing then was skipped.
+    let last = "select count(*) from effect where substr(event_id, 2)::int > 2990";
+    wait::until("the backlog ends", wait::SOON, || {
+        scene.number(last) >= Some(10)
+    });
+    assert_eq!(scene.number("select count(*) from effect"), Some(3000));
     expect_effects(&mut scene, 3000);
     walpost.stop();
 }
