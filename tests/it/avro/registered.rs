@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::source::{keyed, scene};
 use super::{decoded, expanded, gateway, insert, script, subject};
 use crate::support::registry::Registry;
-use crate::support::{Connector, Scene, Walpost, wait};
+use crate::support::{Connector, Scene, Walpost, wait, weight};
 
 const REPLACED: &str = "walpost_replaced_values_total";
 
@@ -35,6 +35,7 @@ fn wait_replaced(walpost: &mut Walpost, what: &str, count: u64) {
 #[test]
 #[ignore = "extended: needs a schema registry"]
 fn fastavro_decodes_random_documents_as_they_were_written() {
+    weight::heavy();
     let seed = std::env::var("AVRO_SEED").unwrap_or("1".to_owned());
     let cases = script("random_payloads.py", &["generate", &seed]);
     let documents: Vec<String> = serde_json::from_value(cases[1].clone()).unwrap();

@@ -9,7 +9,7 @@ use crate::support::command::run_files;
 use crate::support::registry::{APICURIO_API, CONFLUENT_API, Registry};
 use crate::support::relay::Weather;
 use crate::support::scene::file;
-use crate::support::{Connector, Relay, Scene, Walpost, wait};
+use crate::support::{Connector, Relay, Scene, Walpost, wait, weight};
 
 pub(super) fn scene(stem: &str) -> Scene {
     let mut scene = Scene::new(stem);
@@ -255,6 +255,7 @@ fn an_event_that_waited_in_the_inbox_can_be_replayed() {
 #[test]
 #[ignore = "extended: needs a schema registry"]
 fn batches_are_bounded_by_their_decoded_size() {
+    weight::heavy();
     const RECORDS: i64 = 900;
     let mut scene = scene("avro_memory");
     let item = json!({"type": "record", "name": "Item", "fields": [{"name": "a".repeat(26), "type": "boolean"}]});

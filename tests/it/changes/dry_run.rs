@@ -11,7 +11,7 @@ use crate::support::command::run_files;
 use crate::support::connect::{self, Connect};
 use crate::support::dry_run::DryRun;
 use crate::support::registry::Registry;
-use crate::support::{Connector, Scene, Walpost, usage, wait};
+use crate::support::{Connector, Scene, Walpost, usage, wait, weight};
 
 const STRING: &str = "org.apache.kafka.connect.storage.StringConverter";
 
@@ -217,6 +217,7 @@ fn shadow_finds_a_dropped_table_and_a_record_that_would_stop_the_connector() {
 #[test]
 #[ignore = "extended"]
 fn shadow_keeps_its_memory_limit_while_the_live_connector_is_stalled() {
+    weight::heavy();
     const ROWS: i64 = 120_000;
     let mut scene = scene("shadow");
     create_slot(&mut scene, "orders");

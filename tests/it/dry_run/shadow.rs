@@ -7,7 +7,7 @@ use crate::support::command::{PAYLOAD_MARKER, no_secret, run_files};
 use crate::support::dry_run::DryRun;
 use crate::support::kafka::{Options, Secure};
 use crate::support::tls::Authority;
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, usage, wait};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, usage, wait, weight};
 
 pub(crate) fn shadow(scene: &Scene, connector: &Connector, options: &str) -> DryRun {
     DryRun::start(
@@ -143,6 +143,7 @@ fn it_counts_duplicates_and_missing_events_but_not_resends() {
 #[test]
 #[ignore = "extended"]
 fn a_stalled_live_connector_costs_neither_memory_nor_wal_and_a_kill_leaves_no_slot() {
+    weight::heavy();
     const EVENTS: i64 = 250_000;
     let mut scene = Scene::on("shadow", Postgres::private(&[]), Kafka::shared());
     scene.sql("alter table outbox drop constraint outbox_pkey");

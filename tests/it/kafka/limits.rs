@@ -13,7 +13,7 @@ use crate::support::relay::Weather;
 use crate::support::sources::{start, variant};
 use crate::support::surroundings::Hosts;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Relay, Scene, Tail, Walpost, ports, wait};
+use crate::support::{Kafka, Postgres, Relay, Scene, Tail, Walpost, ports, wait, weight};
 
 fn wait_for(time: Duration) {
     let end = Instant::now() + time;
@@ -244,6 +244,7 @@ fn token() -> String {
 #[test]
 #[ignore = "extended"]
 fn a_token_is_renewed_while_nothing_is_sent() {
+    weight::heavy();
     let authority = Authority::new();
     let kafka = Kafka::start(&Options {
         secure: Some(Secure {

@@ -12,7 +12,7 @@ use crate::support::gateway::produce::{
 };
 use crate::support::gateway::{Action, Gateway, METADATA};
 use crate::support::kafka::Options;
-use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait, weight};
 
 const UNCONFIRMED: &str = "a record was not acknowledged with an offset";
 const OUT_OF_ORDER: &str = "records may be out of order";
@@ -202,6 +202,7 @@ fn retriable_errors_and_a_lost_response_keep_the_order() {
 #[test]
 #[ignore = "extended"]
 fn topics_that_the_connector_creates_lose_nothing() {
+    weight::heavy();
     const TOPICS: usize = 40;
     const EVENTS: usize = 600;
     let kafka = Kafka::start(&Options::default());

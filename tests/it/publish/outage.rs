@@ -9,7 +9,7 @@ use crate::support::consumer::Tail;
 use crate::support::kafka::Options;
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
-use crate::support::{Kafka, Postgres, Relay, Scene, Walpost, ports, random, wait};
+use crate::support::{Kafka, Postgres, Relay, Scene, Walpost, ports, random, wait, weight};
 
 /// Kafka is away, then back; nothing is lost and the process stays.
 #[test]
@@ -283,6 +283,7 @@ fn a_half_open_line_is_noticed_and_replaced() {
 #[test]
 #[ignore = "extended"]
 fn a_slow_kafka_does_not_cost_the_connection() {
+    weight::heavy();
     let port = ports::free();
     let relay = Relay::to(port);
     let kafka = Kafka::start(&Options {

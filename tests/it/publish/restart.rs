@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::support::cleanup::Signal;
 use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::process::Walpost;
-use crate::support::{Record, Scene, random, wait};
+use crate::support::{Record, Scene, random, wait, weight};
 
 /// Writers that never stop by themselves: each inserts its own keys with rising numbers, in
 /// transactions of one to forty rows, some rolled back. Returns what was committed.
@@ -147,6 +147,7 @@ pub(crate) fn wait_delivered(scene: &Scene, committed: &HashMap<String, i64>) {
 #[test]
 #[ignore = "extended"]
 fn thirty_kills_under_load_lose_nothing_and_keep_each_key_in_order() {
+    weight::heavy();
     let scene = Scene::new("kills");
     let mut rng = random::generator("kills");
     // Rows of a snapshot come in the table's order; the promise is about the stream.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::publish::restart::{Load, check_complete, wait_delivered};
 use crate::support::relay::Weather;
-use crate::support::{Kafka, Postgres, Relay, Scene, Walpost, wait};
+use crate::support::{Kafka, Postgres, Relay, Scene, Walpost, wait, weight};
 
 fn fill(scene: &mut Scene, rows: u32) {
     scene.sql(&format!(
@@ -18,6 +18,7 @@ fn fill(scene: &mut Scene, rows: u32) {
 /// Writers at work, transactions open across the seam; nothing is lost, nothing doubled.
 #[test]
 fn the_seam_between_snapshot_and_stream_has_no_gap_and_no_duplicate() {
+    weight::heavy();
     let mut scene = Scene::on("snapshot", Postgres::private(&[]), Kafka::shared());
     let load = Load::start(&scene, 6);
     wait::until("some rows", wait::SOON, || {
@@ -166,6 +167,7 @@ fn mode_always_reads_the_existing_rows_at_each_start() {
 #[test]
 #[ignore = "extended"]
 fn a_large_snapshot_needs_little_memory() {
+    weight::heavy();
     let mut scene = Scene::new("snapshot");
     fill(&mut scene, 200_000);
     let mut walpost = scene.spawn();

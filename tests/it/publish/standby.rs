@@ -8,7 +8,7 @@ use crate::support::command::run_files;
 use crate::support::kafka::Options;
 use crate::support::process::Walpost;
 use crate::support::relay::{Relay, Weather};
-use crate::support::{Kafka, Postgres, Scene, ports, wait};
+use crate::support::{Kafka, Postgres, Scene, ports, wait, weight};
 
 fn role(walpost: &mut Walpost) -> String {
     let status = walpost.get("/status").json();
@@ -20,6 +20,7 @@ fn role(walpost: &mut Walpost) -> String {
 
 #[test]
 fn a_standby_is_ready_and_takes_over_within_two_seconds_of_a_kill() {
+    weight::heavy();
     let mut scene = Scene::new("standby");
     let mut tail = scene.tail("order");
     let mut active = scene.start();

@@ -17,7 +17,7 @@ use crate::sql::file;
 use crate::sql::resend::PLACEMENT;
 use crate::support::command::show_files;
 use crate::support::{
-    Connector, Kafka, Postgres, Scene, Walpost, postgres as server, random, wait,
+    Connector, Kafka, Postgres, Scene, Walpost, postgres as server, random, wait, weight,
 };
 
 const PARTITIONS: i32 = 3;
@@ -276,6 +276,7 @@ fn six_loans_are_told_apart_and_repaired() {
 #[test]
 #[ignore = "extended"]
 fn what_only_moves_is_no_difference() {
+    weight::heavy();
     let mut library = Library::new();
     let mut walpost = library.start();
     let reader = Reader::start(&library);

@@ -7,7 +7,7 @@ use crate::support::postgres::Shutdown;
 use crate::support::verification::{
     Runs, connector, summary, through, through_now, unix_seconds, wait_for,
 };
-use crate::support::{Postgres, Relay, Walpost, http, scene, wait};
+use crate::support::{Postgres, Relay, Walpost, http, scene, wait, weight};
 
 pub(super) const ALARM: &str = "events are missing from Kafka";
 
@@ -537,6 +537,7 @@ fn rows_that_a_recovery_is_about_to_publish_raise_no_alarm() {
 #[test]
 #[ignore = "extended"]
 fn a_large_table_is_compared_in_bounded_memory_and_scanned_less_often() {
+    weight::heavy();
     let mut outbox = verifying();
     outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
     outbox

@@ -6,7 +6,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 
 use crate::support::kafka::Options;
 use crate::support::relay::Weather;
-use crate::support::{Kafka, Postgres, Relay, Scene, Tail, ports, wait};
+use crate::support::{Kafka, Postgres, Relay, Scene, Tail, ports, wait, weight};
 
 fn wait_confirmed(scene: &mut Scene, limit: Duration) {
     let position = scene.position();
@@ -23,6 +23,7 @@ fn wait_confirmed(scene: &mut Scene, limit: Duration) {
     reason = "a client without a group cannot fetch"
 )]
 fn one_large_transaction_passes_through_in_little_memory() {
+    weight::heavy();
     let rows: i64 =
         std::env::var("WALPOST_TEST_ROWS").map_or(500_000, |rows| rows.parse().unwrap());
     let mut scene = Scene::on("limits", Postgres::private(&[]), Kafka::shared());
@@ -73,6 +74,7 @@ fn one_large_transaction_passes_through_in_little_memory() {
 #[test]
 #[ignore = "extended"]
 fn large_rows_are_bounded_in_bytes_not_in_number() {
+    weight::heavy();
     let port = ports::free();
     let relay = Relay::to(port);
     let kafka = Kafka::start(&Options {

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::super::{ORDERS, connector, json, scene, summary, tail, topic};
 use super::{assert_fold_is_table, post, request, start, wait_cause, wait_completed, without_rows};
 use crate::support::relay::{Relay, Weather};
-use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, wait, weight};
 
 pub(super) fn create_topics(scene: &Scene, tables: &[&str]) {
     let topics = Vec::from_iter(tables.iter().map(|table| (topic(scene, table), 1)));
@@ -349,6 +349,7 @@ fn a_table_or_partition_that_is_dropped_during_a_listing_gets_no_snapshot() {
 #[test]
 #[ignore = "extended"]
 fn large_rows_need_memory_for_a_few_of_them() {
+    weight::heavy();
     let mut scene = scene("large_rows");
     scene.sql("insert into orders select id, repeat(md5(id::text), 30000) from generate_series(1, 200) id");
     let mut walpost = start(&scene, &without_rows(&scene));
