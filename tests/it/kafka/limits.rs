@@ -286,11 +286,10 @@ fn a_token_is_renewed_while_nothing_is_sent() {
     scene.tail("order").at_least(2);
     assert_eq!(walpost.complaints(), Vec::<String>::new());
 
-    // The endpoint refuses until the token runs out. Timing decides whether the broker then objects to
-    // its expiry, or to a second reauthentication within one second.
-    walpost.allow("no token from");
-    walpost.allow("SASL authentication error");
-    walpost.allow("Request not valid in current SASL state");
+    // The endpoint refuses until the token runs out. Timing decides whether the broker then rejects the
+    // token, rejects a second reauthentication within one second, or closes the expired session.
+    walpost.allow_codes(KAFKA_OUTAGE);
+    walpost.allow_codes(&["credentials_unavailable"]);
     tokens.down.store(true, Ordering::Relaxed);
     walpost.wait_complaint(&["no token from sasl.oauthbearer.token.endpoint.url"]);
     walpost.wait_complaint(&["SASL"]);
