@@ -187,7 +187,8 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
     let mut scene = empty_scene("wait_registered");
     let worker = connect::worker_topics(&scene).set("table.wait.enabled", "true");
     let unrecorded = "could not record whether the table exists";
-    let mut walpost = (Walpost::start(&worker, &[]).allowing(IN_USE)).allowing(unrecorded);
+    let mut walpost =
+        Walpost::start(&worker, &[]).allowing_codes(&["table_published_late", "check_not_run"]);
     walpost.wait_ready();
     let port = walpost.port();
     // A stopped connector makes no attempt, so only its registration sees that the table is missing.
