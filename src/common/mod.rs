@@ -13,6 +13,8 @@ pub(crate) mod hash;
 pub mod keystore;
 pub(crate) mod log;
 pub mod lsn;
+#[cfg(debug_assertions)]
+pub(crate) mod pause;
 pub mod record;
 #[doc(hidden)] // public for its fuzz target
 pub mod redact;

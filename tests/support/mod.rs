@@ -36,6 +36,7 @@ pub(crate) mod logs;
 mod mirror;
 pub(crate) mod outbox;
 pub(crate) mod patroni;
+pub(crate) mod pause;
 pub(crate) mod pgbouncer;
 pub(crate) mod plain;
 pub(crate) mod poller;

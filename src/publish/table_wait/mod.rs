@@ -168,10 +168,12 @@ async fn acquire_setup_lock(
     connector: &SourceConnector,
 ) -> Result<SetupLock, Failure> {
     loop {
-        match SetupLock::try_acquire(session, &connector.slot.name).await? {
-            Some(lock) => return Ok(lock),
-            None => sleep(POLL_INTERVAL).await,
+        if let Some(lock) = SetupLock::try_acquire(session, &connector.slot.name).await? {
+            return Ok(lock);
         }
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("table_wait_lock_busy").await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
