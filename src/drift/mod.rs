@@ -173,6 +173,8 @@ impl<'w> Comparison<'w> {
         let writers = Vec::from_iter(tables.iter().flat_map(|it| it.plan.writers.clone()));
         waits::wait_for_writers(&session, &writers).await?;
         drop(session);
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("verify_has_planned").await;
 
         for (label, result) in Round::new(self, tables, ends).run().await? {
             match result {

@@ -45,6 +45,8 @@ async fn wait_until_visible(
 ) -> Result<(), Failure> {
     let began = Instant::now();
     while let Some((xid, may_await_standby)) = running().await? {
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("verify_waits_for_writer").await;
         if !may_await_standby && began.elapsed() > VISIBLE_WITHIN {
             break;
         } else if began.elapsed() > STALL_TIMEOUT {
@@ -81,6 +83,8 @@ pub(super) async fn wait_for_connector(
                 STALL_TIMEOUT.as_secs()
             )));
         }
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("verify_waits_for_connector").await;
         sleep(POLL_INTERVAL).await;
     }
 }

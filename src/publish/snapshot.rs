@@ -195,6 +195,8 @@ async fn produce_rows<R: TableRows>(
             }
             filled = snapshot.fill(), if unread && reads => {
                 filled?;
+                #[cfg(debug_assertions)]
+                crate::common::pause::at("snapshot_batch").await;
                 unread = snapshot.ask().await?;
                 if unread {
                     pipeline.read(snapshot, &ready.session, false).await?;

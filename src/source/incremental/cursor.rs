@@ -61,6 +61,8 @@ impl<'p> TableCursor<'p> {
                         && began.elapsed() < LOCK_WAIT =>
                 {
                     self.connection.disconnect().await;
+                    #[cfg(debug_assertions)]
+                    crate::common::pause::at("verify_lock_timed_out").await;
                     sleep(LOCK_RETRY_DELAY).await;
                 }
                 // Any error of a chunk's statement has the class of a wrong condition.

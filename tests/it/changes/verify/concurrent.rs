@@ -1,46 +1,31 @@
 //! Nothing that happens during a comparison raises a false alarm. The torture test has random loads.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::{Site, counts, every_table};
 use crate::changes::{ORDERS, scene, tail, topic};
 use crate::support::cleanup::Signal;
 use crate::support::command::{Finished, run, run_files};
-use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::pause::Pauses;
+use crate::support::{Kafka, Postgres, Scene};
 
-/// Runs `verify` beside `meanwhile`.
-fn verify_while(site: &mut Site, meanwhile: impl FnOnce(&mut Site)) -> Finished {
-    let (worker, connector) = (site.worker.clone(), site.connector.clone());
-    let verifying = thread::spawn(move || run_files(&["verify"], &worker, &[&connector]));
+/// Runs `verify`, and `meanwhile` when it first reaches the pause point.
+fn verify_paused(
+    site: &mut Site,
+    point: &'static str,
+    meanwhile: impl FnOnce(&mut Site),
+) -> Finished {
+    let pauses = Pauses::new();
+    let pause = pauses.at(point);
+    let verifying = pauses.run(&["verify"], &site.worker, &[&site.connector]);
+    pause.wait();
     meanwhile(site);
+    pause.release();
     verifying.join().unwrap()
 }
 
-/// Waits until `verify` polls for the end of open transactions.
-fn wait_until_transactions_are_polled(scene: &mut Scene) {
-    let sql = "select count(*) from pg_stat_activity where datname = current_database()
-               and query like '%transactionid = ANY%' and application_name like '%verify%'
-               and query_start > backend_start + interval '300 ms'";
-    wait::until("verify waits", wait::SOON, || scene.number(sql) > Some(0));
-}
-
-/// Waits until a session of `verify` keeps polling the slot. Earlier steps also query it, but not repeatedly.
-fn wait_until_all_is_read(scene: &mut Scene) {
-    let sql =
-        "select pid, query_start::text from pg_stat_activity where datname = current_database()
-               and query like '%pg_replication_slots%' and application_name like '%verify%'";
-    let mut queries = BTreeSet::<(i32, String)>::new();
-    wait::until("verify waits for the connector", wait::SOON, || {
-        let rows = scene.client().query(sql, &[]).unwrap();
-        queries.extend(rows.iter().map(|row| (row.get(0), row.get(1))));
-        let count = |pid| queries.iter().filter(|(other, _)| *other == pid).count();
-        rows.iter().any(|row| count(row.get::<_, i32>(0)) >= 6)
-    });
-}
-
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn changes_in_flight_are_waited_for() {
     let mut site = Site::new(
         "in_flight",
@@ -53,17 +38,23 @@ fn changes_in_flight_are_waited_for() {
     let mut open = site.scene.connect();
     open.batch_execute("begin; update orders set note = 'open' where id = 3")
         .unwrap();
-    let finished = verify_while(&mut site, |site| {
-        wait_until_transactions_are_polled(&mut site.scene);
-        wait_until_all_is_read(&mut site.scene);
-        site.walpost.signal(Signal::CONT);
-    });
+    let pauses = Pauses::new();
+    let for_writer = pauses.at("verify_waits_for_writer");
+    let for_connector = pauses.at("verify_waits_for_connector");
+    let verifying = pauses.run(&["verify"], &site.worker, &[&site.connector]);
+    for_writer.release();
+    // The second arrival shows that it keeps waiting.
+    for_connector.step();
+    for_connector.release();
+    site.walpost.signal(Signal::CONT);
+    let finished = verifying.join().unwrap();
     finished
         .expect(0)
         .says(&["changed        3", "verdict: verified"]);
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_commit_that_only_kafka_has_is_waited_for() {
     let settings = [
         ("synchronous_standby_names", "absent"),
@@ -79,12 +70,15 @@ fn a_commit_that_only_kafka_has_is_waited_for() {
         writer.batch_execute("set local synchronous_commit = on; insert into orders values (1)")
     });
     tail(&site.scene, "orders").at_least(1);
-    let finished = verify_while(&mut site, |site| {
-        wait_until_transactions_are_polled(&mut site.scene);
-        site.scene.sql(
-            "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'",
-        );
-    });
+    let pauses = Pauses::new();
+    let for_writer = pauses.at("verify_waits_for_writer");
+    let verifying = pauses.run(&["verify"], &site.worker, &[&site.connector]);
+    // The second arrival shows that it keeps waiting.
+    for_writer.step();
+    for_writer.release();
+    site.scene
+        .sql("select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'");
+    let finished = verifying.join().unwrap();
     writing.join().unwrap().unwrap();
     finished
         .expect(0)
@@ -92,14 +86,12 @@ fn a_commit_that_only_kafka_has_is_waited_for() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_migration_repeats_the_comparison_and_a_snapshot_postpones_it() {
     let mut site = Site::new("migrated", "insert into orders values (1), (2)", |it| it);
     let mut migration = site.scene.connect();
     migration.batch_execute("begin; lock orders").unwrap();
-    let finished = verify_while(&mut site, |site| {
-        site.scene.wait_blocked(1);
-        // The lock request has timed out, and is repeated.
-        site.scene.wait_blocked(0);
+    let finished = verify_paused(&mut site, "verify_lock_timed_out", |_| {
         migration
             .batch_execute("alter table orders add n int; update orders set n = 1; commit")
             .unwrap();
@@ -126,51 +118,40 @@ fn a_migration_repeats_the_comparison_and_a_snapshot_postpones_it() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_table_that_is_truncated_during_every_try_is_refused() {
-    let site = Site::new("unsteady", "insert into orders values (1)", |it| it);
-    let is_over = AtomicBool::new(false);
-    let finished = thread::scope(|scope| {
-        // With two sessions, one is always waiting for the lock.
-        for mut session in [site.scene.connect(), site.scene.connect()] {
-            let is_over = &is_over;
-            scope.spawn(move || {
-                let sql = "begin; truncate orders; select pg_sleep(0.1); commit";
-                while !is_over.load(Ordering::Relaxed) {
-                    session.batch_execute(sql).unwrap();
-                }
-            });
-        }
-        let verifying = scope.spawn(|| run_files(&["verify"], &site.worker, &[&site.connector]));
-        let finished = verifying.join();
-        is_over.store(true, Ordering::Relaxed);
-        finished.unwrap()
-    });
+    let mut site = Site::new("unsteady", "insert into orders values (1)", |it| it);
+    let pauses = Pauses::new();
+    let planned = pauses.at("verify_has_planned");
+    let verifying = pauses.run(&["verify"], &site.worker, &[&site.connector]);
+    for _ in 0..3 {
+        planned.wait();
+        site.scene.sql("truncate orders");
+        planned.step();
+    }
+    let finished = verifying.join().unwrap();
     finished
         .expect(2)
         .says(&["public.orders: it was altered, rewritten or truncated during each try"]);
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn an_initial_snapshot_postpones_the_comparison() {
     let mut scene = scene("initial");
-    scene.sql("insert into orders values (1); select pg_advisory_lock(1)");
-    let blocked = "select * from public.orders where pg_advisory_lock_shared(1) is not null";
-    let connector = every_table(&scene)
-        .set("snapshot.select.statement.overrides", "public.orders")
-        .set("snapshot.select.statement.overrides.public.orders", blocked);
-    let worker = scene.worker();
-    let _walpost = Walpost::start(&worker, &[&connector]);
-    let waiting = "select count(*) from pg_stat_activity
-         where datname = current_database() and wait_event = 'advisory'";
-    wait::until("the snapshot has begun", wait::SOON, || {
-        scene.number(waiting) == Some(1)
-    });
+    scene.sql("insert into orders values (1)");
+    let (worker, connector) = (scene.worker(), every_table(&scene));
+    let pauses = Pauses::new();
+    let batch = pauses.at("snapshot_batch");
+    let _walpost = pauses.start(&worker, &[&connector]);
+    batch.wait();
     run_files(&["verify"], &worker, &[&connector])
         .expect(5)
         .says(&["has not completed its snapshot"]);
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn records_or_partitions_that_vanish_during_a_comparison_prove_nothing() {
     let create = "create table parts (id int primary key) partition by list (id);
                   create table parts_1 partition of parts for values in (1);
@@ -189,8 +170,7 @@ fn records_or_partitions_that_vanish_during_a_comparison_prove_nothing() {
     let mut once_all_is_read = |meanwhile: &dyn Fn(&mut Scene)| {
         site.walpost.signal(Signal::STOP);
         site.scene.sql("update parts set id = 2 where id = 2");
-        verify_while(&mut site, |site| {
-            wait_until_all_is_read(&mut site.scene);
+        verify_paused(&mut site, "verify_waits_for_connector", |site| {
             meanwhile(&mut site.scene);
             site.walpost.signal(Signal::CONT);
         })
