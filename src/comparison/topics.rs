@@ -425,6 +425,8 @@ impl Topics {
         let reader = Arc::clone(&self.reader);
         let cancel = CancellationToken::new();
         let _cancel_on_drop = cancel.clone().drop_guard();
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("comparison_asks_kafka").await;
         let outcome = spawn_detached(move || work(&reader, &cancel)).await;
         let outcome =
             outcome.map_err(|error| Failure::internal("read the event topics").caused_by(error));

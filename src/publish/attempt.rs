@@ -224,6 +224,8 @@ impl<'c> Attempt<'c> {
             );
         }
         self.recheck_poison_event(&mut ready, at).await?;
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("startup_before_stream").await;
         let mut replication = match ready.replication.take() {
             Some(made) => made,
             None => Replication::connect_for(connector).await?,

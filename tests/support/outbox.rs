@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::command::{Finished, run_files};
+use super::pause::Pauses;
 use super::{Connector, Kafka, Postgres, Scene, Walpost, Worker, scene};
 
 /// Event `n` has key `k{n % KEYS}`, version `n` and the payload `{"n": n}`.
@@ -61,6 +62,13 @@ impl Outbox {
         let mut walpost = self.spawn();
         walpost.wait_streaming();
         walpost
+    }
+
+    /// As [`Outbox::spawn`], with pause points.
+    pub(crate) fn spawn_with(&self, pauses: &Pauses) -> Walpost {
+        pauses
+            .start(&self.worker, &[&self.connector])
+            .allowing_any_warning()
     }
 
     /// Waits until a running connector has delivered everything.

@@ -166,6 +166,8 @@ impl Verification {
             None => beginning::for_cause(request.connector, &request.horizon.current().1),
         };
         self.pause = Duration::ZERO;
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("verification_begins").await;
         let (snapshot, start) = Snapshot::open(request, previous, &mut self.earlier).await?;
         let connector = &snapshot.connector;
         self.recent.age();

@@ -3,6 +3,7 @@
 use std::thread;
 
 use crate::support::outbox::Outbox;
+use crate::support::pause::Pauses;
 use crate::support::relay::Weather;
 use crate::support::{Postgres, Relay, wait};
 
@@ -37,19 +38,22 @@ fn a_slot_that_is_invalidated_during_an_outage_is_recovered_after_it() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_verification_that_waits_for_kafka_blocks_no_migration() {
     let mut outbox = Outbox::new("outage").set("verify.interval.ms", "100");
     let relay = bootstrap_through_relay(&mut outbox);
-    let mut walpost = outbox.start();
+    let pauses = Pauses::new();
+    let mut walpost = outbox.spawn_with(&pauses);
+    walpost.wait_streaming();
     outbox.insert(1..=3);
     outbox.catch_up();
+    // Each run has a new Kafka client, which needs the relay only to bootstrap.
+    let run = pauses.at("verification_begins");
+    run.wait();
     relay.set(Weather::Stall);
-    let waiting = "select count(*) from pg_stat_activity where datname = current_database()
-        and state = 'idle in transaction' and query like '%relfilenode%'
-        and state_change < now() - interval '500 ms'";
-    wait::until("the verification waits for Kafka", wait::SOON, || {
-        outbox.scene.number(waiting) == Some(1)
-    });
+    let request = pauses.at("comparison_asks_kafka");
+    run.release();
+    request.release();
     outbox.scene.sql("begin; lock outbox nowait; commit");
     // This waits for every older snapshot.
     outbox.scene.sql("set lock_timeout = '5s'");

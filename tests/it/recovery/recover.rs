@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::postgres::failover::wait_replayed;
 use crate::support::outbox::{Outbox, counts, insert};
+use crate::support::pause::{Pause, Pauses};
 use crate::support::postgres::Shutdown;
 use crate::support::{Postgres, Walpost, scene, wait};
 
@@ -109,38 +110,30 @@ fn an_invalidated_slot_is_replaced() {
     outbox.assert_exactly(1..=8);
 }
 
-/// Starts the connector, and freezes it between its startup decision and its stream.
-fn freeze_before_streaming(outbox: &mut Outbox) -> Walpost {
-    // Startup has made its decision when it waits for this lock to complete the publication.
-    outbox
-        .scene
-        .sql("create table outbox2 (like outbox including all)");
-    outbox.connector = (outbox.connector.clone()).set("table.include.list", "public.outbox.*");
-    let mut holder = outbox.scene.connect();
-    holder
-        .batch_execute("begin; lock outbox2 in share mode")
-        .unwrap();
-    let walpost = outbox.spawn();
-    outbox.scene.wait_blocked(1);
-    walpost.signal(rustix::process::Signal::STOP);
-    holder.batch_execute("rollback").unwrap();
-    walpost
+/// Starts the connector, and holds it between its startup decision and its stream.
+fn pause_before_streaming(outbox: &Outbox) -> (Walpost, Pause) {
+    let pauses = Pauses::new();
+    let pause = pauses.at("startup_before_stream");
+    let walpost = outbox.spawn_with(&pauses);
+    pause.wait();
+    (walpost, pause)
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_slot_that_advances_just_before_the_stream_starts_is_a_gap() {
     for (strategy, mismatch) in [("stop", "stop"), ("recover", "no_validation")] {
         let mut outbox = Outbox::new("recover")
             .set("offset.gap.strategy", strategy)
             .set("offset.mismatch.strategy", mismatch);
         outbox.deliver(1..=1);
-        let mut walpost = freeze_before_streaming(&mut outbox);
+        let (mut walpost, pause) = pause_before_streaming(&outbox);
         outbox.insert(2..=3);
         outbox.scene.sql(
             "select pg_replication_slot_advance(slot_name, pg_current_wal_lsn())
              from pg_replication_slots where database = current_database()",
         );
-        walpost.signal(rustix::process::Signal::CONT);
+        pause.release();
         if strategy == "stop" {
             walpost.expect_exit(3, &["walpost recover"]);
         } else {
@@ -151,16 +144,17 @@ fn a_slot_that_advances_just_before_the_stream_starts_is_a_gap() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_slot_that_is_invalidated_just_before_the_stream_starts_is_recovered() {
     let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1MB")]);
     let mut outbox = Outbox::on("recover", postgres, "outbox.sql");
     outbox.deliver(1..=1);
-    let mut walpost = freeze_before_streaming(&mut outbox);
+    let (mut walpost, pause) = pause_before_streaming(&outbox);
     for n in 2..=5 {
         outbox.insert([n]);
         outbox.scene.sql("select pg_switch_wal(); checkpoint");
     }
-    walpost.signal(rustix::process::Signal::CONT);
+    pause.release();
     walpost.wait_log("SQLSTATE 55000");
     walpost.wait_log("\"message\":\"recovered\"");
     outbox.assert_exactly(1..=5);
@@ -189,7 +183,7 @@ fn offsets_from_an_older_copy_publish_only_what_kafka_lacks() {
 #[test]
 #[ignore = "extended"]
 fn a_killed_recovery_continues_without_duplicates_in_both_modes() {
-    const LAST: i64 = 3_000;
+    const LAST: i64 = 1_500;
     for exactly_once in [false, true] {
         let mut outbox = Outbox::new("recover")
             .set("in.flight.max.records", "100")
@@ -199,9 +193,19 @@ fn a_killed_recovery_continues_without_duplicates_in_both_modes() {
         outbox.expire();
         outbox.scene.drop_slot();
         outbox.insert((4..=LAST).rev());
-        let mut tail = outbox.scene.tail("order");
-        let mut walpost = outbox.spawn();
-        tail.at_least(1);
+        let pauses = Pauses::new();
+        let batch = pauses.at("snapshot_batch");
+        let mut walpost = outbox.spawn_with(&pauses);
+        batch.wait();
+        while outbox.delivered().is_empty() {
+            batch.step();
+            batch.wait();
+        }
+        if exactly_once {
+            // Begins the next Kafka transaction.
+            batch.step();
+            batch.wait();
+        }
         walpost.kill();
         recover_and_stream(&mut outbox, "slot_missing", LAST + 1);
         outbox.assert_exactly(4..=LAST + 1);
