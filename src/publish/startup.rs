@@ -295,6 +295,8 @@ async fn load_and_decide(
         Some(_) if held => (None, None),
         None => {
             context.telemetry.awaits(Awaited::Offsets);
+            #[cfg(debug_assertions)]
+            crate::common::pause::at("startup_found_no_slot").await;
             (store.load().await?, None)
         }
         Some(_) => {

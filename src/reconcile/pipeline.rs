@@ -156,6 +156,8 @@ impl Pipeline {
             if Instant::now() >= deadline {
                 return Ok(false);
             }
+            #[cfg(debug_assertions)]
+            crate::common::pause::at("reconcile_waits_for_connector").await;
             sleep(PAUSE).await;
         }
     }

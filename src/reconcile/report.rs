@@ -219,6 +219,8 @@ async fn lock(session: &Session, name: &str, patient: bool) -> Result<(), Failur
                 "another run of {name:?} is in progress; wait until it has finished"
             )));
         }
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("reconcile_lock_busy").await;
         sleep(PAUSE).await;
     }
 }

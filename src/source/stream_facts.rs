@@ -85,6 +85,8 @@ impl StreamFacts {
                 self.note_premature(xid, relation);
                 return Ok(false);
             }
+            #[cfg(debug_assertions)]
+            crate::common::pause::at("stream_waits_for_catalog").await;
             sleep(VISIBILITY_POLL).await;
         }
         Ok(true)

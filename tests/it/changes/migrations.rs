@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{connector, json, scene, summary, tail, topic};
 use crate::support::command::{run, run_files};
+use crate::support::pause::Pauses;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 const PREMATURE: &str = "is not visible in the catalog yet";
@@ -211,39 +212,38 @@ fn release(scene: &mut Scene, committing: JoinHandle<()>) {
     committing.join().unwrap();
 }
 
-/// Waits until a session of walpost has found a commit invisible.
-fn wait_polling(scene: &mut Scene) {
-    wait::until("walpost waits for the commit", wait::SOON, || {
-        let polls = "select count(*) from pg_stat_activity
-                     where query like 'WITH locks AS%' and query like '%typtype%'";
-        scene.number(polls) > Some(0)
-    });
-}
-
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_migration_is_awaited_until_it_is_visible() {
     let mut scene = with_standby("absent");
     scene.sql("create table parts (id int primary key) partition by list (id)");
     scene.kafka.create_topic(&topic(&scene, "fresh"), 1, &[]);
     let connector = selecting(&mut scene, &["t", "parts"]);
-    let mut walpost = start(&scene, &connector);
+    let pauses = Pauses::new();
+    let mut walpost = pauses
+        .start(&scene.worker(), &[&connector])
+        .allowing_any_warning();
+    walpost.wait_streaming();
 
     // A transaction that alters nothing is not awaited.
     let committing = commit_synchronously(&scene, "insert into t values (0)");
     tail(&scene, "t").exactly(1);
     release(&mut scene, committing);
 
+    let waiting = pauses.at("stream_waits_for_catalog");
     let committing = commit_synchronously(&scene, MIGRATION);
-    wait_polling(&mut scene);
+    waiting.release();
     release(&mut scene, committing);
     let row = json!({ "id": 1, "n": null, "mood": "sad" });
     assert_eq!(rows(&scene, "t", 2)[1], row);
 
     let partition = "create table fresh partition of parts default; insert into parts values (3)";
+    let waiting = pauses.at("stream_waits_for_catalog");
     let committing = commit_synchronously(&scene, partition);
     if scene.postgres.major() >= 14 {
-        wait_polling(&mut scene);
+        waiting.release();
     } else {
+        drop(waiting);
         // The walsender itself waits, for its lock on the new index.
         scene.wait_blocked(1);
     }

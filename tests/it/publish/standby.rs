@@ -3,12 +3,10 @@
 use std::time::{Duration, Instant};
 
 use crate::http::rest::send;
-use crate::support::cleanup::Signal;
 use crate::support::command::run_files;
-use crate::support::kafka::Options;
+use crate::support::pause::Pauses;
 use crate::support::process::Walpost;
-use crate::support::relay::{Relay, Weather};
-use crate::support::{Kafka, Postgres, Scene, ports, wait, weight};
+use crate::support::{Scene, wait, weight};
 
 fn role(walpost: &mut Walpost) -> String {
     let status = walpost.get("/status").json();
@@ -89,34 +87,18 @@ fn a_standby_stops_at_once() {
 #[test]
 #[ignore = "extended"]
 fn of_two_that_start_at_once_the_slower_one_becomes_the_standby() {
-    let port = ports::free();
-    let relay = Relay::to(port);
-    let kafka = Kafka::start(&Options {
-        behind: Some((port, relay.port())),
-        ..Options::default()
-    });
-    let mut scene = Scene::on("standby", Postgres::shared(), kafka);
-    relay.set(Weather::Delay(Duration::from_millis(200)));
-    let carried = relay.carried();
-    let mut slower = scene.spawn();
-    // Right before it reads the stored offset, it looks for the slot and then for the setup lock.
-    wait::until("it opens the offsets topic", wait::SOON, || {
-        relay.carried() > carried
-    });
-    let reads = "select count(*) from pg_stat_activity where datname = current_database()
-                 and application_name = 'walpost setup' and query like '%pg_locks%'
-                 and state = 'idle' and clock_timestamp() - state_change > '20 ms'";
-    wait::until("it reads the stored position", wait::SOON, || {
-        scene.number(reads) == Some(1)
-    });
-    slower.signal(Signal::STOP);
-    relay.set(Weather::Fair);
-    let mut faster = slower.again();
+    let mut scene = Scene::new("standby");
+    let (worker, connector) = (scene.worker(), scene.connector());
+    let pauses = Pauses::new();
+    let before_offset = pauses.at("startup_found_no_slot");
+    let mut slower = pauses.start(&worker, &[&connector]);
+    before_offset.wait();
+    let mut faster = Walpost::start(&worker, &[&connector]);
     faster.wait_streaming();
     scene.event("k", 1);
     let position = scene.position();
     scene.wait_confirmed(position);
-    slower.signal(Signal::CONT);
+    before_offset.release();
     wait::until("it waits", wait::SOON, || role(&mut slower) == "standby");
     faster.stop();
     scene.event("k", 2);

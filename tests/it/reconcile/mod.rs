@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::sql::resend::scene;
 use crate::support::command::{Finished, run_files, show_files};
+use crate::support::pause::Pauses;
 use crate::support::{Connector, Scene, Walpost, postgres, wait};
 
 /// The published outbox has identifiers of its own.
@@ -188,6 +189,7 @@ fn the_example_runs() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn on_a_schedule_differences_are_counted_and_end_nothing() {
     let mut scene = five_orders();
     let file = orders(&scene)
@@ -197,12 +199,10 @@ fn on_a_schedule_differences_are_counted_and_end_nothing() {
     let name = scene.name.clone();
     let lock = format!("hashtext('walpost reconcile'), hashtext('{name}')");
     scene.sql(&format!("select pg_advisory_lock({lock})"));
-    let mut walpost = Walpost::start(&scene.worker(), &[&file]);
-    wait::until("it waits for the other run", wait::SOON, || {
-        let waiting = "select count(*) from pg_stat_activity where datname = current_database()
-                       and application_name = 'walpost reconcile' and query like '%advisory%'";
-        scene.number(waiting) > Some(0)
-    });
+    let pauses = Pauses::new();
+    let busy = pauses.at("reconcile_lock_busy");
+    let mut walpost = pauses.start(&scene.worker(), &[&file]);
+    busy.release();
     scene.sql(&format!("select pg_advisory_unlock({lock})"));
     walpost.wait_ready();
     let count = |walpost: &mut Walpost, class: &str| {

@@ -15,7 +15,7 @@ use crate::cluster::takeover::times;
 use crate::reconcile::{expect, reconcile, reconciliation};
 use crate::sql::file;
 use crate::sql::resend::PLACEMENT;
-use crate::support::command::show_files;
+use crate::support::pause::Pauses;
 use crate::support::{
     Connector, Kafka, Postgres, Scene, Walpost, postgres as server, random, wait, weight,
 };
@@ -402,13 +402,10 @@ fn a_run_that_cannot_compare_says_why_and_leaves_no_report() {
     walpost.stop();
     library.scene.sql("select lend('1', 1, 'ON_LOAN')");
     let file = library.file();
-    let (worker, first) = (library.scene.worker(), file.clone());
-    let first = std::thread::spawn(move || show_files(&["reconcile"], &worker, &[&first]));
-    wait::until("the first run waits for the connector", wait::SOON, || {
-        let waiting = "select count(*) from pg_stat_activity where datname = current_database()
-                       and application_name = 'walpost reconcile' and query like '%pg_replication_slots%'";
-        library.scene.number(waiting) > Some(0)
-    });
+    let pauses = Pauses::new();
+    let waiting = pauses.at("reconcile_waits_for_connector");
+    let first = pauses.run(&["reconcile"], &library.scene.worker(), &[&file]);
+    waiting.release();
     let second = reconcile(&library.scene, &[], &file).expect(2);
     second.says(&["another run of", "is in progress"]);
     let reader = Reader::start(&library);
