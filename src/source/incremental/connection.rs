@@ -24,8 +24,14 @@ const FIRST_ROWS: usize = 16;
 /// How long one command waits for a transaction to become visible.
 const VISIBILITY_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a transaction waits for the stream to show where moved rows are.
-const LATEST_KEYS_WAIT: Duration = Duration::from_millis(250);
+/// How long a transaction waits for the stream to show where moved rows are: as long as a statement may take.
+const LATEST_KEYS_WAIT: Duration = Duration::from_secs(30);
+
+/// How often that wait checks whether it blocks another session. The query also resets the idle timeout.
+const BLOCKING_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+const IS_BLOCKING: &str = "SELECT EXISTS (SELECT FROM pg_locks \
+    WHERE CASE WHEN NOT granted THEN pg_backend_pid() = ANY (pg_blocking_pids(pid)) END)";
 
 /// The end of the last WAL record. At the start of a page, the insert LSN lies behind the page's header,
 /// where the stream of an idle server never arrives.
@@ -175,11 +181,9 @@ impl ChunkConnection {
                 // A delete and its tombstone are two records.
                 keys.truncate(limit.min(self.max_rows.div_ceil(2)));
                 if let Some(mut latest_keys) = latest_keys {
-                    // By then they include the keys that the rows have in this snapshot.
-                    let lsn = Some(self.chunk_lsn(plan, end).await?);
-                    let passed = latest_keys.wait_for(|it| it.passed >= lsn);
-                    drop(timeout(LATEST_KEYS_WAIT, passed).await);
-                    keys.extend_from_slice(&latest_keys.borrow().keys);
+                    let lsn = self.chunk_lsn(plan, end).await?;
+                    self.wait_for_stream(plan, &mut latest_keys, lsn).await?;
+                    keys.extend(latest_keys.borrow().keys.iter().cloned());
                 }
                 None
             }
@@ -219,6 +223,27 @@ impl ChunkConnection {
             visibility,
             lsn,
         }))
+    }
+
+    /// Waits until the stream has passed `lsn`, and so has shown the keys that moving rows have in this
+    /// transaction. A new transaction would be just as far ahead of a lagging stream. The wait ends early for a
+    /// blocked session, because the application's statements may queue behind that.
+    async fn wait_for_stream(
+        &mut self,
+        plan: &Plan,
+        latest_keys: &mut watch::Receiver<LatestKeys>,
+        lsn: Lsn,
+    ) -> Result<(), Failure> {
+        let began = Instant::now();
+        while began.elapsed() < LATEST_KEYS_WAIT {
+            // This also ends if the stream no longer wants the chunk.
+            let passing = latest_keys.wait_for(|it| it.passed >= Some(lsn));
+            let has_ended = timeout(BLOCKING_CHECK_INTERVAL, passing).await.is_ok();
+            if has_ended || first(&self.query(plan, IS_BLOCKING).await?, 0) == Some("t") {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// The end of the WAL on a primary, and else the replay LSN.

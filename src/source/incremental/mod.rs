@@ -8,7 +8,7 @@
 //!   snapshot waits for those writers. That also covers a writer whose changes precede the table's publication.
 //! - Only Postgres orders keys. So every key that a row moves to with a placeholder is read again, wherever the
 //!   cursor is. Once the cursor has reached the end, no further row is added to those, which lets the snapshot
-//!   complete under load. For the last ones, the transaction waits briefly for the stream, which tells it their
+//!   complete under load. For the last ones, the transaction waits for the stream, which tells it their
 //!   keys as of its snapshot.
 //! - Named keys are read like moved ones. A key gets a delete only if the chunk has no row for it and no change
 //!   has touched it since. Keys must be of types whose equal values have one text, and
@@ -39,6 +39,8 @@ pub(crate) use spelling::{KeySpeller, Spelling};
 pub(crate) use tables::{CapturedTable, CapturedTables, Origin, Renamed, captured_tables};
 pub(crate) use visibility::StreamedXids;
 pub(crate) use window::{RowChange, Window};
+
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
@@ -77,7 +79,7 @@ pub(crate) enum Range {
 /// time would never be at the key that is read.
 #[derive(Debug, Default)]
 pub(crate) struct LatestKeys {
-    keys: Vec<Key>,
+    keys: VecDeque<Key>,
     /// How far the stream has been followed.
     pub(crate) passed: Option<Lsn>,
 }
@@ -85,10 +87,12 @@ pub(crate) struct LatestKeys {
 impl LatestKeys {
     const MAX_KEYS: usize = 1_000;
 
-    /// Takes a change that [affects the scan](Scan::is_affected_by).
+    /// Takes a change that [affects the scan](Scan::is_affected_by). The newest keys are kept, because they are
+    /// read as soon as the stream reaches the chunk.
     pub(crate) fn follow(&mut self, change: &RowChange) {
-        if self.keys.len() < Self::MAX_KEYS {
-            self.keys.extend(change.incomplete_arrival().cloned());
+        self.keys.extend(change.incomplete_arrival().cloned());
+        if self.keys.len() > Self::MAX_KEYS {
+            self.keys.pop_front();
         }
     }
 }
