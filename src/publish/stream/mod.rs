@@ -128,6 +128,8 @@ impl RunningStream<'_> {
 
     /// Passes the buffered events to the producer. `to_commit` stops at the first commit.
     async fn read(&mut self, to_commit: bool) -> Result<(), Failure> {
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("stream_read").await;
         let pipeline = &mut self.pipeline;
         let reader = &mut self.reader;
         let session = &self.session;

@@ -242,6 +242,8 @@ impl ChunkConnection {
             if has_ended || first(&self.query(plan, IS_BLOCKING).await?, 0) == Some("t") {
                 break;
             }
+            #[cfg(debug_assertions)]
+            crate::common::pause::at("chunk_waits_for_stream").await;
         }
         Ok(())
     }

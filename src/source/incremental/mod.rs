@@ -126,3 +126,24 @@ fn key_of(row: Tuple<'_>, positions: &[usize]) -> Option<Key> {
     };
     positions.iter().map(text).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_keys_of_a_moving_row_are_kept() {
+        let key = |id: usize| vec![id.to_string()];
+        let mut latest = LatestKeys::default();
+        for id in 0..=LatestKeys::MAX_KEYS {
+            let row = OwnedTuple::from_cells(std::iter::once(Cell::Unchanged));
+            latest.follow(&RowChange {
+                xid: 1,
+                old: Some(key(id)),
+                new: Some((key(id + 1), row)),
+            });
+        }
+        assert_eq!(latest.keys.len(), LatestKeys::MAX_KEYS);
+        assert_eq!(latest.keys.back(), Some(&key(LatestKeys::MAX_KEYS + 1)));
+    }
+}

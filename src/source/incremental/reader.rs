@@ -132,6 +132,8 @@ impl ChunkReader {
                 must_see,
                 latest_keys,
             } => {
+                #[cfg(debug_assertions)]
+                crate::common::pause::at("chunk_read").await;
                 let reading = self.chunks.read(&plan, (range, latest_keys), &must_see);
                 Ok(reading.await?.map_or(Answer::Outdated, Answer::Chunk))
             }

@@ -9,6 +9,7 @@ use super::super::{ORDERS, json, scene, summary, tail, topic};
 use super::{
     assert_fold_is_table, post, request, start, wait_cause, wait_completed, wait_for, without_rows,
 };
+use crate::support::pause::Pauses;
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 const CHUNK: &str = "incremental.snapshot.chunk.size";
@@ -99,6 +100,61 @@ fn a_row_whose_key_changes_all_the_time_is_found() {
     );
     assert_fold_is_table(&mut scene, "orders");
     walpost.stop();
+}
+
+/// Takes a snapshot whose last chunk waits for a lagging stream to show the key of a moving row.
+fn find_moving_row(is_migrated: bool) {
+    const MOVE: &str = "update orders set id = least(id, 1) - 1 where id not between 1 and 7";
+    let mut scene = scene("mover");
+    add_toasted_rows(&mut scene, 8);
+    let pauses = Pauses::new();
+    let chunk = pauses.at("chunk_read");
+    let waiting = pauses.at("chunk_waits_for_stream");
+    let mut walpost = pauses.start(&scene.worker(), &[&without_rows(&scene).set(CHUNK, "5")]);
+    walpost.wait_streaming();
+    request(&scene, &mut walpost, "orders");
+    chunk.step();
+
+    // Before the second chunk, the unread row 8 moves behind the cursor.
+    chunk.wait();
+    scene.sql(MOVE);
+    let position = scene.position();
+    scene.wait_confirmed(position);
+    chunk.step();
+
+    // The third chunk asks for that key, but the row moves on before and after its transaction begins.
+    chunk.wait();
+    let stream = pauses.at("stream_read");
+    scene.sql(MOVE);
+    stream.wait();
+    chunk.step();
+    waiting.step();
+    waiting.release();
+    scene.sql(MOVE);
+    if is_migrated {
+        // The chunk would wait for 30 s.
+        scene.sql("begin; set local lock_timeout = '8s'; lock table orders; commit");
+        stream.release();
+        chunk.release();
+    } else {
+        // A fourth chunk would stay paused, so the third must find the row.
+        stream.release();
+    }
+    assert_eq!(wait_completed(&scene, &mut walpost, "orders")["rows"], 8);
+    assert_fold_is_table(&mut scene, "orders");
+    walpost.stop();
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_moving_row_is_found_while_the_stream_lags() {
+    find_moving_row(false);
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_chunk_that_waits_for_the_stream_yields_to_a_migration() {
+    find_moving_row(true);
 }
 
 #[test]
