@@ -10,7 +10,7 @@ use crate::dry_run::shadow::{counts, shadow};
 use crate::support::command::run_files;
 use crate::support::registry::{CONFLUENT, CONFLUENT_API, Registry};
 use crate::support::relay::Weather;
-use crate::support::{Relay, Scene, Tail, Walpost};
+use crate::support::{Relay, Scene, Tail, Walpost, codes};
 
 pub(super) fn keyed(payloads: &[Value]) -> Value {
     payloads
@@ -113,7 +113,9 @@ fn an_outage_inside_a_transaction_only_delays_events() {
         let connector =
             with_dead_letters(expanded(&scene, relay.port())).converters("retries.wait.ms", "10");
         let worker = scene.worker_for(exactly_once);
-        let mut walpost = Walpost::start(&worker, &[&connector]).allowing("schema registry");
+        let mut walpost = Walpost::start(&worker, &[&connector])
+            .allowing_codes(codes::REGISTRY_OUTAGE)
+            .allowing_codes(&["registry_access_denied", "schema_missing"]);
         let events = [
             json!({"n": 1}),
             json!({"n": 2}),

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::changes;
 use crate::support::command::run_files;
 use crate::support::consumer::{self, numbers};
+use crate::support::pause::Pauses;
 use crate::support::scene::OUTBOX;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, connect, http, wait};
 
@@ -87,6 +88,7 @@ fn the_wait_outlasts_a_restart_and_an_interrupted_snapshot() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn migrations_may_build_the_tables_in_steps() {
     let mut scene = empty_scene("wait_steps");
     let connector = changes::connector(&scene)
@@ -99,7 +101,15 @@ fn migrations_may_build_the_tables_in_steps() {
     wait_verdict(&mut walpost, "attention", "no usable replica identity");
     walpost.stop();
 
-    let mut walpost = start(&worker, &connector).allowing(IN_USE);
+    // A start reads the stored wait only after the lock of a registration, which may still be storing it.
+    let lock = format!("(hashtext('walpost'), hashtext('{}'))", scene.name);
+    scene.sql(&format!("select pg_advisory_lock{lock}"));
+    let pauses = Pauses::new();
+    let busy = pauses.at("table_wait_lock_busy");
+    let mut walpost = pauses.start(&worker, &[&connector]);
+    walpost.allow_codes(&["table_missing", "table_published_late"]);
+    busy.release();
+    scene.sql(&format!("select pg_advisory_unlock{lock}"));
     wait_verdict(&mut walpost, "attention", "no usable replica identity");
     scene.sql("update orders set id = 2; alter table orders add primary key (id)");
     walpost.wait_streaming();
