@@ -1,6 +1,7 @@
 //! The queries of a first start that waits for its table (`table.wait.enabled`).
 
 use super::catalog::{Catalog, Selection, Table, oid_array, with_descendants};
+use super::change_publication::selects_every_table;
 use super::publication::may_be_empty;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
@@ -14,9 +15,12 @@ pub(crate) async fn find_table_wait(
     server: &ServerIdentity,
 ) -> Result<Option<TableWait>, Failure> {
     // A connector that can start without a table must not wait, because it would miss logical messages.
+    // One for every table stores a wait that ends at once, so that it reads the tables created during its start.
     let catalog = Catalog::new(session);
     let publication = catalog.publication(&connector.publication.name).await?;
-    if may_be_empty(connector) || (connector.decodes_messages() && publication.is_some()) {
+    let needs_no_table =
+        may_be_empty(connector) || (connector.decodes_messages() && publication.is_some());
+    if needs_no_table && !selects_every_table(connector) {
         return Ok(None);
     }
     let (now, selected) = read_state(session, connector, server).await?;

@@ -146,7 +146,7 @@ fn selected_partitions(connector: &SourceConnector, root: &Table) -> Vec<Table> 
     leaves.map(|leaf| root.described_partition(leaf)).collect()
 }
 
-fn selects_every_table(connector: &SourceConnector) -> bool {
+pub(super) fn selects_every_table(connector: &SourceConnector) -> bool {
     connector.change_events.is_some()
         && !connector.tables.has_lists()
         && connector.publication.autocreate == Autocreate::AllTables

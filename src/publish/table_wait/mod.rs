@@ -17,8 +17,8 @@ use super::startup::combine_failures;
 use super::table_findings::TableFindings;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::Worker;
 use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, Worker};
 use crate::observability::Awaited;
 use crate::offset::{OffsetStore, TableWait};
 use crate::postgres::Session;
@@ -41,8 +41,8 @@ const REGISTRATION_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Stores the wait of a connector that is being registered, if it has no table. The client may run its
 /// migrations right after the response, and so before the connector's first attempt.
 ///
-/// `began` is notified once the migrations may run. That is before Kafka has the wait, because the
-/// setup lock keeps the connector from starting until then.
+/// `began` is notified if the migrations may run before Kafka has the wait. The setup lock keeps the connector
+/// from starting until then.
 pub(crate) async fn register_table_wait(
     worker: &Worker,
     connector: &SourceConnector,
@@ -59,8 +59,10 @@ pub(crate) async fn register_table_wait(
             )));
         };
         let lock = lock?;
-        // The request may have timed out.
-        let _ = began.send(());
+        // Other modes take their snapshot even if the wait cannot be stored.
+        if connector.snapshot.mode != SnapshotMode::NoData {
+            let _ = began.send(());
+        }
         store_wait(worker, connector, &session, lock, &wait).await?;
     }
     Ok(())

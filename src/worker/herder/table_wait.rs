@@ -38,8 +38,8 @@ pub(super) async fn begin(worker: Worker, source: Arc<SourceConnector>) -> Resul
                 LogCode::CheckNotRun,
                 connector = name,
                 %error,
-                "could not record whether the table exists; with snapshot.mode=no_data, rows that are \
-                 written before the connector starts are skipped"
+                "could not record whether the table exists; rows that are deleted before the \
+                 connector starts are lost without a further warning"
             );
         }
     });

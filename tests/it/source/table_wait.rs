@@ -201,45 +201,62 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
         Walpost::start(&worker, &[]).allowing_codes(&["table_published_late", "check_not_run"]);
     walpost.wait_ready();
     let port = walpost.port();
-    // A stopped connector makes no attempt, so only its registration sees that the table is missing.
-    let register = |scene: &Scene, table: &str, status: u16| {
-        let name = format!("{}_{table}", scene.name);
-        let connector = (scene.connector().named(&name))
+    let with_defaults = |connector: Connector, suffix: &str| {
+        let name = format!("{}_{suffix}", connector.get("topic.prefix"));
+        (connector.named(&name))
             .without("publication.name")
             .without("publication.autocreate.mode")
             .set("slot.name", &name)
             .set("snapshot.mode", "no_data")
-            .set("table.include.list", &format!("public.{table}"));
+    };
+    let [first, second, third, fourth] = ["outbox", "second", "third", "fourth"].map(|table| {
+        with_defaults(scene.connector(), table)
+            .set("table.include.list", &format!("public.{table}"))
+    });
+    let every_table =
+        with_defaults(changes::connector(&scene), "all").without("table.include.list");
+    let resume = |name: &str| {
+        http::send(port, "PUT", &format!("/connectors/{name}/resume"), &[], "").unwrap();
+    };
+    // A stopped connector makes no attempt, so only its registration sees that the table is missing.
+    let register = |connector: &Connector, status: u16| {
         let mut request: Value = serde_json::from_str(&connector.json()).unwrap();
         request["initial_state"] = "STOPPED".into();
         let post = http::agent(wait::SOON).post(format!("http://127.0.0.1:{port}/connectors"));
         assert_eq!(post.send_json(&request).unwrap().status().as_u16(), status);
-        name
+        connector.get("slot.name").to_owned()
     };
-    let names = ["outbox", "second"].map(|table| register(&scene, table, 201));
+    let names = [first, second].map(|connector| register(&connector, 201));
+    let every_table = register(&every_table, 201);
     scene.sql(OUTBOX);
     scene.event("a", 1);
     scene.sql("create table second (like outbox including all); insert into second table outbox");
     let mut tail = scene.tail("order");
     for (index, name) in names.iter().enumerate() {
-        http::send(port, "PUT", &format!("/connectors/{name}/resume"), &[], "").unwrap();
+        resume(name);
         tail.at_least(index + 1);
     }
-    wait_verdict(&mut walpost, "well", "All is well");
     assert_eq!(
         scene.number("select count(*) from pg_publication_rel"),
         Some(2)
     );
+    scene.sql("insert into other default values");
+    resume(&every_table);
+    assert_eq!(
+        changes::summary(changes::tail(&scene, "other").at_least(1)),
+        "r1"
+    );
+    wait_verdict(&mut walpost, "well", "All is well");
     assert!(!walpost.log().contains(unrecorded));
 
     let slot = format!("{}_third", scene.name);
     scene.sql(&format!(
         "select pg_advisory_lock(hashtext('walpost'), hashtext('{slot}'))"
     ));
-    register(&scene, "third", 500);
+    register(&third, 500);
     assert_eq!(walpost.get(&format!("/connectors/{slot}")).status, 404);
 
-    // The response does not wait for Kafka.
+    // A wait that cannot be stored rejects only a connector whose rows depend on it.
     let key = json!([format!("{}_fourth", scene.name), { "server": scene.name }]).to_string();
     consumer::write(
         &scene.kafka.bootstrap(),
@@ -247,7 +264,8 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
         &key,
         "no offset",
     );
-    register(&scene, "fourth", 201);
+    register(&fourth, 500);
+    register(&fourth.without("snapshot.mode"), 201);
     walpost.wait_log(unrecorded);
     walpost.stop();
 }
