@@ -9,7 +9,7 @@
 # hyphen in their name, which Apicurio's options have.
 set -e
 
-warn() { echo "WARNING: $*" >&2; }
+warn() { echo "WARNING: $* code=\"config_warning\"" >&2; }
 die() { echo "error: $*" >&2; exit 2; }
 
 # overwrite VARIABLE DEFAULT [TWIN]: the variable or its default replaces its CONNECT_* twin.

@@ -172,6 +172,8 @@ log_codes! {
     TableNotPublished = "table_not_published", "troubleshooting.md#postgres-errors";
     /// A table was in use before it was published, so earlier rows may be missing.
     TablePublishedLate = "table_published_late", "outbox-reference.md#tables-that-the-publication-lacks";
+    /// An awaited table had rows before its slot existed. A snapshot delivers those that remain.
+    TableUsedDuringWait = "table_used_during_wait", "outbox.md#a-table-that-is-created-later";
     /// No router takes the rows of a table, so they are dropped.
     TableNotRouted = "table_not_routed", "routing.md";
     /// A table was renamed, and `table.include.list` does not match its new name.

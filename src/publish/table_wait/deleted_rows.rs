@@ -39,7 +39,7 @@ pub(in crate::publish) async fn report(
             TableWrites::Removals if is_outbox => ask_for_attention(&telemetry, &table),
             TableWrites::Removals | TableWrites::Rows => {
                 warn!(
-                    LogCode::TablePublishedLate,
+                    LogCode::TableUsedDuringWait,
                     "{} was in use before it was published; a snapshot delivers its rows, except any that \
                      were deleted by then",
                     table.label()

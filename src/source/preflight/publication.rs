@@ -521,7 +521,7 @@ impl Check<'_> {
                  CREATE on the database and must own the tables); run as their owner: {statement}",
                 self.connector.database.user
             );
-            self.problem(LogCode::PublicationMissing, text);
+            self.problem(LogCode::PostgresPrivilegeMissing, text);
         }
         Ok(())
     }

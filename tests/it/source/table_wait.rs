@@ -107,7 +107,7 @@ fn migrations_may_build_the_tables_in_steps() {
     let pauses = Pauses::new();
     let busy = pauses.at("table_wait_lock_busy");
     let mut walpost = pauses.start(&worker, &[&connector]);
-    walpost.allow_codes(&["table_missing", "table_published_late"]);
+    walpost.allow_codes(&["table_missing", "table_used_during_wait"]);
     busy.release();
     scene.sql(&format!("select pg_advisory_unlock{lock}"));
     wait_verdict(&mut walpost, "attention", "no usable replica identity");
@@ -198,7 +198,7 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
     let worker = connect::worker_topics(&scene).set("table.wait.enabled", "true");
     let unrecorded = "could not record whether the table exists";
     let mut walpost =
-        Walpost::start(&worker, &[]).allowing_codes(&["table_published_late", "check_not_run"]);
+        Walpost::start(&worker, &[]).allowing_codes(&["table_used_during_wait", "check_not_run"]);
     walpost.wait_ready();
     let port = walpost.port();
     let with_defaults = |connector: Connector, suffix: &str| {
