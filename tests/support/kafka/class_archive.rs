@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Kafka, Options, Service, broker_version, cleanup, installation, java_of};
+use super::{Kafka, Options, SHARED_HEAP, Service, broker_version, cleanup, installation, java_of};
 
 /// A JVM ignores the archive if another Java version has written it.
 pub(super) fn path(version: &str) -> PathBuf {
@@ -16,8 +16,9 @@ pub(super) fn path(version: &str) -> PathBuf {
 pub(super) fn start_and_archive() -> Arc<Kafka> {
     let directory = cleanup::folder("classes");
     let [loaded, listed] = ["loaded", "listed"].map(|name| directory.join(name));
+    let list_classes = format!("-XX:DumpLoadedClassList={}", loaded.display());
     let kafka = Kafka::start_shared(&Options {
-        java_options: &[&format!("-XX:DumpLoadedClassList={}", loaded.display())],
+        java_options: &[&SHARED_HEAP[..], &[list_classes.as_str()]].concat(),
         ..Options::default()
     });
     kafka.create_topic("loads-log-classes", 1, &[]);

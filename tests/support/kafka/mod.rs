@@ -47,6 +47,9 @@ pub(crate) const PASSWORD: &str = "planted-kafka-password";
 /// Each pause of a broker's JVM, with its time in UTC and the heap that a collection has left.
 const PAUSES_LOG: &str = "pauses.log";
 
+/// The shared broker keeps the topics of all tests, and each of its collections pauses them all.
+const SHARED_HEAP: [&str; 2] = ["-Xms512m", "-Xmx1536m"];
+
 /// What a cluster is to be.
 #[derive(Debug, Default)]
 pub(crate) struct Options<'a> {
@@ -125,7 +128,10 @@ impl Kafka {
     pub(crate) fn shared() -> Arc<Kafka> {
         static SHARED: LazyLock<Arc<Kafka>> = LazyLock::new(|| {
             if class_archive::path(broker_version()).exists() {
-                Kafka::start_shared(&Options::default())
+                Kafka::start_shared(&Options {
+                    java_options: &SHARED_HEAP,
+                    ..Options::default()
+                })
             } else {
                 class_archive::start_and_archive()
             }

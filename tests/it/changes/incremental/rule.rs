@@ -10,7 +10,7 @@ use super::{
     assert_fold_is_table, post, request, start, wait_cause, wait_completed, wait_for, without_rows,
 };
 use crate::support::pause::Pauses;
-use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, wait, weight};
 
 const CHUNK: &str = "incremental.snapshot.chunk.size";
 
@@ -67,6 +67,7 @@ fn complete_during(scene: &Scene, walpost: &mut Walpost, update: &str) -> serde_
 
 #[test]
 fn hot_rows_with_toast_placeholders_complete_with_their_values() {
+    weight::heavy();
     let mut scene = scene("hot");
     add_toasted_rows(&mut scene, 200);
     let mut walpost = start(&scene, &without_rows(&scene).set(CHUNK, "20"));
@@ -89,6 +90,7 @@ fn hot_rows_with_toast_placeholders_complete_with_their_values() {
 
 #[test]
 fn a_row_whose_key_changes_all_the_time_is_found() {
+    weight::heavy();
     let mut scene = scene("mover");
     add_toasted_rows(&mut scene, 40);
     let mut walpost = start(&scene, &without_rows(&scene).set(CHUNK, "5"));
