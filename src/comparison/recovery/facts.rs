@@ -73,11 +73,32 @@ impl Facts {
         connector: &SourceConnector,
         session: &Session,
     ) -> Result<Self, Failure> {
+        let first = Self::read_once(worker, connector, session).await?;
+        let confirmed = first.slot.as_ref().and_then(|slot| slot.confirmed);
+        let is_slot_ahead = first.offset().is_some() && confirmed > first.offset();
+        if !is_slot_ahead || first.is_slot_active() {
+            return Ok(first);
+        }
+        // The connector may have advanced both and stopped, after its offset was read. Only an offset that
+        // is read after the slot can prove a gap.
+        Ok(Self {
+            slot: first.slot,
+            ..Self::read_once(worker, connector, session).await?
+        })
+    }
+
+    async fn read_once(
+        worker: &Worker,
+        connector: &SourceConnector,
+        session: &Session,
+    ) -> Result<Self, Failure> {
         let mut store = OffsetStore::open_if_exists(worker, connector).await?;
         let offset = match &mut store {
             Some(store) => (store.load().await?, store.loaded_horizon()),
             None => (None, Horizon::default()),
         };
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("command_has_read_offset").await;
         let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
         let wait = store.as_ref().and_then(OffsetStore::loaded_table_wait);
         let snapshots = store.map(|it| it.loaded_snapshots()).unwrap_or_default();

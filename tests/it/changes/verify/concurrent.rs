@@ -7,7 +7,7 @@ use crate::changes::{ORDERS, scene, tail, topic};
 use crate::support::cleanup::Signal;
 use crate::support::command::{Finished, run, run_files};
 use crate::support::pause::Pauses;
-use crate::support::{Kafka, Postgres, Scene};
+use crate::support::{Kafka, Postgres, Scene, wait};
 
 /// Runs `verify`, and `meanwhile` when it first reaches the pause point.
 fn verify_paused(
@@ -189,4 +189,20 @@ fn records_or_partitions_that_vanish_during_a_comparison_prove_nothing() {
     deleted
         .expect(5)
         .says(&["has lost records during the comparison"]);
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_connector_that_stops_after_its_offset_was_read_has_no_gap() {
+    let mut site = Site::new("stopping", "insert into orders values (1)", |it| it);
+    let finished = verify_paused(&mut site, "command_has_read_offset", |site| {
+        site.scene.sql("insert into orders values (2)");
+        let position = site.scene.position();
+        site.scene.wait_confirmed(position);
+        site.walpost.stop();
+        wait::until("the slot is free", wait::SOON, || {
+            site.scene.walsender().is_none()
+        });
+    });
+    finished.expect(5).says(&["does not stream"]);
 }
