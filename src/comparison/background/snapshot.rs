@@ -88,6 +88,8 @@ impl Snapshot {
         // The run proves the time of `before`, so it must not lack a table that existed by then.
         let current_members = members(&outbox_tables(session, &connector).await?);
         verify_no_new_member(&routed_members, &current_members)?;
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("verification_before_snapshot").await;
         let mut reader =
             OutboxReader::open(&connector.database, None, ResumePoint::slot_start(Lsn::MIN))
                 .await?;
@@ -129,7 +131,7 @@ impl Snapshot {
         let sample = sample.filter(|sample| sample.time_ms >= server_start_ms);
         let delivered_below = (stored < Some(after.lsn)).then(|| sample.map_or(0, |one| one.xmin));
         let position = (previous.below, previous.through_ms);
-        let window = Window::after(position, now, delivered_below, *earlier, &horizon);
+        let window = Window::after(position, now, delivered_below, *earlier);
         let current = counted_changes(session, &previous.members).await?;
         let (updates, deletes) = previous.baseline.unwrap_or_default().changes_until(current);
 

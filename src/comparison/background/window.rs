@@ -23,9 +23,10 @@ pub(super) struct Window {
     pub(super) settled: u64,
     /// The unsettled rows to look at; `None` while some rows of the snapshot are not delivered.
     pub(super) unsettled_from: Option<u64>,
-    /// The time through which earlier runs have compared all rows, and the one that this run reaches.
+    /// The time through which earlier runs have compared all rows.
     pub(super) previous_ms: i64,
-    pub(super) through_ms: i64,
+    /// The beginnings of two earlier runs and of this one.
+    moments: [Moment; 3],
 }
 
 impl Window {
@@ -36,17 +37,8 @@ impl Window {
         now: Moment,
         delivered_below: Option<u64>,
         earlier: [Moment; 2],
-        horizon: &Horizon,
     ) -> Self {
         let settled = now.xmin.min(delivered_below.unwrap_or(u64::MAX)).max(below);
-        // At each of these times, no transaction from its id on had ended.
-        let samples = horizon.samples.iter().map(|one| (one.xmin, one.began_ms));
-        let checkpoints = horizon.checkpoints.iter();
-        let checkpoints = checkpoints.map(|one| (one.xmax, one.time_ms));
-        let moments = earlier.iter().chain([&now]);
-        let moments = moments.map(|one| (one.xmax, one.time_ms));
-        let unended = samples.chain(checkpoints).chain(moments);
-        let times = unended.filter_map(|(xid, ms)| (xid <= settled).then_some(ms));
         // The run before the last one, so that only transactions which outlast a whole interval wait.
         let unsettled_from = settled.max(earlier[0].xmax);
         Self {
@@ -54,8 +46,20 @@ impl Window {
             settled,
             unsettled_from: delivered_below.is_none().then_some(unsettled_from),
             previous_ms,
-            through_ms: times.fold(previous_ms, i64::max),
+            moments: [earlier[0], earlier[1], now],
         }
+    }
+
+    /// The latest known time at which no transaction from `xid` on had ended, but at least `previous_ms`.
+    pub(super) fn time_before(&self, xid: u64, horizon: &Horizon) -> i64 {
+        // At each of these times, no transaction from its id on had ended.
+        let samples = horizon.samples.iter().map(|one| (one.xmin, one.began_ms));
+        let checkpoints = horizon.checkpoints.iter();
+        let checkpoints = checkpoints.map(|one| (one.xmax, one.time_ms));
+        let moments = self.moments.iter().map(|one| (one.xmax, one.time_ms));
+        let unended = samples.chain(checkpoints).chain(moments);
+        let times = unended.filter_map(|(from, ms)| (from <= xid).then_some(ms));
+        times.fold(self.previous_ms, i64::max)
     }
 
     /// The window of a table or partition that no run has compared. It may have old rows too.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::support::outbox::{Outbox, insert};
+use crate::support::pause::Pauses;
 use crate::support::postgres::Shutdown;
 use crate::support::verification::{
     Runs, connector, summary, through, through_now, unix_seconds, wait_for,
@@ -150,6 +151,30 @@ fn a_row_that_was_counted_ahead_of_the_verified_time_is_not_counted_again_when_i
         it["verification"]["verified_events"] == 1
     });
     open.batch_execute("commit").unwrap();
+    assert_eq!(proven(&mut walpost), "verified 1");
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn the_verified_time_waits_for_a_row_that_is_updated_during_a_run() {
+    let mut outbox = verifying();
+    let pauses = Pauses::new();
+    let run = pauses.at("verification_begins");
+    let snapshot = pauses.at("verification_before_snapshot");
+    let mut walpost = outbox.spawn_with(&pauses);
+    walpost.wait_streaming();
+    outbox.insert([1]);
+    outbox.catch_up();
+    let delivered = unix_seconds();
+    run.step();
+    snapshot.wait();
+    outbox.scene.sql("update outbox set version = version");
+    snapshot.release();
+    run.wait();
+    let verification = &connector(&mut walpost)["verification"];
+    assert_eq!(summary(verification), "verified 0");
+    assert!(through(verification) < Some(delivered), "{verification}");
+    run.release();
     assert_eq!(proven(&mut walpost), "verified 1");
 }
 

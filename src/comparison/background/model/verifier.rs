@@ -100,7 +100,7 @@ impl Verifier {
         let counted = Some((world.updates, world.deletes));
         let (updates, deletes) = previous.baseline.unwrap_or_default().changes_until(counted);
         Start {
-            window: Window::after(position, now, delivered_below, self.earlier, &self.horizon),
+            window: Window::after(position, now, delivered_below, self.earlier),
             previous,
             horizon: self.horizon.clone(),
             now,

@@ -66,6 +66,21 @@ impl EventRows {
         judge.census.unsettled == self.seen_unsettled && !self.has_undecided
     }
 
+    /// The transaction below which the run is done with every named event of the stream. An update, such as
+    /// marking, can move the row of a settled transaction to a later run.
+    pub(super) fn counted_below(&self, judge: &Judge<'_>) -> u64 {
+        let start = judge.start;
+        let has_unseen_rows = judge.census.unsettled > self.seen_unsettled;
+        let awaits_later_run = |key: &u64| {
+            !self.settled.contains(key) && (has_unseen_rows || self.unsettled.contains(key))
+        };
+        let events = start.delivered.named(start.now.xmax);
+        events
+            .filter(|(key, xid)| *xid > 0 && awaits_later_run(key))
+            .map(|(_, xid)| xid)
+            .fold(start.window.settled, u64::min)
+    }
+
     /// The events that the run is done with, and whether some of them have no row. Further rows stand for unnamed
     /// events: `found` ones for certain, and `absent` ones once no unsettled row can.
     pub(super) fn close(

@@ -159,9 +159,10 @@ impl Tally {
         closing: &Closing<'_>,
     ) -> (Verified, ComparedEvents) {
         let start = judge.start;
+        let counted_below = self.events.counted_below(judge);
         let mut position = Verified {
             below: start.window.settled,
-            through_ms: start.window.through_ms,
+            through_ms: start.window.time_before(counted_below, &start.horizon),
             server_start_ms: start.server_start_ms,
             renewed_below: start.previous.renewed_below.max(self.renewed_below),
             ..start.previous.clone()
@@ -264,9 +265,12 @@ fn reason_label(outcome: Outcome) -> Option<&'static str> {
 /// The period that a run covers.
 pub(super) fn period(judge: &Judge<'_>, rows: Option<u64>) -> Unverified {
     let start = judge.start;
+    let settled_ms = start
+        .window
+        .time_before(start.window.settled, &start.horizon);
     Unverified {
         rows,
         from_ms: start.window.previous_ms.max(start.previous.beginning.1),
-        until_ms: start.window.through_ms.max(start.now.time_ms),
+        until_ms: settled_ms.max(start.now.time_ms),
     }
 }
