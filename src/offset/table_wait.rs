@@ -13,7 +13,7 @@ use crate::common::error::Failure;
 /// Its value is a [`TableWait`] as JSON text, because Connect allows no nested members.
 const MEMBER: &str = "walpost_table_wait";
 
-/// The state of a database in which the connector's lists matched no table.
+/// The state of the database when a connector was registered, or began to wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TableWait {
     pub(crate) system_id: String,
@@ -22,13 +22,17 @@ pub(crate) struct TableWait {
     pub(crate) lists: [Vec<String>; 4],
     /// The highest OID of any table in the database; 0 if it had none.
     pub(crate) newest_oid: u32,
+    /// The lists matched a table already. The connector then does not wait, and only newer tables get a snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) had_tables: bool,
 }
 
 impl TableWait {
     /// Whether the `selected` tables are what the connector has waited for, as of `now`. They are not if
     /// the operator has instead corrected the configuration, so that it selects tables that are older.
     pub(crate) fn is_for(&self, now: &Self, selected: &[u32]) -> bool {
-        self.has_database_of(now)
+        !self.had_tables
+            && self.has_database_of(now)
             && (self.lists == now.lists || selected.iter().any(|oid| *oid > self.newest_oid))
     }
 
@@ -69,6 +73,9 @@ impl OffsetStore {
         if let Some(earlier) = self.loaded_table_wait()
             && earlier.has_database_of(&wait)
         {
+            if wait.had_tables {
+                return Ok(());
+            }
             wait.newest_oid = earlier.newest_oid;
         }
         // Debezium and earlier releases read this as an unfinished snapshot.
@@ -90,6 +97,7 @@ mod tests {
             database: database.to_owned(),
             lists: [vec![], vec![], vec![table.to_owned()], vec![]],
             newest_oid: 100,
+            had_tables: false,
         }
     }
 

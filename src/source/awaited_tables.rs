@@ -1,9 +1,11 @@
 //! The queries of a first start that waits for its table (`table.wait.enabled`).
 
+use super::ReplicationSlot;
 use super::catalog::{Catalog, Selection, Table, oid_array, with_descendants};
 use super::change_publication::selects_every_table;
 use super::publication::may_be_empty;
 use crate::common::error::Failure;
+use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::TableWait;
 use crate::postgres::{ServerIdentity, Session, is_refusal};
@@ -25,6 +27,23 @@ pub(crate) async fn find_table_wait(
     }
     let (now, selected) = read_state(session, connector, server).await?;
     Ok(selected.is_empty().then_some(now))
+}
+
+/// What a registration has to store, so that the connector reads the tables that are created before its slot.
+pub(crate) async fn state_at_registration(
+    session: &Session,
+    connector: &SourceConnector,
+    server: &ServerIdentity,
+) -> Result<Option<TableWait>, Failure> {
+    let wait = find_table_wait(session, connector, server).await?;
+    let skips_existing_rows =
+        connector.change_events.is_some() && connector.snapshot.mode == SnapshotMode::NoData;
+    let slot = ReplicationSlot::of(session, connector);
+    if wait.is_some() || !skips_existing_rows || slot.state().await?.is_some() {
+        return Ok(wait);
+    }
+    let (now, _) = read_state(session, connector, server).await?;
+    Ok(now.had_tables.then_some(now))
 }
 
 /// Whether the `stored` wait is for the tables that the connector selects now.
@@ -55,13 +74,15 @@ async fn read_state(
         &filter.tables.include,
         &filter.tables.exclude,
     ];
+    let selected = Selection::new(filter, &tables).tables;
     let state = TableWait {
         system_id: server.system_id.clone(),
         database: server.database.clone(),
         lists: lists.map(|list| list.iter().map(|it| it.as_str().to_owned()).collect()),
         newest_oid: tables.iter().map(|table| table.oid).max().unwrap_or(0),
+        had_tables: !selected.is_empty(),
     };
-    Ok((state, Selection::new(filter, &tables).tables))
+    Ok((state, selected))
 }
 
 /// The signs of writes since a table's creation.

@@ -54,7 +54,9 @@ mod tests;
 mod transaction;
 
 pub(crate) use added_columns::{ColumnMark, TableColumns};
-pub(crate) use awaited_tables::{TableWrites, find_table_wait, has_waited_for_tables};
+pub(crate) use awaited_tables::{
+    TableWrites, find_table_wait, has_waited_for_tables, state_at_registration,
+};
 pub(crate) use catalog::{Catalog, LateTable};
 pub(crate) use change_snapshot::ChangeSnapshot;
 pub(crate) use change_tables::{Deselected, follow_outboxes, is_change_table};

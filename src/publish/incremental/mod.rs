@@ -66,8 +66,18 @@ pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<Vec
     let losses = tables.restrictions.losses(rules, &earlier);
     if replaces || !tables.tables.is_empty() {
         let mut known = Known::new(connector, &tables, &earlier, &losses);
-        if let Some(wait) = ready.store.loaded_table_wait().filter(|_| ready.has_waited) {
+        if let Some(wait) = ready.store.loaded_table_wait()
+            && wait.system_id == ready.server.system_id
+            && wait.database == ready.server.database
+        {
             known.start_at(&wait);
+            // No initial snapshot reads the tables that were created since the registration.
+            if !ready.has_waited && connector.snapshot.mode == SnapshotMode::NoData {
+                let newer = tables.tables.iter();
+                let newer = newer.filter(|table| known.is_newer_than_connector(table));
+                let newer = BTreeSet::from_iter(newer.map(|table| table.origin.oid));
+                known.forget(&newer);
+            }
         }
         log.set_known(encode(&known));
     }

@@ -25,6 +25,7 @@ use crate::postgres::Session;
 use crate::records::route_table;
 use crate::source::{
     Catalog, Preflight, ReplicationSlot, Server, SetupLock, find_table_wait, has_waited_for_tables,
+    state_at_registration,
 };
 
 /// How often to look for changes in the catalog. Rows that are deleted before the slot exists are lost, so
@@ -38,7 +39,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a registration waits for the setup lock. Its request has 9 s in all.
 const REGISTRATION_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Stores the wait of a connector that is being registered, if it has no table. The client may run its
+/// Stores which tables precede a connector that is being registered. The client may run its
 /// migrations right after the response, and so before the connector's first attempt.
 ///
 /// `began` is notified if the migrations may run before Kafka has the wait. The setup lock keeps the connector
@@ -50,7 +51,7 @@ pub(crate) async fn register_table_wait(
 ) -> Result<(), Failure> {
     let session = Session::open(&connector.database, "validation").await?;
     let server = Server::new(&session).identify(&connector.database).await?;
-    if let Some(wait) = find_table_wait(&session, connector, &server).await? {
+    if let Some(wait) = state_at_registration(&session, connector, &server).await? {
         let locking = acquire_setup_lock(&session, connector);
         let Ok(lock) = timeout(REGISTRATION_LOCK_TIMEOUT, locking).await else {
             return Err(Failure::retriable(format!(

@@ -246,6 +246,19 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
         changes::summary(changes::tail(&scene, "other").at_least(1)),
         "r1"
     );
+
+    // One of this connector's tables precedes it, so it does not wait.
+    let two_tables = with_defaults(changes::connector(&scene), "two")
+        .set("topic.prefix", &format!("{}_two", scene.name))
+        .set("table.include.list", "public.other,public.younger");
+    let two_tables = register(&two_tables, 201);
+    scene.sql("create table younger (id int primary key); insert into younger values (7)");
+    resume(&two_tables);
+    let [mut older, mut younger] =
+        ["other", "younger"].map(|table| scene.follow(&[&format!("{two_tables}.public.{table}")]));
+    assert_eq!(changes::summary(younger.at_least(1)), "r7");
+    scene.sql("insert into other default values");
+    assert_eq!(changes::summary(older.at_least(1)), "c2");
     wait_verdict(&mut walpost, "well", "All is well");
     assert!(!walpost.log().contains(unrecorded));
 
