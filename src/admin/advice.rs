@@ -67,7 +67,7 @@ fn source_advice(event: &LocatedEvent) -> &'static str {
         }
         (State::Unknown, true) => {
             "; its row exists, but retention or compaction may have removed its record, or it predates \
-             the connector. If a consumer lacks it, resend it"
+             the connector or a change of its routing. If a consumer lacks it, resend it"
         }
         (State::Unknown, false) => {
             "; no row, record or dead-letter record has this id. Check the id and that its transaction \

@@ -9,7 +9,7 @@ use super::decision::{Evidence, Gap, LastRecord, Rules, TableRules};
 use super::fingerprints::Fingerprints;
 use super::letters::LetteredEvent;
 use super::rows::Row;
-use super::{Comparison, letters};
+use super::{Comparison, last_routing_change, letters};
 use crate::common::error::Failure;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
@@ -99,7 +99,7 @@ impl TableRules {
 
 impl Rules {
     /// What the offset tells about rows and topics.
-    pub(super) fn for_verification(horizon: &Horizon) -> Self {
+    pub(super) fn for_verification(connector: &SourceConnector, horizon: &Horizon) -> Self {
         let verified = horizon.verified.as_ref();
         Self {
             known_missing: known_missing(verified),
@@ -110,6 +110,7 @@ impl Rules {
                 .map(|it| it.compacted_until_ms.clone())
                 .unwrap_or_default(),
             scope: horizon.scope,
+            rerouted: last_routing_change(connector, horizon),
             checkpoints: horizon.checkpoints.clone(),
             ..Self::default()
         }

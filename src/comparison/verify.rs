@@ -83,7 +83,7 @@ impl<'a> Verifier<'a> {
         }
         let mut rules = Rules {
             publishes: request.repairs,
-            ..Rules::for_verification(horizon)
+            ..Rules::for_verification(&self.comparison.connector, horizon)
         };
         let mut report = compare(self.comparison, tables.clone(), &rules).await?;
         let may_predate = report.unknown.contains_key(&Reason::BeforeConnector);

@@ -27,8 +27,8 @@ pub(crate) use gap::{Gap, MUST_VERIFY, invalidating_setting};
 pub(crate) use horizon::{
     Baseline, Checkpoint, ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon,
     HorizonTracker, LateJoin, LogHistory, MissingEvents, NewestRow, OpenCause, ReadLog,
-    ReadPartition, RecoveryMark, Sample, Scope, Unverified, Verified, Witness, XidRanges,
-    event_key,
+    ReadPartition, RecoveryMark, Sample, Scope, StoredRouting, Unverified, Verified, Witness,
+    XidRanges, event_key,
 };
 use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
@@ -443,6 +443,7 @@ impl OffsetStore {
                 verified: loaded.verified,
                 uncompared: loaded.uncompared,
                 open_cause: loaded.open_cause,
+                routing: loaded.routing,
                 ..Horizon::default()
             };
             self.metadata.horizon.reset(horizon, None);

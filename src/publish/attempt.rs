@@ -20,7 +20,9 @@ use super::{Recovered, catch_up, drift, publication, slot_creation, snapshot};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::comparison::{begin_with_snapshot, begin_with_stream};
+use crate::comparison::{
+    begin_with_snapshot, begin_with_stream, last_routing_change, note_routing,
+};
 use crate::config::internal::SourceConnector;
 use crate::config::{Slot, SnapshotMode, Worker};
 use crate::offset::{
@@ -495,7 +497,14 @@ impl<'c> Attempt<'c> {
         let horizon = &self.context.observers.horizon;
         let verifies =
             connector.recovery.verify_interval.is_some() || horizon.current().1.verified.is_some();
-        if verifies && let Some(now) = ready.sampler.sample(&ready.session).await? {
+        let is_rerouted = last_routing_change(&connector, &horizon.current().1).is_some();
+        let now = if verifies || is_rerouted {
+            ready.sampler.sample(&ready.session).await?
+        } else {
+            None
+        };
+        note_routing(&connector, horizon, now.as_ref());
+        if verifies && let Some(now) = now {
             begin_with_stream(&ready.session, &connector, horizon, at, &now).await?;
         }
         source.skip_recovered(horizon.current().1.recovered);

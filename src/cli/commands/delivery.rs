@@ -10,7 +10,7 @@ use crate::admin::verify::Verified;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
 use crate::comparison::recovery::RecoverOptions;
-use crate::comparison::{Report, State};
+use crate::comparison::{Reason, Report, State};
 use crate::config::internal::Config;
 use crate::config::printable;
 use crate::offset::SlotFate;
@@ -163,6 +163,9 @@ pub(crate) async fn verify(
     let mut text = count_lines(report) + &line("period", &period) + &line("slot", state);
     text.extend(slot.gap.iter().map(|gap| line("gap", gap)));
     text += &(table_lines(tables) + &unknown_lines(report));
+    if report.unknown.contains_key(&Reason::Rerouted) {
+        text += "to find the records of rerouted rows, verify with the configuration that published them\n";
+    }
     text += &id_lines("missing", &report.missing_ids, findings.missing);
     if request.repair {
         text += &overtaken_lines(report);

@@ -2,10 +2,9 @@
 //! includes its backlog and its initial snapshot. Earlier rows are left to `walpost verify --all`.
 
 use crate::common::error::Failure;
-use crate::common::hash::fnv1a;
 use crate::common::lsn::ResumePoint;
 use crate::comparison::recovery::horizon::Reading;
-use crate::config::Converter;
+use crate::comparison::routing::{converters_checksum, last_routing_change, note_routing};
 use crate::config::internal::SourceConnector;
 use crate::offset::{Baseline, Horizon, HorizonTracker, Scope, Verified};
 use crate::postgres::Session;
@@ -17,6 +16,7 @@ pub(crate) fn begin_with_snapshot(
     tracker: &HorizonTracker,
     now: &Reading,
 ) {
+    note_routing(connector, tracker, Some(now));
     if connector.recovery.verify_interval.is_none() {
         return;
     }
@@ -33,7 +33,7 @@ pub(crate) fn begin_with_snapshot(
     tracker.begin_verifying(position);
 }
 
-/// Call this before a stream from `at` delivers its first event.
+/// Call this before a stream from `at` delivers its first event, and after [`note_routing`].
 pub(crate) async fn begin_with_stream(
     session: &Session,
     connector: &SourceConnector,
@@ -74,10 +74,12 @@ pub(crate) async fn begin_with_stream(
             (oldest.min(beginning.0), beginning)
         }
     };
+    let rerouted = last_routing_change(connector, &horizon);
     // The comparison that clears a cause must cover its rows.
     let since = horizon.open_cause.map_or(beginning, |cause| cause.since);
     let mut position = starting_at(connector, below.min(since.0), beginning.min(since));
     position.started_ms = position.beginning.1;
+    position.rerouted = rerouted;
     position.missing = horizon.verified.and_then(|stored| stored.missing);
     tracker.begin_verifying(position);
     Ok(())
@@ -92,6 +94,7 @@ pub(super) fn for_cause(connector: &SourceConnector, horizon: &Horizon) -> Verif
     };
     Verified {
         is_for_cause: true,
+        rerouted: last_routing_change(connector, horizon),
         ..position
     }
 }
@@ -131,22 +134,5 @@ fn resumed(
         routing,
         converters: Some(converters),
         ..position
-    }
-}
-
-fn converters_checksum(connector: &SourceConnector) -> u32 {
-    let converters = &connector.routing.converters;
-    let names = [&converters.key, &converters.value].map(converter_name);
-    fnv1a(names.join(" ").as_bytes())
-}
-
-/// What decides the bytes of a key or value. A registry's options do not, and include secrets.
-fn converter_name(converter: &Converter) -> String {
-    match converter {
-        Converter::Json(options) => format!("json {}", options.schemas),
-        Converter::BinaryData(Some(delegate)) => format!("binary {}", converter_name(delegate)),
-        Converter::String => "string".to_owned(),
-        _ if converter.avro().is_some() => "avro".to_owned(),
-        _ => "other".to_owned(),
     }
 }

@@ -30,6 +30,8 @@ pub(super) use topic::{LastRecord, Partition, Topic};
 pub(super) struct Rules {
     pub(super) scope: Scope,
     pub(super) checkpoints: Vec<Checkpoint>,
+    /// Rows from before this `xmax` and time may have been published with another routing.
+    pub(super) rerouted: Option<(u64, i64)>,
     /// Missing rows will be published.
     pub(super) publishes: bool,
     pub(super) is_recovery: bool,
@@ -189,7 +191,8 @@ impl Absence<'_> {
         } else if self.evidence.skips_existing_rows && self.may_predate_connector() {
             Some(Reason::BeforeConnector)
         } else {
-            let is_new = self.follows_offset() || self.was_never_in_topic();
+            let is_new =
+                self.follows_offset() || (self.was_never_in_topic() && !self.may_be_rerouted());
             (self.evidence.is_exactly_once && !is_new).then_some(Reason::MayDuplicate)
         }
     }
@@ -207,6 +210,8 @@ impl Absence<'_> {
             Some(Reason::OtherRelay)
         } else if self.may_predate_connector() {
             Some(Reason::BeforeConnector)
+        } else if self.may_be_rerouted() {
+            Some(Reason::Rerouted)
         } else if is_in_gap {
             None
         } else if self.tombstone_may_have_expired() {
@@ -260,6 +265,18 @@ impl Absence<'_> {
             || oldest.is_some_and(|(oldest, _)| self.table.seems_later(&self.row.order, &oldest));
         let may_have_skipped = oldest.is_some() || self.evidence.skips_existing_rows;
         !is_covered && !self.is_in_scope().unwrap_or(!may_have_skipped)
+    }
+
+    /// Whether nothing shows that the row was inserted after the last change of the routing.
+    fn may_be_rerouted(&self) -> bool {
+        let order = &self.row.order;
+        self.rules.rerouted.is_some_and(|(xmax, time_ms)| {
+            if self.table.has_original_xid(order) {
+                order.xid < xmax
+            } else {
+                !self.follows(xmax, time_ms)
+            }
+        })
     }
 
     /// Whether another relay may have sent the row, as a record that cannot be matched with it.

@@ -113,6 +113,12 @@ impl Case {
         self
     }
 
+    /// The routing has changed before transaction `xmax`, at time 1,500.
+    fn rerouted(&mut self, xmax: u64) -> &mut Self {
+        self.rules.rerouted = Some((xmax, 1_500));
+        self
+    }
+
     fn once(&mut self) -> &mut Self {
         self.evidence.is_exactly_once = true;
         self
@@ -424,4 +430,25 @@ fn without_a_horizon_a_cutoff_must_precede_the_offset_and_explains_no_delete() {
         table.activity.has_deletes = true;
         assert!(table.find_deletes(Some(2_000_000)).is_some());
     }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_row_from_before_a_change_of_the_routing_is_published_only_to_close_a_gap() {
+    assert_verdicts(Case::verified, &[
+        ("before the change", |c| c.rerouted(106), "rerouted"),
+        ("after it", |c| c.rerouted(105), "publish"),
+        ("updated after it", |c| c.rerouted(105).at(105, Some(1_400)).with(|c| c.table.activity.has_updates = true), "rerouted"),
+        ("inserted after it", |c| c.rerouted(105).at(105, Some(1_600)).with(|c| c.table.activity.has_updates = true), "publish"),
+        ("a run has found it missing", |c| c.rerouted(106).with(|c| {
+            let fingerprint = c.record().fingerprint;
+            c.rules.known_missing.insert(fingerprint);
+        }), "publish"),
+    ]);
+    assert_verdicts(Case::recovered, &[
+        ("below the horizon", |c| c.rerouted(106).at(99, Some(900)), "before_gap"),
+        ("above it", |c| c.rerouted(106), "publish"),
+        ("exactly once", |c| c.rerouted(106).once(), "stop: may_duplicate"),
+        ("exactly once, after the offset", |c| c.rerouted(106).once().at(105, Some(2_500)), "publish"),
+    ]);
 }

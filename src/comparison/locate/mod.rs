@@ -251,7 +251,7 @@ impl<'a> Locator<'a> {
     ) -> Result<(Vec<State>, Records), Failure> {
         let rules = Rules {
             reads_from_start: true,
-            ..Rules::for_verification(request.horizon)
+            ..Rules::for_verification(&self.comparison.connector, request.horizon)
         };
         let mut tables = Vec::new();
         for table in self.comparison.tables.clone() {

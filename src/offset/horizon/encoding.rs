@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Checkpoint, EarlierDeletes, Horizon, LateJoin, OpenCause, RecoveryMark, Sample, Scope,
-    Verified, Witness,
+    StoredRouting, Verified, Witness,
 };
 use crate::common::lsn::Lsn;
 use crate::kafka::TopicEnds;
@@ -58,6 +58,8 @@ struct Stored {
     uncompared: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     open_cause: Option<OpenCause>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    routing: Option<StoredRouting>,
 }
 
 impl Base {
@@ -197,6 +199,7 @@ impl Horizon {
             verified: self.verified.clone(),
             uncompared: self.uncompared,
             open_cause: self.open_cause.clone(),
+            routing: self.routing,
         };
         // Numbers and strings always serialize.
         serde_json::to_string(&stored).unwrap_or_default()
@@ -241,6 +244,7 @@ impl Horizon {
             verified: stored.verified,
             uncompared: stored.uncompared,
             open_cause: stored.open_cause,
+            routing: stored.routing,
         })
     }
 }
@@ -274,6 +278,11 @@ mod tests {
                 ..Verified::default()
             }),
             uncompared: Some(3),
+            routing: Some(StoredRouting {
+                properties: 1,
+                converters: 2,
+                changed: Some((3, 4)),
+            }),
             open_cause: Some(OpenCause {
                 text: "late".to_owned(),
                 since: (1, 2),

@@ -104,6 +104,16 @@ pub(crate) struct RecoveryMark {
     pub(crate) wal_end: Option<u64>,
 }
 
+/// Checksums of the configuration with which the connector turns rows into records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredRouting {
+    pub(crate) properties: u32,
+    pub(crate) converters: u32,
+    /// The `xmax` and time at which they last changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) changed: Option<(u64, i64)>,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Horizon {
     /// Oldest first.
@@ -130,6 +140,8 @@ pub(crate) struct Horizon {
     /// How many delivered events it has yet to compare, if they were counted.
     pub(crate) uncompared: Option<u64>,
     pub(crate) open_cause: Option<OpenCause>,
+    /// Unlike `verified`, it is also stored while background verification is off.
+    pub(crate) routing: Option<StoredRouting>,
     pub(crate) recovering: Option<RecoveryMark>,
     /// Without an unsent condition: the delivered rows of transactions below this one are marked as sent.
     pub(crate) marked_below: Option<u64>,

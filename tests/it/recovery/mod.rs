@@ -14,5 +14,6 @@ mod proof;
 mod publication;
 mod recover;
 mod repair;
+mod rerouted;
 mod sequence;
 mod verify;

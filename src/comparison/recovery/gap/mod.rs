@@ -15,7 +15,7 @@ use crate::common::lsn::Lsn;
 use crate::comparison::decision::Rules;
 use crate::comparison::fingerprints::is_uuid;
 use crate::comparison::judge::compare;
-use crate::comparison::{Comparison, Reason, Report};
+use crate::comparison::{Comparison, Reason, Report, last_routing_change};
 use crate::offset::Checkpoint;
 use crate::offset::{Horizon, Scope, Witness};
 use crate::source::{ComparedTable, Condition, FoundRow, Selection};
@@ -136,6 +136,7 @@ impl<'a> GapSearch<'a> {
         }
         let rules = Rules {
             scope: request.scope(),
+            rerouted: last_routing_change(&self.comparison.connector, &request.horizon),
             checkpoints: request.checkpoints().to_vec(),
             publishes: true,
             is_recovery: true,

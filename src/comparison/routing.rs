@@ -1,0 +1,138 @@
+//! Since when the connector has published with the routing of a configuration.
+//!
+//! A comparison routes every row with the configuration that it is given. A row that was published with another one
+//! may have another topic, key or value, or no record at all, so its absence proves no loss.
+
+use super::recovery::horizon::Reading;
+use crate::common::hash::fnv1a;
+use crate::config::Converter;
+use crate::config::internal::SourceConnector;
+use crate::offset::{Horizon, HorizonTracker, StoredRouting};
+
+/// Follows every row: the connector has yet to start with the routing.
+const NOT_YET: (u64, i64) = (u64::MAX, i64::MAX);
+
+/// The checksum of a connector that was built through the Rust API, and so has no properties.
+const UNKNOWN_PROPERTIES: u32 = 0;
+
+/// The `xmax` and time before which rows may have been published with another routing than that of `connector`.
+pub(crate) fn last_routing_change(
+    connector: &SourceConnector,
+    horizon: &Horizon,
+) -> Option<(u64, i64)> {
+    last_change(routing_of(connector), horizon)
+}
+
+/// Call this before the connector publishes. Without `now`, only the next start dates a change.
+pub(crate) fn note_routing(
+    connector: &SourceConnector,
+    tracker: &HorizonTracker,
+    now: Option<&Reading>,
+) {
+    if connector.has_event_ids() {
+        let now = now.map_or(NOT_YET, |now| (now.xmax, now.time_ms));
+        tracker.update(|horizon| store(routing_of(connector), horizon, now));
+    }
+}
+
+fn store(current: StoredRouting, horizon: &mut Horizon, (xmax, now_ms): (u64, i64)) {
+    // This also moves an earlier change back if the server was restored, and uses transaction ids again.
+    let changed = last_change(current, horizon).map(|(xid, ms)| (xid.min(xmax), ms.min(now_ms)));
+    horizon.routing = Some(StoredRouting { changed, ..current });
+}
+
+fn last_change(current: StoredRouting, horizon: &Horizon) -> Option<(u64, i64)> {
+    // Earlier releases store only this one, and only background verification notices a changed row filter.
+    let verified = horizon.verified.as_ref().map(|position| StoredRouting {
+        properties: position.routing,
+        converters: position.converters.unwrap_or(current.converters),
+        changed: position.rerouted,
+    });
+    let stored = horizon.routing.or(verified)?;
+    let are_known = ![stored.properties, current.properties].contains(&UNKNOWN_PROPERTIES);
+    if (are_known && stored.properties != current.properties)
+        || stored.converters != current.converters
+    {
+        return Some(NOT_YET);
+    }
+    stored.changed.max(verified.and_then(|it| it.changed))
+}
+
+fn routing_of(connector: &SourceConnector) -> StoredRouting {
+    StoredRouting {
+        properties: connector.recovery.routing_checksum,
+        converters: converters_checksum(connector),
+        changed: None,
+    }
+}
+
+pub(super) fn converters_checksum(connector: &SourceConnector) -> u32 {
+    let converters = &connector.routing.converters;
+    let names = [&converters.key, &converters.value].map(converter_name);
+    fnv1a(names.join(" ").as_bytes())
+}
+
+/// What decides the bytes of a key or value. A registry's options do not, and include secrets.
+fn converter_name(converter: &Converter) -> String {
+    match converter {
+        Converter::Json(options) => format!("json {}", options.schemas),
+        Converter::BinaryData(Some(delegate)) => format!("binary {}", converter_name(delegate)),
+        Converter::String => "string".to_owned(),
+        _ if converter.avro().is_some() => "avro".to_owned(),
+        _ => "other".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::offset::Verified;
+
+    fn routing(properties: u32, converters: u32) -> StoredRouting {
+        StoredRouting {
+            properties,
+            converters,
+            changed: None,
+        }
+    }
+
+    #[test]
+    fn a_change_is_dated_by_the_first_start_with_it() {
+        let mut horizon = Horizon::default();
+        store(routing(1, 1), &mut horizon, (10, 100));
+        assert_eq!(last_change(routing(1, 1), &horizon), None);
+        assert_eq!(last_change(routing(UNKNOWN_PROPERTIES, 1), &horizon), None);
+        assert_eq!(last_change(routing(2, 1), &horizon), Some(NOT_YET));
+        assert_eq!(last_change(routing(1, 2), &horizon), Some(NOT_YET));
+        for (start, now, expected) in [
+            ("without a reading", NOT_YET, NOT_YET),
+            ("with one", (20, 200), (20, 200)),
+            ("a restart", (30, 300), (20, 200)),
+            ("after a restore", (15, 400), (15, 200)),
+        ] {
+            store(routing(2, 1), &mut horizon, now);
+            assert_eq!(
+                last_change(routing(2, 1), &horizon),
+                Some(expected),
+                "{start}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_change_that_background_verification_has_stored_outlasts_its_position() {
+        let mut horizon = Horizon {
+            verified: Some(Verified {
+                routing: 1,
+                rerouted: Some((5, 50)),
+                ..Verified::default()
+            }),
+            ..Horizon::default()
+        };
+        assert_eq!(last_change(routing(1, 1), &horizon), Some((5, 50)));
+        assert_eq!(last_change(routing(2, 1), &horizon), Some(NOT_YET));
+        store(routing(1, 1), &mut horizon, (10, 100));
+        horizon.verified = None;
+        assert_eq!(last_change(routing(1, 1), &horizon), Some((5, 50)));
+    }
+}
