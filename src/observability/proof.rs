@@ -21,6 +21,8 @@ pub(crate) struct Proof {
     pub(crate) missing: u64,
     pub(crate) missing_ids: Vec<String>,
     pub(crate) unverified: Vec<Unproven>,
+    /// Topics on which verification lacks the `Read` ACL.
+    pub(crate) unreadable_topics: Vec<String>,
     /// The time until the next run, if that exceeds the interval.
     pub(crate) pause: Duration,
 }
@@ -56,6 +58,7 @@ pub(super) struct ProofStatus {
     pub(super) verified_through_timestamp_seconds: Option<f64>,
     missing_ids: Vec<String>,
     pub(super) unverified: Vec<UnprovenStatus>,
+    unreadable_topics: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -95,6 +98,7 @@ impl Proof {
             verified_through_timestamp_seconds: self.through_ms.map(timestamp),
             missing_ids: self.missing_ids.iter().take(LISTED_IDS).cloned().collect(),
             unverified: self.unverified.iter().map(unproven).collect(),
+            unreadable_topics: self.unreadable_topics.clone(),
         }
     }
 }

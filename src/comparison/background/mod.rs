@@ -30,6 +30,7 @@ mod snapshot;
 mod standing;
 mod suspects;
 mod tally;
+mod unreadable;
 mod window;
 
 use std::collections::HashSet;
@@ -342,6 +343,9 @@ impl Run {
             position.add_unverified(reasons::LOGICAL_MESSAGES, tally::period(judge, None));
         }
         position.forget_old_unverified();
+        let connector = &self.snapshot.connector;
+        position.unreadable_topics =
+            unreadable::find(connector, &self.topics, &self.follower, &position).await?;
 
         let deleted_rows = searched.tally.deleted_rows(judge);
         let deleted_until_ms =

@@ -78,6 +78,9 @@ pub(crate) struct Verified {
     /// By the label of its reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) unverified: BTreeMap<String, Unverified>,
+    /// Some of the topics on which the last run has lacked the `Read` ACL.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unreadable_topics: Vec<String>,
 }
 
 /// A topic's short id, and how far each of its partitions has been read.

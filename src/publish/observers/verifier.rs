@@ -249,7 +249,7 @@ impl Verifier {
         let time = |ms: i64| (ms > 0).then_some(ms);
         let unproven = |(reason, one): (&String, &Unverified)| Unproven {
             reason: reason.clone(),
-            explanation: explain_unverified(reason),
+            explanation: explain_unverified(reason, position),
             rows: one.rows,
             from_ms: time(one.from_ms),
             until_ms: one.until_ms.min(position.through_ms).max(one.from_ms),
@@ -261,6 +261,7 @@ impl Verifier {
             through_ms: time(position.through_ms).filter(|_| self.interval.is_some()),
             missing: position.missing.as_ref().map_or(0, |missing| missing.count),
             unverified: position.unverified.iter().map(unproven).collect(),
+            unreadable_topics: position.unreadable_topics.clone(),
             ..Proof::default()
         }
     }

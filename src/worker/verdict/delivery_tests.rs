@@ -183,3 +183,11 @@ fn a_cause_needs_attention_and_says_what_clears_it() {
         assert!(verdict.summary.contains(expected), "{}", verdict.summary);
     }
 }
+
+#[test]
+fn a_missing_read_acl_needs_attention() {
+    let denied = verified(json!({"unreadable_topics": ["t", "u"]}));
+    let verdict = verdict(&[&source("a", denied)]);
+    assert_eq!(verdict.level, Level::Attention);
+    assert!(verdict.summary.contains("the Read ACL on t, u."));
+}

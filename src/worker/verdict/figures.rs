@@ -90,6 +90,8 @@ pub(crate) struct Verification {
     /// Some of the missing events.
     pub(crate) missing_ids: Vec<String>,
     pub(crate) unverified: Vec<Unverified>,
+    /// Topics on which it lacks the `Read` ACL.
+    pub(crate) unreadable_topics: Vec<String>,
 }
 
 /// Rows before the verified time of which nothing is proven.

@@ -114,6 +114,7 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
     notes.extend(pending_dead_letters(&figures.dead_letters));
     notes.extend(figures.warnings.iter().map(read_model_at_risk));
     notes.extend(verification(figures));
+    notes.extend(unreadable_topics(figures));
     let is_shown = |it: &&LossCause| it.is_current && !figures.obstacles.is_empty();
     let causes = figures.loss_causes.iter().filter(|it| !is_shown(it));
     notes.extend(causes.map(|cause| loss_cause(cause, figures)));
@@ -388,6 +389,18 @@ fn verification(figures: &Figures) -> impl Iterator<Item = Note> {
         .caused_by(Some(error))
     });
     missing.into_iter().chain(failing)
+}
+
+fn unreadable_topics(figures: &Figures) -> Option<Note> {
+    let topics = &figures.verification.as_ref()?.unreadable_topics;
+    (!topics.is_empty()).then(|| {
+        let remedy = format!(
+            "A loss would go unnoticed. Grant the connector's principal the Read ACL on {}. The next \
+             background verification clears this.",
+            topics.join(", ")
+        );
+        Note::new("Verification lacks the Read ACL", &remedy, "kafka.md#acls")
+    })
 }
 
 fn loss_cause(cause: &LossCause, figures: &Figures) -> Note {

@@ -229,6 +229,26 @@ fn an_unreadable_topic_leaves_only_its_own_new_rows_unverified() {
     outbox.scene.sql(&insert_into("hidden", 4));
     outbox.insert([5]);
     assert_eq!(proven(&mut walpost), "verified 4, topic_unreadable 1");
+    let is_reported = |walpost: &mut Walpost| {
+        let status = walpost.get("/status").body;
+        status.contains("needs attention") && status.contains(&format!("Read ACL on {hidden}"))
+    };
+    assert!(is_reported(&mut walpost));
+    // The ACL is still missing when a cleanup has deleted the rows.
+    outbox.scene.sql("delete from outbox where version < 5");
+    through_now(&mut walpost);
+    through_now(&mut walpost);
+    assert!(is_reported(&mut walpost));
+    kafka.undeny(&["--operation", "All", "--topic", &unused]);
+    kafka.undeny(&["--operation", "Read", "--topic", &hidden]);
+    wait_for(&mut walpost, |it| {
+        it["verification"]["unreadable_topics"][0].is_null()
+    });
+    let status = walpost.get("/status").body;
+    assert!(!status.contains("lacks the Read ACL"), "{status}");
+    let advice = "lacked the Read ACL on a topic; “walpost verify --all";
+    assert!(status.contains(advice), "{status}");
+
     lose(&mut outbox, [9]);
     wait_for(&mut walpost, |it| it["verification"]["missing_events"] == 1);
     let log = walpost.log();
