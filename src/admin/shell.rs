@@ -13,7 +13,8 @@ pub(crate) fn command(config: &Config, connector: &Connector, words: &[&str]) ->
     )
 }
 
-fn arguments(words: &[&str], worker: Option<&str>, connector: &str) -> String {
+/// The same without the program. `connector` is a file or, in cluster mode, a name.
+pub(crate) fn arguments(words: &[&str], worker: Option<&str>, connector: &str) -> String {
     let mut words: Vec<String> = words.iter().copied().map(quoted).collect();
     words.extend(worker.map(|file| option("-w", file)));
     words.extend(connector.starts_with('-').then(|| "--".to_owned()));
@@ -21,7 +22,7 @@ fn arguments(words: &[&str], worker: Option<&str>, connector: &str) -> String {
     words.join(" ")
 }
 
-fn option(name: &str, value: &str) -> String {
+pub(crate) fn option(name: &str, value: &str) -> String {
     let separator = if value.starts_with('-') { '=' } else { ' ' };
     format!("{name}{separator}{}", quoted(value))
 }

@@ -240,6 +240,16 @@ impl Definition {
         (self.worker_file.as_ref().map(text), connector)
     }
 
+    pub(crate) fn worker_path(&self) -> Option<String> {
+        Some(self.worker_file.as_ref()?.display().to_string())
+    }
+
+    /// The file of its first connector. The connectors of a cluster have none.
+    pub(crate) fn connector_path(&self) -> Option<String> {
+        let (origin, _) = self.connectors.first()?;
+        Some(self.files.get(origin)?.display().to_string())
+    }
+
     /// A connector of the Connect cluster whose worker this is, by its name and properties.
     #[must_use]
     pub(crate) fn with(&self, name: &str, properties: &BTreeMap<String, String>) -> Self {

@@ -7,8 +7,8 @@ use tokio::task::JoinSet;
 
 use super::peers::{PeerError, Peers};
 use crate::worker::herder::{Herder, Refusal, Status};
-use crate::worker::verdict::Seen;
 use crate::worker::verdict::figures::{self, Figures};
+use crate::worker::verdict::{ConfigFiles, Seen};
 
 pub(super) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
     let names = herder.names()?.into_iter();
@@ -47,10 +47,20 @@ pub(super) async fn see(
                 figures: of(&told, &worker, &status.name),
                 worker: is_cluster.then_some(worker),
                 is_from_file: herder.has_files(),
+                files: config_files(herder, &status.name),
                 status,
             }
         })
         .collect()
+}
+
+fn config_files(herder: &Herder, name: &str) -> ConfigFiles {
+    let files = herder.definition_of(name).map(|definition| ConfigFiles {
+        worker: definition.worker_path(),
+        connector: definition.connector_path(),
+    });
+    // The connector may just have been deleted.
+    files.unwrap_or_default()
 }
 
 type PeerFigures = Result<Vec<Figures>, PeerError>;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::Seen;
 use super::figures::{Figures, Verification};
 use super::words::{duration, many, some_of, timestamp};
 use crate::observability::Direction;
@@ -10,7 +11,8 @@ use crate::observability::Direction;
 const SHOWN_REASONS: usize = 3;
 
 /// It claims nothing that one of the connectors does not know.
-pub(super) fn summary(connectors: &[&Figures]) -> String {
+pub(super) fn summary(seen: &[Seen]) -> String {
+    let connectors = super::figures(seen);
     let (standbys, mut active): (Vec<&Figures>, Vec<&Figures>) =
         connectors.iter().partition(|it| it.is_standby());
     active.retain(|it| it.direction != Direction::Reconciliation);
@@ -29,7 +31,7 @@ pub(super) fn summary(connectors: &[&Figures]) -> String {
             (_, false) => "The active connectors have",
         };
         sentences.push(lag(&active, subject));
-        sentences.extend(proof(&active, connectors));
+        sentences.extend(proof(&active, seen));
     }
     if sentences.is_empty() {
         "Nothing needs attention.".to_owned()
@@ -57,7 +59,7 @@ fn lag(connectors: &[&Figures], subject: &str) -> String {
 }
 
 /// What the sources among `active` have verified, and then what they have not.
-fn proof(active: &[&Figures], all: &[&Figures]) -> Vec<String> {
+fn proof(active: &[&Figures], all: &[Seen]) -> Vec<String> {
     let sources = active.iter().filter(|it| it.direction == Direction::Source);
     let sources: Vec<_> = sources
         .map(|it| (it.name.as_str(), Proof::of(it)))
@@ -65,9 +67,11 @@ fn proof(active: &[&Figures], all: &[&Figures]) -> Vec<String> {
     if sources.is_empty() {
         return vec!["Only sources verify delivery.".to_owned()];
     }
-    let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut reasons: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (name, proof) in &sources {
+        let seen = all.iter().find(|one| one.status.name == *name);
         for reason in &proof.reasons {
+            let reason = seen.map_or_else(|| reason.clone(), |one| one.complete_commands(reason));
             reasons.entry(reason).or_default().push(name);
         }
     }

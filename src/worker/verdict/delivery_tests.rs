@@ -191,3 +191,22 @@ fn a_missing_read_acl_needs_attention() {
     assert_eq!(verdict.level, Level::Attention);
     assert!(verdict.summary.contains("the Read ACL on t, u."));
 }
+
+#[test]
+fn an_advised_command_names_its_own_connector() {
+    let proven = source("a", verified(json!({})));
+    let unverified = json!([{"explanation": "“walpost verify --all” compares them", "rows": 2}]);
+    for (changes, expected) in [
+        (
+            json!({"missing_events": 1}),
+            "“walpost verify --all --repair b”",
+        ),
+        (
+            json!({"unverified": unverified}),
+            "“walpost verify --all b”",
+        ),
+    ] {
+        let summary = verdict(&[&proven, &source("b", verified(changes))]).summary;
+        assert!(summary.contains(expected), "{summary}");
+    }
+}

@@ -2,6 +2,7 @@
 //! why, and the next step. It covers every type of connector, and both modes of a source. No I/O:
 //! `http/gather` collects its input.
 
+mod commands;
 mod delivery;
 #[cfg(test)]
 mod delivery_tests;
@@ -15,6 +16,7 @@ use serde::Serialize;
 
 use crate::observability::Direction;
 use crate::worker::herder::{Away, Refusal, State, Status};
+pub(crate) use commands::ConfigFiles;
 use figures::Figures;
 use notes::{Level, Note, STALL_SECONDS, notes};
 use words::{duration, lasting, many, rate, sentence};
@@ -30,9 +32,14 @@ pub(crate) struct Seen {
     /// Its worker, if there are several.
     pub(crate) worker: Option<String>,
     pub(crate) is_from_file: bool,
+    pub(crate) files: ConfigFiles,
 }
 
 impl Seen {
+    fn complete_commands(&self, text: &str) -> String {
+        self.files.complete_commands(text, &self.status.name)
+    }
+
     /// `advice` to restart the connector, and what else a changed configuration needs.
     pub(crate) fn with_file_advice(&self, advice: &str) -> String {
         if self.is_from_file {
@@ -76,6 +83,9 @@ impl ConnectorVerdict {
         let mut problems = notes(seen);
         for note in problems.iter_mut().filter(|it| it.level == Level::Failed) {
             note.remedy = seen.with_file_advice(&note.remedy);
+        }
+        for note in &mut problems {
+            note.remedy = seen.complete_commands(&note.remedy);
         }
         problems.sort_by_key(|note| note.level);
         let level = problems.first().map_or(Level::Well, |note| note.level);
@@ -126,7 +136,7 @@ impl Verdict {
                 worst.level,
                 headline(worst, &connectors, known),
                 match worst.problems.first() {
-                    None => delivery::summary(&figures(known)),
+                    None => delivery::summary(known),
                     // The headline is its title.
                     Some(note) if matches!(note.level, Level::Failed | Level::Paused) => {
                         note.remedy.clone()

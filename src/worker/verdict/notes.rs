@@ -19,7 +19,7 @@ const LATE: f64 = 60.0;
 const NEAR: f64 = 4.0 * 3600.0;
 
 /// What to do about change events that Kafka lacks.
-const VERIFY: &str = "Run “walpost verify --repair” with the connector's file. This stays until a comparison \
+const VERIFY: &str = "Run “walpost verify --repair”. This stays until a comparison \
                       ends with “verified”, or until you run “walpost verify --dismiss”.";
 
 const TROUBLESHOOTING: &str = "troubleshooting.md#symptoms";

@@ -43,6 +43,7 @@ pub(crate) fn seen(name: &str, state: State, figures: Figures) -> Seen {
         figures: Ok(figures),
         worker: None,
         is_from_file: false,
+        files: super::ConfigFiles::default(),
     }
 }
 

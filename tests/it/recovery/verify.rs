@@ -258,7 +258,11 @@ fn background_verification_reports_a_loss() {
         );
     };
     wait_for(Some(2.0), 0.0);
-    outbox.run(&["verify", "--repair"]).expect(0);
+    let status = status.to_string();
+    let mut quoted = status.split(['“', '”']);
+    let advised = quoted.find(|text| text.starts_with("walpost verify"));
+    let arguments = Vec::from_iter(advised.unwrap().split(' ').skip(1));
+    crate::support::command::run(&arguments).expect(0);
     wait_for(Some(0.0), 0.0);
     outbox
         .scene
