@@ -14,9 +14,10 @@ use crate::postgres::Session;
 use crate::postgres::row::OwnedTuple;
 use crate::publish::pipeline::{BatchEnd, EventSource, Exclusion, Pipeline};
 use crate::publish::slot_reader::SlotReader;
+use crate::records::route_table;
 use crate::source::incremental::{Plan, Publishable, RowChange, Wanted};
 use crate::source::row::{Change, Details, Event, Operation, SnapshotPlace, SnapshotRow};
-use crate::source::{Source, Unfinished};
+use crate::source::{Source, Unfinished, is_change_table};
 
 /// Signals are stored in the offset until their tables are known, so these two limit its size.
 const MAX_SIGNALS: usize = 1_000;
@@ -164,7 +165,11 @@ impl IncrementalSnapshots {
     fn on_event(&mut self, event: &Event<'_>, details: &Details<'_>) {
         match event {
             Event::Skipped(event) => self.on_event(event, details),
+            Event::Relation(relation) => _ = self.described.insert(relation.oid),
             Event::Change(change) => {
+                if self.described.remove(&change.relation.oid) {
+                    self.record_table(change);
+                }
                 let xid = change.commit.map_or(0, |commit| commit.xid);
                 self.streamed.add(xid);
                 self.on_signal(change);
@@ -180,6 +185,18 @@ impl IncrementalSnapshots {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// A listing misses a partition that is created and dropped before the next one.
+    fn record_table(&mut self, change: &Change<'_>) {
+        let relation = change.relation;
+        let name = (relation.schema.clone(), relation.table.clone());
+        let options = self.connector.change_events.as_ref();
+        let signals = options.and_then(|it| it.signals.as_ref());
+        let is_signal = signals.is_some_and(|it| it.is(&name.0, &name.1));
+        if !is_signal && is_change_table(&self.connector, route_table, &name) {
+            self.is_dirty |= self.queue.add_streamed_table(relation.oid, name);
         }
     }
 

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::published::PublishedTables;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
@@ -45,6 +46,9 @@ pub(super) struct Known {
     /// The partitions whose changes Postgres 14 may omit from a stream that starts before this LSN.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     attached: BTreeMap<u32, u64>,
+    /// Outlasts each listing, so the caller of [`Known::new`] sets it.
+    #[serde(default)]
+    pub(super) published: PublishedTables,
 }
 
 impl Known {
@@ -74,6 +78,7 @@ impl Known {
             columns: columns.collect(),
             restrictions: captured.restrictions.to_remember(rules, earlier, losses),
             attached: BTreeMap::new(),
+            published: PublishedTables::default(),
         }
     }
 

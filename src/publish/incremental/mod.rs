@@ -2,7 +2,7 @@
 //!
 //! A thread runs the queries, so the stream never waits for one. `commands` talks to that
 //! thread, `queue` has what is stored with the offset, `known` finds new tables, `events` joins chunks and
-//! the stream, and `handover` outlasts an attempt.
+//! the stream, `published` records the tables for `verify`, and `handover` outlasts an attempt.
 //!
 //! A request without a signal table goes through the process. A logical message would be a write, and any role
 //! could send a condition.
@@ -12,6 +12,7 @@ mod events;
 mod handover;
 mod known;
 mod outcome;
+mod published;
 mod queue;
 
 use std::collections::{BTreeSet, HashSet};
@@ -44,6 +45,7 @@ use events::Outgoing;
 pub(super) use handover::Handover;
 pub(crate) use known::exclusion as snapshot_exclusion;
 use known::{Known, exclusion};
+pub(crate) use published::{Parent, PublishedTable, PublishedTables};
 use queue::{Queue, Work, decode, encode};
 
 /// How many requests of clients may wait for the list of tables.
@@ -66,6 +68,8 @@ pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<Vec
     let losses = tables.restrictions.losses(rules, &earlier);
     if replaces || !tables.tables.is_empty() {
         let mut known = Known::new(connector, &tables, &earlier, &losses);
+        known.published = published_in(log.current().known.as_deref());
+        known.published.update(&tables);
         if let Some(wait) = ready.store.loaded_table_wait()
             && wait.system_id == ready.server.system_id
             && wait.database == ready.server.database
@@ -116,6 +120,11 @@ pub(super) fn stored_listing(store: &OffsetStore) -> LastListing {
 /// The same from an offset's list of known tables.
 pub(crate) fn listing_in(known: Option<&str>) -> LastListing {
     decode::<Known>(known).map_or_else(LastListing::default, |it| it.listing())
+}
+
+/// The tables that the connector has published, from an offset's list of known tables.
+pub(crate) fn published_in(known: Option<&str>) -> PublishedTables {
+    decode::<Known>(known).map_or_else(PublishedTables::default, |it| it.published)
 }
 
 /// Whether an offset's known tables, if it has any, were selected by the lists of `connector`.
@@ -174,6 +183,9 @@ pub(super) struct IncrementalSnapshots {
     store: Arc<OffsetStore>,
     queue: Queue,
     streamed: StreamedXids,
+    /// The OIDs of the tables that have had no change since the stream described them. With
+    /// `publish_via_partition_root`, it also describes partitions whose names no record has.
+    described: BTreeSet<u32>,
     active: Option<Active>,
     outgoing: Option<Outgoing>,
     uncommitted: Uncommitted,
@@ -239,6 +251,7 @@ impl IncrementalSnapshots {
             store: Arc::clone(store),
             queue: Queue::new(store.snapshots().current(), ended, at),
             streamed: StreamedXids::default(),
+            described: BTreeSet::new(),
             active: None,
             outgoing: None,
             uncommitted: Uncommitted::default(),
@@ -304,6 +317,9 @@ impl IncrementalSnapshots {
             }
             Input::Call((StreamRequest::ClearDrift(id), reply)) => {
                 let receipt = drift::clear(&self.store, &self.telemetry, id.as_deref());
+                if id.is_none() {
+                    self.queue.dismiss_former_tables();
+                }
                 self.receipts.push((u64::MAX, reply, receipt));
                 self.is_dirty = true;
             }

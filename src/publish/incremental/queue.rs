@@ -10,6 +10,8 @@ use tracing::info;
 
 use super::known::{Known, exclusion, loss_of};
 use super::outcome::{Outcome, Refusal};
+use super::published::PublishedTables;
+use super::published_in;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::redact::redact;
@@ -100,6 +102,8 @@ pub(super) struct Discovery {
 pub(super) struct Queue {
     pub(super) work: Work,
     known: Option<Arc<str>>,
+    /// The part of `known` that also changes between listings.
+    published: PublishedTables,
     ended: Vec<Ended>,
     /// The OIDs of the tables that have lost a restriction.
     withheld: HashSet<u32>,
@@ -122,6 +126,7 @@ impl Queue {
         ended.iter_mut().for_each(|it| it.recorded = Some(0));
         Self {
             work,
+            published: published_in(stored.known.as_deref()),
             known: stored.known,
             ended,
             withheld: HashSet::new(),
@@ -169,6 +174,8 @@ impl Queue {
             now.keep_start_of(before);
             before.pass_attached(&mut now, captured, self.start);
         }
+        self.published.update(captured);
+        now.published = self.published.clone();
         let stored = self.known.replace(encode(&now));
         let mut discovery = Discovery {
             must_be_stored: stored != self.known,
@@ -221,6 +228,27 @@ impl Queue {
             }
         }
         discovery
+    }
+
+    /// Records a table whose change the stream has. Returns whether the state must be stored.
+    pub(super) fn add_streamed_table(&mut self, oid: u32, name: (String, String)) -> bool {
+        let is_new = self.published.add_streamed(oid, name);
+        if is_new {
+            self.encode_published();
+        }
+        is_new
+    }
+
+    pub(super) fn dismiss_former_tables(&mut self) {
+        self.published.dismiss();
+        self.encode_published();
+    }
+
+    fn encode_published(&mut self) {
+        if let Some(mut known) = decode::<Known>(self.known.as_deref()) {
+            known.published = self.published.clone();
+            self.known = Some(encode(&known));
+        }
     }
 
     /// Ends the snapshots that were queued while the table still had its restriction.

@@ -22,6 +22,7 @@ mod cursor;
 #[cfg(test)]
 mod model;
 mod order;
+mod partitioned;
 mod plan;
 mod reader;
 mod scan;
@@ -32,6 +33,7 @@ mod window;
 
 pub(crate) use connection::is_transient;
 pub(crate) use cursor::{Step, TableCursor};
+pub(crate) use partitioned::PartitionedTable;
 pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command};
 pub(crate) use scan::{Publishable, Scan};

@@ -5,10 +5,12 @@ use std::collections::HashMap;
 use serde::Deserialize;
 
 use super::attached::AttachedPartitions;
+use super::partitioned::PartitionedTable;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal};
 use crate::source::catalog::{Catalog, Key, Member, Publication, Table, TableName, oid_array};
+use crate::source::change_publication::takes_every_table;
 use crate::source::restrictions::Restrictions;
 use crate::source::{RouteTable, TableColumns, is_change_table};
 
@@ -75,8 +77,11 @@ pub(crate) struct CapturedTables {
     pub(crate) newest_oid: u32,
     pub(crate) restrictions: Restrictions,
     pub(crate) attached: AttachedPartitions,
+    pub(crate) partitioned: Vec<PartitionedTable>,
     /// The `schema.table` of the selected tables that the publication lacks.
     pub(crate) unpublished: Vec<String>,
+    /// The connector has no lists, and extends its own publication by every table.
+    pub(crate) takes_every_table: bool,
     /// The publication has inserts, updates and deletes.
     pub(crate) has_all_changes: bool,
 }
@@ -94,6 +99,7 @@ pub(crate) async fn captured_tables(
     let mut tables = Vec::new();
     let mut roots = HashMap::new();
     let (selection, selected) = catalog.own_tables(filter).await?;
+    let partitioned = PartitionedTable::read(catalog, &publication, &selected).await?;
     let listed = (&selection, &selected[..]);
     let restrictions = Restrictions::of(catalog, connector, routing, listed, &publication).await?;
     for table in selected {
@@ -163,8 +169,10 @@ pub(crate) async fn captured_tables(
         tables: captured.collect(),
         newest_oid,
         restrictions,
+        partitioned,
         attached: AttachedPartitions::read(session, &publication, &tables).await?,
         unpublished,
+        takes_every_table: takes_every_table(connector, &publication),
         has_all_changes: publication.inserts && publication.updates && publication.deletes,
     })
 }

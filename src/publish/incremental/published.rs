@@ -1,0 +1,236 @@
+//! The tables whose change events the connector has published. Once a partition is dropped, only its entry
+//! shows which topic has its rows.
+//!
+//! The entries are part of every offset, so only the last [`MAX_FORMER`] tables that have left are kept. If that
+//! ends the entry of a partition, its root is recorded until the operator dismisses it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::source::incremental::{CapturedTables, PartitionedTable};
+
+const MAX_FORMER: usize = 250;
+
+/// What a table was a partition of.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Parent {
+    None,
+    /// Its OID and `schema.table`.
+    Root(u32, String),
+    /// The stream had the table, but no listing of the catalog has shown it.
+    Unknown,
+}
+
+impl Parent {
+    /// A root may have been renamed, or replaced by another table of its name.
+    pub(crate) fn is(&self, root: &PartitionedTable) -> bool {
+        matches!(self, Self::Root(oid, label) if *oid == root.oid || *label == root.label)
+    }
+}
+
+/// A table under one name. Sorting puts those together that are stored together.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PublishedTable {
+    pub(crate) parent: Parent,
+    /// The schema and the table in its records.
+    pub(crate) name: (String, String),
+    pub(crate) oid: u32,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PublishedTables {
+    /// Those of the last listing, and those that the stream has had since.
+    #[serde(with = "runs")]
+    present: Vec<PublishedTable>,
+    /// Those that were dropped, detached, renamed or deselected, oldest first.
+    #[serde(with = "runs", skip_serializing_if = "Vec::is_empty")]
+    former: Vec<PublishedTable>,
+    /// Those that had left before the last dismissal, so that their entries may end without a trace.
+    #[serde(with = "runs", skip_serializing_if = "Vec::is_empty")]
+    dismissed: Vec<PublishedTable>,
+    /// The parents of the `former` partitions whose entries have ended.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    forgotten: BTreeSet<Parent>,
+}
+
+impl PublishedTables {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &PublishedTable> {
+        self.present
+            .iter()
+            .chain(&self.former)
+            .chain(&self.dismissed)
+    }
+
+    /// Whether `root` may have had a partition that no entry names.
+    pub(crate) fn has_forgotten(&self, root: &PartitionedTable) -> bool {
+        let mut parents = self.forgotten.iter();
+        parents.any(|it| it.is(root) || *it == Parent::Unknown)
+    }
+
+    /// Applies a listing of the catalog.
+    pub(crate) fn update(&mut self, captured: &CapturedTables) {
+        let tables = captured.tables.iter().filter(|it| !it.is_outbox);
+        let listed = tables.map(|table| PublishedTable {
+            parent: match captured.partitioned_table_of(table) {
+                Some(root) => Parent::Root(root.oid, root.label.clone()),
+                None => Parent::None,
+            },
+            name: table.name.clone(),
+            oid: table.origin.oid,
+        });
+        self.replace_present(listed.collect());
+    }
+
+    fn replace_present(&mut self, listed: BTreeSet<PublishedTable>) {
+        let known = self
+            .all()
+            .chain(&listed)
+            .filter(|it| it.parent != Parent::Unknown);
+        let parents = BTreeMap::from_iter(known.map(|it| (it.oid, it.parent.clone())));
+        self.former.append(&mut self.present);
+        for table in &mut self.former {
+            if table.parent == Parent::Unknown
+                && let Some(parent) = parents.get(&table.oid)
+            {
+                table.parent = parent.clone();
+            }
+        }
+        // The table that has a name now also has its topic.
+        let names = BTreeSet::from_iter(listed.iter().map(|it| &it.name));
+        self.former.retain(|it| !names.contains(&it.name));
+        self.dismissed.retain(|it| !names.contains(&it.name));
+        self.present = Vec::from_iter(listed);
+        while self.former.len() + self.dismissed.len() > MAX_FORMER {
+            self.end_least_needed();
+        }
+    }
+
+    fn end_least_needed(&mut self) {
+        if let Some(index) = self.former.iter().position(|it| it.parent == Parent::None) {
+            self.former.remove(index);
+        } else if self.dismissed.is_empty() {
+            self.forgotten.insert(self.former.remove(0).parent);
+        } else {
+            self.dismissed.remove(0);
+        }
+    }
+
+    /// Adds a table of the stream, which may be gone by the next listing. Returns whether it is new.
+    pub(super) fn add_streamed(&mut self, oid: u32, name: (String, String)) -> bool {
+        let is_new = self.all().all(|it| it.name != name);
+        if is_new {
+            let parent = Parent::Unknown;
+            self.present.push(PublishedTable { parent, name, oid });
+        }
+        is_new
+    }
+
+    pub(super) fn dismiss(&mut self) {
+        self.dismissed.append(&mut self.former);
+        self.forgotten.clear();
+    }
+}
+
+/// Encodes tables as `[[parent, schema, [[oid, table], …]], …]`, in their order.
+mod runs {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::{Parent, PublishedTable};
+
+    type Run = (Parent, String, Vec<(u32, String)>);
+
+    pub(super) fn serialize<S: Serializer>(
+        tables: &[PublishedTable],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let runs = tables.chunk_by(|a, b| a.parent == b.parent && a.name.0 == b.name.0);
+        serializer.collect_seq(runs.map(|run| {
+            let members = Vec::from_iter(run.iter().map(|it| (it.oid, &it.name.1)));
+            (&run[0].parent, &run[0].name.0, members)
+        }))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<PublishedTable>, D::Error> {
+        let mut tables = Vec::new();
+        for (parent, schema, members) in Vec::<Run>::deserialize(deserializer)? {
+            tables.extend(members.into_iter().map(|(oid, table)| PublishedTable {
+                parent: parent.clone(),
+                name: (schema.clone(), table),
+                oid,
+            }));
+        }
+        Ok(tables)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use serde_json::json;
+
+    use super::*;
+
+    fn name(table: &str) -> (String, String) {
+        ("public".to_owned(), table.to_owned())
+    }
+
+    fn partitions(oids: Range<u32>) -> BTreeSet<PublishedTable> {
+        let partition = |oid| PublishedTable {
+            parent: Parent::Root(1, "public.events".to_owned()),
+            name: name(&format!("events_of_{oid}")),
+            oid,
+        };
+        oids.map(partition).collect()
+    }
+
+    #[test]
+    fn a_table_keeps_its_entry_after_it_has_left() {
+        let mut tables = PublishedTables::default();
+        tables.replace_present(partitions(2..4));
+        assert!(!tables.add_streamed(3, name("events_of_3")));
+        for (oid, table) in [(4, "renamed"), (4, "events_of_4"), (5, "brief")] {
+            assert!(tables.add_streamed(oid, name(table)));
+        }
+        tables.replace_present(partitions(3..5));
+        let root = json!({ "root": [1, "public.events"] });
+        let stored = json!({
+            "present": [[root, "public", [[3, "events_of_3"], [4, "events_of_4"]]]],
+            "former": [
+                [root, "public", [[2, "events_of_2"], [4, "renamed"]]],
+                ["unknown", "public", [[5, "brief"]]],
+            ],
+        });
+        assert_eq!(json!(tables), stored);
+        let recalled: PublishedTables = serde_json::from_value(stored).unwrap();
+        assert_eq!(recalled, tables);
+    }
+
+    #[test]
+    fn only_the_entry_of_a_dismissed_partition_ends_without_a_trace() {
+        let mut tables = PublishedTables::default();
+        tables.replace_present(partitions(100..900));
+        for first in [350, 601] {
+            tables.replace_present(partitions(first..900));
+            assert!(tables.forgotten.is_empty());
+            tables.replace_present(partitions(first + 1..900));
+            assert_eq!(tables.forgotten.len(), 1);
+            tables.dismiss();
+        }
+    }
+
+    #[test]
+    fn a_thousand_tables_stay_small_however_many_have_left() {
+        let mut tables = PublishedTables::default();
+        for first in [1_000_000_000, 2_000_000_000, 3_000_000_000] {
+            tables.replace_present(partitions(first..first + 1_000));
+        }
+        let in_offset = json!(json!(tables).to_string()).to_string();
+        assert!(in_offset.len() < 50_000, "{}", in_offset.len());
+    }
+}
