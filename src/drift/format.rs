@@ -1,6 +1,8 @@
 //! Turns the JSON values of one table into cells. What it needs to know of the chain, it learns by passing
 //! made-up rows through it.
 
+use std::collections::HashSet;
+
 use super::cells::Hashes;
 use super::encoder::{Encoder, Image, value_text};
 use super::json::Members;
@@ -27,6 +29,8 @@ pub(super) struct Format {
     pub(super) fields: Vec<Field>,
     /// The members of [`ValueLayout::origin`], with this table's values.
     origin: Vec<(String, String)>,
+    /// Those values, concatenated, for each partition that is merged into the same topic.
+    merged_origins: HashSet<String>,
     /// Our [`CONNECTOR_HEADER`], if values have no `source`.
     pub(super) connector_header: Option<Vec<u8>>,
     usual: Option<UsualEnvelope>,
@@ -112,6 +116,7 @@ impl Format {
             layout,
             fields: Vec::new(),
             origin: Vec::new(),
+            merged_origins: HashSet::new(),
             connector_header: None,
             usual: None,
         };
@@ -193,6 +198,24 @@ impl Format {
         Members::parse(value.get(self.layout.source.as_ref()?)?)
     }
 
+    /// Whether the rows of `other` have the same members, in any order.
+    pub(super) fn has_fields_of(&self, other: &Self) -> bool {
+        let is_shared = |own: &Field| other.fields.iter().any(|it| it.name == own.name);
+        self.layout.row == other.layout.row
+            && self.fields.len() == other.fields.len()
+            && self.fields.iter().all(is_shared)
+    }
+
+    pub(super) fn accept_records_of(&mut self, partition: &Self) {
+        let values = partition.origin.iter().map(|(_, value)| value.as_str());
+        self.merged_origins.insert(values.collect());
+    }
+
+    fn is_of_merged_partition(&self, owner: &Members<'_>) -> bool {
+        let values = self.origin.iter().filter_map(|(name, _)| owner.get(name));
+        self.merged_origins.contains(&String::from_iter(values))
+    }
+
     /// `None` if the chain would not have written this value.
     fn content<'a>(&self, text: &'a str) -> Option<Content<'a>> {
         if text == "null" {
@@ -204,7 +227,7 @@ impl Format {
         let source = self.source(&value);
         let owner = source.as_ref().unwrap_or(&value);
         let is_other = |(name, own): &(String, String)| owner.get(name).is_some_and(|it| it != own);
-        if self.origin.iter().any(is_other) {
+        if self.origin.iter().any(is_other) && !self.is_of_merged_partition(owner) {
             return None;
         }
         let member = |name: &Option<String>| value.get(name.as_ref()?);

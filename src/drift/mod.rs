@@ -25,6 +25,7 @@ mod scratch;
 mod tables;
 mod tally;
 mod topics;
+mod units;
 mod waits;
 
 use std::collections::BTreeSet;
@@ -34,17 +35,18 @@ use std::sync::Arc;
 pub use decoder::check_change_keys;
 pub(crate) use report::{Report, State, TableReport, Verdict};
 use round::{Round, blocking};
-pub(crate) use tables::Selection;
-use tables::{Inspection, Prepared, former_partitions, is_partition};
+use tables::{Inspection, Prepared};
+pub(crate) use units::Selection;
+use units::{ConnectorTables, LeftBehind};
 
 use crate::common::error::Failure;
 use crate::comparison::recovery::Facts;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
-use crate::kafka::TopicReader;
+use crate::kafka::{Offsets, TopicReader};
 use crate::offset::{Mode, Policy, SnapshotState};
 use crate::postgres::Session;
-use crate::publish::{has_same_lists, listing_in, queued_tables};
+use crate::publish::{has_same_lists, listing_in, published_in, queued_tables};
 use crate::records::route_table;
 use crate::source::incremental::captured_tables;
 
@@ -92,6 +94,26 @@ impl<'w> Comparison<'w> {
         Session::open(&self.connector.database, "verify").await
     }
 
+    /// Those of their topics that exist, and have had a record.
+    async fn written_topics(&self, left: &[LeftBehind]) -> Result<BTreeSet<String>, Failure> {
+        let wanted = BTreeSet::from_iter(left.iter().flat_map(|it| it.topics.keys().cloned()));
+        if wanted.is_empty() {
+            return Ok(wanted);
+        }
+        let reader = Arc::clone(&self.reader);
+        let ends = blocking(move || {
+            // Asking for a deleted topic would fail once its ACLs are gone too.
+            let mut names = reader.topic_names()?;
+            names.retain(|name| wanted.contains(name));
+            if names.is_empty() {
+                return Ok(Offsets::new());
+            }
+            reader.end_offsets(&names)
+        });
+        let written = ends.await?.into_iter().filter(|(_, end)| *end > 0);
+        Ok(written.map(|((topic, _), _)| topic).collect())
+    }
+
     pub(crate) async fn compare(&self, selection: &Selection) -> Result<Report, Failure> {
         let mut report = Report::default();
         let mut outdated = self.compare_once(selection, &mut report).await?;
@@ -119,35 +141,41 @@ impl<'w> Comparison<'w> {
         let facts = Facts::read(self.worker, connector, &session).await?;
         let listing = listing_in(facts.known_tables());
         let captured = captured_tables(&session, connector, route_table).await?;
-        let (selected, unpublished) = selection.apply(connector, &captured)?;
-        let queued = queued_tables(facts.snapshots.work.as_deref());
-        if let Some(table) = selected.iter().find(|it| queued.contains(&it.label)) {
-            return Err(Failure::retriable(format!(
-                "the connector is taking a snapshot of {}; try again once it is complete",
-                table.label
-            )));
+        let mut published = published_in(facts.known_tables());
+        published.update(&captured);
+        let all = ConnectorTables {
+            connector,
+            captured: &captured,
+            published: &published,
+        };
+        let scope = all.select(selection)?;
+        for label in queued_tables(facts.snapshots.work.as_deref()) {
+            if scope.units.iter().any(|unit| unit.includes(&label)) {
+                return Err(Failure::retriable(format!(
+                    "the connector is taking a snapshot of {label}; try again once it is complete"
+                )));
+            }
         }
         let mut refuse = |label: &str, cause: &str| {
             report
                 .tables
                 .insert(label.to_owned(), TableReport::refused(cause));
         };
-        for label in &unpublished {
+        for label in &scope.unpublished {
             refuse(label, UNPUBLISHED);
         }
-        if !matches!(selection, Selection::Named(_)) && selected.iter().any(|it| is_partition(it)) {
-            let reader = Arc::clone(&self.reader);
-            let topics = blocking(move || reader.topic_names()).await?;
-            for (root, cause) in former_partitions(connector, &captured, &selected, &topics) {
-                refuse(root, &cause);
+        let written = self.written_topics(&scope.left_behind).await?;
+        for left in &scope.left_behind {
+            if let Some(cause) = left.cause(&written) {
+                refuse(&left.label, &cause);
             }
         }
         let inspection = Inspection::new(connector, &captured, &listing);
         let mut candidates = Vec::new();
-        for table in selected {
-            match inspection.topic(table) {
-                Ok(topic) => candidates.push((table, topic)),
-                Err(cause) => refuse(&table.label, &cause),
+        for unit in &scope.units {
+            match inspection.topic_of_unit(unit) {
+                Ok(topic) => candidates.push((unit, topic)),
+                Err(cause) => refuse(unit.label(), &cause),
             }
         }
         if candidates.is_empty() {
@@ -160,17 +188,17 @@ impl<'w> Comparison<'w> {
         let ends = blocking(move || reader.end_offsets(&names)).await?;
         let mut tables = Vec::new();
         let mut outdated = BTreeSet::new();
-        for (table, topic) in candidates {
-            match inspection.prepare(&session, table, topic).await? {
+        for (unit, topic) in candidates {
+            match inspection.prepare(&session, unit, topic).await? {
                 Prepared::Table(table) => tables.push(*table),
-                Prepared::Refused(cause) => refuse(&table.label, &cause),
-                Prepared::Outdated => _ = outdated.insert(table.label.clone()),
+                Prepared::Refused(cause) => refuse(unit.label(), &cause),
+                Prepared::Outdated => _ = outdated.insert(unit.label().to_owned()),
             }
         }
         if tables.is_empty() {
             return Ok(outdated);
         }
-        let writers = Vec::from_iter(tables.iter().flat_map(|it| it.plan.writers.clone()));
+        let writers = Vec::from_iter(tables.iter().flat_map(|it| it.writers()));
         waits::wait_for_writers(&session, &writers).await?;
         drop(session);
         #[cfg(debug_assertions)]

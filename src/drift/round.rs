@@ -14,6 +14,7 @@ use super::scratch::ScratchWriter;
 use super::tables::ComparedTable;
 use super::tally::{Evidence, Extent, TableTally, Tally};
 use super::topics::{RecordPosition, Topics};
+use super::units::{Merged, Unit};
 use super::{Comparison, waits};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
@@ -166,19 +167,28 @@ impl<'a, 'c> Round<'a, 'c> {
         if self
             .tables
             .iter()
-            .all(|it| it.captured.partitions.is_empty())
+            .all(|it| it.captured.partitions.is_empty() && it.unit.merged.is_none())
         {
             return Ok(BTreeSet::new());
         }
         let parts =
             |table: &CapturedTable| BTreeSet::from_iter(table.partitions.iter().map(|it| it.oid));
         let now = captured_tables(session, &self.comparison.connector, route_table).await?;
-        let differs = |before: &&CapturedTable| {
-            let mut tables = now.tables.iter();
-            tables.any(|it| it.label == before.label && parts(it) != parts(before))
+        let differs = |unit: &&Unit<'_>| match &unit.merged {
+            Some(Merged { root, .. }) => {
+                let mut roots = now.partitioned.iter();
+                !roots.any(|it| it.oid == root.oid && it.leaves == root.leaves)
+            }
+            None => {
+                let mut tables = now.tables.iter();
+                tables.any(|it| it.label == unit.first.label && parts(it) != parts(unit.first))
+            }
         };
-        let tables = self.tables.iter().map(|it| it.captured);
-        Ok(tables.filter(differs).map(|it| it.label.clone()).collect())
+        let units = self.tables.iter().map(|it| it.unit);
+        Ok(units
+            .filter(differs)
+            .map(|it| it.label().to_owned())
+            .collect())
     }
 
     async fn report(
@@ -195,7 +205,7 @@ impl<'a, 'c> Round<'a, 'c> {
         let confirming = blocking(move || confirm_orphans(&topics, &tally.orphans));
         let mut reports = Vec::new();
         for (number, found) in tally.tables.into_iter().enumerate() {
-            let label = self.tables[number].captured.label.clone();
+            let label = self.tables[number].unit.label().to_owned();
             let mut report = None;
             if extents[number].is_read && !regrouped.contains(&label) {
                 report = self.name_rows(number, found).await?;

@@ -59,12 +59,27 @@ pub(super) async fn read_rows(
     rows_read: &AtomicU64,
     mut on_row: impl FnMut(&EncodedRow<'_>) -> Result<(), Failure>,
 ) -> Result<Option<Lsn>, Failure> {
-    let ComparedTable {
-        plan,
-        encoder,
-        format,
-        ..
-    } = table;
+    let first = std::iter::once((&table.plan, &mut table.encoder));
+    let siblings = table.siblings.iter_mut();
+    let parts = Vec::from_iter(first.chain(siblings.map(|it| (&it.plan, &mut it.encoder))));
+    let mut latest = Lsn::MIN;
+    for (plan, encoder) in parts {
+        match read_part(plan, encoder, &table.format, rows_read, &mut on_row).await? {
+            Some(lsn) => latest = latest.max(lsn),
+            None => return Ok(None),
+        }
+    }
+    Ok(Some(latest))
+}
+
+/// [`read_rows`] for one of a unit's tables.
+async fn read_part(
+    plan: &Plan,
+    encoder: &mut Encoder,
+    format: &Format,
+    rows_read: &AtomicU64,
+    on_row: &mut impl FnMut(&EncodedRow<'_>) -> Result<(), Failure>,
+) -> Result<Option<Lsn>, Failure> {
     let dates = encoder.builder.column_traits(plan.relation.oid).dates;
     let mut cursor = TableCursor::new(plan);
     let mut records = Vec::new();

@@ -1,115 +1,24 @@
-//! Chooses the tables of a comparison, and refuses those that cannot be compared.
+//! Prepares the units of a comparison, and refuses those that cannot be compared.
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::encoder::Encoder;
 use super::format::Format;
+use super::units::{Merged, Unit};
 use crate::common::error::{Class, Failure};
+use crate::config::Converter;
 use crate::config::internal::SourceConnector;
-use crate::config::{Autocreate, Converter, SnapshotRequest};
 use crate::postgres::Session;
 use crate::publish::snapshot_exclusion;
-use crate::records::{ValueLayout, delete_refusal, fixed_change_topic, route_table};
+use crate::records::{ValueLayout, delete_refusal, fixed_change_topic};
 use crate::source::incremental::{CapturedTable, CapturedTables, Plan, Wanted};
-use crate::source::{LastListing, Loss, TableRouting};
+use crate::source::{LastListing, Loss};
 
-pub(crate) enum Selection {
-    All,
-    /// As for `walpost snapshot`.
-    Matching(SnapshotRequest),
-    /// By `schema.table`.
-    Named(BTreeSet<String>),
-}
-
-impl Selection {
-    /// The selected tables, and the names of the selected ones that are not published.
-    pub(super) fn apply<'c>(
-        &self,
-        connector: &SourceConnector,
-        captured: &'c CapturedTables,
-    ) -> Result<(Vec<&'c CapturedTable>, Vec<String>), Failure> {
-        let is_dropped = |(schema, table): &(String, String)| {
-            matches!(
-                route_table(connector, schema, table),
-                TableRouting::Filtered
-            )
-        };
-        let mut tables = Vec::from_iter(captured.tables.iter().filter(|it| !is_dropped(&it.name)));
-        // Without an include list, a publication that walpost does not maintain selects the tables.
-        let is_expected = !connector.tables.tables.include.is_empty()
-            || connector.publication.autocreate == Autocreate::Filtered;
-        let mut unpublished = if is_expected {
-            captured.unpublished.clone()
-        } else {
-            Vec::new()
-        };
-        match self {
-            Selection::All => {}
-            Selection::Matching(request) => {
-                let matcher = request.matcher();
-                let names = tables.iter().flat_map(|it| [&it.label, &it.selected_as]);
-                let names = Vec::from_iter(names.chain(&unpublished).map(String::as_str));
-                if let Some(text) = matcher.unmatched(&names).first() {
-                    return Err(Failure::config(format!("no selected table matches {text}")));
-                }
-                tables.retain(|it| matcher.selects(&[&it.label, &it.selected_as]));
-                unpublished.retain(|label| matcher.selects(&[label]));
-            }
-            Selection::Named(labels) => {
-                tables.retain(|it| labels.contains(&it.label));
-                let is_gone = |label: &&String| tables.iter().all(|it| it.label != **label);
-                unpublished = labels.iter().filter(is_gone).cloned().collect();
-            }
-        }
-        Ok((tables, unpublished))
-    }
-}
-
-/// Whether it is a partition that is published under its own name.
-pub(super) fn is_partition(table: &CapturedTable) -> bool {
-    !table.is_outbox && table.selected_as != format!("{}.{}", table.name.0, table.name.1)
-}
-
-/// A dropped or detached partition leaves its rows in a topic that no table has any more. Returns each root of
-/// the `selected` tables that may have such `topics`, with a text that names them.
-pub(super) fn former_partitions<'c>(
-    connector: &SourceConnector,
-    captured: &CapturedTables,
-    selected: &[&'c CapturedTable],
-    topics: &[String],
-) -> Vec<(&'c str, String)> {
-    const ANY_TABLE: &str = "walpostanytable";
-    let topic = |schema: &str, table: &str| fixed_change_topic(connector, schema, table);
-    let tables = captured.tables.iter();
-    let used = BTreeSet::from_iter(tables.filter_map(|it| topic(&it.name.0, &it.name.1)));
-    let partitions = selected.iter().filter(|it| is_partition(it));
-    let roots = BTreeSet::from_iter(partitions.map(|it| (it.selected_as.as_str(), &it.name.0)));
-    let found = roots.into_iter().filter_map(|(root, schema)| {
-        let pattern = topic(schema, ANY_TABLE)?;
-        // Without a prefix, every topic of the cluster would match.
-        let (prefix, suffix) = pattern.split_once(ANY_TABLE).filter(|it| !it.0.is_empty())?;
-        let (own_schema, own_name) = root.split_once('.')?;
-        let own = topic(own_schema, own_name);
-        let mut unused = topics.iter().filter(|it| {
-            it.starts_with(prefix) && it.ends_with(suffix) && !used.contains(*it) && Some(*it) != own.as_ref()
-        });
-        let first = unused.next()?;
-        let more = match unused.count() {
-            0 => String::new(),
-            count => format!(" and {count} more"),
-        };
-        let cause = format!(
-            "consumers may keep the rows of a dropped or detached partition, because no table has the topic \
-             {first}{more}; remove its rows there, and delete the topic"
-        );
-        Some((root, cause))
-    });
-    found.collect()
-}
-
-/// A table that can be compared.
+/// A unit that can be compared. Of merged partitions, the first one stands for the others.
 pub(super) struct ComparedTable<'c> {
+    pub(super) unit: &'c Unit<'c>,
+    pub(super) siblings: Vec<Sibling>,
     pub(super) captured: &'c CapturedTable,
     pub(super) topic: String,
     pub(super) plan: Plan,
@@ -117,6 +26,20 @@ pub(super) struct ComparedTable<'c> {
     pub(super) format: Arc<Format>,
     /// Why its topic need not have its older rows.
     pub(super) without_snapshot: Option<String>,
+}
+
+/// Reads another of the merged partitions.
+pub(super) struct Sibling {
+    pub(super) plan: Plan,
+    pub(super) encoder: Encoder,
+}
+
+impl ComparedTable<'_> {
+    /// The transactions that were writing to the unit after its plans were made.
+    pub(super) fn writers(&self) -> Vec<u32> {
+        let plans = self.siblings.iter().map(|it| &it.plan).chain([&self.plan]);
+        plans.flat_map(|plan| &plan.writers).copied().collect()
+    }
 }
 
 pub(super) enum Prepared<'c> {
@@ -150,8 +73,16 @@ impl<'c> Inspection<'c> {
         }
     }
 
-    /// The table's topic, or why it cannot be compared. Needs no query.
-    pub(super) fn topic(&self, table: &CapturedTable) -> Result<String, String> {
+    /// The unit's topic, or why it cannot be compared. Needs no query.
+    pub(super) fn topic_of_unit(&self, unit: &Unit<'_>) -> Result<String, String> {
+        let topic = self.topic(unit.first)?;
+        for sibling in unit.tables().skip(1) {
+            self.topic(sibling)?;
+        }
+        Ok(topic)
+    }
+
+    fn topic(&self, table: &CapturedTable) -> Result<String, String> {
         let connector = self.connector;
         let converters = &connector.routing.converters;
         let overrides = &connector.snapshot.select_overrides;
@@ -183,10 +114,10 @@ impl<'c> Inspection<'c> {
     pub(super) async fn prepare(
         &self,
         session: &Session,
-        table: &'c CapturedTable,
+        unit: &'c Unit<'c>,
         topic: String,
     ) -> Result<Prepared<'c>, Failure> {
-        match self.try_prepare(session, table, topic).await {
+        match self.prepare_unit(session, unit, topic).await {
             Err(failure) if failure.class() == Class::Config => {
                 Ok(Prepared::Refused(failure.to_string()))
             }
@@ -194,17 +125,103 @@ impl<'c> Inspection<'c> {
         }
     }
 
+    async fn prepare_unit(
+        &self,
+        session: &Session,
+        unit: &'c Unit<'c>,
+        topic: String,
+    ) -> Result<Prepared<'c>, Failure> {
+        let mut others = Cow::Borrowed(&self.captured.tables[..]);
+        if unit.merged.is_some() {
+            others.to_mut().retain(|it| !unit.includes(&it.label));
+        }
+        let mut tables = Vec::new();
+        for table in unit.tables() {
+            match self
+                .try_prepare(session, unit, table, &others, topic.clone())
+                .await?
+            {
+                Prepared::Table(table) => tables.push(*table),
+                unusable => return Ok(unusable),
+            }
+        }
+        let mut first = tables.remove(0);
+        if let Some(merged) = &unit.merged {
+            self.merge(&mut first, tables, merged).await?;
+        }
+        Ok(Prepared::Table(Box::new(first)))
+    }
+
+    /// Makes `first` read the rows of its `siblings`, and recognize the records of all partitions.
+    async fn merge(
+        &self,
+        first: &mut ComparedTable<'c>,
+        siblings: Vec<ComparedTable<'c>>,
+        merged: &Merged<'_>,
+    ) -> Result<(), Failure> {
+        let mut format = self
+            .format_under_name(&mut first.plan, &first.captured.name)
+            .await?;
+        for table in siblings.iter().chain([&*first]) {
+            let has_root_key = merged.root.key.as_ref() == Some(&table.plan.key);
+            if !has_root_key || !format.has_fields_of(&table.format) {
+                return Err(Failure::config(format!(
+                    "its partitions share the topic {}, but the records of {} have another key or \
+                     other columns",
+                    first.topic, table.captured.label
+                )));
+            }
+            format.accept_records_of(&table.format);
+        }
+        for former in &merged.former {
+            format.accept_records_of(
+                &self
+                    .format_under_name(&mut first.plan, &former.name)
+                    .await?,
+            );
+        }
+        first.format = Arc::new(format);
+        for table in siblings {
+            first.without_snapshot = first.without_snapshot.take().or(table.without_snapshot);
+            first.siblings.push(Sibling {
+                plan: table.plan,
+                encoder: table.encoder,
+            });
+        }
+        Ok(())
+    }
+
+    /// The format that the table of `plan` would have with this name. A dropped partition has no plan.
+    async fn format_under_name(
+        &self,
+        plan: &mut Plan,
+        (schema, table): &(String, String),
+    ) -> Result<Format, Failure> {
+        let layout = ValueLayout::of(self.connector, &plan.relation).map_err(Failure::config)?;
+        let own = Arc::clone(&plan.relation);
+        let renamed = Arc::make_mut(&mut plan.relation);
+        renamed.schema.clone_from(schema);
+        renamed.table.clone_from(table);
+        let encoder = Encoder::new(self.connector, plan);
+        plan.relation = own;
+        let format = Format::probe(&mut encoder?, plan, layout).await?;
+        format.map_err(Failure::config)
+    }
+
+    /// `others` are the tables that must not share its topic.
     async fn try_prepare(
         &self,
         session: &Session,
+        unit: &'c Unit<'c>,
         captured: &'c CapturedTable,
+        others: &[CapturedTable],
         topic: String,
     ) -> Result<Prepared<'c>, Failure> {
         let connector = self.connector;
         let Some(plan) = Plan::new(session, connector, captured, &Wanted::All).await? else {
             return Ok(Prepared::Outdated);
         };
-        if let Some(cause) = delete_refusal(connector, &plan, &self.captured.tables) {
+        if let Some(cause) = delete_refusal(connector, &plan, others) {
             return Ok(Prepared::Refused(cause));
         }
         let layout = ValueLayout::of(connector, &plan.relation).map_err(Failure::config)?;
@@ -214,6 +231,8 @@ impl<'c> Inspection<'c> {
             format: Arc::new(format.map_err(Failure::config)?),
             without_snapshot: self.without_snapshot(captured),
             captured,
+            unit,
+            siblings: Vec::new(),
             topic,
             plan,
             encoder,

@@ -133,8 +133,10 @@ impl Repairer<'_> {
                 .insert((table.to_owned(), text(&answer.body, "message")));
             return Ok(());
         }
-        answer.into_body()?;
-        for ended in self.api.wait_for_snapshots(&[table.into()]).await? {
+        // The snapshot of a partitioned table can run under the names of its partitions.
+        let receipt = answer.into_body()?;
+        let queued = receipt["tables"].as_array().cloned().unwrap_or_default();
+        for ended in self.api.wait_for_snapshots(&queued).await? {
             self.done.rows += count(&ended, "rows");
             self.done.deletes += count(&ended, "deletes");
             if ended["state"] != "completed" {

@@ -1,6 +1,7 @@
 //! `walpost verify` for change events.
 
 mod concurrent;
+mod coverage;
 mod formats;
 mod limits;
 mod procedure;

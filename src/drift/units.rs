@@ -1,0 +1,260 @@
+//! What a verdict covers: the tables that the connector selects, and the partitions that it has published.
+//!
+//! The name of a topic shows neither, because a transform can choose any, and so can another producer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::common::error::Failure;
+use crate::config::internal::SourceConnector;
+use crate::config::{Autocreate, SnapshotRequest};
+use crate::publish::{Parent, PublishedTable, PublishedTables};
+use crate::records::{fixed_change_topic, route_table};
+use crate::source::TableRouting;
+use crate::source::incremental::{CapturedTable, CapturedTables, PartitionedTable};
+
+pub(crate) enum Selection {
+    All,
+    /// As for `walpost snapshot`.
+    Matching(SnapshotRequest),
+    /// By the labels of an earlier report.
+    Named(BTreeSet<String>),
+}
+
+/// The rows that are compared with one topic: those of a table, or of all partitions that are merged into it.
+pub(super) struct Unit<'c> {
+    /// The table, or the first of the partitions.
+    pub(super) first: &'c CapturedTable,
+    pub(super) merged: Option<Merged<'c>>,
+}
+
+pub(super) struct Merged<'c> {
+    pub(super) root: &'c PartitionedTable,
+    pub(super) siblings: Vec<&'c CapturedTable>,
+    /// The dropped, detached or renamed partitions whose records are in the topic too.
+    pub(super) former: Vec<&'c PublishedTable>,
+}
+
+impl<'c> Unit<'c> {
+    /// Its `schema.table` in the report and in a repair.
+    pub(super) fn label(&self) -> &'c str {
+        match &self.merged {
+            Some(merged) => &merged.root.label,
+            None => &self.first.label,
+        }
+    }
+
+    pub(super) fn includes(&self, label: &str) -> bool {
+        self.label() == label || self.tables().any(|it| it.label == label)
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = &'c CapturedTable> {
+        let siblings = self.merged.iter().flat_map(|it| &it.siblings);
+        std::iter::once(self.first).chain(siblings.copied())
+    }
+}
+
+/// The former partitions of a table, where no unit has their topic.
+pub(super) struct LeftBehind {
+    pub(super) label: String,
+    /// Each with the `schema.table` of such a partition. They need not exist.
+    pub(super) topics: BTreeMap<String, String>,
+    has_forgotten: bool,
+}
+
+impl LeftBehind {
+    /// Why the table is not verified, if the topics `written` have had records.
+    pub(super) fn cause(&self, written: &BTreeSet<String>) -> Option<String> {
+        const FORGOTTEN: &str = "it has lost more partitions than the offset records; check that consumers \
+            have removed their rows, and run \"walpost verify\" with --dismiss";
+        let mut topics = self.topics.iter().filter(|it| written.contains(it.0));
+        let Some((topic, table)) = topics.next() else {
+            return self.has_forgotten.then(|| FORGOTTEN.to_owned());
+        };
+        let more = match topics.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        Some(format!(
+            "consumers may keep the rows of a dropped or detached partition, because no table has the topic \
+             {topic} (of {table}){more}; remove its rows there, and delete the topic unless another \
+             producer writes to it"
+        ))
+    }
+}
+
+pub(super) struct Scope<'c> {
+    pub(super) units: Vec<Unit<'c>>,
+    /// The `schema.table` of the selected tables that are not published.
+    pub(super) unpublished: Vec<String>,
+    pub(super) left_behind: Vec<LeftBehind>,
+}
+
+/// What the catalog and the offset say of a connector's tables.
+pub(super) struct ConnectorTables<'c> {
+    pub(super) connector: &'c SourceConnector,
+    pub(super) captured: &'c CapturedTables,
+    /// Must be up to date with `captured`.
+    pub(super) published: &'c PublishedTables,
+}
+
+impl<'c> ConnectorTables<'c> {
+    pub(super) fn select(&self, selection: &Selection) -> Result<Scope<'c>, Failure> {
+        let mut units = self.units();
+        let mut unpublished = self.unpublished();
+        let mut roots = Vec::from_iter(&self.captured.partitioned);
+        match selection {
+            Selection::All => {}
+            Selection::Matching(request) => {
+                let matcher = request.matcher();
+                let mut names = Vec::from_iter(units.iter().flat_map(|it| self.names_of(it)));
+                names.extend(unpublished.iter().map(String::as_str));
+                names.extend(roots.iter().map(|it| it.label.as_str()));
+                if let Some(text) = matcher.unmatched(&names).first() {
+                    return Err(Failure::config(format!("no selected table matches {text}")));
+                }
+                units.retain(|it| matcher.selects(&self.names_of(it)));
+                roots.retain(|it| matcher.selects(&[it.label.as_str()]));
+                let leaves = roots.iter().flat_map(|it| it.leaves.values());
+                let leaves = BTreeSet::from_iter(leaves.map(label));
+                unpublished.retain(|it| leaves.contains(it) || matcher.selects(&[it.as_str()]));
+            }
+            Selection::Named(labels) => {
+                units.retain(|it| labels.contains(it.label()));
+                let is_gone = |name: &&String| units.iter().all(|it| it.label() != name.as_str());
+                unpublished = labels.iter().filter(is_gone).cloned().collect();
+                roots.clear();
+            }
+        }
+        Ok(Scope {
+            left_behind: self.left_behind(&roots, &units),
+            units,
+            unpublished,
+        })
+    }
+
+    /// The names by which `--table` selects a unit.
+    fn names_of(&self, unit: &Unit<'c>) -> Vec<&'c str> {
+        let root = self.captured.partitioned_table_of(unit.first);
+        let names = unit.tables().flat_map(|it| [&it.label, &it.selected_as]);
+        names
+            .chain(root.map(|it| &it.label))
+            .map(String::as_str)
+            .collect()
+    }
+
+    fn unpublished(&self) -> Vec<String> {
+        // Without any list, a publication that walpost does not maintain selects the tables.
+        if self.connector.tables.has_lists()
+            || self.captured.takes_every_table
+            || self.connector.publication.autocreate == Autocreate::Filtered
+        {
+            self.captured.unpublished.clone()
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn units(&self) -> Vec<Unit<'c>> {
+        let mut tables = Vec::from_iter(&self.captured.tables);
+        tables.retain(|it| {
+            let routing = route_table(self.connector, &it.name.0, &it.name.1);
+            !matches!(routing, TableRouting::Filtered)
+        });
+        let mut units = Vec::new();
+        for root in &self.captured.partitioned {
+            let is_leaf = |table: &&CapturedTable| root.leaves.contains_key(&table.origin.oid);
+            let leaves = Vec::from_iter(tables.iter().copied().filter(is_leaf));
+            if let Some(unit) = self.merge(root, &leaves) {
+                tables.retain(|it| !is_leaf(it));
+                units.push(unit);
+            }
+        }
+        units.extend(tables.into_iter().map(|first| Unit {
+            first,
+            merged: None,
+        }));
+        units
+    }
+
+    /// `None` unless the `leaves` share a topic, in which the key of `root` keeps their rows apart.
+    fn merge(&self, root: &'c PartitionedTable, leaves: &[&'c CapturedTable]) -> Option<Unit<'c>> {
+        let (&first, siblings) = leaves.split_first()?;
+        let topic = self.topic(&first.name)?;
+        let has_topic = |name: &(String, String)| self.topic(name).as_ref() == Some(&topic);
+        if root.key.is_none() || leaves.iter().any(|it| it.is_outbox || !has_topic(&it.name)) {
+            return None;
+        }
+        let mut former = self.former_partitions(root);
+        former.retain(|it| has_topic(&it.name));
+        if siblings.is_empty() && former.is_empty() {
+            return None;
+        }
+        let merged = Some(Merged {
+            root,
+            siblings: siblings.to_vec(),
+            former,
+        });
+        Some(Unit { first, merged })
+    }
+
+    /// A table that no listing has shown may have been a partition of any root.
+    fn former_partitions(&self, root: &PartitionedTable) -> Vec<&'c PublishedTable> {
+        let attached = BTreeSet::from_iter(root.leaves.values());
+        let tables = self.published.all();
+        let tables = tables.filter(|it| it.parent.is(root) || it.parent == Parent::Unknown);
+        tables.filter(|it| !attached.contains(&it.name)).collect()
+    }
+
+    fn left_behind(&self, roots: &[&PartitionedTable], units: &[Unit<'_>]) -> Vec<LeftBehind> {
+        let tables = self.captured.tables.iter();
+        let used = BTreeSet::from_iter(tables.filter_map(|it| self.topic(&it.name)));
+        let of_root = |root: &&PartitionedTable| {
+            let former = self.former_partitions(root).into_iter();
+            let topics = former.filter_map(|it| Some((self.topic(&it.name)?, label(&it.name))));
+            let is_merged = units.iter().any(|it| it.label() == root.label);
+            LeftBehind {
+                label: if is_merged {
+                    format!("{} (former partitions)", root.label)
+                } else {
+                    root.label.clone()
+                },
+                topics: topics.filter(|(topic, _)| !used.contains(topic)).collect(),
+                // The comparison of a merged topic finds the records of any partition.
+                has_forgotten: !is_merged && self.published.has_forgotten(root),
+            }
+        };
+        roots.iter().map(of_root).collect()
+    }
+
+    fn topic(&self, (schema, table): &(String, String)) -> Option<String> {
+        fixed_change_topic(self.connector, schema, table)
+    }
+}
+
+fn label((schema, table): &(String, String)) -> String {
+    format!("{schema}.{table}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_topics_are_named_before_forgotten_partitions() {
+        let topics = ["a", "b", "c"].map(|it| (it.to_owned(), format!("public.{it}")));
+        let mut left = LeftBehind {
+            label: "public.parts".to_owned(),
+            topics: topics.into(),
+            has_forgotten: false,
+        };
+        assert_eq!(left.cause(&BTreeSet::new()), None);
+        left.has_forgotten = true;
+        assert!(left.cause(&BTreeSet::new()).unwrap().contains("--dismiss"));
+        let written = BTreeSet::from(["b", "c", "other"].map(str::to_owned));
+        let cause = left.cause(&written).unwrap();
+        assert!(
+            cause.contains("topic b (of public.b) and 1 more"),
+            "{cause}"
+        );
+    }
+}
