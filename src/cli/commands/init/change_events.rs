@@ -17,6 +17,9 @@ use crate::source::{ReplicationSlot, Server, full_identity_conflict};
 
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
+const RETENTION: &str = "only a compacted or unexpiring topic can be fully verified; for new topics, set \
+    topic.creation.default.cleanup.policy=compact or topic.creation.default.retention.ms=-1";
+
 /// As [`super::init`], for the tables with these `names`.
 pub(crate) async fn init_change_events(
     request: &InitRequest,
@@ -72,7 +75,7 @@ pub(crate) async fn init_change_events(
     let labels: Vec<String> = members.iter().map(Table::label).collect();
     answer(&format!(
         "wrote {file} for the change events of {}\nthe topics are {name}.SCHEMA.TABLE, and the first \
-         start publishes all existing rows\n\nNext:\n  {program} preview {files}\n  {program} check \
+         start publishes all existing rows\n{RETENTION}\n\nNext:\n  {program} preview {files}\n  {program} check \
          {files}\n  {program} run {files}\n",
         labels.join(", ")
     ))?;
