@@ -174,11 +174,8 @@ impl<'c> Inspection<'c> {
             format.accept_records_of(&table.format);
         }
         for former in &merged.former {
-            format.accept_records_of(
-                &self
-                    .format_under_name(&mut first.plan, &former.name)
-                    .await?,
-            );
+            let probing = self.format_under_name(&mut first.plan, &former.name);
+            format.accept_records_of(&probing.await?);
         }
         first.format = Arc::new(format);
         for table in siblings {

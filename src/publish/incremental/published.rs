@@ -57,11 +57,12 @@ pub(crate) struct PublishedTables {
 }
 
 impl PublishedTables {
+    /// Oldest first.
     pub(crate) fn all(&self) -> impl Iterator<Item = &PublishedTable> {
-        self.present
+        self.dismissed
             .iter()
             .chain(&self.former)
-            .chain(&self.dismissed)
+            .chain(&self.present)
     }
 
     /// Whether `root` may have had a partition that no entry names.
@@ -84,28 +85,36 @@ impl PublishedTables {
         self.replace_present(listed.collect());
     }
 
-    fn replace_present(&mut self, listed: BTreeSet<PublishedTable>) {
-        let known = self
-            .all()
-            .chain(&listed)
-            .filter(|it| it.parent != Parent::Unknown);
-        let parents = BTreeMap::from_iter(known.map(|it| (it.oid, it.parent.clone())));
+    fn replace_present(&mut self, mut listed: Vec<PublishedTable>) {
+        // A detached partition keeps its root, because it is usually dropped next.
+        let earlier = self.parents();
+        for table in listed.iter_mut().filter(|it| it.parent == Parent::None) {
+            table.parent = earlier.get(&table.oid).cloned().unwrap_or(Parent::None);
+        }
+        listed.sort_unstable();
         self.former.append(&mut self.present);
-        for table in &mut self.former {
-            if table.parent == Parent::Unknown
-                && let Some(parent) = parents.get(&table.oid)
-            {
-                table.parent = parent.clone();
-            }
+        self.present = listed;
+        let parents = self.parents();
+        for table in self
+            .former
+            .iter_mut()
+            .filter(|it| it.parent == Parent::Unknown)
+        {
+            table.parent = parents.get(&table.oid).cloned().unwrap_or(Parent::Unknown);
         }
         // The table that has a name now also has its topic.
-        let names = BTreeSet::from_iter(listed.iter().map(|it| &it.name));
+        let names = BTreeSet::from_iter(self.present.iter().map(|it| &it.name));
         self.former.retain(|it| !names.contains(&it.name));
         self.dismissed.retain(|it| !names.contains(&it.name));
-        self.present = Vec::from_iter(listed);
         while self.former.len() + self.dismissed.len() > MAX_FORMER {
             self.end_least_needed();
         }
+    }
+
+    /// By OID, the last parent that a listing has shown.
+    fn parents(&self) -> BTreeMap<u32, Parent> {
+        let listed = self.all().filter(|it| it.parent != Parent::Unknown);
+        listed.map(|it| (it.oid, it.parent.clone())).collect()
     }
 
     fn end_least_needed(&mut self) {
@@ -180,7 +189,7 @@ mod tests {
         ("public".to_owned(), table.to_owned())
     }
 
-    fn partitions(oids: Range<u32>) -> BTreeSet<PublishedTable> {
+    fn partitions(oids: Range<u32>) -> Vec<PublishedTable> {
         let partition = |oid| PublishedTable {
             parent: Parent::Root(1, "public.events".to_owned()),
             name: name(&format!("events_of_{oid}")),
@@ -193,6 +202,9 @@ mod tests {
     fn a_table_keeps_its_entry_after_it_has_left() {
         let mut tables = PublishedTables::default();
         tables.replace_present(partitions(2..4));
+        let mut with_detached = partitions(2..4);
+        with_detached[0].parent = Parent::None;
+        tables.replace_present(with_detached);
         assert!(!tables.add_streamed(3, name("events_of_3")));
         for (oid, table) in [(4, "renamed"), (4, "events_of_4"), (5, "brief")] {
             assert!(tables.add_streamed(oid, name(table)));
