@@ -6,7 +6,7 @@ use crate::config::{ChangeTransform, Converter, DeleteHandling, FieldAction, Reg
 const OPTION: &str = "replace.null.with.default=false";
 
 /// How to keep NULL in the values of change events; empty if nothing replaces it.
-pub(super) fn remedies(connector: &SourceConnector) -> Vec<String> {
+pub(crate) fn remedies(connector: &SourceConnector) -> Vec<String> {
     let mut remedies = Vec::from_iter(of_converter(&connector.routing.converters.value));
     // Until then, only Flatten reaches the columns.
     let mut is_unwrapped = false;

@@ -93,6 +93,7 @@ pub(crate) struct VerifyChanges {
     #[arg(long = "table", value_name = "TABLE")]
     pub(crate) tables: Vec<String>,
     /// The most deletes that --repair may publish [default: 100].
+    /// It also lets --repair replace records that could be another connector's.
     #[arg(long, value_name = "N", requires = "repair")]
     pub(crate) max_deletes: Option<u64>,
     /// Compare nothing, and clear the warning that topics may differ from their tables.

@@ -3,6 +3,9 @@
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 
+/// Takes the place of a hash for null, and for no other value.
+const NULL: u32 = 0;
+
 /// Keyed at random, so that a hash on disk reveals nothing and a collision does not repeat.
 #[derive(Clone, Default)]
 pub(super) struct Hashes([RandomState; 2]);
@@ -25,12 +28,20 @@ impl Hashes {
     }
 
     pub(super) fn cell(&self, value: &str, can_be_omitted: bool) -> u32 {
-        self.encoding(value.as_bytes()) << 1 | u32::from(can_be_omitted)
+        let hash = match value {
+            "null" => NULL,
+            _ => (self.encoding(value.as_bytes()) >> 1).max(NULL + 1),
+        };
+        hash << 1 | u32::from(can_be_omitted)
     }
 }
 
 pub(super) fn can_be_omitted(cell: u32) -> bool {
     cell & 1 == 1
+}
+
+pub(super) fn is_null(cell: u32) -> bool {
+    cell >> 1 == NULL
 }
 
 pub(super) fn have_same_value(one: u32, other: u32) -> bool {

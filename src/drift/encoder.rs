@@ -12,9 +12,10 @@ use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::Record;
 use crate::config::internal::SourceConnector;
 use crate::config::{Converter, RegistryApi};
-use crate::postgres::row::Tuple;
+use crate::postgres::row::{Cell, Tuple};
 use crate::records::{Item, Pending, RecordBuilder};
 use crate::registry::Resolver;
+use crate::source::ResolvedTable;
 use crate::source::incremental::Plan;
 use crate::source::row::{Change, Details, Operation, Relation, SnapshotPlace, SnapshotRow};
 
@@ -74,10 +75,39 @@ pub(super) struct Encoder {
     resolver: Resolver,
     /// The Avro schemas, by the ids that this encoder has given them.
     schemas: Vec<Schema>,
+    without_defaults: Option<Box<WithoutDefaults>>,
+}
+
+/// Encodes the table as if its nullable columns had no defaults, so that no converter or transform replaces NULL.
+struct WithoutDefaults {
+    /// The positions of the columns that do have one.
+    columns: Vec<usize>,
+    encoder: Encoder,
 }
 
 impl Encoder {
     pub(super) fn new(connector: &SourceConnector, plan: &Plan) -> Result<Self, Failure> {
+        let mut resolved = plan.resolved.clone();
+        let mut columns = Vec::new();
+        for (at, column) in resolved.facts.columns.iter_mut().enumerate() {
+            if !column.not_null && column.default.is_some() {
+                column.default = None;
+                columns.push(at);
+            }
+        }
+        let mut published = Self::bind(connector, plan, &plan.resolved)?;
+        if !columns.is_empty() {
+            let encoder = Self::bind(connector, plan, &resolved)?;
+            published.without_defaults = Some(Box::new(WithoutDefaults { columns, encoder }));
+        }
+        Ok(published)
+    }
+
+    fn bind(
+        connector: &SourceConnector,
+        plan: &Plan,
+        resolved: &ResolvedTable,
+    ) -> Result<Self, Failure> {
         let mut local = connector.clone();
         local.routing.transaction_topic = None;
         let converters = &mut local.routing.converters;
@@ -92,13 +122,28 @@ impl Encoder {
             }
         }
         let mut builder = RecordBuilder::for_run(&local, "");
-        builder.bind_resolved(&plan.relation, &plan.resolved)?;
+        builder.bind_resolved(&plan.relation, resolved)?;
         Ok(Self {
             builder,
             relation: Arc::clone(&plan.relation),
             resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
             schemas: Vec::new(),
+            without_defaults: None,
         })
+    }
+
+    /// The row's record with null for each NULL; `None` unless it has NULL in a column with a default.
+    pub(super) async fn encode_keeping_nulls(
+        &mut self,
+        row: Tuple<'_>,
+    ) -> Result<Option<Record<'static>>, Failure> {
+        let Some(other) = &mut self.without_defaults else {
+            return Ok(None);
+        };
+        if other.columns.iter().all(|at| row.cell(*at) != Cell::Null) {
+            return Ok(None);
+        }
+        Ok(other.encoder.encode(Image::Read(row)).await?.ok())
     }
 
     /// The image's last record. An Avro key or value has become JSON.

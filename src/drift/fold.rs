@@ -2,8 +2,9 @@
 
 use smallvec::SmallVec;
 
-use super::cells::{can_be_omitted, have_same_value};
+use super::cells::{can_be_omitted, have_same_value, is_null};
 use super::report::State;
+use super::risks::Risk;
 use super::scratch::{Entry, Kind};
 use crate::common::record::FastMap;
 
@@ -16,7 +17,7 @@ pub(super) struct Fold {
 #[derive(Default)]
 struct Key {
     table: u32,
-    /// Its kind, and the cells of each of its encodings.
+    /// Its kind, and the cells of each of its encodings. A snapshot would publish the first.
     row: Option<(Kind, Vec<u32>)>,
     logs: SmallVec<[Log; 1]>,
     /// `Some` if it has records from during the comparison: for each column, whether all of them omit it.
@@ -38,6 +39,7 @@ pub(super) struct Finding {
     pub(super) table: u32,
     pub(super) key: u128,
     pub(super) state: State,
+    pub(super) risk: Risk,
     /// The stale or incomplete ones.
     pub(super) columns: Vec<usize>,
     /// Of the last record in each of its logs.
@@ -89,10 +91,12 @@ impl Fold {
         }
     }
 
-    /// Empties the fold. `has_every_row` says whether a table's topic should have a record for each row.
+    /// Empties the fold. `has_every_row` says whether a table's topic should have a record for each row,
+    /// and `width` how many columns its records have.
     pub(super) fn drain(
         &mut self,
         has_every_row: impl Fn(u32) -> bool,
+        width: impl Fn(u32) -> usize,
     ) -> impl Iterator<Item = Finding> {
         self.keys.drain().filter_map(move |(hash, key)| {
             let (state, columns) = key.judge(has_every_row(key.table));
@@ -101,6 +105,7 @@ impl Fold {
                 table: key.table,
                 key: hash,
                 state,
+                risk: key.risk(width(key.table)),
                 columns,
                 positions: key.logs.iter().map(|log| log.position).collect(),
             })
@@ -109,6 +114,31 @@ impl Fold {
 }
 
 impl Key {
+    fn risk(&self, width: usize) -> Risk {
+        let has = |kind: Kind| self.logs.iter().any(|log| log.kind == kind);
+        Risk {
+            loses_null: self.loses_null(width),
+            is_unmarked: has(Kind::Unmarked),
+            is_contested: self.row.is_some() && has(Kind::Unusable),
+        }
+    }
+
+    /// Whether a snapshot would publish a default for a NULL, which the key's records do not have already.
+    fn loses_null(&self, width: usize) -> bool {
+        let Some((Kind::Live, row)) = &self.row else {
+            return false;
+        };
+        row.iter().take(width).enumerate().any(|(at, &published)| {
+            let mut encodings = row[at..].iter().step_by(width);
+            let is_replaced = !is_null(published) && encodings.any(|cell| is_null(*cell));
+            let has_default = |log: &Log| {
+                let cell = log.cells.get(at);
+                cell.is_some_and(|[last, _]| have_same_value(*last, published))
+            };
+            is_replaced && (self.logs.is_empty() || !self.logs.iter().all(has_default))
+        })
+    }
+
     fn judge(&self, has_every_row: bool) -> (State, Vec<usize>) {
         if let Some(omitted) = &self.later {
             return self.judge_changed(omitted);
@@ -116,8 +146,8 @@ impl Key {
         let mut results = self.logs.iter().map(|log| self.judge_log(log));
         let Some(first) = results.next() else {
             let state = match self.row {
-                _ if !has_every_row => State::Expired,
                 Some((Kind::Unusable, _)) => State::Poison,
+                _ if !has_every_row => State::Expired,
                 _ => State::Missing,
             };
             return (state, Vec::new());
@@ -148,11 +178,11 @@ impl Key {
     fn judge_log(&self, log: &Log) -> (State, Vec<usize>) {
         let state = match (&self.row, log.kind) {
             (_, Kind::Unusable) => State::Foreign,
-            (None, Kind::Live) => State::Orphaned,
+            (None, Kind::Live | Kind::Unmarked) => State::Orphaned,
             (None, Kind::Deleted) => State::Equal,
             (Some((Kind::Unusable, _)), _) => State::Poison,
             (Some(_), Kind::Deleted) => State::Missing,
-            (Some((_, row)), Kind::Live) => return compare(row, &log.cells),
+            (Some((_, row)), Kind::Live | Kind::Unmarked) => return compare(row, &log.cells),
         };
         (state, Vec::new())
     }
@@ -173,6 +203,9 @@ fn compare(row: &[u32], record: &[[u32; 2]]) -> (State, Vec<usize>) {
             incomplete.push(at);
         } else if !have_same_value(known, row[at]) {
             stale.push(at);
+        } else if is_null(last) {
+            // A consumer keeps its value for a placeholder, but takes null for NULL.
+            incomplete.push(at);
         }
     }
     if !stale.is_empty() {
@@ -189,13 +222,12 @@ mod tests {
     use super::*;
 
     /// Words such as `1aB`: partition 1, or 2 for another encoding, and a letter for each column.
-    /// A capital can be omitted, `-` is a
-    /// delete, and `!` is unusable.
+    /// A capital can be omitted, `n` is null, `-` is a delete, and `!` is unusable.
     fn add(words: &str, mut add: impl FnMut(&Entry<'_>)) {
         for (offset, word) in words.split_whitespace().enumerate() {
             let columns = word.trim_start_matches(|it: char| it.is_ascii_digit());
             let cell = |it: u8| {
-                u32::from(it.to_ascii_lowercase()) << 1 | u32::from(it.is_ascii_uppercase())
+                u32::from(it.to_ascii_lowercase() ^ b'n') << 1 | u32::from(it.is_ascii_uppercase())
             };
             let (kind, cells) = match columns {
                 "-" => (Kind::Deleted, Vec::new()),
@@ -213,12 +245,16 @@ mod tests {
         }
     }
 
-    fn judge(row: &str, records: &str, later: &str, has_every_row: bool) -> String {
+    fn find(row: &str, records: &str, later: &str, has_every_row: bool) -> Option<Finding> {
         let mut fold = Fold::default();
         add(row, |entry| fold.add_row(entry));
         add(records, |entry| fold.add_record(entry));
         add(later, |entry| fold.add_later_record(entry));
-        let finding = fold.drain(|_| has_every_row).next();
+        fold.drain(|_| has_every_row, |_| 2).next()
+    }
+
+    fn judge(row: &str, records: &str, later: &str, has_every_row: bool) -> String {
+        let finding = find(row, records, later, has_every_row);
         finding.map_or(String::new(), |it| {
             let columns = it.columns.iter().map(usize::to_string);
             it.state.label().to_owned() + &String::from_iter(columns)
@@ -244,6 +280,9 @@ mod tests {
             ("aP", "ab aP", "", "equal"),
             ("an", "ab aN", "", "equal"),
             ("ab", "ab aN", "", "stale1"),
+            ("aB", "ab aN", "", "incomplete1"),
+            ("aB", "ax aN", "", "stale1"),
+            ("ad an", "aN", "", "equal"),
             ("!", "", "", "poison"),
             ("!", "ab", "", "poison"),
             ("ab", "ab !", "", "foreign"),
@@ -275,6 +314,28 @@ mod tests {
     fn only_a_key_without_any_record_can_have_expired() {
         let states = [("ab", ""), ("!", ""), ("ab", "-"), ("", "ab")];
         let states = states.map(|(row, records)| judge(row, records, "", false));
-        assert_eq!(states, ["expired", "expired", "missing", "orphaned"]);
+        assert_eq!(states, ["expired", "poison", "missing", "orphaned"]);
+    }
+
+    #[test]
+    fn a_null_is_at_risk_unless_the_records_have_the_default_already() {
+        // `d` is the default.
+        for (row, records, expected) in [
+            ("ad an", "an", true),
+            ("ad an", "", true),
+            ("ad an", "0ad 1an", true),
+            ("ad an", "an ad", false),
+            ("an an", "an", false),
+            ("ad", "an", false),
+        ] {
+            let risk = find(row, records, "", false).unwrap().risk;
+            assert_eq!(risk.loses_null, expected, "{row} | {records}");
+        }
+    }
+
+    #[test]
+    fn a_foreign_key_is_contested_only_if_it_has_a_row() {
+        let risks = ["ab", ""].map(|row| find(row, "!", "", true).unwrap().risk);
+        assert_eq!(risks.map(|it| it.is_contested), [true, false]);
     }
 }

@@ -6,11 +6,12 @@ use std::collections::HashSet;
 use super::cells::Hashes;
 use super::encoder::{Encoder, Image, value_text};
 use super::json::Members;
+use super::owner::OwnerMark;
 use super::scratch::Kind;
 use crate::common::error::Failure;
 use crate::common::record::Record;
 use crate::postgres::row::{Cell, OwnedTuple};
-use crate::records::ValueLayout;
+use crate::records::{ValueLayout, raw_topic};
 use crate::source::incremental::Plan;
 
 /// Names the connector even in an unwrapped record.
@@ -34,6 +35,7 @@ pub(super) struct Format {
     /// Our [`CONNECTOR_HEADER`], if values have no `source`.
     pub(super) connector_header: Option<Vec<u8>>,
     usual: Option<UsualEnvelope>,
+    owner_mark: OwnerMark,
 }
 
 /// The texts of our own envelope without an old row. Its metadata is most of it, and need not be parsed.
@@ -96,6 +98,14 @@ impl Format {
             let cause = "after the transforms, its records do not show what became of a row";
             return Ok(Err(cause.to_owned()));
         };
+        let connector = encoder.builder.connector();
+        let topic = raw_topic(connector, &plan.relation.schema, &plan.relation.table);
+        let origin: &[_] = if format.layout.names_connector {
+            &format.origin
+        } else {
+            &[]
+        };
+        format.owner_mark = OwnerMark::of(&records[0], &topic, &connector.topic_prefix, origin);
         let traits = encoder.builder.column_traits(plan.relation.oid);
         let omitted = traits.with_placeholder.iter();
         let omitted = omitted.filter(|at| !plan.key_positions.contains(at));
@@ -119,6 +129,7 @@ impl Format {
             merged_origins: HashSet::new(),
             connector_header: None,
             usual: None,
+            owner_mark: OwnerMark::None,
         };
         let (delete, others) = records.split_last()?;
         let fields_of = |record| match format.content(value_text(record))? {
@@ -189,11 +200,6 @@ impl Format {
         }
     }
 
-    /// Whether another connector's records would look different.
-    pub(super) fn names_connector(&self) -> bool {
-        self.connector_header.is_some() || (self.layout.names_connector && !self.origin.is_empty())
-    }
-
     fn source<'a>(&self, value: &Members<'a>) -> Option<Members<'a>> {
         Members::parse(value.get(self.layout.source.as_ref()?)?)
     }
@@ -251,10 +257,14 @@ impl Format {
             Some(Content::Deleted) => Kind::Deleted,
             Some(Content::Row(row, is_read)) => {
                 cells.extend(self.values(&row).map(|(field, text)| {
-                    let omitted = field.placeholder.as_ref().unwrap_or(&field.null);
+                    let omitted = field.placeholder.as_deref().unwrap_or("null");
                     hashes.cell(field.normalize(text), !is_read && text == omitted)
                 }));
-                Kind::Live
+                if self.owner_mark.is_shown(text) {
+                    Kind::Live
+                } else {
+                    Kind::Unmarked
+                }
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::config::key_list::MAX_REQUEST_KEYS;
 use crate::config::{Converter, JsonConverter};
 use crate::kafka::{Role, Settings};
 use crate::postgres::Session;
-use crate::records::{RecordBuilder, raw_topic};
+use crate::records::RecordBuilder;
 use crate::registry::Resolver;
 use crate::source::incremental::{Key, KeySpeller, Spelling};
 
@@ -24,6 +24,7 @@ const OTHER_BYTES: &str =
     "the connector would encode the key differently, so its delete would not replace the record";
 const OTHER_PARTITION: &str =
     "a delete would go to another partition than its record, or replace only one of several";
+const LOSES_NULL: &str = "its row would be published with a column's default in place of NULL";
 const POISON: &str = "its row cannot be published";
 
 /// The last record of an orphaned key.
@@ -52,37 +53,46 @@ impl Planner<'_> {
     ) -> Result<(), Failure> {
         let [orphaned, poison, foreign] = [State::Orphaned, State::Poison, State::Foreign]
             .map(|state| report.count(|it| it == state));
-        let rows = report.count(State::needs_row);
+        let risks = &report.risks;
+        let rows = report.count(State::needs_row) - risks.incomplete_nulls;
         let repair = &mut report.repair;
         repair.refuse(POISON, poison);
+        repair.refuse(LOSES_NULL, risks.incomplete_nulls);
         if rows + orphaned == 0 {
             return Ok(());
         }
+        let harm = risks.snapshot_harm();
         // A snapshot would also publish rows that are not wanted.
-        let may_take_snapshot = table.without_snapshot.is_none();
+        let may_take_snapshot = table.without_snapshot.is_none() && harm.is_none();
         let opening = KeySpeller::open(self.session, self.connector, table.captured);
         let mut speller = match opening.await {
             Err(failure) if failure.class() == Class::Config => {
-                repair.rows.clear();
-                repair.needs_snapshot = rows > 0 && may_take_snapshot;
-                let refused = orphaned + if may_take_snapshot { 0 } else { rows };
-                repair.refuse(&failure.to_string(), refused);
+                let cause = failure.to_string();
+                repair.clear_rows();
+                repair.refuse(&cause, orphaned);
+                match harm {
+                    Some(harm) => {
+                        repair.refuse(&format!("{harm}, and its keys cannot be named"), rows)
+                    }
+                    None if may_take_snapshot => repair.needs_snapshot = rows > 0,
+                    None => repair.refuse(&cause, rows),
+                }
                 return Ok(());
             }
             speller => speller?,
         };
         if rows > MAX_SUSPECTS as u64 && may_take_snapshot {
-            repair.rows.clear();
+            repair.clear_rows();
             repair.needs_snapshot = true;
         }
-        repair.is_cut = !repair.needs_snapshot && rows > repair.rows.len() as u64;
+        repair.is_cut = !repair.needs_snapshot && rows > repair.named_rows();
         if foreign > 0 {
             repair.refuse(FOREIGN, orphaned);
             return Ok(());
         }
         repair.is_cut |= orphaned > orphans.len() as u64;
-        repair.may_be_shared = orphans.iter().any(|it| !self.shows_owner(table, it))
-            || self.has_several_row_filters(table).await?;
+        repair.may_be_shared =
+            risks.unmarked_orphans > 0 || self.has_several_row_filters(table).await?;
         let mut deletes = Deletes::new(self.connector, table)?;
         for orphans in orphans.chunks(MAX_REQUEST_KEYS) {
             let guesses = orphans.iter().filter_map(|it| self.guess_key(table, it));
@@ -105,19 +115,6 @@ impl Planner<'_> {
             repair.refuse(OTHER_BYTES, by_bytes.len() as u64);
         }
         Ok(())
-    }
-
-    /// Whether the topic's name, the value or the key's schema is specific to this connector.
-    fn shows_owner(&self, table: &ComparedTable<'_>, orphan: &Orphan) -> bool {
-        let (schema, name) = &table.captured.name;
-        let has_schema = match &self.connector.routing.converters.key {
-            Converter::Json(options) => options.schemas,
-            converter => converter.avro().is_some(),
-        };
-        // Only the schema of a struct has a name.
-        (has_schema && orphan.decoded_key.starts_with(b"{"))
-            || table.format.names_connector()
-            || table.topic == raw_topic(self.connector, schema, name)
     }
 
     /// Connectors that split a table by row filters can write the very same records.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::risks::{Risk, Risks};
 use crate::source::incremental::Key;
 
 /// How many keys of each state a table's report lists.
@@ -20,7 +21,7 @@ pub(crate) enum State {
     Orphaned,
     /// Its row cannot become a record.
     Poison,
-    /// Its records have only a placeholder for a column.
+    /// Its records have only a placeholder for a TOAST value, or its last record has null for one.
     Incomplete,
     /// It has no record, in a topic that need not have every row.
     Expired,
@@ -75,7 +76,7 @@ impl State {
     /// Why such keys are not proven either way.
     fn doubt(self) -> Option<&'static str> {
         Some(match self {
-            Self::Incomplete => "have only a placeholder for a TOAST value",
+            Self::Incomplete => "have only a placeholder or null for a TOAST value",
             Self::Expired => "have no record, which may have expired or never have been published",
             Self::Unordered => {
                 "have different records in several partitions, or with several key schemas"
@@ -84,6 +85,13 @@ impl State {
             _ => return None,
         })
     }
+}
+
+/// A key whose row must be found again.
+#[derive(Clone, Copy)]
+pub(super) struct Suspect {
+    pub(super) state: State,
+    pub(super) risk: Risk,
 }
 
 #[derive(Debug, Default)]
@@ -100,6 +108,7 @@ pub(crate) struct TableReport {
     pub(crate) columns: BTreeMap<(State, String), u64>,
     /// Some keys, as their records have them.
     pub(crate) keys: BTreeMap<State, Vec<String>>,
+    pub(crate) risks: Risks,
     pub(crate) repair: Repair,
 }
 
@@ -107,6 +116,8 @@ pub(crate) struct TableReport {
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
     pub(crate) rows: Vec<Key>,
+    /// More rows, which would replace records that could be another connector's.
+    pub(crate) unmarked_rows: Vec<Key>,
     /// The rows are too many to name, or their keys cannot be named.
     pub(crate) needs_snapshot: bool,
     pub(crate) deletes: Vec<Key>,
@@ -120,7 +131,16 @@ pub(crate) struct Repair {
 
 impl Repair {
     pub(crate) fn is_empty(&self) -> bool {
-        self.rows.is_empty() && self.deletes.is_empty() && !self.needs_snapshot
+        self.named_rows() == 0 && self.deletes.is_empty() && !self.needs_snapshot
+    }
+
+    pub(super) fn named_rows(&self) -> u64 {
+        (self.rows.len() + self.unmarked_rows.len()) as u64
+    }
+
+    pub(super) fn clear_rows(&mut self) {
+        self.rows.clear();
+        self.unmarked_rows.clear();
     }
 
     pub(crate) fn refuse(&mut self, cause: &str, keys: u64) {
@@ -148,6 +168,25 @@ impl TableReport {
         *self.counts.entry(State::Orphaned).or_default() -= gone;
         *self.counts.entry(State::Changed).or_default() += gone;
         self.counts.retain(|_, count| *count > 0);
+    }
+
+    /// Lists the key, and adds its row to the repair unless that would do harm.
+    pub(super) fn add_suspect(
+        &mut self,
+        suspect: Suspect,
+        record_key: &[u8],
+        table_key: Option<Key>,
+    ) {
+        let Suspect { state, risk } = suspect;
+        self.list_key(state, record_key);
+        if !state.needs_row() || risk.protects_null(state) {
+            return;
+        }
+        if risk.is_unmarked {
+            self.repair.unmarked_rows.extend(table_key);
+        } else {
+            self.repair.rows.extend(table_key);
+        }
     }
 
     pub(super) fn list_key(&mut self, state: State, key: &[u8]) {

@@ -129,6 +129,7 @@ impl<'a, 'c> Round<'a, 'c> {
         let extents = self.tables.iter().zip(&lsns).map(|(table, lsn)| Extent {
             is_read: lsn.is_some(),
             has_every_row: table.without_snapshot.is_none(),
+            width: table.format.fields.len(),
             ..Extent::default()
         });
         let mut tables = Vec::from_iter(extents);
@@ -252,6 +253,7 @@ impl<'a, 'c> Round<'a, 'c> {
             topic: Some(table.topic.clone()),
             without_snapshot: table.without_snapshot.clone(),
             counts: found.counts,
+            risks: found.risks,
             columns: columns.collect(),
             ..TableReport::default()
         };
@@ -260,10 +262,8 @@ impl<'a, 'c> Round<'a, 'c> {
         }
         let hashes = &self.topics.hashes;
         let reading = read_rows(table, &self.rows_read, |row| {
-            if let Some(&state) = found.suspects.get(&hashes.key(number as u32, row.key)) {
-                report.list_key(state, row.key);
-                let key = row.table_key().filter(|_| state.needs_row());
-                report.repair.rows.extend(key);
+            if let Some(&suspect) = found.suspects.get(&hashes.key(number as u32, row.key)) {
+                report.add_suspect(suspect, row.key, row.table_key());
             }
             Ok(())
         });

@@ -98,6 +98,9 @@ async fn read_part(
             for image in [Image::Read(tuple)].into_iter().chain(streamed) {
                 records.extend(encoder.encode(image).await?);
             }
+            if !records.is_empty() {
+                records.extend(encoder.encode_keeping_nulls(tuple).await?);
+            }
             let key = match records.first() {
                 Some(record) => Cow::Borrowed(record.key.as_deref().unwrap_or_default()),
                 None => key_of_poison(encoder, plan, tuple).await?,

@@ -22,6 +22,8 @@ pub(super) enum Kind {
     Deleted,
     /// A row that cannot be published, or a record that the connector would not have written.
     Unusable,
+    /// A live record in a renamed topic that does not name its connector.
+    Unmarked,
 }
 
 /// A row of a table, or a record of its topic.
@@ -138,7 +140,8 @@ fn decode<'c>(bytes: &mut &[u8], cells: &'c mut Vec<u32>) -> Option<Entry<'c>> {
     let key = u128::from_le_bytes(take(bytes)?);
     let table = u32::from_le_bytes(take(bytes)?);
     let [kind] = take(bytes)?;
-    let kind = *[Kind::Live, Kind::Deleted, Kind::Unusable].get(usize::from(kind))?;
+    let kind =
+        *[Kind::Live, Kind::Deleted, Kind::Unusable, Kind::Unmarked].get(usize::from(kind))?;
     let partition = i32::from_le_bytes(take(bytes)?);
     let offset = i64::from_le_bytes(take(bytes)?);
     let encoding = u32::from_le_bytes(take(bytes)?);

@@ -238,9 +238,7 @@ impl<'c> Inspection<'c> {
 
     fn without_snapshot(&self, table: &CapturedTable) -> Option<String> {
         if let Some(property) = snapshot_exclusion(self.connector, table) {
-            return Some(format!(
-                "{property} leaves out its existing rows; to publish them, run \"walpost snapshot\""
-            ));
+            return Some(format!("{property} leaves out its existing rows"));
         }
         let listed = self.listing.tables.as_ref()?;
         let mut parts = table.partitions.iter().chain([&table.origin]);

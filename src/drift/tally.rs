@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::fold::{Finding, Fold};
-use super::report::State;
+use super::report::{State, Suspect};
+use super::risks::Risks;
 use super::scratch::{BUCKETS, Entry, Scratch};
 use super::topics::RecordPosition;
 use crate::common::error::Failure;
@@ -29,6 +30,8 @@ pub(super) struct Extent {
     pub(super) starts: BTreeMap<i32, i64>,
     /// The topic should have a record for each row.
     pub(super) has_every_row: bool,
+    /// How many columns its records have.
+    pub(super) width: usize,
 }
 
 #[derive(Default)]
@@ -37,7 +40,8 @@ pub(super) struct TableTally {
     /// By the index of the field.
     pub(super) columns: BTreeMap<(State, usize), u64>,
     /// The keys whose rows must be found again.
-    pub(super) suspects: FastMap<u128, State>,
+    pub(super) suspects: FastMap<u128, Suspect>,
+    pub(super) risks: Risks,
 }
 
 pub(super) struct Tally {
@@ -75,7 +79,10 @@ impl Evidence {
             if let Some(later) = later {
                 later.read(bucket, |entry| fold.add_later_record(entry))?;
             }
-            let findings = fold.drain(|table| extent(table).has_every_row);
+            let findings = fold.drain(
+                |table| extent(table).has_every_row,
+                |table| extent(table).width,
+            );
             for finding in findings.filter(|it| extent(it.table).is_read) {
                 if later.is_none() && finding.state != State::Equal {
                     return Ok(None);
@@ -92,12 +99,14 @@ impl Tally {
     fn add(&mut self, finding: &Finding) {
         let table = &mut self.tables[finding.table as usize];
         let state = finding.state;
+        let risk = finding.risk;
+        table.risks.add(state, risk);
         *table.counts.entry(state).or_default() += 1;
         for column in &finding.columns {
             *table.columns.entry((state, *column)).or_default() += 1;
         }
         if (state.needs_row() || state == State::Poison) && self.suspects < MAX_SUSPECTS {
-            table.suspects.insert(finding.key, state);
+            table.suspects.insert(finding.key, Suspect { state, risk });
             self.suspects += 1;
         } else if state == State::Orphaned && self.orphans.len() < MAX_SUSPECTS {
             let position = (finding.table, finding.positions[0]);

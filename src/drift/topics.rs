@@ -143,6 +143,10 @@ impl Topics {
                     })
                 }
             };
+            let kind = match kind {
+                Kind::Unmarked if has_own_connector(record, format) => Kind::Live,
+                kind => kind,
+            };
             let decoded = key.as_deref().unwrap_or(bytes);
             let entry = Entry {
                 key: self.hashes.key(*table, decoded),
@@ -170,6 +174,13 @@ fn lost_records(topic: &str) -> Failure {
     Failure::retriable(format!(
         "topic {topic:?} has lost records during the comparison; try again"
     ))
+}
+
+fn has_own_connector(record: &BorrowedMessage<'_>, format: &Format) -> bool {
+    format.connector_header.as_deref().is_some_and(|own| {
+        let mut headers = record.headers().into_iter().flat_map(|it| it.iter());
+        headers.any(|header| header.key == CONNECTOR_HEADER && header.value == Some(own))
+    })
 }
 
 fn has_other_connector(record: &BorrowedMessage<'_>, format: &Format) -> bool {

@@ -16,6 +16,7 @@ use crate::offset::{Own, Ownership};
 use crate::postgres::Session;
 use crate::postgres::row::Column;
 
+#[derive(Clone)]
 pub(crate) struct ResolvedTable {
     pub(crate) facts: TableFacts,
     /// For each column of the relation.
@@ -26,6 +27,7 @@ pub(crate) struct ResolvedTable {
 }
 
 /// A generated column that the relation lacks.
+#[derive(Clone)]
 pub(crate) struct UnsentColumn {
     pub(crate) name: String,
     /// The lists would let it into the value.

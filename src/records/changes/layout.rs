@@ -21,7 +21,7 @@ pub(crate) struct ValueLayout {
     pub(crate) added: Vec<String>,
     /// The members that name the connector and the table, in `source` or else in the value.
     pub(crate) origin: Vec<String>,
-    /// One of them names the connector or its database.
+    /// One of them names the connector. A database's name does not, because shards often share it.
     pub(crate) names_connector: bool,
 }
 
@@ -83,7 +83,7 @@ impl ValueLayout {
         Self {
             op: named(&["op"]).pop(),
             origin: named(&ORIGIN),
-            names_connector: !named(&["name", "db"]).is_empty(),
+            names_connector: !named(&["name"]).is_empty(),
             added: added.chain(deleted.clone()).collect(),
             deleted,
             ..Self::default()

@@ -1,5 +1,6 @@
 //! `walpost verify` for change events.
 
+mod advice;
 mod output;
 mod repair;
 
@@ -83,8 +84,8 @@ pub(crate) async fn verify(
         warning,
     };
     let text = match format {
-        ListFormat::Text => outcome.text(config, options),
-        ListFormat::Json => format!("{}\n", outcome.json()),
+        ListFormat::Text => outcome.text(config, connector, options),
+        ListFormat::Json => format!("{}\n", outcome.json(connector)),
     };
     Ok((text, outcome.exit_code()))
 }

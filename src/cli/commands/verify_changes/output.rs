@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use super::advice::{Advice, null_remedy};
 use super::repair::Repaired;
 use crate::cli::commands::ListFormat;
-use crate::cli::commands::delivery::{advice, command, id_lines, line};
+use crate::cli::commands::delivery::{id_lines, line};
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
-use crate::config::internal::Config;
+use crate::config::internal::{Config, SourceConnector};
 use crate::config::printable;
 use crate::drift::{Report, State, TableReport, Verdict};
 
@@ -28,6 +29,8 @@ pub(super) struct Findings {
     text: String,
     json: Map<String, Value>,
     differences: u64,
+    /// How many of the differing keys a repair publishes with a default for a NULL.
+    pub(super) replaced_nulls: u64,
 }
 
 /// The connector's warning that topics may differ from their tables.
@@ -81,6 +84,11 @@ impl Findings {
             text: lines.concat() + &line("tables", &tables) + &String::from_iter(details),
             json,
             differences: report.count(State::is_difference),
+            replaced_nulls: report
+                .tables
+                .values()
+                .map(|it| it.risks.replaced_nulls)
+                .sum(),
         }
     }
 }
@@ -142,16 +150,22 @@ impl Outcome {
             0 => String::new(),
             count => format!("{} repaired; ", counted(count, "key was", "keys were")),
         };
+        let expired = self.report.count(|it| it == State::Expired);
+        let without_record = format!("{} no record", counted(expired, "row has", "rows have"));
         match self.report.verdict() {
             Verdict::Different => {
                 let count = keys(self.report.count(State::is_difference));
-                (
-                    "different",
-                    format!("the topics differ from their tables in {count}"),
-                )
+                let mut text = format!("the topics differ from their tables in {count}");
+                if expired > 0 {
+                    text += &format!("; in addition, {without_record}");
+                }
+                ("different", text)
             }
             Verdict::PartlyVerified => {
-                let text = "no key differs, but not everything could be compared";
+                let text = match expired {
+                    0 => "no key differs, but not everything could be compared".to_owned(),
+                    _ => format!("{without_record}, and may never have reached consumers"),
+                };
                 (
                     "partly_verified",
                     format!("partly verified: {repaired}{text}"),
@@ -198,7 +212,7 @@ impl Outcome {
         causes
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(super) fn json(&self, connector: &SourceConnector) -> Value {
         let listed = |causes: Vec<(&String, String)>| {
             Value::from_iter(
                 causes
@@ -208,7 +222,7 @@ impl Outcome {
         };
         let repair = self.repaired.as_ref().map(|repaired| {
             json!({
-                "rows": repaired.rows, "deletes": repaired.deletes,
+                "rows": repaired.rows, "deletes": repaired.deletes, "withheld_rows": repaired.withheld_rows,
                 "needed_max_deletes": repaired.needed_deletes, "unrepaired": listed(self.unrepaired()),
                 "remaining": counts(|state| self.report.count(|it| it == state)),
             })
@@ -220,6 +234,7 @@ impl Outcome {
         };
         let mut json = Value::Object(self.found.json.clone());
         json["limits"] = listed(self.limits());
+        json["null_remedy"] = json!(null_remedy(self, connector));
         json["repaired"] = json!(self.repaired.as_ref().map_or(0, |it| it.rows + it.deletes));
         json["repair"] = json!(repair);
         json["warning"] = json!(warning);
@@ -229,7 +244,12 @@ impl Outcome {
         json
     }
 
-    pub(super) fn text(&self, config: &Config, options: &VerifyChanges) -> String {
+    pub(super) fn text(
+        &self,
+        config: &Config,
+        connector: &SourceConnector,
+        options: &VerifyChanges,
+    ) -> String {
         let mut text = self.found.text.clone();
         if let Some(repaired) = &self.repaired {
             let rows = counted(repaired.rows, "row", "rows");
@@ -241,89 +261,12 @@ impl Outcome {
         for (table, cause) in self.unrepaired().into_iter().chain(self.limits()) {
             text += &format!("{}: {cause}\n", printable(table));
         }
-        text + &self.advice(config, options) + &format!("verdict: {}\n", self.verdict().1)
-    }
-
-    fn advice(&self, config: &Config, options: &VerifyChanges) -> String {
-        let url = options.url.as_deref().map(without_password);
-        let again = |tables: &[String], more: &[&str]| {
-            let mut words = vec!["verify"];
-            words.extend(tables.iter().flat_map(|table| ["--table", table]));
-            words.extend(url.iter().flat_map(|url| ["--url", url]));
-            command(config, &[&words, more].concat())
+        let advice = Advice {
+            outcome: self,
+            config,
+            connector,
+            options,
         };
-        let mut repairs = self.report.tables.values().map(|it| &it.repair);
-        let has_more = repairs.any(|it| !it.is_empty());
-        let mut text = match self.repaired.as_ref().map(|it| it.needed_deletes) {
-            None if has_more => advice(
-                "to repair the topics",
-                &again(&options.tables, &["--repair"]),
-            ),
-            Some(Some(needed)) => {
-                let keys = counted(needed, "key has", "keys have");
-                let doubt = if self.repaired.as_ref().is_some_and(|it| it.may_be_shared) {
-                    "and their records could be another connector's; unless one writes to these \
-                     topics, or"
-                } else {
-                    "more than --max-deletes allows; unless"
-                };
-                let purpose = format!(
-                    "no delete was published: {keys} no row, {doubt} consumers are meant to keep these rows"
-                );
-                let more = ["--repair", "--max-deletes", &needed.to_string()];
-                advice(&purpose, &again(&options.tables, &more))
-            }
-            Some(None) if has_more && self.repaired.iter().all(|it| it.failures.is_empty()) => {
-                advice(
-                    "to repair the keys that have been found since",
-                    &again(&options.tables, &["--repair"]),
-                )
-            }
-            _ => String::new(),
-        };
-        let mut tables = self.report.tables.values();
-        if tables
-            .any(|it| it.counts.contains_key(&State::Orphaned) && !it.repair.refused.is_empty())
-        {
-            text += "for refused keys, see docs/verify-changes-reference.md#limits-of-a-repair\n";
-        }
-        text += &match &self.warning {
-            Warning::Cleared => {
-                "the connector's status no longer warns of missing changes\n".to_owned()
-            }
-            Warning::Stays(Some(failure)) => format!("the connector's warning stays: {failure}\n"),
-            Warning::Stays(None) if !options.tables.is_empty() => advice(
-                "to clear the connector's warning, compare all tables",
-                &again(&[], &[]),
-            ),
-            Warning::Stays(None) if self.report.verdict() == Verdict::PartlyVerified => advice(
-                "to accept that, and clear the connector's warning",
-                &again(&[], &["--dismiss"]),
-            ),
-            Warning::Stays(None) | Warning::None => String::new(),
-        };
-        text
-    }
-}
-
-fn without_password(url: &str) -> String {
-    let Some((credentials, address)) = url.rsplit_once('@') else {
-        return url.to_owned();
-    };
-    let scheme = credentials.split_once("://").map_or("http", |it| it.0);
-    format!("{scheme}://USER:PASSWORD@{address}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn advice_has_no_password() {
-        assert_eq!(
-            without_password("https://a:b@c@host:1"),
-            "https://USER:PASSWORD@host:1"
-        );
-        assert_eq!(without_password("host:1"), "host:1");
+        text + &advice.text() + &format!("verdict: {}\n", self.verdict().1)
     }
 }

@@ -11,7 +11,7 @@ use crate::cli::commands::snapshot_keys::{batches, count};
 use crate::cli::commands::status::text;
 use crate::common::error::Failure;
 use crate::config::key_list::DEFAULT_MAX_DELETES;
-use crate::drift::{Comparison, Report, Selection, State};
+use crate::drift::{Comparison, Report, Selection, State, TableReport};
 use crate::source::incremental::Key;
 
 /// What the connector has published.
@@ -23,6 +23,8 @@ pub(super) struct Repaired {
     pub(super) needed_deletes: Option<u64>,
     /// A topic with orphaned keys may have another connector's records, so no default applies.
     pub(super) may_be_shared: bool,
+    /// How many rows were not asked for, because the records that they replace could be another connector's.
+    pub(super) withheld_rows: u64,
     /// Why requests have failed, each with its table.
     pub(super) failures: BTreeSet<(String, String)>,
 }
@@ -37,12 +39,13 @@ pub(super) async fn repair(
     let mut repairer = Repairer {
         api,
         max_deletes: max_deletes.unwrap_or(DEFAULT_MAX_DELETES),
+        owns_topics: max_deletes.is_some(),
         done: Repaired::default(),
     };
-    let needed = needed_deletes(report);
-    let mut repairs = report.tables.values().map(|it| &it.repair);
-    let may_be_shared = repairs.any(|it| it.may_be_shared && !it.deletes.is_empty());
-    let is_allowed = needed <= repairer.max_deletes && (max_deletes.is_some() || !may_be_shared);
+    let needed: u64 = report.tables.values().map(needed_deletes).sum();
+    let mut found = report.tables.values();
+    let may_be_shared = found.any(|it| it.repair.may_be_shared && needed_deletes(it) > 0);
+    let is_allowed = needed <= repairer.max_deletes && (repairer.owns_topics || !may_be_shared);
     repairer.done.needed_deletes = (!is_allowed).then_some(needed);
     repairer.done.may_be_shared = may_be_shared;
     let suspects = |report: &Report| report.count(|it| it.is_difference() || it.needs_row());
@@ -60,22 +63,32 @@ pub(super) async fn repair(
             break;
         }
     }
+    if !repairer.owns_topics {
+        let repairable = report.tables.values().filter(|it| !it.repair.is_empty());
+        repairer.done.withheld_rows = repairable.map(|it| it.risks.unmarked_rows).sum();
+    }
     Ok(repairer.done)
 }
 
+/// Selects the table for a snapshot. An exact name would accept that the table has lost what hid its values.
+pub(super) fn table_expression(table: &str) -> String {
+    format!("(?-i){}", fancy_regex::escape(table).replace('"', "\\x22"))
+}
+
 /// Also counts the orphaned keys that only a later comparison will list.
-fn needed_deletes(report: &Report) -> u64 {
-    let tables = report.tables.values();
-    let needed = tables.map(|table| match &table.repair {
-        repair if repair.is_cut => table.count(|it| it == State::Orphaned),
-        repair => repair.deletes.len() as u64,
-    });
-    needed.sum()
+fn needed_deletes(table: &TableReport) -> u64 {
+    if table.repair.is_cut {
+        table.count(|it| it == State::Orphaned)
+    } else {
+        table.repair.deletes.len() as u64
+    }
 }
 
 struct Repairer<'a> {
     api: &'a ConnectorApi,
     max_deletes: u64,
+    /// With `--max-deletes`, the operator vouches that records without a mark are this connector's.
+    owns_topics: bool,
     done: Repaired,
 }
 
@@ -87,20 +100,20 @@ impl Repairer<'_> {
         for (table, found) in &mut report.tables {
             let repair = &mut found.repair;
             let mut keys = std::mem::take(&mut repair.deletes);
-            if self.done.needed_deletes.is_some() {
+            if self.done.needed_deletes.is_some() || (repair.may_be_shared && !self.owns_topics) {
                 keys.clear();
             }
             keys.append(&mut repair.rows);
-            let is_asked = repair.needs_snapshot || !keys.is_empty();
-            if is_asked {
-                info!(
-                    table,
-                    keys = keys.len(),
-                    all_rows = repair.needs_snapshot,
-                    "repairing"
-                );
+            if self.owns_topics {
+                keys.append(&mut repair.unmarked_rows);
             }
-            if repair.needs_snapshot {
+            let all_rows =
+                repair.needs_snapshot && (self.owns_topics || found.risks.unmarked_rows == 0);
+            let is_asked = all_rows || !keys.is_empty();
+            if is_asked {
+                info!(table, keys = keys.len(), all_rows, "repairing");
+            }
+            if all_rows {
                 self.snapshot(table, json!({})).await?;
             }
             self.named_keys(table, keys).await?;
@@ -123,9 +136,7 @@ impl Repairer<'_> {
 
     /// A refusal or a failure concerns only this request, so the others go on.
     async fn snapshot(&mut self, table: &str, mut body: Value) -> Result<(), Failure> {
-        // An exact name would accept that the table has lost what hid its values.
-        let expression = format!("(?-i){}", fancy_regex::escape(table).replace('"', "\\x22"));
-        body["tables"] = json!([expression]);
+        body["tables"] = json!([table_expression(table)]);
         let answer = self.api.post("snapshots", &body).await?;
         if answer.status == StatusCode::BAD_REQUEST {
             self.done

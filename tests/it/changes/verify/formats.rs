@@ -33,7 +33,13 @@ fn finds_and_repairs_drift(configure: impl FnOnce(Connector) -> Connector) {
         "select fill(11, 12); update items set total = 0 where id in (1, 3); delete from items where id = 10;
          alter table items add later text",
     );
-    assert_eq!(counts(&site.result(&[], "verified")), "11 equal");
+    // The two updates have null for `flags`.
+    let result = site.result(&[], "partly_verified");
+    assert_eq!(counts(&result), "9 equal, 2 incomplete");
+    assert_eq!(
+        table(&result, "items")["incomplete_columns"],
+        json!({ "flags": 2 })
+    );
 
     site.hide(
         "delete from items where id = 1; update items set total = 7, seen = 'infinity' where id = 2;
@@ -66,6 +72,11 @@ fn finds_and_repairs_drift(configure: impl FnOnce(Connector) -> Connector) {
         (&json!(5), &json!(1))
     );
     assert_eq!(counts(&repair["remaining"]), "12 equal");
+
+    // The records have null for it, or lack it.
+    site.scene
+        .sql("alter table items alter later set default 'unset'");
+    assert_eq!(counts(&site.result(&[], "verified")), "12 equal");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod concurrent;
 mod coverage;
 mod formats;
+mod harmless;
 mod limits;
 mod procedure;
 

@@ -1,0 +1,219 @@
+//! What to do after a comparison, in the order in which to do it. Operators paste these commands, so a snapshot
+//! that would do harm is not printed.
+
+use super::output::{Outcome, Warning};
+use super::repair::{Repaired, table_expression};
+use crate::admin::null_defaults;
+use crate::admin::shell::program;
+use crate::cli::commands::delivery::{advice, command};
+use crate::cli::commands::worker_url;
+use crate::cli::delivery::VerifyChanges;
+use crate::common::shell::quoted;
+use crate::common::text::counted;
+use crate::config::internal::{Config, SourceConnector};
+use crate::config::printable;
+use crate::drift::{State, Verdict};
+
+const SHARED_TOPIC: &str = "some records could be another connector's, and a repair would then delete or overwrite \
+    its live rows; to mark new records, set extended.headers.enabled=true and a distinct topic.prefix in each \
+    connector that writes to these topics\n";
+const UNMARKED_ROWS: &str =
+    "a snapshot of the table would replace records that could be another connector's";
+
+pub(super) struct Advice<'a> {
+    pub(super) outcome: &'a Outcome,
+    pub(super) config: &'a Config,
+    pub(super) connector: &'a SourceConnector,
+    pub(super) options: &'a VerifyChanges,
+}
+
+/// How to keep NULL, if a repair or a snapshot would replace one with its column's default.
+pub(super) fn null_remedy(outcome: &Outcome, connector: &SourceConnector) -> Option<String> {
+    let mut tables = outcome.report.tables.values();
+    let is_at_risk =
+        outcome.found.replaced_nulls > 0 || tables.any(|it| it.risks.protected_nulls > 0);
+    let remedies = null_defaults::remedies(connector);
+    (is_at_risk && !remedies.is_empty()).then(|| remedies.join(", and "))
+}
+
+impl Advice<'_> {
+    pub(super) fn text(&self) -> String {
+        [
+            self.nulls(),
+            self.repair(),
+            self.refused_keys(),
+            self.snapshots(),
+            self.warning(),
+        ]
+        .concat()
+    }
+
+    fn nulls(&self) -> String {
+        null_remedy(self.outcome, self.connector).map_or_else(String::new, |remedy| {
+            format!(
+                "some rows have a NULL that the connector publishes as the column's default; to keep NULL, \
+                 {remedy}, restart the connector, and verify again\n"
+            )
+        })
+    }
+
+    fn repair(&self) -> String {
+        let mut tables = self.outcome.report.tables.values();
+        let has_more = tables.any(|it| !it.repair.is_empty());
+        let purpose = match &self.outcome.repaired {
+            None if has_more => "to repair the topics",
+            Some(done) if done.needed_deletes.is_some() || done.withheld_rows > 0 => {
+                return self.withheld(done);
+            }
+            Some(done) if has_more && done.failures.is_empty() => {
+                "to repair the keys that have been found since"
+            }
+            _ => return String::new(),
+        };
+        advice(purpose, &self.verify(&self.options.tables, &["--repair"]))
+    }
+
+    /// For the rows and deletes that need `--max-deletes`.
+    fn withheld(&self, done: &Repaired) -> String {
+        let allowing = |deletes: u64| {
+            let more = ["--repair", "--max-deletes", &deletes.to_string()];
+            self.verify(&self.options.tables, &more)
+        };
+        let mut text = String::new();
+        if done.may_be_shared || done.withheld_rows > 0 {
+            text += SHARED_TOPIC;
+        }
+        if done.withheld_rows > 0 {
+            let rows = counted(done.withheld_rows, "row was", "rows were");
+            let purpose = format!(
+                "{rows} not published; unless another connector writes the same keys to these topics"
+            );
+            text += &advice(&purpose, &allowing(0));
+        }
+        if let Some(needed) = done.needed_deletes {
+            let keys = counted(needed, "key has", "keys have");
+            let doubt = if done.may_be_shared {
+                " in this database; unless another connector writes to these topics, or"
+            } else {
+                ", more than --max-deletes allows; unless"
+            };
+            let purpose = format!(
+                "no delete was published: {keys} no row{doubt} consumers are meant to keep these rows"
+            );
+            text += &advice(&purpose, &allowing(needed));
+        }
+        text
+    }
+
+    fn refused_keys(&self) -> String {
+        let mut tables = self.outcome.report.tables.values();
+        if tables
+            .any(|it| it.counts.contains_key(&State::Orphaned) && !it.repair.refused.is_empty())
+        {
+            "for refused keys, see docs/verify-changes-reference.md#limits-of-a-repair\n".to_owned()
+        } else {
+            String::new()
+        }
+    }
+
+    /// For topics that lack records, where no comparison can tell what consumers have.
+    fn snapshots(&self) -> String {
+        let mut text = String::new();
+        let mut of_rows = Vec::new();
+        let mut of_keys = Vec::new();
+        for (name, table) in &self.outcome.report.tables {
+            let has_expired = table.counts.contains_key(&State::Expired);
+            if !has_expired && !table.has_lost_start {
+                continue;
+            }
+            let doubt = (table.risks.unmarked_rows > 0).then_some(UNMARKED_ROWS);
+            if let Some(harm) = table.risks.snapshot_harm().or(doubt) {
+                text += &format!(
+                    "{}: {harm}; resolve that before you take one, with or without --keys\n",
+                    printable(name)
+                );
+                continue;
+            }
+            if has_expired {
+                of_rows.push(self.snapshot(name, &["--wait"]));
+            }
+            of_keys.push(self.snapshot(name, &["--keys", "FILE"]));
+        }
+        if !of_rows.is_empty() {
+            text += &advice(
+                "to publish the rows that have no record",
+                &of_rows.join("\n  "),
+            );
+        }
+        if !of_keys.is_empty() {
+            let purpose = "to remove deleted rows that a consumer still has, export its keys of the table to FILE, \
+                           without those of any other database; then";
+            text += &advice(purpose, &of_keys.join("\n  "));
+        }
+        text
+    }
+
+    fn warning(&self) -> String {
+        match &self.outcome.warning {
+            Warning::Cleared => {
+                "the connector's status no longer warns of missing changes\n".to_owned()
+            }
+            Warning::Stays(Some(failure)) => format!("the connector's warning stays: {failure}\n"),
+            Warning::Stays(None) if !self.options.tables.is_empty() => advice(
+                "to clear the connector's warning, compare all tables",
+                &self.verify(&[], &[]),
+            ),
+            Warning::Stays(None) if self.outcome.report.verdict() == Verdict::PartlyVerified => {
+                advice(
+                    "finally, to accept what remains unverified, and clear the connector's warning",
+                    &self.verify(&[], &["--dismiss"]),
+                )
+            }
+            Warning::Stays(None) | Warning::None => String::new(),
+        }
+    }
+
+    fn verify(&self, tables: &[String], more: &[&str]) -> String {
+        let url = self.options.url.as_deref().map(without_password);
+        let mut words = vec!["verify"];
+        words.extend(tables.iter().flat_map(|table| ["--table", table]));
+        words.extend(url.iter().flat_map(|url| ["--url", url]));
+        words.extend_from_slice(more);
+        command(self.config, &words)
+    }
+
+    fn snapshot(&self, table: &str, more: &[&str]) -> String {
+        // That command reads no file, so it does not know the listeners.
+        let url = worker_url::or_listener(self.options.url.as_deref(), &self.config.worker);
+        let url = url.filter(|url| *url != worker_url::or_default(None));
+        let url = url.as_deref().map(without_password);
+        let expression = table_expression(table);
+        let mut words: Vec<&str> = vec!["snapshot", &self.connector.name, "--table", &expression];
+        words.extend(url.iter().flat_map(|url| ["--url", url]));
+        words.extend_from_slice(more);
+        let words = Vec::from_iter(words.into_iter().map(quoted));
+        format!("{} {}", program(), words.join(" "))
+    }
+}
+
+fn without_password(url: &str) -> String {
+    let Some((credentials, address)) = url.rsplit_once('@') else {
+        return url.to_owned();
+    };
+    let scheme = credentials.split_once("://").map_or("http", |it| it.0);
+    format!("{scheme}://USER:PASSWORD@{address}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_has_no_password() {
+        assert_eq!(
+            without_password("https://a:b@c@host:1"),
+            "https://USER:PASSWORD@host:1"
+        );
+        assert_eq!(without_password("host:1"), "host:1");
+    }
+}
