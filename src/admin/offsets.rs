@@ -13,7 +13,7 @@ use crate::config::internal::{Connector, SourceConnector};
 use crate::offset::{Mode, OffsetStore, Ownership, StoredOffset};
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, Producer};
-use crate::publish::{identity, producer_options};
+use crate::publish::{identity, producer_options, slot_owner};
 use crate::sink;
 use crate::source::{ReplicationSlot, Server, SlotState};
 
@@ -178,6 +178,39 @@ pub(crate) async fn delete_lsn(
     Ok(StoredLsn::new(&store, previous))
 }
 
+/// Takes the slot from its retired owner `from`, by deleting every other offset that names the slot. Those of
+/// earlier owners would otherwise count again. Returns the names of their connectors.
+pub(crate) async fn adopt_slot(
+    worker: &Worker,
+    source: &SourceConnector,
+    from: &str,
+) -> Result<Vec<String>, Failure> {
+    let (mut store, _) = free_store(worker, source, "adopt").await?;
+    store.load_in_any_mode().await?;
+    let mut owners = store.others_of_slot();
+    if owners.iter().all(|owner| owner.connector != from) {
+        return Err(Failure::config(format!(
+            "{} has no offset of another connector {from:?} that names slot {:?}",
+            store.describe(),
+            source.slot.name
+        )));
+    }
+    // The named owner goes last, so that an interrupted command can be repeated.
+    owners.sort_by_key(|owner| owner.connector == from);
+    let mut names = Vec::new();
+    for owner in owners {
+        let retired = SourceConnector {
+            name: owner.connector.clone(),
+            topic_prefix: owner.topic_prefix.clone(),
+            ..source.clone()
+        };
+        let mut store = OffsetStore::open_or_create(worker, &retired).await?;
+        store.reset(false).await?;
+        names.push(retired.name);
+    }
+    Ok(names)
+}
+
 pub(crate) fn no_offsets(connector: &Connector) -> Failure {
     Failure::config(format!("{} has no offsets", connector.name()))
 }
@@ -189,6 +222,11 @@ async fn store_to_overwrite(
 ) -> Result<(OffsetStore, SkipCheck, Option<StoredOffset>), Failure> {
     let (mut store, check) = free_store(worker, source, "set").await?;
     let previous = store.load().await?;
+    // Once the connector has an offset, no start looks for the slot's owner.
+    if previous.is_none() && !store.others_of_slot().is_empty() {
+        let session = Session::open(&source.database, "offsets").await?;
+        slot_owner::read_and_verify(worker, source, &session).await?;
+    }
     store.recall(Ownership::default(), previous.as_ref());
     Ok((store, check, previous))
 }

@@ -30,6 +30,7 @@ pub(crate) async fn dry_run(
     let configured = config.single_source("recover")?;
     let (session, connector) = connect(config, configured, "recover").await?;
     let mut facts = Facts::read(&config.worker, &connector, &session).await?;
+    publish::slot_owner::verify(&session, &connector, &facts).await?;
     facts.verify(&connector)?;
     facts.probe_publication(&connector, &session).await?;
     let late_tables = LateTables::stored(&connector, &facts);

@@ -1,6 +1,7 @@
 //! Commands that an operator can paste into a shell.
 
-use crate::common::shell::quoted;
+use crate::common::shell::arguments;
+pub(crate) use crate::common::shell::program;
 use crate::config::internal::{Config, Connector};
 
 /// The command that applies `words` to a connector of `config`, with the files that it was loaded from.
@@ -11,26 +12,6 @@ pub(crate) fn command(config: &Config, connector: &Connector, words: &[&str]) ->
         program(),
         arguments(words, worker.as_deref(), &connector)
     )
-}
-
-/// The same without the program. `connector` is a file or, in cluster mode, a name.
-pub(crate) fn arguments(words: &[&str], worker: Option<&str>, connector: &str) -> String {
-    let mut words: Vec<String> = words.iter().copied().map(quoted).collect();
-    words.extend(worker.map(|file| option("-w", file)));
-    words.extend(connector.starts_with('-').then(|| "--".to_owned()));
-    words.push(quoted(connector));
-    words.join(" ")
-}
-
-pub(crate) fn option(name: &str, value: &str) -> String {
-    let separator = if value.starts_with('-') { '=' } else { ' ' };
-    format!("{name}{separator}{}", quoted(value))
-}
-
-/// This program, as it was started.
-pub(crate) fn program() -> String {
-    let program = std::env::args_os().next();
-    program.map_or("walpost".to_owned(), |name| quoted(&name.to_string_lossy()))
 }
 
 #[cfg(test)]

@@ -328,12 +328,16 @@ pub(crate) enum Offsets {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Give a renamed sink the offsets and inbox rows of its old name. Stop the sink first.
+    /// Take over from a renamed sink or a retired source. Stop it first.
+    ///
+    /// A sink gets the offsets and inbox rows of its old name. For a source, this deletes the offsets of
+    /// all other connectors that name its slot. Their undelivered events are lost, unless this source
+    /// publishes them.
     #[command(after_help = "Example:\n  walpost offsets adopt order-view.json --from orders")]
     Adopt {
         #[command(flatten)]
         file: OneFile,
-        /// The sink's old name.
+        /// The sink's old name, or the name of the retired source.
         #[arg(long, value_name = "NAME")]
         from: String,
     },

@@ -13,6 +13,26 @@ pub(crate) fn quoted(word: &str) -> String {
     }
 }
 
+/// `words`, followed by the arguments that select the worker and the connector.
+pub(crate) fn arguments(words: &[&str], worker: Option<&str>, connector: &str) -> String {
+    let mut words: Vec<String> = words.iter().copied().map(quoted).collect();
+    words.extend(worker.map(|file| option("-w", file)));
+    words.extend(connector.starts_with('-').then(|| "--".to_owned()));
+    words.push(quoted(connector));
+    words.join(" ")
+}
+
+pub(crate) fn option(name: &str, value: &str) -> String {
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
+    format!("{name}{separator}{}", quoted(value))
+}
+
+/// This program, as it was started.
+pub(crate) fn program() -> String {
+    let program = std::env::args_os().next();
+    program.map_or("walpost".to_owned(), |name| quoted(&name.to_string_lossy()))
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

@@ -266,8 +266,11 @@ impl Definition {
     }
 
     fn note_provenance(&self, connector: &mut Connector) {
+        let (worker_file, file) = self.arguments(connector);
         if let Connector::Source(source) = connector {
             let source = Arc::make_mut(source);
+            source.file_arguments =
+                crate::common::shell::arguments(&[], worker_file.as_deref(), &file);
             source.provenance.named_after_file = self.unnamed.contains(&source.origin);
             source.provenance.debezium_image = environment::is_debezium_image(&self.environment);
         }

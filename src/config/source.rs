@@ -107,6 +107,7 @@ pub(super) fn read(
         streaming: own.flag("slot.streaming"),
         waits_for_table: worker_settings.view("", &WORKER).flag("table.wait.enabled"),
         change_events,
+        file_arguments: "FILE".to_owned(),
         provenance: Provenance {
             default_value_converter: differences::is_unset(
                 "value.converter",

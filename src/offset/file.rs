@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::others::StoreContents;
 use super::value;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -77,8 +78,15 @@ impl FileStore {
     }
 
     pub(super) async fn read(&self) -> Result<Option<Map<String, Value>>, Failure> {
-        self.with_lock(|store| Ok(store.read_entries(Phase::Running)?.remove(&store.key)))
-            .await
+        Ok(self.read_all().await?.own)
+    }
+
+    pub(super) async fn read_all(&self) -> Result<StoreContents, Failure> {
+        let mut others = self
+            .with_lock(|store| store.read_entries(Phase::Running))
+            .await?;
+        let own = others.remove(&self.key);
+        Ok(StoreContents { own, others })
     }
 
     /// Stores the connector's offset; `None` deletes it.

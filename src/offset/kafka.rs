@@ -9,6 +9,8 @@ use std::sync::{Arc, OnceLock};
 use rdkafka::Message as _;
 use serde_json::{Map, Value};
 
+use super::others::StoreContents;
+use super::table_wait::TableWait;
 use super::value;
 use super::value::KeyMatch;
 use crate::common::error::Failure;
@@ -138,34 +140,51 @@ impl KafkaStore {
     /// Reads the newest offset from the primary topic, or from the fallback if the primary has
     /// none.
     pub(super) async fn read(&self) -> Result<Option<Map<String, Value>>, Failure> {
-        if let Some(found) = self.read_from(&self.primary).await? {
-            return Ok(Some(found));
-        }
-        let Some(fallback) = &self.fallback else {
-            return Ok(None);
+        Ok(self.read_all().await?.own)
+    }
+
+    /// The same, with the offsets of other connectors.
+    pub(super) async fn read_all(&self) -> Result<StoreContents, Failure> {
+        let primary = self.read_from(&self.primary).await?;
+        let has_offset = primary
+            .own
+            .as_ref()
+            .is_some_and(|own| !TableWait::is_all_of(own));
+        let Some(fallback) = self.fallback.as_ref().filter(|_| !has_offset) else {
+            return Ok(primary);
         };
         let admin = Inspector::open(&fallback.properties)?;
-        if StorageKind::exists(&admin, &fallback.topic).await? {
-            self.read_from(fallback).await
-        } else {
-            Ok(None)
+        if !StorageKind::exists(&admin, &fallback.topic).await? {
+            return Ok(primary);
         }
+        let StoreContents { own, mut others } = self.read_from(fallback).await?;
+        others.extend(primary.others);
+        Ok(StoreContents {
+            own: primary.own.or(own),
+            others,
+        })
     }
 
     fn client_id(&self) -> String {
         format!("walpost-offsets-{}", self.connector)
     }
 
-    /// Reads the connector's newest offset from one topic.
-    async fn read_from(
-        &self,
-        location: &TopicLocation,
-    ) -> Result<Option<Map<String, Value>>, Failure> {
-        let Some(bytes) = self.read_entries(location).await?.newest else {
-            return Ok(None);
+    /// Reads the newest offsets from one topic.
+    async fn read_from(&self, location: &TopicLocation) -> Result<StoreContents, Failure> {
+        let entries = self.read_entries(location).await?;
+        let others = entries
+            .others
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, serde_json::from_str(&value).ok()?)))
+            .collect();
+        let Some(bytes) = entries.newest else {
+            return Ok(StoreContents { own: None, others });
         };
         match serde_json::from_slice(&bytes) {
-            Ok(Value::Object(members)) => Ok(Some(members)),
+            Ok(Value::Object(members)) => Ok(StoreContents {
+                own: Some(members),
+                others,
+            }),
             _ => Err(Failure::gap(format!(
                 "the offset of {:?} in topic {:?} is not a JSON object; set it with \"walpost \
                  offsets set\" or delete it with \"walpost offsets reset\"",
@@ -243,7 +262,9 @@ impl KafkaStore {
         location: &TopicLocation,
         all_prefixes: bool,
     ) -> Result<(), Failure> {
-        let ConnectorEntries { newest, other_keys } = self.read_entries(location).await?;
+        let ConnectorEntries {
+            newest, other_keys, ..
+        } = self.read_entries(location).await?;
         let own = newest.map(|_| self.key.clone());
         let other_keys = other_keys.into_iter().filter(|_| all_prefixes);
         let keys: Vec<_> = other_keys.chain(own).collect();
@@ -273,6 +294,21 @@ struct ConnectorEntries {
     newest: Option<Vec<u8>>,
     /// Keys of the connector's other source partitions (other `topic.prefix`) that have a value.
     other_keys: BTreeSet<Vec<u8>>,
+    /// The newest value under each other key, if walpost may have written it.
+    others: BTreeMap<String, String>,
+}
+
+impl ConnectorEntries {
+    /// Keeps only walpost's values, because Connect's other connectors can have very many keys.
+    fn note_other(&mut self, message: &impl rdkafka::Message) {
+        let key = String::from_utf8_lossy(message.key().unwrap_or_default()).into_owned();
+        let value = String::from_utf8_lossy(message.payload().unwrap_or_default());
+        if value.contains("\"walpost_") {
+            self.others.insert(key, value.into_owned());
+        } else {
+            self.others.remove(&key);
+        }
+    }
 }
 
 /// Reads an offsets topic up to `end` and collects the connector's entries. Blocks.
@@ -294,13 +330,14 @@ fn scan_topic(
         &mut |message| match value::match_key(message.key(), connector, prefix) {
             KeyMatch::Ours => found.newest = message.payload().map(<[u8]>::to_vec),
             KeyMatch::OtherPrefix => {
+                found.note_other(message);
                 let key = message.key().unwrap_or_default();
                 match message.payload() {
                     Some(_) => found.other_keys.insert(key.to_vec()),
                     None => found.other_keys.remove(key),
                 };
             }
-            KeyMatch::Other => {}
+            KeyMatch::Other => found.note_other(message),
             KeyMatch::Malformed => warn!(
                 LogCode::StorageRecordInvalid,
                 topic,

@@ -9,6 +9,7 @@ mod gap;
 mod horizon;
 mod kafka;
 mod mode;
+mod others;
 mod ownership;
 mod snapshots;
 mod startup;
@@ -32,6 +33,7 @@ pub(crate) use horizon::{
 };
 use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
+pub(crate) use others::OtherOffset;
 pub(crate) use ownership::is_complete;
 pub use ownership::{Own, OwnTables, Ownership};
 pub(crate) use snapshots::{SnapshotLog, SnapshotMembers};
@@ -78,6 +80,8 @@ pub struct OffsetStore {
     loaded: Option<Map<String, Value>>,
     /// What is stored instead of the mark of an unfinished snapshot, once a recovery has begun.
     recovery_offset: OnceLock<Map<String, Value>>,
+    /// See [`OffsetStore::loaded_others`].
+    others: Vec<OtherOffset>,
     backend: Backend,
 }
 
@@ -130,6 +134,7 @@ impl OffsetStore {
             },
             loaded: None,
             recovery_offset: OnceLock::new(),
+            others: Vec::new(),
             backend,
         }
     }
@@ -289,7 +294,7 @@ impl OffsetStore {
 
     /// [`OffsetStore::load`], to show or delete the offset.
     pub(crate) async fn load_in_any_mode(&mut self) -> Result<Option<StoredOffset>, Failure> {
-        self.loaded = self.written().await?;
+        self.loaded = self.read_with_others().await?;
         self.loaded
             .as_ref()
             .filter(|members| !TableWait::is_all_of(members))

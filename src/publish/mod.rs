@@ -27,6 +27,7 @@ mod recovery;
 mod retry;
 mod slot_creation;
 mod slot_monitor;
+pub(crate) mod slot_owner;
 mod slot_reader;
 mod snapshot;
 mod startup;

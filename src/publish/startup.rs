@@ -10,6 +10,7 @@ use super::heartbeat::HeartbeatTask;
 use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
+use super::slot_owner::{self, OwnerWarning};
 use super::table_findings::verify_keys;
 use super::table_wait;
 use crate::common::control::SlotPermit;
@@ -166,6 +167,7 @@ pub(super) async fn prepare(
     let telemetry = &context.telemetry;
     let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
     slot_wait.stop_waiting();
+    observed.owner_warnings.iter().for_each(OwnerWarning::log);
     if connector.slot.failover && observed.failover == Some(false) {
         warn_slot_lacks_failover(&connector.slot.name);
     }
@@ -269,6 +271,7 @@ fn policy(context: &Context, learned: &Learned) -> Policy {
 
 /// What was found while making the startup decision.
 struct Observed {
+    owner_warnings: Vec<OwnerWarning>,
     gap: Option<LogCode>,
     server: ServerIdentity,
     /// The slot's `failover` flag, if the server reports one.
@@ -332,6 +335,8 @@ async fn load_and_decide(
         .horizon
         .reset(facts.horizon.clone(), facts.offset());
     store.track_horizon(context.observers.horizon.clone());
+    facts.other_offsets = store.loaded_others().to_vec();
+    let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
     if !held {
         facts.verify(connector)?;
         let wait = store.loaded_table_wait();
@@ -358,6 +363,7 @@ async fn load_and_decide(
     let was_in_snapshot = stored.is_some_and(|it| it.snapshot == SnapshotState::Unfinished);
     let gap = facts.gap(&policy).ok().and_then(|(gap, _)| gap);
     let observed = Observed {
+        owner_warnings,
         gap: gap.filter(|_| !was_in_snapshot).map(|gap| gap.code()),
         slot_confirmed: facts.slot.as_ref().and_then(|slot| slot.confirmed),
         failover: facts.slot.and_then(|slot| slot.failover),

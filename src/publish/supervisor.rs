@@ -16,6 +16,7 @@ use super::observers::Observers;
 use super::outage;
 use super::retry::{Next, Reason, Remedy, Situation, decide};
 use super::slot_monitor::{DropOutcome, SlotMonitor};
+use super::slot_owner;
 use crate::common::control::{Control, SlotPermits};
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::log::{LogCode, error, warn};
@@ -121,6 +122,13 @@ async fn supervise(
             outcome = run_attempts(context, learned) => return outcome.map(drop),
             reason = monitor.watch() => reason,
         };
+        if !learned.has_streamed
+            && let Err(failure) =
+                slot_owner::verify_before_drop(&context.worker, &context.connector).await
+        {
+            context.telemetry.error(failure.class());
+            return Err(give_up(context, failure));
+        }
         // Cancelling the attempt has closed its replication connection.
         match monitor.drop_slot(&context.configured, &reason).await {
             DropOutcome::Dropped(failure) => {

@@ -177,12 +177,24 @@ pub(crate) async fn preview_reset(config: &Config) -> Result<String, Failure> {
     sink::reset_offsets(single_sink(config, "--dry-run")?, true).await
 }
 
-/// Gives a renamed sink the offsets and inbox rows of its old name.
+/// Gives a renamed sink the offsets and inbox rows of its old name, or a source the slot of a retired one.
 ///
 /// # Errors
-/// The connector is not a sink, one of the two is running, or a server cannot be reached.
+/// One of the two is running, `from` has no offsets, or a server cannot be reached.
 pub(crate) async fn adopt_offsets(config: &Config, from: &str) -> Result<String, Failure> {
-    sink::adopt_offsets(single_sink(config, "offsets adopt")?, from).await
+    match config.single()? {
+        Connector::Source(source) => {
+            let retired = offsets::adopt_slot(&config.worker, source, from).await?;
+            Ok(format!(
+                "deleted the stored offset of {}; {} can now use slot {:?}\n",
+                retired.join(", "),
+                source.name,
+                source.slot.name
+            ))
+        }
+        Connector::Sink(sink) => sink::adopt_offsets(sink, from).await,
+        other => Err(no_offsets(other)),
+    }
 }
 
 fn single_sink<'c>(config: &'c Config, feature: &str) -> Result<&'c SinkConnector, Failure> {

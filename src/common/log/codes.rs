@@ -126,7 +126,7 @@ log_codes! {
     SlotAtRisk = "slot_at_risk", "alerts.md#walpostslotatrisk";
     /// The slot retains more WAL than a warning threshold.
     SlotRetainsWal = "slot_retains_wal", "wal-retention.md";
-    /// The slot of a deleted connector remains, and retains WAL.
+    /// The slot of a deleted or stopped connector remains, and retains WAL.
     SlotOrphaned = "slot_orphaned", "wal-retention.md";
     /// The slot is advanced to the stored offset, as `offset.mismatch.strategy` asks.
     SlotAdvanced = "slot_advanced", "troubleshooting.md#gaps-exit-code-3";

@@ -10,9 +10,9 @@ use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
-    Decision, DriftMark, Gap, Horizon, Mode, OffsetStore, Ownership, Policy, ServerFacts,
-    SlotFacts, SlotFate, SnapshotMembers, StoredOffset, decide_in_mode, decide_without_publication,
-    find_gap, verify_takeover,
+    Decision, DriftMark, Gap, Horizon, Mode, OffsetStore, OtherOffset, Ownership, Policy,
+    ServerFacts, SlotFacts, SlotFate, SnapshotMembers, StoredOffset, decide_in_mode,
+    decide_without_publication, find_gap, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{
@@ -22,6 +22,8 @@ use crate::source::{
 pub(crate) struct Facts {
     pub(crate) stored: Option<StoredOffset>,
     pub(crate) horizon: Horizon,
+    /// The offsets of the other connectors in the store. [`Facts::new`] leaves it empty.
+    pub(crate) other_offsets: Vec<OtherOffset>,
     pub(crate) slot: Option<SlotState>,
     pub(crate) server: ServerIdentity,
     /// Each earlier timeline and its end, if the server was promoted since the offset was stored.
@@ -56,6 +58,7 @@ impl Facts {
         Ok(Self {
             stored,
             horizon,
+            other_offsets: Vec::new(),
             slot,
             server,
             past_timelines,
@@ -101,12 +104,14 @@ impl Facts {
         crate::common::pause::at("command_has_read_offset").await;
         let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
         let wait = store.as_ref().and_then(OffsetStore::loaded_table_wait);
+        let other_offsets = store.as_ref().map(|it| it.loaded_others().to_vec());
         let snapshots = store.map(|it| it.loaded_snapshots()).unwrap_or_default();
         let server = Server::new(session).identify(&connector.database).await?;
         let slot = ReplicationSlot::of(session, connector).state().await?;
         let facts = Self::new(connector, offset, slot, server).await?;
         Ok(Self {
             has_waited: has_waited_for_tables(session, connector, &facts.server, wait).await?,
+            other_offsets: other_offsets.unwrap_or_default(),
             snapshots,
             drift,
             ..facts

@@ -16,6 +16,8 @@ pub(crate) struct SourceConnector {
     pub(crate) name: String,
     /// The file it came from, for messages.
     pub(crate) origin: String,
+    /// The quoted arguments that select it on a command line, for advice.
+    pub(crate) file_arguments: String,
     /// `topic.prefix`: second element of the offset key, part of schema names.
     pub(crate) topic_prefix: String,
     /// How to reach Postgres.

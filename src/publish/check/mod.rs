@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::incremental::listing_in;
 use super::producer_options;
+use super::slot_owner;
 use super::table_findings::TableFindings;
 use super::table_wait::table_problem;
 use crate::common::check_result::{Checks, Outcome, Subject};
@@ -67,6 +68,18 @@ pub(crate) async fn check_startup(
     };
     let mut earlier = LastListing::default();
     if let Some(Ok(facts)) = &facts {
+        match slot_owner::verify(&session, &connector, facts).await {
+            Ok(warnings) => {
+                for warning in warnings {
+                    checks.warn(Subject::Startup, warning.text());
+                }
+            }
+            // The remaining checks would advise changes to the owner's publication.
+            Err(failure) => {
+                checks.add(Subject::Startup, Outcome::Failed(failure));
+                return None;
+            }
+        }
         if let Some(outcome) = table_wait(&session, &connector, facts).await.transpose() {
             checks.add(Subject::Startup, outcome);
             return None;

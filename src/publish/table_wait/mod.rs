@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
 use super::context::{Context, Learned};
+use super::slot_owner;
 use super::startup::combine_failures;
 use super::table_findings::TableFindings;
 use crate::common::error::Failure;
@@ -107,6 +108,7 @@ pub(super) async fn wait_if_needed(
         return Ok(());
     }
     context.telemetry.awaits(Awaited::Offsets);
+    slot_owner::read_and_verify(&context.worker, connector, session).await?;
     // A registration that is still storing its wait holds this lock.
     let lock = acquire_setup_lock(session, connector).await?;
     let stored = match &learned.unstored_wait {

@@ -1,6 +1,6 @@
 //! Adds a connector's arguments to the commands that the verdict advises, so that they can be pasted. Pure.
 
-use crate::admin::shell;
+use crate::common::shell;
 
 /// The advised commands that lack nothing but the worker file and the connector.
 const COMMANDS: [&str; 8] = [

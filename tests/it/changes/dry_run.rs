@@ -165,7 +165,7 @@ fn shadow_ignores_earlier_records_and_duplicates_but_not_a_missing_or_dropped_on
     tail(&scene, "orders").at_least(5);
     walpost.stop();
     scene.sql("delete from orders where id = 1; insert into orders values (1, 'z')");
-    let _walpost = start(&scene, &plain);
+    let _walpost = start(&scene, &plain).allowing_codes(&["slot_orphaned"]);
     let report = same.report(0);
     assert_eq!(counts(&report)[..3], [4, 0, 0], "{report}");
     assert!(counts(&report)[3] >= 2, "{report}");

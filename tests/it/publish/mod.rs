@@ -8,6 +8,7 @@ mod loss;
 mod outage;
 pub(crate) mod restart;
 mod slot_guard;
+mod slot_owner;
 mod snapshot;
 mod standby;
 mod startup;

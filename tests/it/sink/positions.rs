@@ -339,7 +339,7 @@ fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
         &[&scene.connector()],
     )
     .expect(2)
-    .says(&["for sinks only"]);
+    .says(&["has no offset of another connector"]);
 }
 
 #[test]

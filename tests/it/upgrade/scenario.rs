@@ -227,7 +227,7 @@ pub(super) fn run_other_stores(scene: &mut Scene, release: &Path) {
     walpost.stop();
     fs::copy(file, release.join("offsets")).unwrap();
     if has_sinks(release) {
-        let mut walpost = cluster_worker(scene);
+        let mut walpost = cluster_worker(scene).allowing_codes(&["slot_orphaned"]);
         let connector = other_source(scene, "cluster").set("database.port", "${env:DB_PORT}");
         let created = request(&mut walpost, "POST", "/connectors", &connector.json());
         assert_eq!(created.status, 201, "{created:?}");

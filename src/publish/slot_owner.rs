@@ -1,0 +1,334 @@
+//! Keeps a connector without an offset off the slot of a stopped connector, whose events it would skip.
+//!
+//! The *owner* of a slot is the connector whose offset, in the same store, names the slot. A connector that has
+//! the owner's mode and all its tables may be the owner under a new name, so it only gets a warning.
+//! `source/holder` identifies the connector of an active slot.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::startup::identity;
+use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
+use crate::common::lsn::Lsn;
+use crate::common::shell::{option, program};
+use crate::comparison::recovery::Facts;
+use crate::config::Worker;
+use crate::config::internal::SourceConnector;
+use crate::offset::{Mode, OffsetIdentity, OtherOffset, Own, OwnTables};
+use crate::postgres::{Session, literal};
+use crate::source::{Catalog, Inventory, ReplicationSlot, SetupLock};
+
+/// How long the offset store may delay the drop of a slot that retains too much WAL.
+const DROP_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many tables a message names.
+const NAMED_TABLES_MAX: usize = 5;
+
+/// Another connector's offset suggests a mistake, but the connector may start.
+pub(crate) enum OwnerWarning {
+    SameSlot(String),
+    InactiveSlot(String),
+}
+
+impl OwnerWarning {
+    pub(super) fn text(&self) -> &str {
+        match self {
+            Self::SameSlot(text) | Self::InactiveSlot(text) => text,
+        }
+    }
+
+    pub(super) fn log(&self) {
+        match self {
+            Self::SameSlot(text) => warn!(LogCode::SlotShared, "{text}"),
+            Self::InactiveSlot(text) => warn!(LogCode::SlotOrphaned, "{text}"),
+        }
+    }
+}
+
+/// Fails if the connector has no offset, and would skip events of its slot's owner. Changes nothing.
+pub(crate) async fn verify(
+    session: &Session,
+    connector: &SourceConnector,
+    facts: &Facts,
+) -> Result<Vec<OwnerWarning>, Failure> {
+    let here = identity(connector, &facts.server);
+    let others = facts.other_offsets.iter();
+    let others = Vec::from_iter(others.filter(|other| other.has_database_of(&here)));
+    if facts.stored.is_some() || facts.is_slot_active() || others.is_empty() {
+        return Ok(Vec::new());
+    }
+    let tables = read_tables(session, connector).await?;
+    let mut warnings = Vec::new();
+    if let Some(slot) = &facts.slot
+        && slot.database.as_ref() == Some(&here.database)
+    {
+        for owner in owners(&facts.other_offsets, &here, slot.confirmed) {
+            warnings.push(judge(connector, owner, &Overlap::of(owner, &tables))?);
+        }
+    }
+    for other in others {
+        let shared = Overlap::of(other, &tables).shared;
+        if !other.has_slot_of(&here) && !shared.is_empty() && is_unused(session, other).await? {
+            warnings.push(inactive_slot_warning(other, &shared));
+        }
+    }
+    Ok(warnings)
+}
+
+/// [`verify`] for a caller that has not read the facts. It needs the offset store only for an inactive slot.
+pub(crate) async fn read_and_verify(
+    worker: &Worker,
+    connector: &SourceConnector,
+    session: &Session,
+) -> Result<(), Failure> {
+    let slot = ReplicationSlot::of(session, connector).state().await?;
+    if slot.is_some_and(|slot| slot.active_pid.is_none()) {
+        let facts = Box::pin(Facts::read(worker, connector, session)).await?;
+        verify(session, connector, &facts).await?;
+    }
+    Ok(())
+}
+
+/// Fails only if the slot is known to have another owner, because `slot.retained.wal.drop.bytes` must also
+/// protect the disk while Kafka is unavailable.
+pub(super) async fn verify_before_drop(
+    worker: &Worker,
+    connector: &SourceConnector,
+) -> Result<(), Failure> {
+    let lookup = Box::pin(async {
+        let session = Session::open(&connector.database, "slot monitor").await?;
+        read_and_verify(worker, connector, &session).await
+    });
+    match timeout(DROP_LOOKUP_TIMEOUT, lookup).await {
+        Ok(Err(failure)) if failure.code() == LogCode::SlotShared => Err(failure),
+        _ => Ok(()),
+    }
+}
+
+/// The offsets that name the slot. A rename leaves the old offset behind, which no longer counts once both the
+/// slot and another offset have passed it.
+fn owners<'o>(
+    others: &'o [OtherOffset],
+    here: &OffsetIdentity,
+    confirmed: Option<Lsn>,
+) -> Vec<&'o OtherOffset> {
+    let mut owners = Vec::from_iter(others.iter().filter(|other| other.has_slot_of(here)));
+    let newest = owners.iter().filter_map(|owner| owner.lsn).max();
+    owners.retain(|owner| owner.lsn.is_none() || owner.lsn >= newest.min(confirmed));
+    owners
+}
+
+/// A table of the database.
+struct ExistingTable {
+    oid: u32,
+    /// `schema.table`.
+    label: String,
+    /// The starting connector publishes it.
+    is_selected: bool,
+}
+
+async fn read_tables(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<Vec<ExistingTable>, Failure> {
+    let catalog = Catalog::new(session).all_tables().await?;
+    let (inventory, _) = Inventory::read(session, connector, &OwnTables::new()).await?;
+    let publishable = catalog.iter().filter(|table| !table.is_unpublishable);
+    let tables = publishable.map(|table| ExistingTable {
+        oid: table.oid,
+        label: format!("{}.{}", table.name.0, table.name.1),
+        is_selected: inventory.own.contains_key(&table.oid),
+    });
+    Ok(tables.collect())
+}
+
+/// Another connector's tables that still exist, by whether the starting connector publishes them.
+#[derive(Default)]
+struct Overlap<'t> {
+    shared: Vec<&'t str>,
+    left_out: Vec<&'t str>,
+}
+
+impl<'t> Overlap<'t> {
+    fn of(other: &OtherOffset, tables: &'t [ExistingTable]) -> Self {
+        let labels = BTreeSet::from_iter(other.tables.values().filter_map(|own| match own {
+            Own::Table(schema, table) => Some(format!("{schema}.{table}")),
+            Own::PartitionOf(_) => None,
+        }));
+        let mut overlap = Self::default();
+        for table in tables {
+            // A renamed table keeps its OID, and a recreated one its name.
+            if !other.tables.contains_key(&table.oid) && !labels.contains(&table.label) {
+                continue;
+            }
+            if table.is_selected {
+                overlap.shared.push(&table.label);
+            } else {
+                overlap.left_out.push(&table.label);
+            }
+        }
+        overlap
+    }
+}
+
+fn judge(
+    connector: &SourceConnector,
+    owner: &OtherOffset,
+    overlap: &Overlap<'_>,
+) -> Result<OwnerWarning, Failure> {
+    // In the mode `filtered`, a start would also remove the owner's tables from a shared publication.
+    const SEPARATE: &str = "give this connector its own slot.name and publication.name";
+    let slot = &connector.slot.name;
+    let ownership = describe_ownership(owner);
+    let mode = Mode::of(connector);
+    let difference = if owner.mode != mode {
+        format!("publishes {mode} instead of {}", owner.mode)
+    } else if !overlap.left_out.is_empty() {
+        format!("leaves out {}", list(&overlap.left_out))
+    } else {
+        return Ok(OwnerWarning::SameSlot(format!(
+            "{ownership}; this connector takes over the slot and its waiting events, which is expected \
+             after a rename; if both connectors are needed, {SEPARATE}"
+        )));
+    };
+    let mut takeover = format!(
+        "`{} offsets adopt {} {}`",
+        program(),
+        option("--from", &owner.connector),
+        connector.file_arguments
+    );
+    // Without a shared table the slot has nothing to keep, and would prevent the initial snapshot.
+    if overlap.shared.is_empty() {
+        takeover = format!("{takeover}, and then `{}`", drop_statement(slot));
+    }
+    Err(Failure::config(format!(
+        "{ownership}; this connector {difference}, so it would confirm the slot past the owner's events; \
+         {SEPARATE}; if the owner is retired, let it deliver its remaining events first, or they are \
+         lost; then run {takeover}"
+    ))
+    .coded(LogCode::SlotShared))
+}
+
+/// Whether the slot of `other` retains WAL that no process reads.
+async fn is_unused(session: &Session, other: &OtherOffset) -> Result<bool, Failure> {
+    let OffsetIdentity { slot, database, .. } = &other.identity;
+    // A slot is inactive during its snapshot. The lock is released once the slot is active, so it is read first.
+    if SetupLock::is_held(session, slot).await? {
+        return Ok(false);
+    }
+    let state = ReplicationSlot::new(session, slot).state().await?;
+    Ok(state.is_some_and(|state| {
+        state.active_pid.is_none() && !state.is_lost() && state.database.as_ref() == Some(database)
+    }))
+}
+
+fn inactive_slot_warning(other: &OtherOffset, shared: &[&str]) -> OwnerWarning {
+    OwnerWarning::InactiveSlot(format!(
+        "inactive {}, which also publishes {}; that slot retains WAL, and a snapshot of this connector \
+         repeats its events; if its owner is retired, let it deliver its remaining events first, or they \
+         are lost; then run `{}`",
+        describe_ownership(other),
+        list(shared),
+        drop_statement(&other.identity.slot)
+    ))
+}
+
+fn describe_ownership(owner: &OtherOffset) -> String {
+    format!(
+        "slot {:?} belongs to connector {:?} with topic.prefix {:?}",
+        owner.identity.slot, owner.connector, owner.topic_prefix
+    )
+}
+
+fn drop_statement(slot: &str) -> String {
+    format!("SELECT pg_drop_replication_slot({})", literal(slot))
+}
+
+fn list(tables: &[&str]) -> String {
+    let (named, rest) = tables.split_at(tables.len().min(NAMED_TABLES_MAX));
+    match rest.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn offset(connector: &str, lsn: u64) -> OtherOffset {
+        OtherOffset {
+            connector: connector.to_owned(),
+            topic_prefix: "p".to_owned(),
+            mode: Mode::Outbox,
+            identity: OffsetIdentity {
+                system_id: "700".to_owned(),
+                timeline: 1,
+                slot: "s".to_owned(),
+                database: "shop".to_owned(),
+            },
+            lsn: Lsn::new(lsn),
+            tables: OwnTables::new(),
+        }
+    }
+
+    fn owner_names(others: &[OtherOffset], confirmed: u64) -> Vec<&str> {
+        let found = owners(others, &offset("new", 1).identity, Lsn::new(confirmed));
+        found.into_iter().map(|it| it.connector.as_str()).collect()
+    }
+
+    #[test]
+    fn an_owner_has_the_same_cluster_database_and_slot() {
+        let mut others = ["cluster", "database", "slot", "timeline"].map(|name| offset(name, 10));
+        others[0].identity.system_id = "9".to_owned();
+        others[1].identity.database = "billing".to_owned();
+        others[2].identity.slot = "t".to_owned();
+        others[3].identity.timeline = 2;
+        assert_eq!(owner_names(&others, 10), ["timeline"]);
+    }
+
+    #[test]
+    fn an_offset_counts_until_the_slot_and_a_successor_have_passed_it() {
+        let mut others = [offset("old", 10), offset("renamed", 20)];
+        assert_eq!(owner_names(&others, 10), ["old", "renamed"]);
+        assert_eq!(owner_names(&others, 20), ["renamed"]);
+        assert_eq!(owner_names(&others, 30), ["renamed"]);
+        others[0].lsn = None;
+        assert_eq!(owner_names(&others, 20), ["old", "renamed"]);
+    }
+
+    #[test]
+    fn an_owner_keeps_renamed_and_recreated_tables_but_not_dropped_ones() {
+        let own = |table: &str| Own::Table("s".to_owned(), table.to_owned());
+        let mut owner = offset("owner", 10);
+        owner.tables = OwnTables::from([
+            (1, own("kept")),
+            (2, Own::PartitionOf(1)),
+            (3, own("before")),
+            (4, own("recreated")),
+            (5, own("dropped")),
+        ]);
+        let catalog = [
+            (1, "s.kept"),
+            (2, "s.partition"),
+            (3, "s.renamed"),
+            (6, "s.recreated"),
+            (7, "s.unrelated"),
+        ];
+        let tables = catalog.map(|(oid, label)| ExistingTable {
+            oid,
+            label: label.to_owned(),
+            is_selected: oid == 1,
+        });
+        let overlap = Overlap::of(&owner, &tables);
+        assert_eq!(overlap.shared, ["s.kept"]);
+        assert_eq!(
+            list(&overlap.left_out),
+            "s.partition, s.renamed, s.recreated"
+        );
+        assert_eq!(list(&["t"; 7]), "t, t, t, t, t and 2 more");
+    }
+}
