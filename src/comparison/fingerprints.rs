@@ -224,4 +224,26 @@ mod tests {
         assert_eq!(of(uuid, b"a"), of(uuid, b"b"));
         assert_ne!(of("7", b"a"), of("7", b"b"));
     }
+
+    #[test]
+    fn a_fingerprint_has_its_released_value() {
+        let by_uuid = Fingerprint::of("orders", "0b9e1c1e-6a53-4c1b-9d0a-3f6f1c2d4e5f", None, None);
+        assert_eq!(by_uuid.to_stored(), 0xe929_3dfb_f8aa_1d54);
+        let empty = Fingerprint::of("orders", "7", None, None);
+        assert_eq!(empty.to_stored(), 0x77c6_1fb1_2a99_4d7a);
+        // foldhash has separate code for several ranges of lengths.
+        for (length, expected) in [
+            (0, 0x1d28_49b6_012c_f9fe),
+            (3, 0x1ae0_0acf_ab9b_38e8),
+            (7, 0xe23a_174b_0a34_03d6),
+            (16, 0x2113_1039_5766_52ce),
+            (100, 0xc559_5607_c07a_bfd4),
+            (200, 0x48ec_bca7_c049_8e8a),
+            (1000, 0x207f_aff5_1b6c_1f14),
+        ] {
+            let value = Vec::from_iter((0..=u8::MAX).cycle().take(length));
+            let found = Fingerprint::of("orders", "7", Some(b"key"), Some(&value));
+            assert_eq!(found.to_stored(), expected, "{length} bytes");
+        }
+    }
 }

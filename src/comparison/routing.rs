@@ -97,6 +97,22 @@ mod tests {
     }
 
     #[test]
+    fn the_checksum_of_converters_has_its_released_value() {
+        let connector = SourceConnector::for_test(&[
+            (
+                "key.converter",
+                "org.apache.kafka.connect.storage.StringConverter",
+            ),
+            (
+                "value.converter",
+                "org.apache.kafka.connect.json.JsonConverter",
+            ),
+            ("value.converter.schemas.enable", "false"),
+        ]);
+        assert_eq!(converters_checksum(&connector), 0xee56_5b85);
+    }
+
+    #[test]
     fn a_change_is_dated_by_the_first_start_with_it() {
         let mut horizon = Horizon::default();
         store(routing(1, 1), &mut horizon, (10, 100));

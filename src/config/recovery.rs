@@ -64,3 +64,26 @@ fn routing_checksum(settings: &Settings) -> u32 {
     let bytes = routing.flat_map(|setting| setting.name.bytes().chain(setting.value.bytes()));
     fnv1a(&Vec::from_iter(bytes))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::settings::Setting;
+
+    #[test]
+    fn the_routing_checksum_has_its_released_value() {
+        let mut settings = Settings::new("test");
+        for name in [
+            "transforms",
+            "predicates",
+            "column.exclude.list",
+            "topic.prefix",
+            "skipped.operations",
+            "header.converter",
+            "slot.name",
+        ] {
+            settings.put(Setting::plain("test", name.to_owned(), "x".to_owned()));
+        }
+        assert_eq!(routing_checksum(&settings), 0x1055_93ec);
+    }
+}

@@ -201,3 +201,30 @@ proptest! {
         let _ = Letter::decode(&bytes);
     }
 }
+
+#[test]
+fn each_kind_of_letter_id_has_its_released_value() {
+    let row = |operation| Body::Row {
+        operation,
+        relation: relation(3),
+        new: Some(kept(&[Some(Some(b"x".to_vec())), Some(None), None])),
+        old: None,
+    };
+    let message = Body::Message {
+        transactional: true,
+        prefix: "p".to_owned(),
+        content: b"x".to_vec(),
+    };
+    for (body, id) in [
+        (
+            row(RowOperation::Insert),
+            "9c6e5f8d5c90ce5fbfb63cf599fa1e53",
+        ),
+        (row(RowOperation::Read), "36b91fe7108f3d68a69d590b5842ff6d"),
+        (message, "8c7d135e4786a087915fde983658b8d2"),
+    ] {
+        assert_eq!(letter(body).id().to_string(), id);
+    }
+    let of_sink = crate::deadletter::LetterId::of(&["orders", "0", "42", "7"]);
+    assert_eq!(of_sink.to_string(), "08a72575e4e75bb5e8f0e7fb6567da65");
+}

@@ -406,4 +406,9 @@ mod tests {
             prop_assert!(parse(&bytes).is_err());
         }
     }
+
+    #[test]
+    fn the_checksum_has_its_released_value() {
+        assert_eq!(checksum(b"foobar"), 0x8594_4171_f739_67e8);
+    }
 }

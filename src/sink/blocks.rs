@@ -295,3 +295,16 @@ pub(super) async fn is_paused(db: &Transactional, sink: &SinkConnector) -> Resul
     );
     Ok(!db.session().rows(READ, &sql).await?.is_empty())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_of_an_aggregate_has_its_released_value() {
+        assert_eq!(
+            Aggregate::of(b"key").to_string(),
+            "2c70e12b7a0646f92279f427c7b38e73"
+        );
+    }
+}

@@ -201,9 +201,7 @@ impl Decoder {
         let hashed = key
             .as_ref()
             .map_or(record.key(), |key| key.as_deref().map(str::as_bytes));
-        let key_hash = hashed
-            .map(Sha256::digest)
-            .map(|it| i32::from_be_bytes([it[0], it[1], it[2], it[3]]));
+        let key_hash = hashed.map(hash_key);
         let (id, legacy_id) = self.event_ids(record, suffix);
         let key = if self.uses_key { key? } else { None };
         let event_type = header(record, "eventType", &converters.header)?;
@@ -356,6 +354,12 @@ fn utf8(bytes: &[u8]) -> Result<&str, DecodeError> {
     std::str::from_utf8(bytes).map_err(|_| DecodeError("the record is not valid UTF-8".into()))
 }
 
+/// The value of the inbox's column `key_hash`.
+fn hash_key(key: &[u8]) -> i32 {
+    let digest = Sha256::digest(key);
+    i32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -434,5 +438,10 @@ mod tests {
             );
         }
         assert_eq!(text("null", converter(true)), Ok(None));
+    }
+
+    #[test]
+    fn the_hash_of_a_key_has_its_released_value() {
+        assert_eq!(hash_key(b"key"), 745_595_179);
     }
 }

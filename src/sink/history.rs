@@ -53,23 +53,10 @@ impl From<Fingerprint> for CompactFingerprint {
 impl Fingerprint {
     pub(super) fn of(record: &impl Message, sink: &SinkConnector) -> Self {
         let id = id_from_headers(record, &sink.converters.header).map(|id| id.into_text());
-        let mut digest = Sha256::new();
-        for part in [
-            id.as_deref().map(str::as_bytes),
-            record.key(),
-            record.payload(),
-        ] {
-            digest.update(
-                part.map_or(u64::MAX, |part| part.len() as u64)
-                    .to_be_bytes(),
-            );
-            digest.update(part.unwrap_or_default());
-        }
-        let digest = digest.finalize();
         Self {
             offset: record.offset(),
             time_ms: time_ms(record),
-            hash: u64::from_be_bytes(std::array::from_fn(|index| digest[index])),
+            hash: hash_content(id.as_deref(), record.key(), record.payload()),
             has_id: id.is_some(),
         }
     }
@@ -78,6 +65,19 @@ impl Fingerprint {
     pub(super) fn matches(&self, other: &Self) -> bool {
         (self.time_ms, self.hash) == (other.time_ms, other.hash)
     }
+}
+
+fn hash_content(id: Option<&str>, key: Option<&[u8]>, value: Option<&[u8]>) -> u64 {
+    let mut digest = Sha256::new();
+    for part in [id.map(str::as_bytes), key, value] {
+        digest.update(
+            part.map_or(u64::MAX, |part| part.len() as u64)
+                .to_be_bytes(),
+        );
+        digest.update(part.unwrap_or_default());
+    }
+    let digest = digest.finalize();
+    u64::from_be_bytes(std::array::from_fn(|index| digest[index]))
 }
 
 /// A record's timestamp; 0 if it has none.
@@ -181,5 +181,18 @@ impl fmt::Display for IdSuffix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.topic_id.map_or(Ok(()), |id| write!(f, "@{id}"))?;
         self.epoch.map_or(Ok(()), |epoch| write!(f, "#{epoch}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_of_a_record_has_its_released_value() {
+        assert_eq!(
+            hash_content(Some("7"), Some(b"key"), None),
+            0x2df8_c646_e794_c8f8
+        );
     }
 }

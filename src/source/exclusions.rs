@@ -90,4 +90,10 @@ mod tests {
         assert_eq!(name, "s.x");
         assert!(kept.lost_by(&filter, 1, "s.old", false).is_some());
     }
+
+    #[test]
+    fn the_hash_of_a_name_has_its_released_value() {
+        let exclusions = Exclusions::new(BTreeMap::new(), ["s.orders"].into_iter());
+        assert_eq!(exclusions.selected, BTreeSet::from([0x452e_519d]));
+    }
 }

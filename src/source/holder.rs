@@ -72,3 +72,17 @@ impl SlotHolder {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_key_has_its_released_value() {
+        let connector = SourceConnector::for_test(&[("topic.prefix", "shop")]);
+        assert_eq!(
+            lock_statement(&connector),
+            "SELECT pg_try_advisory_lock_shared(2003595363, 79458730)"
+        );
+    }
+}

@@ -116,3 +116,13 @@ impl SetupLock {
 fn key(slot: &str) -> String {
     format!("{CLASS}, hashtext({})", literal(slot))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_key_has_its_released_value() {
+        assert_eq!(key("s"), "hashtext('walpost'), hashtext('s')");
+    }
+}

@@ -47,7 +47,12 @@ type Results = BTreeMap<String, Option<Vec<(ReadPartition, i64)>>>;
 /// A copy of the record has the same one.
 pub(super) fn checksum(record: &BorrowedMessage<'_>, id_header: &str) -> u32 {
     let id = event_id(record, id_header);
-    FixedState::default().hash_one((record.timestamp().to_millis(), record.key(), &id)) as u32
+    checksum_of(record.timestamp().to_millis(), record.key(), id.as_deref())
+}
+
+/// The offset stores the result. If it changed, every log would look overwritten.
+fn checksum_of(time_ms: Option<i64>, key: Option<&[u8]>, id: Option<&str>) -> u32 {
+    FixedState::default().hash_one((time_ms, key, id)) as u32
 }
 
 impl LogReader {
@@ -202,5 +207,15 @@ mod tests {
         assert_eq!(emptied.1, Some(ReadPartition(10, None)));
         assert_eq!(read((0, 11), grown, true, &[(9, 2), (10, 1)]).1, None);
         assert_eq!(read((0, 8), grown, true, &[]).1, None);
+    }
+
+    #[test]
+    fn the_checksum_of_an_anchor_has_its_released_value() {
+        let id = "0b9e1c1e-6a53-4c1b-9d0a-3f6f1c2d4e5f";
+        assert_eq!(
+            checksum_of(Some(1_700_000_000_000), Some(b"key"), Some(id)),
+            0xb0cd_e2f2
+        );
+        assert_eq!(checksum_of(None, None, None), 0x11d5_fea4);
     }
 }

@@ -386,7 +386,10 @@ fn verify_no_new_member(listed: &[u32], current: &[u32]) -> Result<(), Failure> 
 
 /// `None` without a row filter.
 fn row_filters_checksum(tables: &[ComparedTable]) -> Option<u32> {
-    let filters = BTreeSet::from_iter(tables.iter().flat_map(ComparedTable::row_filters));
+    checksum_of_filters(tables.iter().flat_map(ComparedTable::row_filters).collect())
+}
+
+fn checksum_of_filters(filters: BTreeSet<&str>) -> Option<u32> {
     (!filters.is_empty()).then(|| fnv1a(Vec::from_iter(filters).join("\0").as_bytes()))
 }
 
@@ -454,5 +457,11 @@ mod tests {
         assert!(verify_no_new_member(&[1, 2], &[1, 2]).is_ok());
         assert!(verify_no_new_member(&[1, 2], &[2]).is_ok());
         assert!(verify_no_new_member(&[1, 2], &[2, 3]).is_err());
+    }
+
+    #[test]
+    fn the_checksum_of_row_filters_has_its_released_value() {
+        let filters = BTreeSet::from(["(b = 2)", "(a = 1)"]);
+        assert_eq!(checksum_of_filters(filters), Some(0x80c0_5043));
     }
 }

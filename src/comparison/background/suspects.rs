@@ -355,3 +355,13 @@ fn in_every_part(snapshot: &Snapshot, condition: impl Fn(&Part) -> Condition) ->
     };
     snapshot.parts.iter().map(selection).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_of_an_identity_has_its_released_value() {
+        assert_eq!(hash_identity("orders", "7", Some(9)), 0x5708_aaf7_8e31_96ae);
+    }
+}

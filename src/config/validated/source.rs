@@ -268,3 +268,15 @@ pub enum OffsetMismatch {
     /// The greater of the two wins.
     TrustGreaterLsn,
 }
+
+#[cfg(test)]
+impl SourceConnector {
+    /// An outbox connector named `orders`, with these properties.
+    pub(crate) fn for_test(properties: &[(&str, &str)]) -> Self {
+        let pair = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
+        let required = [("name", "orders"), ("table.include.list", "public.outbox")];
+        let pairs = required.iter().chain(properties).map(pair).collect();
+        let worker = crate::config::WorkerPairs(vec![pair(&("bootstrap.servers", "unused"))]);
+        crate::config::internal::source_from_pairs("test", pairs, &worker).unwrap()
+    }
+}

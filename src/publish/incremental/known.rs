@@ -239,3 +239,15 @@ pub(crate) fn exclusion(
         is_overridden.then_some("snapshot.select.statement.overrides")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_hash_of_a_listing_has_its_released_value() {
+        let connector = SourceConnector::for_test(&[("include.partitions", "true")]);
+        assert_eq!(hash_of_lists(&connector), 0x0db7_347a);
+        assert_eq!(hash(16_384, "public.orders"), 0x168b_a3cc);
+    }
+}

@@ -29,6 +29,11 @@ async fn plan(session: &Session, table: &str, condition: &str) -> Result<Vec<Str
     Ok(output.map(str::to_owned).collect())
 }
 
+fn tag(table: &str, plan: &[String]) -> String {
+    let hash = murmur2(format!("{table} {}", plan.join("\n")).as_bytes());
+    format!("{hash:08x}")
+}
+
 impl Filter {
     /// `table` is its name in SQL.
     pub(super) async fn new(session: &Session, table: &str, text: &str) -> Result<Self, Failure> {
@@ -38,9 +43,8 @@ impl Filter {
             ));
         }
         let plan = plan(session, table, text).await?;
-        let hash = murmur2(format!("{table} {}", plan.join("\n")).as_bytes());
         Ok(Self {
-            tag: format!("{hash:08x}"),
+            tag: tag(table, &plan),
             plan,
             sql: format!("({text})"),
         })
@@ -72,5 +76,16 @@ impl Filter {
             }
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tag_has_its_released_value() {
+        let plan = ["Result", "  Output: 1"].map(str::to_owned);
+        assert_eq!(tag("outbox", &plan), "e2e02f4e");
     }
 }
