@@ -65,9 +65,8 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
     checks.add(Subject::Kafka, probe(worker, source).await);
     if !checks.has_failed(Subject::Kafka)
         && let Ok(inspector) = Inspector::open(&source.delivery.producer)
-        && let Ok(Some(warning)) = inspector.check_brokers().await
     {
-        checks.warn(Subject::Kafka, warning);
+        checks.warn_if_found(Subject::Kafka, inspector.check_brokers().await);
     }
     let found = check_startup(worker, source, checks).await;
     let Some((session, source, facts)) = found.filter(|_| !checks.has_failed(Subject::Postgres))
@@ -84,8 +83,12 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
             Err(failure) => checks.add(Subject::Events, Outcome::NotChecked(failure.to_string())),
         }
     }
-    // The preflight has reported a catalog that cannot be read.
-    let tables = outbox_tables(&session, &source).await.unwrap_or_default();
+    let tables = outbox_tables(&session, &source).await;
+    let tables = tables.unwrap_or_else(|failure| {
+        let text = format!("the rows and columns of the outbox tables: {failure}");
+        checks.add(Subject::DatabaseObjects, Outcome::NotChecked(text));
+        Vec::new()
+    });
     if let Err(failure) = check_database(&session, &source, &tables, checks).await {
         checks.add(
             Subject::WalRetention,
@@ -113,7 +116,8 @@ fn backlog_outcome(backlog: &Backlog, source: &SourceConnector) -> Outcome {
         Some(text) if source.errors.letters_in_use().is_some() => {
             match &backlog.dead_letter_warning {
                 Some(warning) => Outcome::Warning(format!("{text}, but {warning}")),
-                None => Outcome::Passed(text),
+                None if backlog.is_complete => Outcome::Passed(text),
+                None => Outcome::NotChecked(format!("the events after the first {events}; {text}")),
             }
         }
         Some(text) => Outcome::Warning(text),
@@ -122,6 +126,9 @@ fn backlog_outcome(backlog: &Backlog, source: &SourceConnector) -> Outcome {
         }
         None if backlog.has_unknown_limit => {
             Outcome::NotChecked("the sizes of events whose topic does not exist yet".to_owned())
+        }
+        None if backlog.is_complete && backlog.has_unread_slot => {
+            Outcome::NotChecked("the events in the slot, which follow the snapshot".to_owned())
         }
         None if backlog.is_complete => {
             Outcome::Passed(format!("{events} to deliver, none is poison"))
@@ -139,7 +146,11 @@ async fn check_relay_records(source: &SourceConnector, checks: &mut Checks) -> S
     let comparison = sample.compare(KeyPartitioner::of(&source.delivery.producer));
     match &comparison.likeness {
         different @ Likeness::Different(_) => checks.warn(Subject::Records, different),
-        other => checks.add(Subject::Records, other.to_string()),
+        identical @ Likeness::Identical(_) => checks.add(Subject::Records, identical.to_string()),
+        unproven @ Likeness::NotProven(_) => {
+            let text = format!("a match with the old relay's records is {unproven}");
+            checks.add(Subject::Records, Outcome::NotChecked(text));
+        }
     }
     for warning in comparison.warnings() {
         checks.warn(Subject::Records, warning);
@@ -184,9 +195,9 @@ async fn check_sink(sink: &SinkConnector, checks: &mut Checks) {
     }
     if kafka_answers && !checks.has_failed(Subject::Topics) {
         match sink::check_records(sink).await {
-            Ok(warnings) => {
-                for warning in warnings {
-                    checks.warn(Subject::Records, warning);
+            Ok(outcomes) => {
+                for outcome in outcomes {
+                    checks.add(Subject::Records, outcome);
                 }
             }
             Err(failure) => checks.add(Subject::Records, Outcome::NotChecked(failure.to_string())),

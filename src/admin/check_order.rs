@@ -1,6 +1,6 @@
 //! Warns of an outbox table whose rows a recovery could sort by time only.
 
-use crate::common::check_result::{Checks, Outcome, Subject};
+use crate::common::check_result::{Checks, Subject};
 use crate::common::error::Failure;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
@@ -19,14 +19,7 @@ pub(crate) async fn check_recovery_order(
     // Records without a key have no order to keep.
     let keyed = tables.iter().filter(|table| table.columns.key.is_some());
     for table in keyed {
-        match warning(session, table).await {
-            Ok(None) => {}
-            Ok(Some(text)) => checks.warn(Subject::RecoveryOrder, text),
-            Err(failure) => {
-                let outcome = Outcome::NotChecked(failure.to_string());
-                checks.add(Subject::RecoveryOrder, outcome);
-            }
-        }
+        checks.warn_if_found(Subject::RecoveryOrder, warning(session, table).await);
     }
 }
 

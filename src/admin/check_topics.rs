@@ -11,7 +11,7 @@ use crate::config::{ChangeTransform, OffsetStorage, Place, Worker};
 use crate::kafka::sample::{Evidence, KeySample, Samples, sample_keys};
 use crate::kafka::{Inspector, KeyPartitioner, Leaders, RequestError, spawn_detached};
 use crate::postgres::Session;
-use crate::publish::check::broker::{settings, topic_creation_warning};
+use crate::publish::check::broker::{check_creation_allowed, settings, topic_creation_warning};
 use crate::records::{routed_topic, router_of};
 use crate::source::ComparedTable;
 
@@ -44,9 +44,7 @@ pub(super) async fn check_topics(
         );
         checks.add(Subject::Topics, Outcome::NotChecked(text));
     }
-    if let Some(outcome) = topics.rejected_truncates(connector).await {
-        checks.add(Subject::Topics, outcome);
-    }
+    checks.warn_if_found(Subject::Topics, topics.rejected_truncates(connector).await);
     let is_exactly_once = connector.delivery.exactly_once.is_some();
     checks.warn_of_single_replicas(&topics.unreplicated, is_exactly_once);
     for outcome in topics.partitioner_findings(connector, sampled).await {
@@ -156,7 +154,10 @@ impl Topics {
                 .await
                 .is_some_and(|it| it.auto_create_topics == Some(true));
         Some(if is_created {
-            Outcome::Passed(format!("{missing}, which will be created"))
+            match check_creation_allowed(connector, &self.missing).await {
+                Ok(()) => Outcome::Passed(format!("{missing}, which will be created")),
+                Err(failure) => Outcome::NotChecked(format!("{missing}; {failure}")),
+            }
         } else {
             Outcome::NotChecked(format!(
                 "{missing}; whether the broker creates topics needs DESCRIBE_CONFIGS on the cluster"
@@ -164,8 +165,11 @@ impl Topics {
         })
     }
 
-    /// `None` also if the topics' settings cannot be read.
-    async fn rejected_truncates(&self, connector: &SourceConnector) -> Option<Outcome> {
+    async fn rejected_truncates(
+        &self,
+        connector: &SourceConnector,
+    ) -> Result<Option<String>, Failure> {
+        const ATTEMPT: &str = "look for compacted topics, which reject truncates";
         let routing = &connector.routing;
         let producer = &connector.delivery.producer;
         let unwraps = routing
@@ -173,23 +177,30 @@ impl Topics {
             .iter()
             .any(|it| matches!(it.kind, TransformKind::Change(ChangeTransform::Unwrap(_))));
         if connector.change_events.is_none() || !routing.truncate_events || unwraps {
-            return None;
+            return Ok(None);
         }
         let topics: Vec<String> = self.leaders.keys().cloned().collect();
-        let admin = Inspector::open(producer).ok()?;
-        let settings = admin.settings_of_topics(&topics).await.ok()?;
+        let admin = Inspector::open(producer)?;
+        let settings = admin.settings_of_topics(&topics).await;
+        let settings = settings.map_err(|error| error.failure(ATTEMPT))?;
+        let has_unknown = settings.iter().any(|it| it.cleanup_policy.is_none());
         let compacted = topics
             .into_iter()
             .zip(settings)
             .filter_map(|(topic, it)| it.is_compacted()?.then_some(topic));
         let compacted: Vec<String> = compacted.collect();
-        (!compacted.is_empty()).then(|| {
-            Outcome::Warning(format!(
+        if compacted.is_empty() && has_unknown {
+            return Err(Failure::config(format!(
+                "{ATTEMPT}: grant DESCRIBE_CONFIGS on the topics"
+            )));
+        }
+        Ok((!compacted.is_empty()).then(|| {
+            format!(
                 "a truncate has no key, so it is poison in the compacted {}; set skipped.operations=t{}",
                 name_topics(&compacted),
                 self.caveat()
-            ))
-        })
+            )
+        }))
     }
 
     fn caveat(&self) -> &'static str {

@@ -162,6 +162,19 @@ impl Checks {
         self.add(subject, Outcome::Warning(text.to_string()));
     }
 
+    /// Records a check that can only warn. If the check itself fails, its subject is not checked.
+    pub(crate) fn warn_if_found(
+        &mut self,
+        subject: Subject,
+        found: Result<Option<impl fmt::Display>, Failure>,
+    ) {
+        match found {
+            Ok(None) => {}
+            Ok(Some(warning)) => self.warn(subject, warning),
+            Err(failure) => self.add(subject, Outcome::NotChecked(failure.to_string())),
+        }
+    }
+
     /// `topics` have one replica on a cluster with more brokers.
     pub(crate) fn warn_of_single_replicas(&mut self, topics: &[String], is_exactly_once: bool) {
         if !topics.is_empty() {
@@ -206,9 +219,8 @@ pub(crate) fn render(report: &[Checks]) -> (String, u8) {
     for Checks { connector, results } in report {
         for (subject, outcome) in results {
             let mark = match outcome {
-                Outcome::Passed(_) | Outcome::WouldCreateSlot { .. } | Outcome::NotChecked(_) => {
-                    "ok"
-                }
+                Outcome::Passed(_) | Outcome::WouldCreateSlot { .. } => "ok",
+                Outcome::NotChecked(_) => "SKIP",
                 Outcome::Warning(_) => "WARN",
                 Outcome::Failed(failure) => {
                     code.get_or_insert(failure.class().exit_code());
@@ -234,6 +246,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_failed_search_for_a_warning_is_reported_as_not_checked() {
+        let mut checks = Checks::new("shop");
+        for found in [
+            Ok(None),
+            Ok(Some("at risk")),
+            Err(Failure::config("denied")),
+        ] {
+            checks.warn_if_found(Subject::Failover, found);
+        }
+        let expected = "WARN shop: failover: at risk\nSKIP shop: failover: not checked: denied\n";
+        assert_eq!(render(&[checks]), (expected.to_owned(), 0));
+    }
+
+    #[test]
     fn the_type_of_a_result_decides_its_mark_and_the_first_failure_the_exit_code() {
         let mut checks = Checks::new("shop");
         checks.add(Subject::Source, "warning: is a host name".to_owned());
@@ -246,7 +272,7 @@ mod tests {
         assert!(!checks.has_failed(Subject::Topics));
         let mut report = vec![checks];
         let passed = "ok   shop: source: warning: is a host name\n\
-                      ok   shop: records: not checked: no ACL\n\
+                      SKIP shop: records: not checked: no ACL\n\
                       ok   shop: start-up: would create the slot and stream\n\
                       WARN shop: topics: none is created\n";
         assert_eq!(render(&report), (passed.to_owned(), 0));

@@ -240,7 +240,8 @@ impl OffsetStore {
 
     /// Checks and describes where offsets would be stored. Creates nothing.
     pub async fn survey(worker: &Worker, connector: &SourceConnector) -> Result<String, Failure> {
-        Self::check_location(worker, &connector.convert()).await
+        let outcome = Self::check_location(worker, &connector.convert()).await?;
+        Ok(outcome.to_string())
     }
 }
 

@@ -12,6 +12,7 @@ use tokio_util::sync::DropGuard;
 
 use super::audit::{Action, Audit};
 use super::letter::{Letter, LetterId};
+use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::{DeadLetters, KafkaProperties};
@@ -200,6 +201,12 @@ impl Log {
             .partition_count(&self.topics.topic, Duration::ZERO)
             .await?;
         Ok(found.is_some())
+    }
+
+    /// As [`Inspector::describe_existing`], for the dead-letter topic.
+    pub(crate) async fn describe_existing(&self) -> Result<Outcome, Failure> {
+        let admin = Inspector::open(&self.properties)?;
+        Ok(admin.describe_existing(&self.topics.topic).await)
     }
 
     fn client_id(&self) -> String {

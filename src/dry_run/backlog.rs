@@ -18,7 +18,7 @@ use crate::comparison::recovery::Facts;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::{Inspector, Leaders, missing_key_advice};
-use crate::offset::{Decision, Policy};
+use crate::offset::{Decision, Policy, SlotFate};
 use crate::producer::{BatchSize, RecordLimits};
 use crate::publish::listing_in;
 use crate::publish::producer_options;
@@ -38,6 +38,8 @@ pub(crate) struct Backlog {
     pub(crate) events: u64,
     /// No event is left unread.
     pub(crate) is_complete: bool,
+    /// A start would also stream what the slot has from before the snapshot.
+    pub(crate) has_unread_slot: bool,
     /// Some events have an Avro schema that only `run` would register.
     pub(crate) has_new_schema: bool,
     /// Some events need a missing topic whose size limit is unknown.
@@ -68,7 +70,15 @@ impl Backlog {
         facts: &Facts,
         wanted: BTreeSet<String>,
     ) -> Result<Self, Failure> {
-        let is_snapshot = match facts.decide(&Policy::for_source(connector)) {
+        let decision = facts.decide(&Policy::for_source(connector));
+        let has_unread_slot = matches!(
+            decision,
+            Decision::SnapshotAgain {
+                slot: SlotFate::Keep(_),
+                ..
+            }
+        );
+        let is_snapshot = match decision {
             Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } => true,
             Decision::Adopt { .. } | Decision::Resume { .. } => false,
             // A copy of the slot would spill every large transaction to the server's disk.
@@ -101,6 +111,7 @@ impl Backlog {
             wanted,
             found: Self {
                 is_snapshot,
+                has_unread_slot,
                 ..Self::default()
             },
         };

@@ -13,6 +13,7 @@ use super::others::StoreContents;
 use super::table_wait::TableWait;
 use super::value;
 use super::value::KeyMatch;
+use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
@@ -92,7 +93,7 @@ impl KafkaStore {
     pub(super) async fn check_location(
         worker: &Worker,
         connector: &SourceConnector,
-    ) -> Result<String, Failure> {
+    ) -> Result<Outcome, Failure> {
         let (primary, plan, _) = topic_locations(worker, connector)?;
         let topic = &primary.topic;
         let admin = Inspector::open(&primary.properties)?;
@@ -100,10 +101,10 @@ impl KafkaStore {
             OFFSETS_TOPIC
                 .create(&admin, &plan, Creation::ValidateOnly)
                 .await?;
-            return Ok(format!("would create topic {topic:?}"));
+            return Ok(Outcome::Passed(format!("would create topic {topic:?}")));
         }
         OFFSETS_TOPIC.check_compacted(&admin, topic).await?;
-        Ok(format!("topic {topic:?} exists"))
+        Ok(admin.describe_existing(topic).await)
     }
 
     fn new(

@@ -44,6 +44,7 @@ pub(crate) use takeover::verify_takeover;
 use value::OffsetMetadata;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
 
+use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -146,9 +147,9 @@ impl OffsetStore {
     pub(crate) async fn check_location(
         worker: &Worker,
         connector: &SourceConnector,
-    ) -> Result<String, Failure> {
+    ) -> Result<Outcome, Failure> {
         match offset_file(worker, connector) {
-            Some(path) => file::check_location(path),
+            Some(path) => file::check_location(path).map(Outcome::Passed),
             None => KafkaStore::check_location(worker, connector).await,
         }
     }

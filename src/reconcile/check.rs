@@ -40,8 +40,10 @@ pub(crate) async fn check(reconciliation: &Reconciliation, checks: &mut Checks) 
         ..ReconcileRequest::default()
     };
     if repairs.repair_log || repairs.repair_read {
-        let prepared = Repairs::prepare(reconciliation, &repairs).await;
-        let outcome = prepared.map(|_| "the statements are valid".to_owned());
+        let outcome = match Repairs::prepare(reconciliation, &repairs).await {
+            Ok(prepared) => prepared.check().await,
+            Err(failure) => Err(failure),
+        };
         checks.add(Subject::Repairs, outcome);
     }
 }

@@ -10,11 +10,12 @@ use super::ReconcileRequest;
 use super::finding::KeyFinding;
 use super::pipeline::mark;
 use super::verdict::{FindingClass, VersionedState};
+use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, error, warn};
+use crate::config::Statement;
 use crate::config::internal::{Database, Reconciliation};
-use crate::config::{Parameter, Statement};
-use crate::postgres::{Prepared, Session, WRITE};
+use crate::postgres::{Planning, Prepared, Session, WRITE};
 
 /// A repair need not wait for the disk: the last commit of many does for all of them.
 const AT_ONCE: &str = "SET synchronous_commit = off";
@@ -33,7 +34,7 @@ struct RepairStatement {
     property: &'static str,
     session: Session,
     statement: Prepared,
-    parameters: Vec<Parameter>,
+    configured: Statement,
 }
 
 impl Repairs {
@@ -58,6 +59,26 @@ impl Repairs {
             },
             refused: BTreeMap::new(),
             unchanged: BTreeMap::new(),
+        })
+    }
+
+    /// Plans the statements, for `walpost check`.
+    pub(super) async fn check(&self) -> Result<Outcome, Failure> {
+        let mut unplanned = Vec::new();
+        for repair in self.log.iter().chain(&self.read) {
+            let attempt = format!("plan {}", repair.property);
+            repair.session.run(&attempt, "BEGIN").await?;
+            let planning = repair.session.plan(&attempt, &repair.configured).await?;
+            repair.session.run(&attempt, "ROLLBACK").await?;
+            if matches!(planning, Planning::Unsupported) {
+                unplanned.push(repair.property);
+            }
+        }
+        Ok(if unplanned.is_empty() {
+            Outcome::Passed("the statements are valid".to_owned())
+        } else {
+            let properties = unplanned.join(" and ");
+            Outcome::NotChecked(format!("Postgres parses, but cannot plan {properties}"))
         })
     }
 
@@ -136,7 +157,7 @@ impl RepairStatement {
         Ok(Self {
             property,
             statement: prepared.for_events(),
-            parameters: statement.parameters.clone(),
+            configured: statement.clone(),
             session,
         })
     }
@@ -148,7 +169,7 @@ impl RepairStatement {
             let version = entry.and_then(|entry| entry.version)?;
             Some(Cow::Owned(version.to_string()))
         };
-        let parameters = self.parameters.iter();
+        let parameters = self.configured.parameters.iter();
         parameters
             .map(|parameter| match parameter.name {
                 "key" => Some(Cow::Borrowed(&*finding.key)),

@@ -10,7 +10,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::SinkConnector;
 use crate::config::{Statement, Topics, Versions};
-use crate::postgres::Transactional;
+use crate::postgres::{Planning, Transactional};
 
 /// Checks the server, `apply.statement`, the inbox and the settings.
 pub(crate) async fn check(db: &Transactional, sink: &SinkConnector, checks: &mut Checks) {
@@ -18,11 +18,7 @@ pub(crate) async fn check(db: &Transactional, sink: &SinkConnector, checks: &mut
     let statement = check_statement(db, &sink.statement).await;
     checks.add(Subject::ApplyStatement, statement);
     checks.add(Subject::Inbox, check_inbox(db, sink).await);
-    match durability_warning(db, sink).await {
-        Ok(None) => {}
-        Ok(Some(warning)) => checks.warn(Subject::ReadModel, warning),
-        Err(failure) => checks.add(Subject::ReadModel, Outcome::NotChecked(failure.to_string())),
-    }
+    checks.warn_if_found(Subject::ReadModel, durability_warning(db, sink).await);
     checks.add(Subject::TimeZone, check_time_zone(db).await);
     if let Some(warning) = read_only_warning(db).await.transpose() {
         checks.add(Subject::ReadOnly, warning.map(Outcome::Warning));
@@ -35,10 +31,13 @@ pub(crate) async fn check_topics(
     sink: &SinkConnector,
     checks: &mut Checks,
 ) -> Result<(), Failure> {
-    // A missing inbox has its own finding.
     let stored = StoredOffsets::read(db, sink).await;
     let has_inbox = stored.is_ok();
-    let stored = stored.unwrap_or_default();
+    let stored = stored.unwrap_or_else(|failure| {
+        // A missing inbox has its own finding.
+        checks.add(Subject::Offsets, Outcome::NotChecked(failure.to_string()));
+        StoredOffsets::default()
+    });
     let lookup = move |offset_client: &OffsetClient, sink: &SinkConnector| {
         let access = offset_client.access(sink, &stored)?;
         let missing = missing_topics(&sink.topics, &access.partitions);
@@ -107,25 +106,21 @@ async fn check_server(db: &Transactional) -> Result<String, Failure> {
     }
 }
 
-async fn check_statement(db: &Transactional, statement: &Statement) -> Result<String, Failure> {
+async fn check_statement(db: &Transactional, statement: &Statement) -> Result<Outcome, Failure> {
     const ATTEMPT: &str = "prepare apply.statement";
     db.validate(ATTEMPT, statement).await?;
-    // Privileges are checked with the plan. Other errors mean nothing without values.
-    let explain = Statement {
-        sql: format!("EXPLAIN {}", statement.sql),
-        ..statement.clone()
+    let planning = db.transact(db.session().plan(ATTEMPT, statement)).await?;
+    let pooling = if db.is_pooled() {
+        "; through this pooler or proxy, events are applied one by one"
+    } else {
+        ""
     };
-    let values = vec![None; statement.parameters.len()];
-    match db
-        .transact(db.unnamed(ATTEMPT, explain).rows(&values))
-        .await
-    {
-        Err(failure) if failure.is_about_access() => Err(failure),
-        _ if db.is_pooled() => {
-            Ok("valid; through this pooler or proxy, events are applied one by one".to_owned())
-        }
-        _ => Ok("valid".to_owned()),
-    }
+    Ok(match planning {
+        Planning::Succeeded => Outcome::Passed(format!("valid{pooling}")),
+        Planning::Unsupported => Outcome::NotChecked(format!(
+            "Postgres parses this kind of statement, but cannot plan it{pooling}"
+        )),
+    })
 }
 
 /// Checks that `sql/inbox.sql` is installed and that the user has privileges on its tables. The

@@ -13,6 +13,7 @@ use super::group::settings;
 use super::history::IdSuffix;
 use super::needs::{self, Need};
 use super::offset_client::OffsetClient;
+use crate::common::check_result::Outcome;
 use crate::common::check_result::name_topics;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -115,7 +116,7 @@ impl Mismatches {
 }
 
 /// The warnings for the latest records of the sink's topics.
-pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<String>, Failure> {
+pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<Outcome>, Failure> {
     let mut mismatches = Mismatches::new(sink);
     if mismatches.needs.is_empty() {
         return Ok(Vec::new());
@@ -129,6 +130,7 @@ pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<String>, F
         let mut decoder = Decoder::new(sink);
         let mut events = Vec::new();
         let mut bytes = 0;
+        let mut undecodable = 0_usize;
         for record in &records {
             decoder.fetch_schemas(sink, record).await?;
             // A record that cannot be decoded is poison, which the sink reports itself.
@@ -136,13 +138,21 @@ pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<String>, F
                 // Avro can expand many times over.
                 bytes += event.size();
                 events.push(event);
+            } else {
+                undecodable += 1;
             }
             if bytes > 4 * SAMPLED_BYTES {
                 break;
             }
         }
         mismatches.observe(&Vec::from_iter(&events));
-        Ok(mismatches.current())
+        let mut outcomes = Vec::from_iter(mismatches.current().into_iter().map(Outcome::Warning));
+        if undecodable > 0 {
+            outcomes.push(Outcome::NotChecked(format!(
+                "{undecodable} of the latest records, which the sink's converters cannot decode"
+            )));
+        }
+        Ok(outcomes)
     };
     let checked = tokio::time::timeout(SAMPLE_TIMEOUT, checking).await;
     checked.unwrap_or_else(|_| {

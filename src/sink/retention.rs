@@ -71,6 +71,8 @@ pub(super) async fn compacted_topics<'t>(
 /// How long inbox rows are kept.
 enum InboxRetention {
     AtLeast(Duration),
+    /// `apply.inbox.keep.ms`, which could not be compared with the retention of every topic.
+    Unchecked(Duration),
     Forever,
     /// Forever, for this reason, which the operator should fix.
     Unknown(String),
@@ -104,6 +106,7 @@ async fn inbox_retention(
         (Some((Retention::Unlimited | Retention::Compacted, topic)), Some(_)) => {
             invalid(topic, "unlimited")
         }
+        (Some((Retention::Unknown, _)), Some(keep)) => InboxRetention::Unchecked(keep),
         (_, Some(keep)) => InboxRetention::AtLeast(keep),
         (Some((Retention::Limited(limit), _)), None) => {
             InboxRetention::AtLeast(limit.saturating_add(RETENTION_MARGIN))
@@ -131,6 +134,11 @@ impl From<InboxRetention> for Outcome {
                 "inbox rows are kept for {}, and longer while the topics have older records",
                 counted(keep.as_secs() / 3600, "hour", "hours")
             )),
+            InboxRetention::Unchecked(_) => Self::NotChecked(
+                "whether apply.inbox.keep.ms covers the retention of the topics, which needs the \
+                 DescribeConfigs ACL"
+                    .to_owned(),
+            ),
             InboxRetention::Forever => Self::Passed("inbox rows are kept forever".to_owned()),
             InboxRetention::Unknown(warning) => Self::Warning(warning),
             InboxRetention::Invalid(failure) => Self::Failed(failure),
@@ -174,7 +182,7 @@ async fn clean(context: &Context) -> Result<Option<Failure>, Failure> {
     let topic_partitions =
         blocking(move || offset_client.with(&sink, |it| it.partitions(&sink))).await?;
     match inbox_retention(&context.sink, &topic_partitions).await? {
-        InboxRetention::AtLeast(keep) => {
+        InboxRetention::AtLeast(keep) | InboxRetention::Unchecked(keep) => {
             let (offset_client, sink) = shared();
             let age = blocking(move || {
                 offset_client.with(&sink, |it| {
@@ -251,6 +259,8 @@ mod tests {
 
     #[test]
     fn an_unreadable_topic_retention_is_a_warning_of_check() {
+        let unchecked = InboxRetention::Unchecked(INTERVAL);
+        assert!(matches!(Outcome::from(unchecked), Outcome::NotChecked(_)));
         let unknown = InboxRetention::Unknown("never cleaned up".to_owned());
         assert!(matches!(Outcome::from(unknown), Outcome::Warning(_)));
         assert!(matches!(

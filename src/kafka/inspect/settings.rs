@@ -8,6 +8,7 @@ use std::str::FromStr;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::{ANY_TOPIC, Inspector, RequestError};
+use crate::common::check_result::Outcome;
 use crate::common::foreign::{ConfigEntries, Resource, describe_configs};
 
 /// How a topic loses records. It can do both, or neither.
@@ -103,6 +104,17 @@ impl Inspector {
     pub(crate) async fn topic_settings(&self, topic: &str) -> Result<TopicSettings, RequestError> {
         let mut found = self.settings_of_topics(&[topic]).await?;
         Ok(found.pop().unwrap_or_default())
+    }
+
+    /// The result of `walpost check` for a topic that exists, and in whose settings no fault was found.
+    pub(crate) async fn describe_existing(&self, topic: &str) -> Outcome {
+        let exists = format!("topic {topic:?} exists");
+        match self.topic_settings(topic).await {
+            Ok(settings) if settings.cleanup_policy.is_some() => Outcome::Passed(exists),
+            _ => Outcome::NotChecked(format!(
+                "{exists}, but its settings cannot be read; grant DESCRIBE_CONFIGS on it"
+            )),
+        }
     }
 
     /// The settings of several topics, in their order, with one request.

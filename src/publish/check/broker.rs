@@ -1,5 +1,6 @@
 //! Compares a source's settings with the broker's.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -57,6 +58,31 @@ async fn rejected_group(connector: &SourceConnector, creation: &TopicCreation) -
         }
     }
     None
+}
+
+/// Asks the broker whether the producer may create `topics`. Automatic creation needs the same ACL.
+pub(crate) async fn check_creation_allowed(
+    connector: &SourceConnector,
+    topics: &[String],
+) -> Result<(), Failure> {
+    const ATTEMPT: &str = "validate topic creation, which needs the CREATE ACL";
+    let admin = Inspector::open(&connector.delivery.producer)?;
+    let settings = BTreeMap::new();
+    let validating = async {
+        for topic in topics {
+            let plan = TopicSpec {
+                topic,
+                partitions: 1,
+                replication_factor: -1,
+                settings: &settings,
+            };
+            let validated = admin.create(&plan, Creation::ValidateOnly).await;
+            validated.map_err(|error| error.failure(ATTEMPT))?;
+        }
+        Ok::<(), Failure>(())
+    };
+    let validated = timeout(TIMEOUT, validating).await;
+    validated.map_err(|_| Failure::retriable(format!("{ATTEMPT}: timed out")))?
 }
 
 /// Compares the transaction timeout of exactly-once delivery with the broker's limits.

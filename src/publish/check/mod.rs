@@ -86,7 +86,12 @@ pub(crate) async fn check_startup(
         }
         earlier = listing_in(facts.known_tables());
         let known = facts.stored_tables().all();
-        if let Ok((found, _)) = Inventory::read(&session, &connector, &known).await {
+        let inventory = Inventory::read(&session, &connector, &known).await;
+        if let Err(failure) = &inventory {
+            let text = format!("renamed and deselected tables: {failure}");
+            checks.add(Subject::Records, Outcome::NotChecked(text));
+        }
+        if let Ok((found, _)) = inventory {
             let deselected = Deselected::find(&connector, route_table, &found);
             for text in deselected.warnings {
                 checks.warn(Subject::Records, text);
@@ -154,17 +159,15 @@ async fn check_server(
             checks.warn(Subject::Service, risk);
         }
     }
-    if connector.slot.failover
-        && let Some(risk) = Server::new(session).failover_slot_risk(service).await
-    {
-        checks.warn(Subject::Failover, risk);
+    if connector.slot.failover {
+        let risk = Server::new(session).failover_slot_risk(service).await;
+        checks.warn_if_found(Subject::Failover, risk);
     }
     let slot = ReplicationSlot::of(session, connector).state().await;
     let failover = slot.ok().flatten().and_then(|slot| slot.failover);
-    if failover.unwrap_or(connector.slot.failover)
-        && let Ok(Some(wait)) = Server::new(session).inactive_standby_slots().await
-    {
-        checks.warn(Subject::Failover, wait);
+    if failover.unwrap_or(connector.slot.failover) {
+        let wait = Server::new(session).inactive_standby_slots().await;
+        checks.warn_if_found(Subject::Failover, wait);
     }
     let server = Server::new(session).identify(&connector.database).await;
     let is_untested = server
@@ -182,9 +185,9 @@ async fn check_server(
     let replication = Replication::open(&connector.database).await;
     let opened = replication.map(|_| "opened a replication connection".to_owned());
     checks.add(Subject::Replication, opened);
-    if let Ok(true) = Server::new(session).would_be_synchronous_standby().await {
-        checks.warn(Subject::SynchronousReplication, SYNCHRONOUS_STANDBY);
-    }
+    let is_synchronous = Server::new(session).would_be_synchronous_standby().await;
+    let warning = is_synchronous.map(|it| it.then_some(SYNCHRONOUS_STANDBY));
+    checks.warn_if_found(Subject::SynchronousReplication, warning);
     connector
 }
 
@@ -272,11 +275,11 @@ pub(crate) async fn check_dead_letters(
     if let Some(warning) = log.retention_warning(true).await {
         return Ok(Outcome::Warning(warning));
     }
-    Ok(Outcome::Passed(if log.exists().await? {
-        format!("topic {:?} exists", topics.topic)
+    Ok(if log.exists().await? {
+        log.describe_existing().await?
     } else {
-        format!("would create topic {:?}", topics.topic)
-    }))
+        Outcome::Passed(format!("would create topic {:?}", topics.topic))
+    })
 }
 
 /// What `run` would do now.

@@ -1,6 +1,7 @@
 //! Recognises a managed service or cluster manager, in order to give its own remedies.
 
 use super::Server;
+use crate::common::error::Failure;
 use crate::postgres::identifier;
 
 /// How Postgres is run.
@@ -122,23 +123,23 @@ impl Server<'_> {
     pub(crate) async fn failover_slot_risk(
         self,
         service: Option<&Service>,
-    ) -> Option<&'static str> {
+    ) -> Result<Option<&'static str>, Failure> {
         // NULL before Postgres 17, where the property has no effect.
         const SQL: &str = "SELECT current_setting('sync_replication_slots', true) = 'off' \
                            AND current_setting('synchronized_standby_slots', true) = ''";
         if service.is_some_and(|service| service.name != PATRONI) {
-            return None;
+            return Ok(None);
         }
         let row = self
             .session
             .row("read the slot synchronization settings", SQL)
-            .await;
-        (row.ok()?.get(0) == Some("t")).then_some(
+            .await?;
+        Ok((row.get(0) == Some("t")).then_some(
             "slot.failover=true keeps Patroni from copying a permanent slot to the replicas, and this \
              server has neither sync_replication_slots nor synchronized_standby_slots, so a failover may \
              lose the slot; set up native slot synchronization or, with Patroni, use a slot created \
              with slot.failover=false",
-        )
+        ))
     }
 
     /// The service that runs the server, if it can be recognised. It only ever selects advice.

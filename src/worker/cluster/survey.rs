@@ -101,7 +101,7 @@ async fn workers(worker: &Worker) -> Result<String, Failure> {
     let group = &worker.group_id;
     let workers = admin.group_members(&worker.group_id, "connect").await?;
     Ok(if workers.is_empty() {
-        format!("no Connect worker is in group {group:?}")
+        format!("no Connect worker is in group {group:?}, or the DESCRIBE ACL on it is missing")
     } else {
         format!(
             "Connect workers are in group {group:?} ({}): would wait until they release the slots",

@@ -110,6 +110,10 @@ fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
         wait_released(&mut outbox);
         outbox = outbox.set("errors.tolerance", "none");
         outbox.run(&["check"]).says(&["events: 0 to deliver"]);
+        outbox.scene.sql("delete from outbox");
+        let always = outbox.connector.clone().set("snapshot.mode", "always");
+        run_files(&["check"], &outbox.worker, &[&always])
+            .says(&["events: not checked: the events in the slot"]);
         let copies = "select count(*) from pg_replication_slots
                       where temporary and database = current_database()";
         wait::until("the copies of the slot are gone", wait::SOON, || {

@@ -272,7 +272,10 @@ fn a_broker_without_describe_configs_is_like_a_missing_acl() {
     });
     outbox.worker = outbox.worker.set("bootstrap.servers", &gateway.bootstrap());
     outbox.deliver(1..=1);
-    outbox.run(&["check"]).expect(0);
+    outbox
+        .run(&["check"])
+        .expect(0)
+        .says(&["offsets: not checked"]);
     outbox.scene.drop_slot();
     outbox.insert([2]);
     let recovered = outbox.run(&["recover"]).expect(0);

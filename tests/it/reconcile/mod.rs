@@ -182,6 +182,8 @@ fn the_example_runs() {
         "the statements are valid",
         "slot \"debezium\" does not exist",
     ]);
+    scene.sql("alter table order_view drop constraint order_view_pkey");
+    run_files(&["check"], &scene.worker(), &[&file]).says(&["plan reconcile.repair.read", "42P10"]);
     run_files(&["validate"], &scene.worker(), &[&file]).expect(0);
     for refusing in [&["offsets", "show"][..], &["dlq", "list"]] {
         run_files(refusing, &scene.worker(), &[&file]).expect(2);

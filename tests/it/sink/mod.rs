@@ -216,6 +216,25 @@ fn check_says_what_of_the_statement_does_not_fit_the_database() {
 }
 
 #[test]
+fn check_plans_the_statement_without_values() {
+    let mut scene = scene("plan");
+    scene.sql("create domain required as text not null");
+    scene.sql("create procedure store(text) language sql as 'select 1'");
+    let name = sink(&scene, EFFECT).name;
+    let check =
+        |statement: &str| run_files(&["check"], &scene.worker(), &[&sink(&scene, statement)]);
+    check("insert into effect (key) values (:key) on conflict (key) do nothing")
+        .expect(2)
+        .says(&[&format!("FAIL {name}: apply.statement"), "42P10"]);
+    check("insert into effect (key) values (cast(:key as required))")
+        .expect(0)
+        .says(&[&format!("ok   {name}: apply.statement: valid")]);
+    check("call store(:key)")
+        .expect(0)
+        .says(&[&format!("SKIP {name}: apply.statement: not checked")]);
+}
+
+#[test]
 fn check_says_which_rights_a_sink_lacks() {
     let mut scene = scene("rights");
     let role = format!("{}_sink", scene.name);

@@ -45,6 +45,11 @@ fn sinks_that_share_a_backend_keep_their_own_statements_and_settings() {
     run_files(&["check"], &scene.worker(), &[&wrong])
         .expect(2)
         .says(&["42P01"]);
+    let upsert = "insert into effect (key) values (:key) on conflict (key) do nothing";
+    let unplannable = through(&scene, pooler.port, upsert);
+    run_files(&["check"], &scene.worker(), &[&unplannable])
+        .expect(2)
+        .says(&["42P10"]);
     let denied = first.set("connection.password", "wrong");
     Walpost::start(&scene.worker(), &[&denied]).expect_exit(2, &["authentication failed"]);
 

@@ -119,6 +119,9 @@ fn quoted_or_missing_keys_are_reported() {
     );
     let keyless = sink(&scene, "insert into effect (event_id) values (:id)");
     assert_eq!(warnings(&scene, &keyless), "");
+    writer.raw(&[("version", &b"first"[..])], |record| record);
+    run_files(&["check"], &scene.worker(), &[&sink(&scene, UPSERT)])
+        .says(&["not checked: 1 of the latest records"]);
 }
 
 #[test]
