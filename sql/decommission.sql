@@ -5,8 +5,9 @@
 -- Run as:   superuser, or a role with REPLICATION that owns the publication, in the database that
 --           the slot belongs to.
 --
--- Stop every walpost that uses the slot first, the standbys too: a standby would take over. Events
--- that were not delivered by then will not be.
+-- Dropping the slot loses the events that it has not delivered. To lose none, stop the writers, let
+-- their transactions end, and wait until the slot's confirmed_flush_lsn has passed that point. Then
+-- stop every walpost that uses the slot, the standbys too: a standby would take over.
 --
 -- Name the slot and the publication of the connector's file in two settings:
 --
@@ -67,8 +68,10 @@ END
 $$;
 
 -- Delete the stored offset with walpost offsets reset. Then drop the role of database.user, if no other
--- connector uses it:
+-- connector uses it. Without the first statement, the second would also drop the role's tables, and a
+-- publication that another slot needs:
 --
+--   REASSIGN OWNED BY name_of_the_role TO CURRENT_USER;
 --   DROP OWNED BY name_of_the_role;
 --   DROP ROLE name_of_the_role;
 --

@@ -47,6 +47,8 @@ pub(crate) struct Recover {
     #[arg(long, value_name = "TIME", value_parser = moment)]
     since: Option<i64>,
     /// Proceed although rows may have been deleted, and publish rows that Kafka may once have had.
+    ///
+    /// Undelivered logical messages and events of deleted rows are lost, also if the slot still has them.
     #[arg(long)]
     force: bool,
     /// Output format.

@@ -319,7 +319,8 @@ pub(crate) enum Offsets {
     },
     /// Delete the connector's offsets. Stop the connector first.
     ///
-    /// A source resumes from its slot, if there is one. For a sink this also deletes its inbox rows, so
+    /// A source resumes from its slot, if there is one. Events that the slot lacks are then no longer
+    /// reported as a gap, and can be lost. For a sink this also deletes its inbox rows, so
     /// every event still in the topics is applied again.
     Reset {
         #[command(flatten)]

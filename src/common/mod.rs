@@ -12,6 +12,7 @@ pub(crate) mod hash;
 #[doc(hidden)] // public for its fuzz target
 pub mod keystore;
 pub(crate) mod log;
+pub(crate) mod losses;
 pub mod lsn;
 #[cfg(debug_assertions)]
 pub(crate) mod pause;

@@ -140,7 +140,7 @@ impl Backlog {
             None => "an event without a readable id".to_owned(),
         };
         let fix = if self.is_snapshot {
-            "correct or delete the row, or fix the cause"
+            "fix the cause, correct the row, or delete the row and lose its event"
         } else {
             "it is in the WAL, so changing its row does not help; fix the cause"
         };

@@ -17,6 +17,7 @@ use super::others::StoreContents;
 use super::value;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::losses::REPLACE_OFFSET;
 use crate::config::internal::SourceConnector;
 
 const FORMAT: &str = "walpost-offsets";
@@ -241,7 +242,7 @@ impl FormatError {
         match self {
             FormatError::Damaged(what) => Failure::gap(format!(
                 "offset file {path} is damaged ({what}); restore it from a backup, or move it \
-                 away and run \"walpost offsets set\""
+                 away and {REPLACE_OFFSET}"
             ))
             .coded(LogCode::OffsetInvalid),
             FormatError::NewerVersion(version) => Failure::config(format!(

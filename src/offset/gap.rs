@@ -2,6 +2,7 @@
 
 use super::Mode;
 use crate::common::log::LogCode;
+use crate::common::losses;
 use crate::common::lsn::{Lsn, ResumePoint};
 
 /// The last step after a gap in change events. A snapshot has only the rows that still exist.
@@ -56,12 +57,12 @@ impl Gap {
     /// What an operator can do.
     pub(crate) fn remedy(&self, mode: Mode) -> String {
         if mode == Mode::Outbox {
-            return self.outbox_remedy().to_owned();
+            return format!("{}; {}", self.outbox_remedy(), losses::OF_DELETED_ROWS);
         }
         let remedy = match self {
             Gap::SlotAhead(_) => {
                 "publish the current rows with snapshot.mode=when_needed, or accept the gap with \
-                 offset.mismatch.strategy=trust_slot"
+                 offset.mismatch.strategy=trust_slot, which loses its changes"
             }
             Gap::NoSlot | Gap::Invalidated(_) | Gap::NoPublication => {
                 "publish the current rows with snapshot.mode=when_needed"
@@ -81,21 +82,24 @@ impl Gap {
     fn outbox_remedy(&self) -> &'static str {
         match self {
             Gap::SlotAhead(_) => {
-                "publish the rows that Kafka lacks with \"walpost recover\" or \
+                "if the outbox keeps its rows, publish the rows that Kafka lacks with \"walpost recover\" or \
                  offset.gap.strategy=recover; otherwise accept the gap with \
-                 offset.mismatch.strategy=trust_slot or \"walpost offsets set\", or publish every row \
+                 offset.mismatch.strategy=trust_slot or \"walpost offsets set\" to the slot's LSN, which \
+                 loses the gap's events but keeps those in the slot, or publish every row \
                  again with snapshot.mode=when_needed"
             }
             Gap::NoSlot | Gap::Invalidated(_) | Gap::NoPublication => {
                 "publish the rows that Kafka lacks with \"walpost recover\" or \
                  offset.gap.strategy=recover; otherwise publish every row again with \
-                 snapshot.mode=when_needed, or accept the gap: drop the slot if it exists, then use \
+                 snapshot.mode=when_needed, or accept the loss of all undelivered events: \
+                 drop the slot if it exists, then use \
                  \"walpost offsets reset\" and snapshot.mode=no_data"
             }
             Gap::OffsetPastWalEnd | Gap::TimelineForked(_) => {
                 "connect to the server that has the newest data, or publish the rows that Kafka lacks \
                  with \"walpost recover\" or offset.gap.strategy=recover; otherwise publish every row \
-                 again with snapshot.mode=when_needed, or accept the gap with \"walpost offsets set\""
+                 again with snapshot.mode=when_needed, or accept the gap with \"walpost offsets set\", \
+                 which loses the undelivered events before its LSN"
             }
             Gap::Foreign { .. } => {
                 "correct the configuration or, after an upgrade or a move, publish the rows that Kafka \
@@ -156,6 +160,19 @@ impl Gap {
                  promoted, {}",
                 differing(*end)
             ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remedy_ends_with_what_it_cannot_restore() {
+        for gap in [Gap::NoSlot, Gap::OffsetPastWalEnd] {
+            assert!(gap.remedy(Mode::Outbox).ends_with(losses::OF_DELETED_ROWS));
+            assert!(gap.remedy(Mode::ChangeEvents).ends_with(MUST_VERIFY));
         }
     }
 }

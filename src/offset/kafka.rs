@@ -16,6 +16,7 @@ use super::value::KeyMatch;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::losses::REPLACE_OFFSET;
 use crate::common::lsn::ResumePoint;
 use crate::config::internal::SourceConnector;
 use crate::config::{KafkaProperties, OffsetStorage, StorageTopic, Worker};
@@ -187,8 +188,7 @@ impl KafkaStore {
                 others,
             }),
             _ => Err(Failure::gap(format!(
-                "the offset of {:?} in topic {:?} is not a JSON object; set it with \"walpost \
-                 offsets set\" or delete it with \"walpost offsets reset\"",
+                "the offset of {:?} in topic {:?} is not a JSON object; {REPLACE_OFFSET}",
                 self.connector, location.topic
             ))
             .coded(LogCode::OffsetInvalid)),

@@ -47,6 +47,7 @@ pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::losses::REPLACE_OFFSET;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::config::{OffsetStorage, Worker};
@@ -302,8 +303,7 @@ impl OffsetStore {
             .map(|members| {
                 StoredOffset::decode(members).map_err(|problem| {
                     Failure::gap(format!(
-                        "the stored offset of {:?} in {} is invalid: {problem}; set it with \
-                         \"walpost offsets set\" or delete it with \"walpost offsets reset\"",
+                        "the stored offset of {:?} in {} is invalid: {problem}; {REPLACE_OFFSET}",
                         self.connector,
                         self.describe()
                     ))

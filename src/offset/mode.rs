@@ -82,7 +82,7 @@ impl fmt::Display for ModeMismatch {
             f,
             "it was stored for {stored}, but the connector is configured for {configured}; to keep its \
              records, set change.events={}; to switch once the consumers expect {configured}, run \
-             \"walpost offsets reset\"",
+             \"walpost offsets reset\"; undelivered changes are then published in the new mode",
             *stored == Mode::ChangeEvents
         )
     }

@@ -7,6 +7,7 @@ use super::gap::{Gap, MUST_VERIFY};
 use super::{Mode, Partial, SnapshotState, StoredOffset};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::losses;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::config::{OffsetMismatch, SnapshotMode};
@@ -394,10 +395,10 @@ impl StartupState<'_> {
         }
         if self.policy.snapshot == SnapshotMode::InitialOnly {
             return Err(Failure::config(format!(
-                "snapshot.mode=initial_only needs to create slot {0:?}, which exists; drop it \
-                 (select pg_drop_replication_slot('{0}')), or choose another slot.name or \
-                 snapshot.mode",
-                self.policy.slot
+                "snapshot.mode=initial_only needs to create slot {0:?}, which exists; choose another \
+                 slot.name or snapshot.mode, or drop it (select pg_drop_replication_slot('{0}')); {1}",
+                self.policy.slot,
+                losses::OF_DROPPED_SLOT
             ))
             .coded(LogCode::SlotUnsuitable));
         }

@@ -9,6 +9,7 @@ use tokio_postgres::error::{DbError, ErrorPosition};
 use super::rejection;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
+use crate::common::losses;
 use crate::config::internal::Database;
 
 /// What was being done when the server refused. The same SQLSTATE means different things.
@@ -322,12 +323,7 @@ static RULES: &[Rule] = &[
         "the database is read-only; if the server is a standby, name its primary in database.hostname; \
          otherwise turn off default_transaction_read_only for the role or the database",
     ),
-    rule_of(
-        "53400",
-        Class::Config,
-        "all replication slots are in use; raise \
-         max_replication_slots or drop an unused slot",
-    ),
+    rule_of("53400", Class::Config, losses::FREE_A_SLOT),
     rule_of(
         "53300",
         Class::Retriable,

@@ -19,6 +19,7 @@ use super::table_wait::{self, deleted_rows};
 use super::{Recovered, catch_up, drift, publication, slot_creation, snapshot};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::losses;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::{
     begin_with_snapshot, begin_with_stream, last_routing_change, note_routing,
@@ -392,7 +393,8 @@ impl<'c> Attempt<'c> {
             lsn = %created.consistent_point.lsn(),
             temporary,
             "created the slot; it retains WAL until it is read, drop it with \
-             `SELECT pg_drop_replication_slot(...)` when it is no longer needed"
+             `SELECT pg_drop_replication_slot(...)` when it is no longer needed; {}",
+            losses::OF_DROPPED_SLOT
         );
         Ok(Some(created))
     }
@@ -549,8 +551,9 @@ fn log_stream_start(slot: &Slot, at: Lsn, state: Option<SlotState>) {
         slot = slot.name,
         lsn = %at,
         retained_bytes = state.and_then(|state| state.retained_bytes),
-        "streaming; the slot retains WAL until it is read, so once walpost is retired run: \
-         SELECT pg_drop_replication_slot('{}')",
+        "streaming; the slot retains WAL until it is read, so drop it once walpost has caught up and is \
+         retired ({}): SELECT pg_drop_replication_slot('{}')",
+        losses::OF_DROPPED_SLOT,
         slot.name
     );
     if slot.drop_on_stop {

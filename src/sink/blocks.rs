@@ -245,7 +245,8 @@ pub(super) async fn read(db: &Transactional, sink: &SinkConnector) -> Result<Vec
         let key = row.get(0).unwrap_or_default();
         Block::parse(key, row.get(1).unwrap_or_default()).ok_or_else(|| {
             Failure::config(format!(
-                "{READ}: the row with event_id {key:?} is invalid; delete it"
+                "{READ}: the row with event_id {key:?} is invalid; delete it, after which later events \
+                 of its key can overtake a pending dead-letter record"
             ))
         })
     });

@@ -16,6 +16,7 @@ use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::losses;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::Pattern;
 use crate::config::internal::{Database, SourceConnector};
@@ -504,9 +505,10 @@ pub(super) fn reject_row_security(tables: &[Table], user: &str) -> Result<(), Fa
     Err(Failure::config(format!(
         "row-level security may hide rows of {} from role {user}; run ALTER ROLE {user} BYPASSRLS, \
          or, if no restrictive policy applies, CREATE POLICY walpost ON {} FOR SELECT TO {user} \
-         USING (true); streaming is not affected, so snapshot.mode=no_data needs neither",
+         USING (true); streaming is not affected, so snapshot.mode=no_data needs neither, but {}",
         labels.join(", "),
-        first.qualified()
+        first.qualified(),
+        losses::OF_NO_SNAPSHOT
     ))
     .coded(LogCode::RowSecurityHidesRows))
 }

@@ -181,7 +181,8 @@ impl Counter {
         if seen.is_full() {
             return Err(Failure::config(format!(
                 "dead-letter topic {topic:?} has more than {MAX_ENTRIES} records; replay or discard \
-                 them, and delete old records from it and its audit topic with kafka-delete-records"
+                 them, and delete old records from it and its audit topic with kafka-delete-records; \
+                 deleting a pending record loses its event"
             )));
         }
         let scanned = scanned?;

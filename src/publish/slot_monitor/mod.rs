@@ -17,6 +17,7 @@ use tracing::debug;
 
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
+use crate::common::losses;
 use crate::config::internal::SourceConnector;
 use crate::observability::{SAMPLE_INTERVAL, ServerHealth, Telemetry, Trouble};
 use crate::outbound::credentials::CredentialSource;
@@ -381,7 +382,8 @@ fn slot_dropped_failure(name: &str, reason: &str, last: &ServerSample) -> Failur
         "dropped slot {name:?} at the limit slot.retained.wal.drop.bytes, so that the server does not run \
          out of disk: {reason}; {missing}; publish the rows that Kafka lacks with \"walpost recover\" or \
          offset.gap.strategy=recover; otherwise publish every row again with snapshot.mode=when_needed, or continue without these rows with \"walpost offsets reset\" and \
-         snapshot.mode=no_data"
+         snapshot.mode=no_data; {}",
+        losses::OF_DELETED_ROWS
     ))
     .coded(LogCode::SlotDropped)
 }

@@ -23,6 +23,7 @@ use super::snapshot::is_read_with_parent;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::losses::{OF_DROPPED_SLOT, OF_NO_SNAPSHOT};
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{ServerIdentity, Session, number};
@@ -380,7 +381,7 @@ impl<'a> Check<'a> {
         }
         if slot.is_none() && self.connector.snapshot.mode != SnapshotMode::NoData {
             for text in self.unreadable(&tables) {
-                let text = format!("{text} (or set snapshot.mode=no_data)");
+                let text = format!("{OF_NO_SNAPSHOT}; {text} (or set snapshot.mode=no_data)");
                 self.problem(LogCode::PostgresPrivilegeMissing, text);
             }
         }
@@ -449,8 +450,10 @@ impl<'a> Check<'a> {
             } else if slot.two_phase {
                 let text = format!(
                     "slot \"{name}\" was created with two_phase, so it sends the rows of a prepared \
-                     transaction before they are committed; give slot.name another value, or drop \
-                     the slot and create it without two_phase"
+                     transaction before they are committed; a new slot would lose its undelivered events, \
+                     so set slot.name to a copy, which has no two_phase, and drop the original unless \
+                     another client reads it; to copy it, run: \
+                     SELECT pg_copy_logical_replication_slot('{name}', '{name:.58}_copy')"
                 );
                 self.problem(LogCode::SlotUnsuitable, text);
             }
@@ -465,7 +468,7 @@ impl<'a> Check<'a> {
         if used >= most {
             let text = format!(
                 "slot \"{name}\" does not exist and cannot be created: all {most} replication \
-                 slots are in use; raise max_replication_slots or drop an unused slot"
+                 slots are in use; raise max_replication_slots or drop an unused slot; {OF_DROPPED_SLOT}"
             );
             self.problem(LogCode::SlotLimitReached, text);
         } else {

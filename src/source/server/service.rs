@@ -137,8 +137,9 @@ impl Server<'_> {
         Ok((row.get(0) == Some("t")).then_some(
             "slot.failover=true keeps Patroni from copying a permanent slot to the replicas, and this \
              server has neither sync_replication_slots nor synchronized_standby_slots, so a failover may \
-             lose the slot; set up native slot synchronization or, with Patroni, use a slot created \
-             with slot.failover=false",
+             lose the slot; set up native slot synchronization or, with Patroni, set \
+             slot.failover=false; keep an existing slot and its events: stop the connector, and run \
+             ALTER_REPLICATION_SLOT with (FAILOVER false) on a replication connection",
         ))
     }
 

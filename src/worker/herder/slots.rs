@@ -6,6 +6,7 @@ use super::Herder;
 use super::letters::resolved;
 use super::offsets::apart_from;
 use crate::common::log::{LogCode, warn};
+use crate::common::losses::OF_DROPPED_SLOT;
 use crate::config::internal::{Connector, Database, Definition};
 use crate::config::{Host, Problem, Properties};
 use crate::postgres::Session;
@@ -65,7 +66,7 @@ pub(super) fn warn_if_slot_remains(deleted: Definition) {
             connector = source.name,
             slot,
             "the connector is deleted, but its replication slot {remains} and retains WAL until the \
-             disk is full; unless a connector will resume from it, run: \
+             disk is full; {OF_DROPPED_SLOT}; unless a connector will resume from it, run: \
              SELECT pg_drop_replication_slot('{slot}')"
         );
         Ok(())

@@ -83,7 +83,10 @@ fn a_slot_for_two_phase_commits_is_refused() {
     scene.sql(&format!(
         "select pg_create_logical_replication_slot('{name}', 'pgoutput', false, true)"
     ));
-    scene.spawn().expect_exit(2, &["two_phase"]);
+    let copy = format!("SELECT pg_copy_logical_replication_slot('{name}', '{name}_copy')");
+    scene
+        .spawn()
+        .expect_exit(2, &["two_phase", &copy.to_lowercase()]);
     scene.drop_slot();
 }
 

@@ -239,7 +239,9 @@ fn may_lack_rows(table: &str, reason: &str) -> String {
 fn refuse_unless_forced(request: &GapRequest, reason: &str) -> Result<(), Failure> {
     if !request.force {
         return Err(Failure::gap(format!(
-            "{reason}; {FORCE} publishes the rows that exist, and accepts the loss of the others"
+            "{reason}; a recovery skips the events that the slot still has, so first let the connector \
+             deliver any such events (docs/postgres-reference.md#events-that-only-the-slot-has); \
+             {FORCE} publishes the rows that exist, and accepts the loss of the others"
         ))
         .coded(LogCode::RecoveryRejected));
     }
