@@ -347,16 +347,16 @@ impl Check<'_> {
         } else {
             let missing = MissingTable {
                 label: table.label(),
-                problem: format!("{lacks}; run: {statement}"),
+                problem: format!("{lacks}; run: {advice}"),
             };
             return self.change(statement, safeguard, Some(missing));
         };
         self.undeliverable(table, text, existing.in_use);
     }
 
-    /// Precedes a statement that publishes `table` with the privileges that its recovery and verification need.
+    /// Precedes a statement that publishes `table` with the privileges that snapshots and comparisons need.
     fn with_grants(&self, table: &Table, statement: &str) -> String {
-        if table.may_select || !self.connector.recovery.reads_topics() {
+        if table.may_select {
             return statement.to_owned();
         }
         let grants = table.grant_statements(&self.connector.database.user);

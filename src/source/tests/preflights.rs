@@ -162,6 +162,11 @@ async fn a_publication_that_cannot_be_kept_in_step_is_a_finding() {
     for part in ["ADD TABLE", "DROP TABLE", "run as their owner"] {
         assert!(text.contains(part), "{part} is missing from: {text}");
     }
+    sql.execute("REVOKE SELECT ON outbox FROM cdc")
+        .await
+        .unwrap();
+    let text = problems(&limited, &connector).await;
+    assert!(text.contains("TO \"cdc\"; ALTER PUBLICATION"), "{text}");
     sql.execute("DROP PUBLICATION p; CREATE PUBLICATION p FOR ALL TABLES")
         .await
         .unwrap();
