@@ -18,6 +18,24 @@ const STORED_CHARS: usize = 300;
 
 const LOST_LOG: &str = "has lost records, or was replaced";
 
+const PUBLISHED_LATE: &str = "entered the publication late";
+
+/// What still holds of a cause that has ended. A problem's text describes the present and has a remedy, and
+/// it is all that an offset has of its cause.
+fn in_retrospect(text: &str) -> String {
+    if text.ends_with(LOST_LOG) || text.ends_with(PUBLISHED_LATE) {
+        return text.to_owned();
+    }
+    let between = |before: &str, after: &str| Some(text.split_once(before)?.1.split_once(after)?.0);
+    let tables = between("does not contain ", ", whose events")
+        .or_else(|| between("can send the rows of ", ", whose events"))
+        .or_else(|| between("events of ", " are missing until"));
+    match tables {
+        Some(tables) => format!("events of {tables} were not published for a time"),
+        None => "an outbox table or the publication had a problem, which was logged as table_not_published".to_owned(),
+    }
+}
+
 fn lost_log(topic: &str) -> String {
     format!("topic {topic:?} {LOST_LOG}")
 }
@@ -173,7 +191,7 @@ impl LossCauses {
             causes.any(|cause| cause.tables.contains(oid) && cause.xmax.is_none())
         };
         if tables.is_empty() || !tables.iter().all(is_open) {
-            let text = format!("{label} entered the publication late");
+            let text = format!("{label} {PUBLISHED_LATE}");
             state.add(&text, (tables, tables.is_empty()), false);
         }
         self.publish_and_request(&state);
@@ -277,7 +295,10 @@ impl LossCauses {
 
     fn publish(&self, state: &State) {
         let shown = |cause: &Cause| LossCause {
-            text: cause.text.clone(),
+            text: match cause.ended {
+                Some(_) => in_retrospect(&cause.text),
+                None => cause.text.clone(),
+            },
             noticed: cause.noticed,
             is_current: cause.ended.is_none(),
             is_clearable: cause.is_clearable(),
@@ -300,5 +321,28 @@ impl LossCauses {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_that_has_ended_has_neither_its_problem_nor_its_remedy() {
+        for problem in [
+            "publication \"p\" does not contain a.b, whose events are therefore missing; run: ALTER",
+            "no publication can send the rows of a.b, whose events are therefore missing: it is",
+            "events of a.b are missing until it is in the publication: run: ALTER",
+        ] {
+            assert_eq!(
+                in_retrospect(problem),
+                "events of a.b were not published for a time"
+            );
+        }
+        assert!(in_retrospect("publication \"p\" is gone; run: CREATE").contains("had a problem"));
+        for past in [lost_log("t"), format!("a.b {PUBLISHED_LATE}")] {
+            assert_eq!(in_retrospect(&past), past);
+        }
     }
 }

@@ -76,11 +76,9 @@ fn a_cause_that_has_lost_nothing_is_cleared_also_if_it_ends_during_a_restart() {
     outbox.insert([2]);
     let mut walpost = outbox.start();
     let cause = connector(&mut walpost)["loss_causes"][0].take();
-    assert!(
-        cause["cause"]
-            .as_str()
-            .unwrap()
-            .contains("does not contain")
+    assert_eq!(
+        cause["cause"],
+        "events of public.outbox2 were not published for a time"
     );
     assert_eq!(
         (&cause["is_current"], &cause["clearable"]),
