@@ -17,7 +17,7 @@ use crate::dry_run::backlog::Backlog;
 use crate::dry_run::relay::{Likeness, RelayRows, RelaySample};
 use crate::kafka::sample::Samples;
 use crate::kafka::{Inspector, KeyPartitioner};
-use crate::postgres::Transactional;
+use crate::postgres::{Transactional, is_missing_publication};
 use crate::publish::check::{check_dead_letters, check_startup, probe};
 use crate::sink;
 
@@ -79,6 +79,10 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
             Ok(backlog) => {
                 checks.add(Subject::Events, backlog_outcome(&backlog, &source));
                 topics = backlog.topics;
+            }
+            Err(failure) if is_missing_publication(&failure) => {
+                let failure = Failure::config(failure.to_string()).coded(failure.code());
+                checks.add(Subject::Events, Outcome::Failed(failure));
             }
             Err(failure) => checks.add(Subject::Events, Outcome::NotChecked(failure.to_string())),
         }

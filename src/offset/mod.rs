@@ -11,6 +11,7 @@ mod kafka;
 mod mode;
 mod others;
 mod ownership;
+mod publication_names;
 mod snapshots;
 mod startup;
 mod table_wait;
@@ -36,6 +37,7 @@ pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
 pub(crate) use others::OtherOffset;
 pub(crate) use ownership::is_complete;
 pub use ownership::{Own, OwnTables, Ownership};
+pub(crate) use publication_names::PublicationNames;
 pub(crate) use snapshots::{SnapshotLog, SnapshotMembers};
 pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
 pub(crate) use startup::{decide_in_mode, decide_without_publication, find_gap};
@@ -177,6 +179,17 @@ impl OffsetStore {
         let members = stored.and(self.loaded.as_ref());
         self.metadata.snapshots = SnapshotLog::recalled(members, stored.filter(same).is_some());
         self.metadata.drift = Drift::recalled(members);
+        self.metadata.publications = PublicationNames::recalled(members);
+    }
+
+    /// Stores the name of the publication with each later offset. Call this after [`OffsetStore::recall`].
+    pub(crate) fn set_publication(&mut self, name: &str) {
+        self.metadata.publications.switch_to(name);
+    }
+
+    /// The publications in the offset that [`OffsetStore::load`] has read.
+    pub(crate) fn loaded_publications(&self) -> PublicationNames {
+        PublicationNames::recalled(self.loaded.as_ref())
     }
 
     /// Whether topics may differ from their tables, from [`OffsetStore::recall`] on.

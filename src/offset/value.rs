@@ -11,6 +11,7 @@ use super::horizon::{Horizon, HorizonTracker};
 use super::mode::Mode;
 use super::ownership;
 use super::ownership::{OwnTables, Ownership, Roots};
+use super::publication_names::PublicationNames;
 use super::snapshots::SnapshotLog;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 
@@ -83,6 +84,7 @@ pub(super) struct OffsetMetadata {
     pub(super) horizon: HorizonTracker,
     pub(super) snapshots: SnapshotLog,
     pub(super) drift: Drift,
+    pub(super) publications: PublicationNames,
 }
 
 /// The connector's record key. It must match Connect's byte for byte, because the bytes decide the
@@ -227,6 +229,7 @@ pub(super) fn add_metadata(
         members.insert(slot.to_owned(), json!(identity.slot));
         members.insert(database.to_owned(), json!(identity.database));
     }
+    metadata.publications.add_to_offset(members);
     if let Some(tables) = metadata
         .ownership
         .encode_for_offset(at.map(ResumePoint::lsn))

@@ -235,8 +235,10 @@ static RULES: &[Rule] = &[
         "42704",
         Class::Retriable,
         "the publication or the slot does not exist at the slot's LSN. Changes written before the \
-         publication was created cannot be decoded, even if it exists now: stop the connector and \
-         run \"walpost recover\" for an outbox, or drop the slot and take a new snapshot",
+         publication was created cannot be decoded, even if it exists now: if publication.name has \
+         changed, set it back, which loses nothing. Otherwise stop the connector and run \
+         \"walpost recover\" for an outbox, or drop the slot and take a new snapshot; both lose the \
+         events of rows that have been deleted",
     ),
     during(
         Doing::Streaming,

@@ -48,7 +48,8 @@ pub(super) async fn track_renames(
                 before = %format_args!("{}.{}", table.before.0, table.before.1),
                 now = %format_args!("{}.{}", table.now.0, table.now.1),
                 "a table was renamed; its rows are still published: put the new name into \
-                 table.include.list, or remove the table from the publication if it is no longer wanted"
+                 table.include.list, or, once nothing writes to it, remove the table from the publication, which \
+                 loses any later events"
             );
         }
     }

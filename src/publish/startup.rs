@@ -28,8 +28,8 @@ use crate::offset::{
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{
-    Catalog, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock, SlotState,
-    has_waited_for_tables,
+    Catalog, Foreign, Preflight, ProbedSlot, Replication, ReplicationSlot, Server, SetupLock,
+    SlotState, has_waited_for_tables,
 };
 
 /// The connections and state that startup hands to the attempt.
@@ -231,6 +231,11 @@ async fn preflight_and_open_store(
         if preflight.as_ref().is_ok_and(|it| it.slot.is_none()) {
             preflight = verify_keys(session, connector).await.and(preflight);
         }
+        if let Err(failures) = &mut preflight
+            && let Some(failure) = Box::pin(switch_to_missing_publication(context, session)).await
+        {
+            failures.insert(0, failure);
+        }
         context.telemetry.awaits(Awaited::Offsets);
         preflight.map_err(combine_failures)
     };
@@ -260,6 +265,24 @@ async fn preflight_and_open_store(
     }
     context.telemetry.awaits(Awaited::Postgres);
     Ok((preflight, store))
+}
+
+/// The preflight check only advises creating a missing publication, although the slot may need the previous
+/// one. Its failures stand if this cannot be found out.
+async fn switch_to_missing_publication(context: &Context, session: &Session) -> Option<Failure> {
+    let connector = &context.connector;
+    let publication = Catalog::new(session).publication(&connector.publication.name);
+    let exists = publication.await.ok()?.is_some();
+    let slot = ReplicationSlot::of(session, connector).state().await.ok()?;
+    if exists || slot.is_none() {
+        return None;
+    }
+    let mut facts = Facts::read(&context.worker, connector, session)
+        .await
+        .ok()?;
+    let verified = facts.verify_publication_switch(connector, session, ProbedSlot::TemporaryCopy);
+    let failure = verified.await.err()?;
+    (failure.code() == LogCode::PublicationMismatch).then_some(failure)
 }
 
 fn policy(context: &Context, learned: &Learned) -> Policy {
@@ -330,6 +353,13 @@ async fn load_and_decide(
         server,
     )
     .await?;
+    store.set_publication(&connector.publication.name);
+    if !held && context.recover_once.is_none() {
+        facts.publications = store.loaded_publications();
+        facts
+            .verify_publication_switch(connector, session, ProbedSlot::Own)
+            .await?;
+    }
     context
         .observers
         .horizon

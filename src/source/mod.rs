@@ -34,6 +34,7 @@ mod preflight;
 mod projection;
 mod publication;
 mod publication_probe;
+mod publication_switch;
 mod relation;
 mod replica_identity;
 mod replication;
@@ -79,7 +80,8 @@ pub(crate) use preflight::{
 };
 pub use publication::PublicationReport;
 pub(crate) use publication::prepare_publication;
-pub(crate) use publication_probe::slot_lacks_publication;
+pub(crate) use publication_probe::{ProbedSlot, slot_lacks_publication};
+pub(crate) use publication_switch::PublicationSwitch;
 pub(crate) use replica_identity::{
     full_identity_conflict, instead_of_full_identity, set_identities, toast_remedy,
     with_planned_identities,

@@ -19,6 +19,12 @@ use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{Autocreate, InvalidOp};
 use crate::postgres::{Session, identifier, qualified};
 
+pub(super) const WAIT_FOR_SLOT: &str = "let the connector run with the old publication until every \
+    transaction that was open at the new one's creation has ended and the slot has passed that point";
+
+pub(super) const SWITCH_GUIDE: &str = "\"walpost check\" with the new name fails until then \
+    (docs/postgres-reference.md#replace-a-publication)";
+
 /// What was done to the publication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublicationReport {
@@ -49,7 +55,7 @@ pub(crate) async fn prepare_publication(
         .publication(&connector.publication.name)
         .await?
     {
-        Some(state) => verify_mode(connector, &state).map(|()| None)?,
+        Some(state) => verify_mode(connector, &state, switch_steps).map(|()| None)?,
         None => {
             let losses = earlier.losses(session, connector, routing).await?;
             create_publication(session, connector, &losses).await?
@@ -98,17 +104,57 @@ fn member((schema, table): &TableName, has_children: bool) -> String {
     format!("{only}{}", qualified(schema, table))
 }
 
-/// Rejects a publication that the connector's mode cannot maintain.
-pub(super) fn verify_mode(connector: &SourceConnector, state: &Publication) -> Result<(), Failure> {
+/// Rejects a publication that the connector's mode cannot maintain. `replacement` says how to get another one.
+pub(super) fn verify_mode(
+    connector: &SourceConnector,
+    state: &Publication,
+    replacement: impl FnOnce() -> String,
+) -> Result<(), Failure> {
     if state.all_tables && connector.publication.autocreate == Autocreate::Filtered {
         return Err(Failure::config(format!(
             "publication \"{}\" is FOR ALL TABLES, so publication.autocreate.mode = filtered \
-             cannot narrow it; drop it or use the mode disabled",
-            connector.publication.name
+             cannot narrow it; keep it, and set publication.autocreate.mode=disabled; to replace it, {}",
+            connector.publication.name,
+            replacement()
         ))
         .coded(LogCode::PublicationMismatch));
     }
     Ok(())
+}
+
+/// How the connector of an existing slot gets another publication without losing an event.
+pub(super) fn switch_steps() -> String {
+    format!(
+        "create a second publication, {WAIT_FOR_SLOT}, and then switch publication.name; {SWITCH_GUIDE}"
+    )
+}
+
+/// The same, with the statement for a publication that sends the rows of `tables` as `state` does.
+pub(super) fn narrowing_steps(
+    connector: &SourceConnector,
+    state: &Publication,
+    tables: &[Table],
+    losses: &[Loss],
+) -> String {
+    // Several connectors may share the publication, but not a slot.
+    let name = format!("{:.54}_filtered", connector.slot.name);
+    let mut second = connector.clone();
+    second.publication.name.clone_from(&name);
+    second.publication.via_partition_root = state.via_root;
+    let tables = members(&second, None, tables.to_vec());
+    let Ok(mut statement) = create_statement(&second, &tables, losses) else {
+        return switch_steps();
+    };
+    if state.generated_columns {
+        statement = format!(
+            "{statement}; ALTER PUBLICATION {} SET (publish_generated_columns = stored)",
+            identifier(&name)
+        );
+    }
+    format!(
+        "create a second publication, {WAIT_FOR_SLOT}, and then switch to publication.name={name} and the \
+         mode filtered; {SWITCH_GUIDE}; to create it, run: {statement}"
+    )
 }
 
 /// Whether the configuration asks for more than the default warning about updates, or counts updates

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use tokio::time::sleep_until;
 
+use super::temporary::copy_slot;
 use super::{Foreign, Replication, Source, StartOptions};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
@@ -12,12 +13,22 @@ use crate::config::internal::SourceConnector;
 use crate::offset::Ownership;
 use crate::postgres::{Session, is_missing_publication, literal};
 
-/// Whether a commit in `range` has a change from a time without the publication. Reads the idle slot
+/// The slot that a probe decodes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ProbedSlot {
+    /// The connector's slot, which must be idle.
+    Own,
+    /// A temporary copy, which does not disturb a running connector.
+    TemporaryCopy,
+}
+
+/// Whether a commit in `range` has a change from a time without the publication. Reads the slot
 /// without confirming anything, unless the publication is older than all that the slot retains.
 pub(crate) async fn slot_lacks_publication(
     session: &Session,
     connector: &SourceConnector,
     range: Range<Lsn>,
+    probed: ProbedSlot,
 ) -> Result<bool, Failure> {
     let slot = &connector.slot.name;
     let publication = &connector.publication.name;
@@ -34,8 +45,12 @@ pub(crate) async fn slot_lacks_publication(
     {
         return Ok(false);
     }
+    let (replication, slot) = match probed {
+        ProbedSlot::Own => (Replication::connect_for(connector).await?, slot.clone()),
+        ProbedSlot::TemporaryCopy => copy_slot(session, connector).await?,
+    };
     let options = StartOptions {
-        slot: slot.clone(),
+        slot,
         publication: publication.clone(),
         at: range.start,
         messages: connector.wants_messages(),
@@ -46,7 +61,6 @@ pub(crate) async fn slot_lacks_publication(
         status_interval: connector.status_interval,
         skip: None,
     };
-    let replication = Replication::connect_for(connector).await?;
     let mut source = replication.start(options).await?;
     let lacks = match discard_until(&mut source, range.end).await {
         Err(failure) if is_missing_publication(&failure) => true,

@@ -128,15 +128,7 @@ impl TemporaryStream {
         listing: &LastListing,
     ) -> Result<Self, Failure> {
         require_stream(session, connector, routing, listing).await?;
-        let name = format!("walpost_copy_{}", uuid::Uuid::new_v4().simple());
-        let mut replication = Replication::open(&connector.at(session.host()).database).await?;
-        let attempt = format!("make a temporary copy of slot {:?}", connector.slot.name);
-        let sql = format!(
-            "SELECT 1 FROM pg_copy_logical_replication_slot({}, '{name}', true)",
-            literal(&connector.slot.name)
-        );
-        let connection = &mut replication.connection;
-        connection.query(&attempt, Doing::Anything, &sql).await?;
+        let (replication, name) = copy_slot(session, connector).await?;
         let options = StartOptions {
             skip: partial.filter(|partial| partial.xid.is_some()),
             ..start_options(connector, &name, at, tables)
@@ -191,6 +183,23 @@ impl TemporaryStream {
         }
         Ok(())
     }
+}
+
+/// Returns a connection, and the name of a copy of the connector's slot that ends with it.
+pub(super) async fn copy_slot(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<(Replication, String), Failure> {
+    let name = format!("walpost_copy_{}", uuid::Uuid::new_v4().simple());
+    let mut replication = Replication::open(&connector.at(session.host()).database).await?;
+    let attempt = format!("make a temporary copy of slot {:?}", connector.slot.name);
+    let sql = format!(
+        "SELECT 1 FROM pg_copy_logical_replication_slot({}, '{name}', true)",
+        literal(&connector.slot.name)
+    );
+    let connection = &mut replication.connection;
+    connection.query(&attempt, Doing::Anything, &sql).await?;
+    Ok((replication, name))
 }
 
 fn start_options(

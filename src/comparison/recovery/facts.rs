@@ -11,12 +11,13 @@ use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
     Decision, DriftMark, Gap, Horizon, Mode, OffsetStore, OtherOffset, Ownership, Policy,
-    ServerFacts, SlotFacts, SlotFate, SnapshotMembers, StoredOffset, decide_in_mode,
-    decide_without_publication, find_gap, verify_takeover,
+    PublicationNames, ServerFacts, SlotFacts, SlotFate, SnapshotMembers, SnapshotState,
+    StoredOffset, decide_in_mode, decide_without_publication, find_gap, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{
-    Replication, ReplicationSlot, Server, SlotState, has_waited_for_tables, slot_lacks_publication,
+    Catalog, ProbedSlot, PublicationSwitch, Replication, ReplicationSlot, Server, SlotState,
+    has_waited_for_tables, slot_lacks_publication,
 };
 
 pub(crate) struct Facts {
@@ -37,6 +38,8 @@ pub(crate) struct Facts {
     pub(crate) snapshots: SnapshotMembers,
     /// Only [`Facts::read`] sets it.
     pub(crate) drift: Option<DriftMark>,
+    /// [`Facts::new`] leaves them empty.
+    pub(crate) publications: PublicationNames,
 }
 
 impl Facts {
@@ -67,6 +70,7 @@ impl Facts {
             mode: Mode::of(connector),
             snapshots: SnapshotMembers::default(),
             drift: None,
+            publications: PublicationNames::default(),
         })
     }
 
@@ -105,6 +109,7 @@ impl Facts {
         let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
         let wait = store.as_ref().and_then(OffsetStore::loaded_table_wait);
         let other_offsets = store.as_ref().map(|it| it.loaded_others().to_vec());
+        let publications = store.as_ref().map(OffsetStore::loaded_publications);
         let snapshots = store.map(|it| it.loaded_snapshots()).unwrap_or_default();
         let server = Server::new(session).identify(&connector.database).await?;
         let slot = ReplicationSlot::of(session, connector).state().await?;
@@ -114,6 +119,7 @@ impl Facts {
             other_offsets: other_offsets.unwrap_or_default(),
             snapshots,
             drift,
+            publications: publications.unwrap_or_default(),
             ..facts
         })
     }
@@ -126,6 +132,49 @@ impl Facts {
         verify_takeover(connector, self.stored.as_ref(), self.slot.is_some())
     }
 
+    /// Fails if the slot has changes that only the connector's previous publication can deliver. Otherwise
+    /// it updates the horizon, so that the tables of a new publication do not count as late.
+    pub(crate) async fn verify_publication_switch(
+        &mut self,
+        connector: &SourceConnector,
+        session: &Session,
+        probed: ProbedSlot,
+    ) -> Result<(), Failure> {
+        let Some(delivered) = self.resumes_from(connector) else {
+            return Ok(());
+        };
+        let Some(switch) = PublicationSwitch::find(session, connector, &self.publications).await?
+        else {
+            return Ok(());
+        };
+        Box::pin(switch.verify(delivered, probed)).await?;
+        let catalog = Catalog::new(session);
+        let version = self.server.version;
+        if let Some(previous) = switch.complete_predecessor()
+            && catalog.publication_checksum(previous, version).await? == self.horizon.members
+        {
+            let name = &connector.publication.name;
+            self.horizon.members = catalog.publication_checksum(name, version).await?;
+        }
+        Ok(())
+    }
+
+    /// Where the slot continues; `None` if it is unusable, has a gap, or a snapshot or recovery is unfinished.
+    fn resumes_from(&self, connector: &SourceConnector) -> Option<Lsn> {
+        let slot = slot_facts(self.slot.clone()?);
+        if self.server.in_recovery {
+            self.verify_standby_usable().ok()?;
+        }
+        let (gap, _) = self.gap(&Policy::for_source(connector)).ok()?;
+        let snapshot = self.stored.as_ref().map(|stored| stored.snapshot);
+        let is_unfinished =
+            snapshot == Some(SnapshotState::Unfinished) || self.horizon.recovering.is_some();
+        if gap.is_some() || slot.is_invalidated() || is_unfinished {
+            return None;
+        }
+        self.offset().max(slot.confirmed)
+    }
+
     /// Finds out whether the slot has changes from a time without the publication, which is a gap.
     pub(crate) async fn probe_publication(
         &mut self,
@@ -136,7 +185,8 @@ impl Facts {
             && self.gap(&Policy::for_source(connector))?.0.is_none()
         {
             let range = at..self.server.wal_position;
-            self.lacks_publication = slot_lacks_publication(session, connector, range).await?;
+            self.lacks_publication =
+                slot_lacks_publication(session, connector, range, ProbedSlot::Own).await?;
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits};
 use crate::records::route_table;
 use crate::source::{
-    Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
+    Deselected, Inventory, LastListing, Preflight, ProbedSlot, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot, find_table_wait,
     follow_outboxes,
 };
@@ -61,7 +61,7 @@ pub(crate) async fn check_startup(
         .map_err(|it| checks.add(Subject::Postgres, Outcome::Failed(it)))
         .ok()?;
     let mut connector = check_server(&session, connector, checks).await;
-    let facts = if kafka_answers {
+    let mut facts = if kafka_answers {
         Some(Facts::read(worker, &connector, &session).await)
     } else {
         None
@@ -100,6 +100,16 @@ pub(crate) async fn check_startup(
                 checks.add(Subject::Records, Outcome::Failed(Failure::config(text)));
             }
             connector = follow_outboxes(&connector, route_table, found.renamed);
+        }
+    }
+    if let Some(Ok(read)) = &mut facts {
+        let verified = read
+            .verify_publication_switch(&connector, &session, ProbedSlot::TemporaryCopy)
+            .await;
+        // First, because the remedies of the other checks assume that the publication is the right one.
+        if let Err(failure) = verified {
+            checks.add(Subject::Startup, Outcome::Failed(failure));
+            facts = None;
         }
     }
     check_objects(worker, &session, &connector, &earlier, checks).await;

@@ -9,6 +9,7 @@ use crate::postgres::identifier;
 use crate::source::catalog::{Catalog, Publication, Table};
 use crate::source::change_publication::{Operations, is_left_out, needs_identity};
 use crate::source::is_change_table;
+use crate::source::publication::switch_steps;
 use crate::source::replica_identity::{Autoset, lacks_identity, may_reject_writes, remedy};
 
 impl Check<'_> {
@@ -178,7 +179,11 @@ impl Check<'_> {
         if publication.all_tables || !publication.schemas.is_empty() {
             let text = "replace it with a publication that names its tables, because Postgres would \
                 reject the updates and deletes of any new table without a replica identity";
-            return Ok(text.to_owned());
+            return Ok(if self.has_backlog {
+                format!("{text}: accept it for now, {}", switch_steps())
+            } else {
+                format!("{text}; use another publication.name, since other slots may read this one")
+            });
         }
         let mut oids: Vec<u32> = publication.tables.keys().copied().collect();
         oids.sort_unstable();

@@ -137,7 +137,8 @@ impl<'a> Check<'a> {
         if !published && sent.is_some() {
             return Some(format!(
                 "the publication's column list leaves it out; run: ALTER PUBLICATION {} SET \
-                 TABLE with the column added, for every table it holds",
+                 TABLE with the column added, for every table it holds and with their row filters, since an \
+                 omitted table loses its events",
                 identifier(&self.connector.publication.name)
             ));
         }

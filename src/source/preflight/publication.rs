@@ -14,7 +14,7 @@ use crate::source::change_publication::{replaces_all_tables, takes_every_table};
 use crate::source::coverage::{MissingTable, PublicationChange};
 use crate::source::publication::{
     alter_statement, create_statement, identity_statements, inserts_only, may_be_empty,
-    needs_updates, verify_mode,
+    narrowing_steps, needs_updates, switch_steps, verify_mode,
 };
 use crate::source::replica_identity::lacks_identity;
 
@@ -82,8 +82,14 @@ impl Check<'_> {
             self.table(table, &existing);
         }
         if !self.streaming {
-            self.problems
-                .extend(verify_mode(self.connector, &existing.state).err());
+            let verified = verify_mode(self.connector, &existing.state, || {
+                if self.has_backlog {
+                    narrowing_steps(self.connector, &existing.state, tables, &self.losses)
+                } else {
+                    "give publication.name an unused name before the first start".to_owned()
+                }
+            });
+            self.problems.extend(verified.err());
             self.removals(&existing, tables);
         }
         Ok(())
@@ -408,8 +414,9 @@ impl Check<'_> {
                 self.warnings.push(format!(
                     "publication \"{}\" keeps {}.{}, which table.include.list does not match, because \
                      {reader} may need it; give each connector its own \
-                     publication.name, or if no other reader uses the table, run: {statement}",
-                    settings.name, table.0, table.1
+                     publication.name ({}); removing the table loses its later events for every reader, so \
+                     only if none uses it, run: {statement}",
+                    settings.name, table.0, table.1, switch_steps()
                 ));
                 continue;
             }

@@ -4,6 +4,7 @@ mod decommission;
 mod grants;
 mod guards;
 mod messages;
+mod publication;
 mod restart;
 mod retention;
 mod standby;

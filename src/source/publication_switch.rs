@@ -1,0 +1,215 @@
+//! Whether a slot can continue with another `publication.name`.
+//!
+//! `pgoutput` looks the publication up as of each change, so a new one cannot deliver older changes. The
+//! previous one still can. A premature switch is therefore a configuration error and not a gap: a recovery
+//! or a snapshot would lose the rows that have been deleted since.
+
+use super::catalog::{Catalog, Publication, Table};
+use super::publication::{SWITCH_GUIDE, WAIT_FOR_SLOT};
+use super::publication_probe::{ProbedSlot, slot_lacks_publication};
+use super::server::Server;
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::common::lsn::Lsn;
+use crate::config::internal::SourceConnector;
+use crate::offset::PublicationNames;
+use crate::postgres::{Session, literal};
+
+const DRAIN_DROPPED: &str = "the old publication was dropped or renamed, so changes from a time with \
+    neither are lost from the slot; to deliver the earlier ones, create it again, and let the connector run \
+    with offset.gap.strategy=stop and snapshot.mode=no_data until it has caught up or exits";
+
+/// A configured publication beside another one that the slot was, or may have been, read with.
+pub(crate) struct PublicationSwitch<'a> {
+    session: &'a Session,
+    connector: &'a SourceConnector,
+    stored: &'a PublicationNames,
+    /// `None` if it does not exist yet.
+    configured: Option<Publication>,
+    /// The previous publication, unless it is gone. If the offset names none, all that it may have been.
+    previous: Vec<Publication>,
+    tables: Vec<Table>,
+}
+
+impl<'a> PublicationSwitch<'a> {
+    /// `None` if there is no publication to return to.
+    pub(crate) async fn find(
+        session: &'a Session,
+        connector: &'a SourceConnector,
+        stored: &'a PublicationNames,
+    ) -> Result<Option<Self>, Failure> {
+        let name = &connector.publication.name;
+        let replaced = stored.current.as_ref().filter(|current| *current != name);
+        let candidates = match (replaced, &stored.current, &stored.previous) {
+            (Some(replaced), _, _) => vec![replaced.clone()],
+            (None, None, _) => older_publications(session, name).await?,
+            (None, Some(_), Some(previous)) => {
+                let mut older = older_publications(session, name).await?;
+                older.retain(|it| it == previous);
+                older
+            }
+            (None, Some(_), None) => Vec::new(),
+        };
+        if candidates.is_empty() {
+            return Ok(None);
+        }
+        let catalog = Catalog::new(session);
+        let (_, tables) = catalog.own_tables(&connector.tables).await?;
+        let mut previous = catalog.publications(None).await?;
+        let configured = previous.iter().find(|it| it.name == *name).cloned();
+        previous.retain(|it| candidates.contains(&it.name));
+        if replaced.is_none() {
+            previous.retain(|it| tables.iter().any(|table| it.sender(table).is_some()));
+            if previous.is_empty() {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Self {
+            session,
+            connector,
+            stored,
+            configured,
+            previous,
+            tables,
+        }))
+    }
+
+    /// Fails if the configured publication cannot deliver all that commits after `delivered`.
+    pub(crate) async fn verify(&self, delivered: Lsn, slot: ProbedSlot) -> Result<(), Failure> {
+        if let Some(reason) = self.table_obstacle().await? {
+            return Err(self.rejection(&reason));
+        }
+        // Before the end of the WAL is read, so that a transaction that ends in between is decoded.
+        if let Some(transaction) = self.older_open_transaction().await? {
+            let reason = format!("{transaction} is older than that publication, and is still open");
+            return Err(self.rejection(&reason));
+        }
+        let server = Server::new(self.session);
+        let server = server.identify(&self.connector.database).await?;
+        let range = delivered..server.wal_position;
+        if slot_lacks_publication(self.session, self.connector, range, slot).await? {
+            return Err(self.rejection(
+                "the slot has changes that were written while that publication did not exist",
+            ));
+        }
+        Ok(())
+    }
+
+    /// The name of the publication that this start replaces, if that has every selected table.
+    pub(crate) fn complete_predecessor(&self) -> Option<&str> {
+        let replaced = self.replaced()?;
+        let is_complete = self.leaves().iter().all(|leaf| replaced.includes(leaf));
+        is_complete.then_some(replaced.name.as_str())
+    }
+
+    fn replaced(&self) -> Option<&Publication> {
+        let name = self.stored.current.as_ref()?;
+        self.previous.iter().find(|it| it.name == *name)
+    }
+
+    /// The selected tables and partitions that hold rows.
+    fn leaves(&self) -> Vec<&Table> {
+        let lists = &self.connector.tables;
+        self.tables
+            .iter()
+            .flat_map(|table| table.published_as(false))
+            .filter(|leaf| !lists.excludes(&leaf.name.0, &leaf.name.1))
+            .collect()
+    }
+
+    /// Postgres silently skips the changes from before a table was added, so decoding does not find them.
+    async fn table_obstacle(&self) -> Result<Option<String>, Failure> {
+        let (Some(replaced), Some(configured)) = (self.replaced(), &self.configured) else {
+            return Ok(None);
+        };
+        // A return to the previous publication may be the only way for the slot to advance.
+        let is_return = self.stored.previous.as_ref() == Some(&configured.name);
+        if is_return || self.connector.publication.tolerate_mismatch {
+            return Ok(None);
+        }
+        let mut added_by = Vec::new();
+        for leaf in self.leaves() {
+            if !replaced.includes(leaf) {
+                continue;
+            }
+            // Without lists, the publication chooses the tables.
+            if !configured.includes(leaf) && self.connector.tables.has_lists() {
+                return Ok(Some(format!(
+                    "that publication lacks {}, which must be added to it or no longer be selected",
+                    leaf.label()
+                )));
+            }
+            let by_schema = configured.schemas.get(&leaf.name.0);
+            let members = configured.members_of(leaf).chain(by_schema);
+            let later = members.filter(|member| member.xid != configured.xid);
+            added_by.extend(later.map(|member| member.xid.to_string()));
+        }
+        let sql = format!(
+            "SELECT FROM pg_replication_slots, unnest('{{{}}}'::xid[]) x \
+             WHERE slot_name = {} AND age(x) BETWEEN 0 AND age(catalog_xmin)",
+            added_by.join(","),
+            literal(&self.connector.slot.name)
+        );
+        let attempt = "read the age of the publication's tables";
+        let recent = self.session.rows(attempt, &sql).await?;
+        let reason = "the slot may have changes from before a table was added to that publication";
+        Ok((!recent.is_empty()).then(|| reason.to_owned()))
+    }
+
+    /// One that began to write while the publication's own transaction ran is not found. The stream fails
+    /// at its commit, and the next attempt returns here with [`PublicationNames::previous`].
+    async fn older_open_transaction(&self) -> Result<Option<String>, Failure> {
+        let name = &self.connector.publication.name;
+        // Altering a publication renews its `xmin`, which must not stop a connector that reads it already.
+        if self.stored.current.as_ref() == Some(name) {
+            return Ok(None);
+        }
+        let sql = format!(
+            "SELECT name FROM (SELECT 'the transaction of server process ' || pid, backend_xid, datname \
+             FROM pg_stat_activity UNION ALL SELECT 'prepared transaction ' || transaction::text, \
+             transaction, database FROM pg_prepared_xacts) t (name, xid, database) \
+             WHERE database = current_database() AND xid IS NOT NULL \
+             AND age(xid) > ALL (SELECT age(xmin) FROM pg_publication WHERE pubname = {}) \
+             ORDER BY age(xid) DESC",
+            literal(name)
+        );
+        let rows = self.session.rows("list open transactions", &sql).await?;
+        Ok(rows.first().and_then(|row| row.get(0)).map(str::to_owned))
+    }
+
+    fn rejection(&self, reason: &str) -> Failure {
+        let name = &self.connector.publication.name;
+        let names = self.previous.iter().map(|it| format!("{:?}", it.name));
+        let names = Vec::from_iter(names).join(" or ");
+        let (previous, wait) = match &self.stored.current {
+            None => (
+                format!("{names}, if that was its value (the offset does not record it)"),
+                WAIT_FOR_SLOT,
+            ),
+            Some(gone) if self.previous.is_empty() => (format!("{gone:?}"), DRAIN_DROPPED),
+            Some(_) => (format!("{names}, which loses nothing"), WAIT_FOR_SLOT),
+        };
+        let create = match self.configured {
+            Some(_) => "",
+            None => "create the new publication for the same tables; ",
+        };
+        Failure::config(format!(
+            "set publication.name back to {previous}: slot {:?} cannot switch to publication {name:?} yet, \
+             because {reason}; {create}{wait}, and then switch; {SWITCH_GUIDE}",
+            self.connector.slot.name
+        ))
+        .coded(LogCode::PublicationMismatch)
+    }
+}
+
+/// The publications that were created before this one; all of them if it does not exist.
+async fn older_publications(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
+    let sql = format!(
+        "SELECT pubname FROM pg_publication \
+         WHERE oid < ALL (SELECT oid FROM pg_publication WHERE pubname = {})",
+        literal(name)
+    );
+    let rows = session.rows("list older publications", &sql).await?;
+    let names = rows.iter().filter_map(|row| row.get(0));
+    Ok(names.map(str::to_owned).collect())
+}

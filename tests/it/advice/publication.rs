@@ -1,0 +1,133 @@
+//! A connector switches to another publication, beside a writer that deletes its rows at once.
+
+use crate::support::command::Finished;
+use crate::support::outbox::{Outbox, insert};
+use crate::support::{Walpost, wait};
+
+const RETURN: &str = "set publication.name back to";
+const UNDECODABLE: &str = "while that publication did not exist";
+
+/// No recovery can find this event.
+fn deleted_event(n: i64) -> String {
+    format!("{}; delete from outbox", insert("outbox", [n]))
+}
+
+fn with_first_publication() -> Outbox {
+    let mut outbox = Outbox::new("switch")
+        .set("publication.name", "first")
+        .set("publication.autocreate.mode", "disabled");
+    outbox.scene.sql("create publication first for all tables");
+    outbox
+}
+
+fn spawn(outbox: &Outbox) -> Walpost {
+    Walpost::start(&outbox.worker, &[&outbox.connector])
+}
+
+fn deliver(outbox: &mut Outbox, n: i64) -> Walpost {
+    let mut walpost = spawn(outbox);
+    walpost.wait_streaming();
+    outbox.scene.sql(&deleted_event(n));
+    outbox.catch_up();
+    walpost
+}
+
+#[track_caller]
+fn assert_rejected(outbox: &Outbox, reason: &str) {
+    let checked = outbox.run(&["check"]).expect(2);
+    let failure = first_failure(&checked);
+    let remedy = format!("{RETURN} \"first\"");
+    assert!(failure.contains(&remedy), "{failure}");
+    assert!(failure.contains(reason), "{failure}");
+}
+
+fn first_failure(checked: &Finished) -> &str {
+    let mut lines = checked.stdout.lines();
+    lines.find(|line| line.starts_with("FAIL")).unwrap()
+}
+
+#[test]
+fn a_publication_for_all_tables_is_replaced_without_a_loss() {
+    let mut outbox = with_first_publication();
+    let first = outbox.connector.clone();
+    let mut walpost = deliver(&mut outbox, 1);
+    let mut open = outbox.scene.connect();
+    let begin = format!("begin; {}", deleted_event(2));
+    open.batch_execute(&begin).unwrap();
+
+    outbox = outbox.set("publication.autocreate.mode", "filtered");
+    let name = format!("{}_filtered", outbox.scene.name);
+    let setting = format!("publication.name={name}");
+    let checked = outbox.run(&["check"]).expect(2).says(&[&setting]);
+    let (_, statement) = first_failure(&checked).split_once("run: ").unwrap();
+    outbox.scene.sql(statement);
+    outbox = outbox.set("publication.name", &name);
+    assert_rejected(&outbox, "is still open");
+
+    walpost.stop();
+    open.batch_execute("commit").unwrap();
+    assert_rejected(&outbox, UNDECODABLE);
+    spawn(&outbox).expect_exit(2, &[RETURN, "first", UNDECODABLE]);
+
+    let second = std::mem::replace(&mut outbox.connector, first);
+    let mut walpost = deliver(&mut outbox, 3);
+    outbox.connector = second;
+    outbox.run(&["check"]).expect(0);
+    walpost.stop();
+    outbox.scene.sql(&deleted_event(4));
+    deliver(&mut outbox, 5).stop();
+    outbox.assert_exactly(1..=5);
+}
+
+#[test]
+#[ignore = "extended"]
+fn every_premature_switch_names_the_previous_publication() {
+    let mut outbox = with_first_publication();
+    deliver(&mut outbox, 1).stop();
+    outbox.scene.sql(&deleted_event(2));
+    outbox = outbox.set("publication.name", "second");
+    spawn(&outbox).expect_exit(2, &[RETURN, "create the new publication"]);
+    outbox.scene.sql("create publication second");
+    assert_rejected(&outbox, "lacks public.outbox");
+    outbox
+        .scene
+        .sql("alter publication second add table outbox");
+    assert_rejected(&outbox, "before a table was added");
+
+    let with_offset = outbox.connector.clone();
+    outbox.connector = with_offset.clone().named("without_offset");
+    assert_rejected(&outbox, "does not record");
+    outbox.scene.sql("drop publication first");
+    let checked = outbox.run(&["check"]).expect(2);
+    assert!(first_failure(&checked).contains("cannot be decoded"));
+    outbox.connector = with_offset;
+    assert_rejected(&outbox, "was dropped or renamed");
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_transaction_that_overlaps_the_creation_is_not_left_to_a_recovery() {
+    let mut outbox = with_first_publication();
+    deliver(&mut outbox, 1).stop();
+    let mut migration = outbox.scene.connect();
+    let create = "begin; create publication second for table outbox";
+    migration.batch_execute(create).unwrap();
+    let mut open = outbox.scene.connect();
+    let begin = format!("begin; {}", deleted_event(2));
+    open.batch_execute(&begin).unwrap();
+    migration.batch_execute("commit").unwrap();
+
+    outbox = outbox.set("publication.name", "second");
+    // A newer event would put the publication into the walsender's cache, where the older one would find it.
+    let mut walpost = spawn(&outbox);
+    walpost.wait_streaming();
+    outbox.catch_up();
+    open.batch_execute("commit").unwrap();
+    walpost.expect_exit(2, &[RETURN, "first"]);
+    wait::until("the slot is free", wait::SOON, || {
+        outbox.scene.walsender().is_none()
+    });
+    outbox = outbox.set("publication.name", "first");
+    deliver(&mut outbox, 3).stop();
+    outbox.assert_exactly(1..=3);
+}
