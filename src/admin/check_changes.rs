@@ -111,7 +111,7 @@ fn senders<'t>(
         let (schema, name) = sender.configured_name(&connector.tables);
         matches!(
             route_table(connector, &schema, &name),
-            TableRouting::ChangeEvents
+            TableRouting::ChangeEvents(_)
         )
     });
     senders

@@ -25,7 +25,7 @@ pub(super) struct Part<'a> {
 pub(super) type DraftHeader<'a> = (Cow<'a, str>, Part<'a>);
 
 /// A routed record.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Draft<'a> {
     pub(super) topic: String,
     pub(super) partition: Option<i32>,

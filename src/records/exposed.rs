@@ -24,7 +24,7 @@ pub(crate) fn exposed_columns(
     }
     // The key of an outbox event is a column of the value, to which the rules apply.
     let options = connector.change_events.as_ref();
-    let options = options.filter(|_| matches!(routing, TableRouting::ChangeEvents));
+    let options = options.filter(|_| matches!(routing, TableRouting::ChangeEvents(_)));
     let keyed = options.map(|it| with_record_key(relation, facts, it));
     let table = Table::new(relation, keyed.as_ref().unwrap_or(facts), rules, connector);
     for (index, rule) in rules.iter().enumerate() {

@@ -119,6 +119,6 @@ fn has_change_events(connector: &SourceConnector, relation: &Relation) -> bool {
     let Relation { schema, table, .. } = relation;
     matches!(
         route_table(connector, schema, table),
-        TableRouting::ChangeEvents
+        TableRouting::ChangeEvents(_)
     ) && !connector.reads_only_signals(schema, table)
 }

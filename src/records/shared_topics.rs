@@ -20,7 +20,7 @@ pub(crate) fn shared_topics<'t>(
     shared.retain(|topic, tables| {
         let (schema, table) = tables[0];
         let routing = route_table(connector, schema, table);
-        matches!(routing, TableRouting::ChangeEvents) && !is_merged_anyway(connector, topic)
+        matches!(routing, TableRouting::ChangeEvents(_)) && !is_merged_anyway(connector, topic)
     });
     shared.iter().map(warning).collect()
 }

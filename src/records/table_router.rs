@@ -33,7 +33,9 @@ pub(crate) fn route_table<'c>(
 ) -> TableRouting<'c> {
     match router_of(connector, schema, table) {
         Ok(router) => TableRouting::Routed(router),
-        Err(Dropped::NotRouted) if connector.change_events.is_some() => TableRouting::ChangeEvents,
+        Err(Dropped::NotRouted) if connector.change_events.is_some() => {
+            TableRouting::ChangeEvents(transform::hidden_columns)
+        }
         Err(Dropped::NotRouted) => {
             TableRouting::Unrouted(unrouted_warning(connector, schema, table))
         }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Publication, Table, oid_array};
 use super::resolved::RuleNames;
+use super::restrictions::Restrictions;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 
@@ -47,6 +48,7 @@ impl TableColumns {
         catalog: Catalog<'_>,
         connector: &SourceConnector,
         publication: &Publication,
+        restrictions: &Restrictions,
         senders: &[Table],
     ) -> Result<HashMap<u32, Self>, Failure> {
         let oids = senders.iter().flat_map(|it| [it.oid, oldest_part(it)]);
@@ -58,11 +60,14 @@ impl TableColumns {
             let mut table = found.get(&sender.oid)?.clone().stored_in(rows);
             let sent = publication.columns(sender);
             let names = RuleNames::of(sender, &connector.tables);
+            let hidden = restrictions.hidden_by_transforms(sender.oid);
             table.columns.retain(|Column { name, .. }| {
                 // The column may be newer than `sender`.
                 let is_sent =
                     sender.column(name).is_none() || sent.iter().any(|it| it.name == *name);
-                is_sent && names.rule(&connector.routing.columns, name).is_shown
+                is_sent
+                    && !hidden.contains(&name.as_str())
+                    && names.rule(&connector.routing.columns, name).is_shown
             });
             Some((sender.oid, table))
         });

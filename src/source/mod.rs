@@ -20,6 +20,7 @@ mod change_tables;
 mod changed_tables;
 mod coverage;
 mod exclusions;
+mod hiding;
 mod holder;
 pub(crate) mod incremental;
 mod lock;
@@ -63,6 +64,7 @@ pub(crate) use change_snapshot::ChangeSnapshot;
 pub(crate) use change_tables::{Deselected, follow_outboxes, is_change_table};
 pub(crate) use changed_tables::ChangedTables;
 pub(crate) use coverage::Coverage;
+pub(crate) use hiding::Hiding;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub use lock::SetupLock;
 #[cfg(test)]

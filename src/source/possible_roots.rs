@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use super::catalog::{Catalog, Publication, Table};
+use super::catalog::{Catalog, Publication, Table, TableName};
 use super::resolved::RuleNames;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
@@ -11,6 +11,7 @@ use crate::config::internal::SourceConnector;
 /// A partitioned table that a selected table may have belonged to.
 #[derive(Debug, Clone)]
 pub(super) struct PossibleRoot {
+    pub(super) name: TableName,
     /// Its name, and those of its own roots.
     pub(super) rule_names: Vec<String>,
     pub(super) column_list: bool,
@@ -24,12 +25,6 @@ pub(super) async fn possible_roots(
     publication: &Publication,
     tables: &[Table],
 ) -> Result<HashMap<u32, Vec<PossibleRoot>>, Failure> {
-    let mut members = publication.tables.values();
-    let can_hide = connector.routing.columns.can_hide()
-        || members.any(|it| it.has_row_filter || it.column_list.is_some());
-    if !can_hide {
-        return Ok(HashMap::new());
-    }
     let roots = catalog.partitioned_tables().await?;
     if roots.is_empty() {
         return Ok(HashMap::new());
@@ -45,6 +40,7 @@ pub(super) async fn possible_roots(
             .filter(|root| root.oid != table.oid && !root.ancestors.contains(&table.oid))
             .filter(|root| root.may_be_root_of(&columns))
             .map(|root| PossibleRoot {
+                name: root.configured_name(&connector.tables),
                 rule_names: RuleNames::of(root, &connector.tables).into_names(),
                 column_list: publication.has_column_list(root),
                 row_filter: publication.has_row_filter(root),

@@ -3,16 +3,18 @@
 //! Rules match names, and column lists and row filters belong to an OID, so a rename, a detach or a
 //! replacement can shed them. The names are remembered, and the present rules are applied to them: a rule
 //! that an operator removes from the file no longer matches the earlier name either, and so is no loss.
+//! Transforms match the names of topics and fields, and are treated in the same way.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{Catalog, Publication, Selection, Table};
+use super::catalog::{Catalog, Publication, Selection, Table, TableName};
 use super::exclusions::Exclusions;
+use super::hiding::{Hiding, TableProbe};
 use super::possible_roots::{PossibleRoot, possible_roots};
-use super::resolved::{ColumnRule, RuleNames};
+use super::resolved::RuleNames;
 use super::{RouteTable, is_change_table};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
@@ -84,9 +86,12 @@ pub(crate) struct TableRestriction {
     /// The table was never seen under the roots in `rule_names`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_guess: bool,
+    /// The name under which the transforms hid a column.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    transformed_as: Option<TableName>,
 }
 
-/// The columns that a rule hides by their names, so that a rename would show them.
+/// The columns that a rule or a transform hides by their names, so that a rename would show them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct NamedColumns {
     /// The OID of the table whose column numbers these are. A partition may number them differently.
@@ -95,6 +100,9 @@ struct NamedColumns {
 }
 
 type NumberedColumn = (i16, String);
+
+/// The earlier restrictions of another partition of the same root.
+type Sibling<'e> = Vec<&'e TableRestriction>;
 
 /// A selected table or partition, whether or not it is published.
 #[derive(Debug, Clone)]
@@ -109,6 +117,17 @@ struct Part {
     selected: String,
     /// The OIDs of the tables that it is a partition of.
     ancestors: Vec<u32>,
+    /// `None` without transforms.
+    probe: Option<Arc<TableProbe>>,
+    /// What the transforms hide of each of the `columns`.
+    transformed: Vec<Hiding>,
+}
+
+/// A column that is hidden less than under its earlier names.
+struct UnhiddenColumn {
+    /// Its name, with the earlier one if that differs.
+    label: String,
+    by_transform: bool,
 }
 
 /// A restriction that a table or its predecessor had, and that it lacks now.
@@ -150,20 +169,20 @@ impl Restrictions {
         let filter = &connector.tables;
         let mut parts = Vec::new();
         let mut roots = Vec::new();
+        let probes = TableProbe::of_tables(catalog, connector, routing, tables).await?;
         for table in tables.iter().filter(|it| it.listed_parent.is_none()) {
             let columns = table.columns.iter().map(|it| (it.number, it.name.clone()));
             let columns: Arc<[NumberedColumn]> = columns.collect();
             let part_of = |sender: &Table| {
-                let names = RuleNames::of(sender, filter);
-                let rules = &connector.routing.columns;
-                Part {
+                let mut part = Part {
                     restriction: TableRestriction {
                         oid: sender.oid,
                         name: sender.label(),
-                        named_columns: NamedColumns::find(rules, &names, table.oid, &columns),
-                        rule_names: names.into_names(),
+                        named_columns: None,
+                        rule_names: RuleNames::of(sender, filter).into_names(),
                         column_list: publication.has_column_list(sender),
                         row_filter: publication.has_row_filter(sender),
+                        transformed_as: None,
                         is_guess: false,
                     },
                     selected_oid: table.oid,
@@ -171,7 +190,11 @@ impl Restrictions {
                     sender: (sender.oid, sender.label()),
                     selected: table.label(),
                     ancestors: sender.ancestors.clone(),
-                }
+                    probe: probes.get(&table.oid).cloned(),
+                    transformed: Vec::new(),
+                };
+                part.find_hidden(&connector.routing.columns, sender.configured_name(filter));
+                part
             };
             let has_change_events =
                 |it: &&Table| is_change_table(connector, routing, &it.configured_name(filter));
@@ -196,14 +219,35 @@ impl Restrictions {
         }
         let selected = parts.iter().map(|part| part.selected.as_str());
         let exclusions = Exclusions::new(selection.excluded.clone(), selected);
+        let can_hide = connector.routing.columns.can_hide()
+            || publication
+                .tables
+                .values()
+                .any(|it| it.has_row_filter || it.column_list.is_some())
+            || parts.iter().chain(&roots).any(Part::is_transformed);
+        let possible_roots = if can_hide {
+            possible_roots(catalog, connector, publication, tables).await?
+        } else {
+            HashMap::new()
+        };
         Ok(Self {
             exclusions,
             filter: filter.clone(),
             parts,
             roots,
             existing: selection.existing.clone(),
-            possible_roots: possible_roots(catalog, connector, publication, tables).await?,
+            possible_roots,
         })
+    }
+
+    /// The columns of a table of which the transforms leave nothing.
+    pub(super) fn hidden_by_transforms(&self, sender: u32) -> Vec<&str> {
+        let Some(part) = self.parts.iter().find(|part| part.sender.0 == sender) else {
+            return Vec::new();
+        };
+        let columns = part.columns.iter().zip(&part.transformed);
+        let hidden = columns.filter(|(_, hiding)| **hiding == Hiding::All);
+        hidden.map(|((_, name), _)| name.as_str()).collect()
     }
 
     pub(crate) fn losses(&self, rules: &ColumnRules, earlier: &LastListing) -> Vec<Loss> {
@@ -230,6 +274,7 @@ impl Restrictions {
                 .push(restriction);
         }
         let unlisted = self.unlisted_roots(earlier);
+        let partitions = self.listed_partitions(earlier, &by_oid);
         let mut losses = Vec::new();
         for part in &self.parts {
             let now = &part.restriction;
@@ -244,17 +289,47 @@ impl Restrictions {
             losses.extend(found.into_iter().filter_map(|it| part.loss(rules, it)));
             if losses.len() == known && !by_oid.contains_key(&now.oid) {
                 let is_new = !earlier.has(now.oid);
+                let siblings = part.ancestors.iter().find_map(|oid| partitions.get(oid));
                 let certain = part.ancestors.iter().filter_map(|oid| roots.get(oid));
-                let certain = certain.filter(|_| is_new).map(|root| part.under(root));
+                let certain = certain.filter(|_| is_new).map(|root| {
+                    let mut before = part.under(root);
+                    // No record has the root's topic, so its other partitions are the better evidence.
+                    if siblings.is_some() {
+                        before.transformed_as = None;
+                    }
+                    before
+                });
                 let possible = unlisted.get(&part.selected_oid).copied();
                 let possible = possible.into_iter().flatten();
                 let mut before = certain.chain(possible.map(|root| part.possibly_under(root)));
-                losses.extend(before.find_map(|before| part.loss(rules, &before)));
+                let loss = before.find_map(|before| part.loss(rules, &before));
+                let siblings = siblings.filter(|_| is_new);
+                losses.extend(loss.or_else(|| part.loss_beside(rules, siblings?)));
             }
             let lost = |earlier: &&Exclusions| part.lost_exclusion(&self.filter, earlier);
             losses.extend(exclusions.iter().filter_map(lost));
         }
         losses
+    }
+
+    /// By root, the earlier restrictions of each known partition that is sent under its own name.
+    fn listed_partitions<'e>(
+        &self,
+        earlier: &LastListing,
+        by_oid: &HashMap<u32, Vec<&'e TableRestriction>>,
+    ) -> HashMap<u32, Vec<Sibling<'e>>> {
+        let mut partitions: HashMap<u32, Vec<Sibling<'e>>> = HashMap::new();
+        for part in &self.parts {
+            let oid = part.restriction.oid;
+            let restrictions = by_oid.get(&oid);
+            if part.sender.0 == oid && (earlier.has(oid) || restrictions.is_some()) {
+                for root in &part.ancestors {
+                    let sibling = restrictions.cloned().unwrap_or_default();
+                    partitions.entry(*root).or_default().push(sibling);
+                }
+            }
+        }
+        partitions
     }
 
     /// The possible roots of the selected tables of which the `earlier` listing has no part.
@@ -318,48 +393,64 @@ impl Restrictions {
     }
 }
 
-/// How well a rule hides its column.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Hiding {
-    Nothing,
-    Part,
-    All,
-}
-
-impl Hiding {
-    fn of(rule: &ColumnRule) -> Self {
-        if !rule.is_shown || rule.mask.is_some() {
-            Self::All
-        } else if rule.truncate.is_some() {
-            Self::Part
-        } else {
-            Self::Nothing
-        }
+/// Whether a rule hides the column by its name. An include list hides it under any other name too.
+fn is_named_by_rule(rules: &ColumnRules, names: &RuleNames, column: &str) -> bool {
+    if !rules.can_hide() {
+        return false;
     }
-}
-
-impl NamedColumns {
-    fn find(
-        rules: &ColumnRules,
-        names: &RuleNames,
-        of: u32,
-        columns: &[NumberedColumn],
-    ) -> Option<Self> {
-        if !rules.can_hide() {
-            return None;
-        }
-        let is_named = |(_, column): &&NumberedColumn| {
-            let rule = names.rule(rules, column);
-            // An include list hides a column under any other name too.
-            let is_unlisted = !rule.is_shown && !rules.filter.include.is_empty();
-            Hiding::of(&rule) > Hiding::Nothing && !is_unlisted
-        };
-        let columns = Vec::from_iter(columns.iter().filter(is_named).cloned());
-        (!columns.is_empty()).then_some(Self { of, columns })
-    }
+    let rule = names.rule(rules, column);
+    let is_unlisted = !rule.is_shown && !rules.filter.include.is_empty();
+    Hiding::of(&rule) > Hiding::Nothing && !is_unlisted
 }
 
 impl Part {
+    /// Finds what is hidden while its rows are sent under this name.
+    fn find_hidden(&mut self, rules: &ColumnRules, name: TableName) {
+        self.restriction.transformed_as = Some(name);
+        self.transformed = self.probe_as(rules, &self.restriction, self.column_names());
+        if self.transformed.iter().all(|it| *it == Hiding::Nothing) {
+            self.restriction.transformed_as = None;
+        }
+        // The offset needs only the columns that another name would show.
+        let renamed = self.column_names().zip(&self.transformed);
+        let renamed = renamed.map(|(name, hiding)| name.filter(|_| *hiding == Hiding::Nothing));
+        let if_renamed = self.probe_as(rules, &self.restriction, renamed);
+        let names = RuleNames::from_names(self.restriction.rule_names.clone());
+        let named = self.columns.iter().enumerate().filter(|(at, (_, column))| {
+            if_renamed[*at] < self.transformed[*at] || is_named_by_rule(rules, &names, column)
+        });
+        let columns = Vec::from_iter(named.map(|(_, column)| column.clone()));
+        let of = self.selected_oid;
+        self.restriction.named_columns =
+            (!columns.is_empty()).then_some(NamedColumns { of, columns });
+    }
+
+    fn column_names(&self) -> impl Iterator<Item = Option<&str>> {
+        self.columns.iter().map(|(_, name)| Some(name.as_str()))
+    }
+
+    /// [`TableProbe::hiding`] under the names of `table`.
+    fn probe_as<'n>(
+        &self,
+        rules: &ColumnRules,
+        table: &TableRestriction,
+        columns: impl Iterator<Item = Option<&'n str>>,
+    ) -> Vec<Hiding> {
+        let (Some(probe), Some(name)) = (&self.probe, &table.transformed_as) else {
+            return vec![Hiding::Nothing; self.columns.len()];
+        };
+        // A transform may give the name of an excluded column to another field.
+        let names = RuleNames::from_names(table.rule_names.clone());
+        let is_shown = |column: &&str| !rules.can_hide() || names.rule(rules, column).is_shown;
+        let columns = Vec::from_iter(columns.map(|column| column.filter(is_shown)));
+        probe.hiding(name, &columns)
+    }
+
+    /// Whether the transforms hide any of its columns.
+    fn is_transformed(&self) -> bool {
+        self.restriction.transformed_as.is_some()
+    }
+
     /// The same for a partition whose rows are sent under its name.
     fn for_partition(&self, partition: &Table) -> Self {
         let mut part = self.clone();
@@ -376,6 +467,7 @@ impl Part {
             |(_, column): &NumberedColumn| Hiding::of(&names.rule(rules, column)) > Hiding::Nothing;
         now.column_list
             || now.row_filter
+            || self.is_transformed()
             || (rules.can_hide() && self.columns.iter().any(is_hidden))
     }
 
@@ -395,25 +487,46 @@ impl Part {
         before.column_list = root.column_list;
         before.row_filter = root.row_filter;
         before.is_guess = true;
+        before.transformed_as = self.probe.is_some().then(|| root.name.clone());
         before
+    }
+
+    /// The loss of a new partition of which the transforms hide less than of each of its `siblings`. A
+    /// predicate sees only a partition's own topic, so this is how a transform applies to a whole root.
+    fn loss_beside(&self, rules: &ColumnRules, siblings: &[Sibling<'_>]) -> Option<Loss> {
+        let compare = |sibling: &&TableRestriction| {
+            let before = TableRestriction {
+                transformed_as: Some(sibling.transformed_as.clone()?),
+                named_columns: sibling.named_columns.clone(),
+                ..self.restriction.clone()
+            };
+            self.loss(rules, &before)
+        };
+        let mut losses = siblings.iter().map(|it| it.iter().find_map(compare));
+        let first = losses.next()??;
+        losses.all(|loss| loss.is_some()).then_some(first)
     }
 
     fn loss(&self, rules: &ColumnRules, before: &TableRestriction) -> Option<Loss> {
         const RESTORE: &str = "give it one with ALTER PUBLICATION";
         let now = &self.restriction;
+        let mut names = before.rule_names.join(" of ");
         let (what, remedy) = if before.row_filter && !now.row_filter {
             ("the row filter".to_owned(), RESTORE)
         } else if before.column_list && !now.column_list {
             ("the column list".to_owned(), RESTORE)
         } else {
             let column = self.unhidden_column(rules, before)?;
-            (
-                format!("the rule for column {column}"),
-                "extend the column rules to its present name",
-            )
+            let remedy = match &before.transformed_as {
+                Some((schema, table)) if column.by_transform => {
+                    names = format!("{schema}.{table}");
+                    "extend the transforms and their predicates to its present name"
+                }
+                _ => "extend the column rules to its present name",
+            };
+            (format!("the rule for column {}", column.label), remedy)
         };
         let (sender, label) = &self.sender;
-        let names = before.rule_names.join(" of ");
         let cause = if before.is_guess {
             format!(
                 "{label} may be a detached partition, and then has lost {what} that it had as {names}"
@@ -447,10 +560,16 @@ impl Part {
         })
     }
 
-    /// A column that the rules hide less than under its earlier names.
-    fn unhidden_column(&self, rules: &ColumnRules, before: &TableRestriction) -> Option<String> {
+    fn unhidden_column(
+        &self,
+        rules: &ColumnRules,
+        before: &TableRestriction,
+    ) -> Option<UnhiddenColumn> {
         let now = &self.restriction;
-        if (&before.rule_names, &before.named_columns) == (&now.rule_names, &now.named_columns) {
+        if before.rule_names == now.rule_names
+            && before.named_columns == now.named_columns
+            && before.transformed_as == now.transformed_as
+        {
             return None;
         }
         let earlier = RuleNames::from_names(before.rule_names.clone());
@@ -461,17 +580,34 @@ impl Part {
             .flat_map(|it| &it.columns)
             .map(|(number, name)| (*number, name))
             .collect();
-        self.columns.iter().find_map(|(number, name)| {
-            let earlier_name = earlier_names.get(number).copied().unwrap_or(name);
-            let hiding = Hiding::of(&present.rule(rules, name));
-            if hiding >= Hiding::of(&earlier.rule(rules, earlier_name)) {
-                None
-            } else if earlier_name == name {
-                Some(name.clone())
-            } else {
-                Some(format!("{name} (formerly {earlier_name})"))
+        // Another column may have taken an earlier name, and a row cannot have a name twice.
+        let restored = self.columns.iter().map(|(number, name)| {
+            let is_free = earlier_names.values().all(|it| *it != name);
+            let earlier_name = earlier_names.get(number).copied();
+            earlier_name.or(is_free.then_some(name)).map(String::as_str)
+        });
+        let with_earlier_names = self.probe_as(rules, before, restored);
+        let with_present_names = self.probe_as(rules, before, self.column_names());
+        for (at, (number, name)) in self.columns.iter().enumerate() {
+            let (earlier_name, transformed) = match earlier_names.get(number) {
+                Some(earlier_name) => (*earlier_name, with_earlier_names[at]),
+                None => (name, with_present_names[at]),
+            };
+            let hiding = Hiding::of(&present.rule(rules, name)).max(self.transformed[at]);
+            let by_transform = hiding < transformed;
+            if by_transform || hiding < Hiding::of(&earlier.rule(rules, earlier_name)) {
+                let label = if earlier_name == name {
+                    name.clone()
+                } else {
+                    format!("{name} (formerly {earlier_name})")
+                };
+                return Some(UnhiddenColumn {
+                    label,
+                    by_transform,
+                });
             }
-        })
+        }
+        None
     }
 }
 
@@ -513,6 +649,7 @@ mod tests {
                 rule_names: vec![name.to_owned()],
                 column_list: false,
                 row_filter,
+                transformed_as: None,
                 named_columns: None,
                 is_guess: false,
             },
@@ -521,6 +658,8 @@ mod tests {
             sender: (oid, name.to_owned()),
             selected: name.to_owned(),
             ancestors: Vec::new(),
+            probe: None,
+            transformed: vec![Hiding::Nothing; 2],
         }
     }
 
@@ -534,9 +673,7 @@ mod tests {
             ..Restrictions::default()
         };
         for part in &mut now.parts {
-            let names = RuleNames::from_names(part.restriction.rule_names.clone());
-            part.restriction.named_columns =
-                NamedColumns::find(&rules, &names, part.selected_oid, &part.columns);
+            part.find_hidden(&rules, TableName::default());
         }
         let earlier = LastListing {
             restrictions: std::mem::take(memory),
@@ -600,6 +737,7 @@ mod tests {
         let mut rules = ColumnRules::default();
         rules.filter.exclude = vec![Pattern::new("s.root.ssn").unwrap()];
         let root = |name: &str, column_list| PossibleRoot {
+            name: TableName::default(),
             rule_names: vec![name.to_owned()],
             column_list,
             row_filter: false,

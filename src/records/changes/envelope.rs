@@ -121,6 +121,25 @@ impl Blocks {
             transaction,
         }
     }
+
+    /// The schema of the envelope around this row.
+    pub(in crate::records) fn envelope(&self, row: &Arc<Schema>, name: &str) -> Arc<Schema> {
+        let time = Arc::new(Schema::optional(Kind::Int64));
+        let envelope = Schema::record(
+            "",
+            [
+                ("before", Arc::clone(row)),
+                ("after", Arc::clone(row)),
+                ("source", Arc::clone(&self.source)),
+                ("transaction", Arc::clone(&self.transaction)),
+                ("op", Arc::new(Schema::new(Kind::String))),
+                ("ts_ms", Arc::clone(&time)),
+                ("ts_us", Arc::clone(&time)),
+                ("ts_ns", time),
+            ],
+        );
+        Arc::new(envelope.relabeled(Some(name), Some(2)))
+    }
 }
 
 /// The schemas of a table's rows and envelopes.
@@ -139,25 +158,11 @@ impl TableSchemas {
         let mut row = Schema::optional(Kind::Struct(fields.collect()));
         row.name = Some(table.schema_name.clone().into());
         let row = Arc::new(row);
-        let time = Arc::new(Schema::optional(Kind::Int64));
-        let envelope = Schema::record(
-            "",
-            [
-                ("before", Arc::clone(&row)),
-                ("after", Arc::clone(&row)),
-                ("source", Arc::clone(&blocks.source)),
-                ("transaction", Arc::clone(&blocks.transaction)),
-                ("op", Arc::new(Schema::new(Kind::String))),
-                ("ts_ms", Arc::clone(&time)),
-                ("ts_us", Arc::clone(&time)),
-                ("ts_ns", time),
-            ],
-        );
         let mode = connector.routing.values.schema_names;
         let name = names::schema_name(mode, format!("{}.Envelope", table.topic));
         Self {
+            envelope: blocks.envelope(&row, &name),
             row,
-            envelope: Arc::new(envelope.relabeled(Some(&name), Some(2))),
         }
     }
 }

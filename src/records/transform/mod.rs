@@ -9,6 +9,7 @@ mod lookup;
 mod mask;
 mod message;
 mod partition;
+mod probe;
 mod record;
 mod structs;
 #[cfg(test)]
@@ -25,6 +26,7 @@ pub(super) use lookup::{
     final_topic, first_router, possible_transforms, router_for, routers, sole_router,
 };
 pub(super) use message::subject;
+pub(super) use probe::hidden_columns;
 use record::ChainRecord;
 pub(super) use record::{Raw, RawContent};
 use structs::Layout;

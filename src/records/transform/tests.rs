@@ -13,7 +13,7 @@ use crate::records::schema::{Kind, Schema};
 use crate::records::value::Value;
 
 /// Each element of `chain` is a class and its options, separated by blanks.
-fn connector(chain: &[&str]) -> SourceConnector {
+pub(super) fn connector(chain: &[&str]) -> SourceConnector {
     let aliases: Vec<String> = (0..chain.len()).map(|at| format!("t{at}")).collect();
     let mut text = format!(
         "name=shop change.events=true database.hostname=db database.dbname=shop database.user=u \

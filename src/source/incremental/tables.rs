@@ -127,7 +127,8 @@ pub(crate) async fn captured_tables(
     let sql = sql.replace("$2", &literal(&publication.name));
     let histories: Vec<(u32, History)> = catalog.json("look for new tables", &sql).await?;
     let histories: HashMap<_, _> = histories.into_iter().collect();
-    let columns = TableColumns::read(catalog, connector, &publication, &tables).await?;
+    let columns =
+        TableColumns::read(catalog, connector, &publication, &restrictions, &tables).await?;
     // `None` for a table or partition that was dropped after it had been listed.
     let origin = |table: &Table| {
         let member = oldest_member(&publication, table);

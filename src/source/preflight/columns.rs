@@ -7,6 +7,7 @@ use crate::config::internal::{Router, SourceConnector};
 use crate::config::{NameAdjustment, Place, closest_spelling};
 use crate::postgres::identifier;
 use crate::source::catalog::{Column, Table, TableName};
+use crate::source::hiding::ProbeChain;
 
 const HEADERS: &str = "table.field.event.headers";
 
@@ -17,8 +18,8 @@ pub(crate) type RouteTable = for<'c> fn(&'c SourceConnector, &str, &str) -> Tabl
 pub(crate) enum TableRouting<'c> {
     Routed(TableRouter<'c>),
     Filtered,
-    /// No router takes them, so they are change events.
-    ChangeEvents,
+    /// No router takes them, so they are change events; holds the way to find what those hide.
+    ChangeEvents(ProbeChain),
     /// No router takes them; holds the warning for the operator.
     Unrouted(String),
 }
@@ -51,7 +52,7 @@ impl<'a> Check<'a> {
                 TableRouting::Unrouted(warning) if table.listed_parent.is_none() => {
                     self.warnings.push(warning);
                 }
-                TableRouting::ChangeEvents => has_change_events = true,
+                TableRouting::ChangeEvents(_) => has_change_events = true,
                 TableRouting::Unrouted(_) | TableRouting::Filtered => {}
             }
         }

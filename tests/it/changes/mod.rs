@@ -4,6 +4,7 @@ mod advice;
 mod delivery;
 mod dry_run;
 mod hidden;
+mod hidden_by_transforms;
 mod incremental;
 mod init;
 mod migrations;
