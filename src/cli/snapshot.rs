@@ -11,7 +11,7 @@ Exit codes:
   0  the request is stored; with --wait or --keys, the snapshots are complete
   2  the request, the keys, the URL or the credentials are wrong
   3  some tables were refused; with --wait or --keys, a snapshot has failed or was stopped;
-     more keys have no row than --max-deletes allows
+     more keys have no row than --max-deletes allows, or a key has no partition
   5  walpost is unreachable, or does not stream the connector";
 
 #[derive(Debug, Args)]

@@ -33,12 +33,21 @@ pub(crate) struct KeyColumn {
 /// The keys that a snapshot reads again, as Postgres spells them.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NamedKeys {
-    pub(crate) keys: BTreeSet<Key>,
+    /// One for a table. For a root whose partitions are published under their own names, one for each
+    /// partition with keys. Only a single group can be empty.
+    pub(crate) groups: Vec<KeyGroup>,
     pub(crate) terms: KeyTerms,
 }
 
-/// What a snapshot of named keys keeps to.
+/// The named keys that are read from one table or partition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct KeyGroup {
+    pub(crate) oid: u32,
+    pub(crate) keys: BTreeSet<Key>,
+}
+
+/// What a snapshot of named keys keeps to.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct KeyTerms {
     /// Tells the request from others.
     pub(crate) id: String,
@@ -46,6 +55,9 @@ pub(crate) struct KeyTerms {
     pub(crate) columns: Vec<String>,
     pub(crate) order: String,
     pub(crate) max_deletes: u64,
+    /// The request names a root, and is read from its partitions. `order` then has only the key's types.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_by_partition: bool,
 }
 
 /// A key of a file, and its line.

@@ -45,7 +45,10 @@ mod tests;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-pub(crate) use changes::{ChangeRecords, KeyPart, Op, SOURCE_VERSION, ValueLayout, delete_refusal};
+pub(crate) use changes::{
+    ChangeRecords, KeyPart, Op, SOURCE_VERSION, ValueLayout, can_delete_for_siblings,
+    delete_refusal,
+};
 pub(crate) use columns::UnchangedToast;
 pub(crate) use convert::avro::{Pending, SchemaRequest};
 pub(crate) use exposed::exposed_columns;

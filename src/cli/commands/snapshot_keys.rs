@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::connector_api::ConnectorApi;
 use super::snapshot::{INCOMPLETE, render};
+use crate::admin::named_keys::OmittedKeys;
 use crate::cli::snapshot::Snapshot;
 use crate::common::error::Failure;
 use crate::config::key_list::{self, KeyColumn, ListedKey, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS};
@@ -57,9 +58,12 @@ pub(super) async fn snapshot_keys(
     }
 
     let mut total = json!({ "table": table, "rows": 0, "deletes": 0 });
+    let mut omitted = OmittedKeys::default();
     for batch in batches {
         let allowed = options.max_deletes.saturating_sub(count(&total, "deletes"));
-        send(batch, allowed, false).await?;
+        let receipt = send(batch, allowed, false).await?;
+        omitted.of_other_partitions += count(&receipt["omitted"], "of_other_partitions");
+        omitted.without_partition += count(&receipt["omitted"], "without_partition");
         let ended = api
             .wait_for_snapshots(std::slice::from_ref(&table))
             .await?
@@ -74,7 +78,10 @@ pub(super) async fn snapshot_keys(
             return Ok((render(&[total]), INCOMPLETE));
         }
     }
-    Ok((render(&[total]), 0))
+    let mut output = render(&[total]);
+    output.extend(omitted.notes().into_iter().map(|note| note + "\n"));
+    let is_complete = omitted.without_partition == 0;
+    Ok((output, if is_complete { 0 } else { INCOMPLETE }))
 }
 
 pub(super) fn count(object: &Value, member: &str) -> u64 {

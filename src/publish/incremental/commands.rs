@@ -63,14 +63,15 @@ impl IncrementalSnapshots {
             }
         }
         self.active = None;
+        let tables = self.listed.as_ref().map_or(&[][..], |it| &it.tables);
         Some(Command::Plan {
-            table: job.table.clone(),
+            table: job.current_table(tables),
             wanted: job.wanted.clone(),
         })
     }
 
     /// Forgets the plan and the window of the first job.
-    fn deactivate(&mut self) {
+    pub(super) fn deactivate(&mut self) {
         self.active = None;
         if matches!(self.asked, Some(Asked::ForJob(_))) {
             self.asked = Some(Asked::Nothing);
@@ -174,17 +175,23 @@ impl IncrementalSnapshots {
 
     /// Why the first job may no longer delete its named keys. The configuration may have changed, too.
     fn key_refusal(&self, plan: &Plan) -> Option<String> {
-        let Wanted::Keys(terms) = &self.queue.work.jobs.front()?.wanted else {
+        let job = self.queue.work.jobs.front()?;
+        let Wanted::Keys(terms) = &job.wanted else {
             return None;
         };
-        if (&terms.columns, &terms.order) != (&plan.key, &plan.order) {
+        let is_same_table = if terms.is_by_partition {
+            plan.oid == job.oid && plan.tree.is_some() && terms.order == plan.key_types
+        } else {
+            terms.order == plan.order
+        };
+        if !is_same_table || terms.columns != plan.key {
             return Some(
                 "the table was replaced or rewritten, or its key has changed; name the keys again"
                     .to_owned(),
             );
         }
         let tables = self.listed.as_ref().map_or(&[][..], |it| &it.tables);
-        delete_refusal(&self.connector, plan, tables)
+        delete_refusal(&self.connector, plan, &plan.unrelated(tables))
     }
 
     fn on_plan(&mut self, plan: Arc<Plan>, unproven: u64) {

@@ -14,9 +14,9 @@ use crate::postgres::Session;
 use crate::postgres::row::OwnedTuple;
 use crate::publish::pipeline::{BatchEnd, EventSource, Exclusion, Pipeline};
 use crate::publish::slot_reader::SlotReader;
-use crate::records::route_table;
-use crate::source::incremental::{Plan, Publishable, RowChange, Wanted};
-use crate::source::row::{Change, Details, Event, Operation, SnapshotPlace, SnapshotRow};
+use crate::records::{fixed_change_topic, route_table};
+use crate::source::incremental::{Key, Plan, Publishable, RowChange, Wanted};
+use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
 use crate::source::{Source, Unfinished, is_change_table};
 
 /// Signals are stored in the offset until their tables are known, so these two limit its size.
@@ -109,10 +109,15 @@ impl IncrementalSnapshots {
     }
 
     fn end_job_if_read(&mut self) {
-        let job = self.queue.work.jobs.front();
+        let job = self.queue.work.jobs.front_mut();
         let Some(job) = job.filter(|job| job.scan.next_range().is_none()) else {
             return;
         };
+        if let Some(group) = job.later_keys.pop_front() {
+            job.oid = group.oid;
+            job.scan.continue_with(group.keys);
+            return self.deactivate();
+        }
         match job.scan.skipped {
             0 => self.end_job(SnapshotPhase::Completed, None),
             skipped => {
@@ -174,6 +179,7 @@ impl IncrementalSnapshots {
                 self.streamed.add(xid);
                 self.on_signal(change);
                 self.on_change(xid, change, details);
+                self.on_change_of_sibling(change);
             }
             Event::Commit(point) => {
                 self.last_commit = point.lsn();
@@ -238,6 +244,31 @@ impl IncrementalSnapshots {
                 "ignoring the signal {:.100}: {cause}",
                 id.unwrap_or_default()
             ),
+        }
+    }
+
+    /// A partition that is newer than the chunk can get a row for a key that the chunk has found absent. In a
+    /// merged topic, the chunk's delete would then follow that row's record.
+    fn on_change_of_sibling(&mut self, change: &Change<'_>) {
+        let (Some(active), Some(job)) = (&mut self.active, self.queue.work.jobs.front()) else {
+            return;
+        };
+        let plan = &active.plan;
+        let relation = change.relation;
+        if plan.tree.is_none() || relation.oid == plan.oid {
+            return;
+        }
+        let text = |name: &String| {
+            let position = relation.columns.iter().position(|it| it.name == *name)?;
+            Some(String::from_utf8_lossy(change.new_text(position)?).into_owned())
+        };
+        let key: Option<Key> = plan.key.iter().map(text).collect();
+        let topic = |it: &Relation| fixed_change_topic(&self.connector, &it.schema, &it.table);
+        if key.is_some_and(|key| job.scan.awaits(&key))
+            && topic(relation) == topic(&plan.relation)
+            && let Some(window) = &mut active.window
+        {
+            window.spoil();
         }
     }
 

@@ -17,7 +17,7 @@ use crate::common::lsn::Lsn;
 use crate::common::redact::redact;
 use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
-use crate::config::key_list::NamedKeys;
+use crate::config::key_list::{KeyGroup, NamedKeys};
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::SnapshotMembers;
 use crate::source::incremental::{CapturedTable, CapturedTables, Scan, Wanted};
@@ -38,6 +38,9 @@ pub(super) struct Job {
     pub(super) wanted: Wanted,
     estimated_rows: Option<u64>,
     pub(super) scan: Scan,
+    /// For named keys of a root: those of the partitions after `oid`.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub(super) later_keys: VecDeque<KeyGroup>,
     /// Why its last query has failed, and since when they fail.
     #[serde(skip)]
     pub(super) obstacle: Option<(String, Instant)>,
@@ -224,7 +227,7 @@ impl Queue {
             }
             for wanted in unsent {
                 // A failure is logged, and shows in the status.
-                drop(self.add(table, wanted, Scan::default()));
+                drop(self.add(table, wanted));
             }
         }
         discovery
@@ -257,7 +260,7 @@ impl Queue {
             .work
             .jobs
             .iter()
-            .position(|it| it.oid == table.origin.oid)
+            .position(|it| it.reads(table.origin.oid))
         {
             self.end(index, SnapshotPhase::Failed, Some(cause));
         }
@@ -274,30 +277,63 @@ impl Queue {
     }
 
     fn start_keys(&mut self, label: &str, named: &NamedKeys, tables: &[CapturedTable]) -> Outcome {
-        let key_jobs = self.work.jobs.iter();
-        let key_jobs = key_jobs.filter(|it| matches!(it.wanted, Wanted::Keys(_)));
-        let refused = |cause: &str| Refusal::Failed {
-            table: label.to_owned(),
-            cause: cause.to_owned(),
-        };
-        let added = match tables.iter().find(|it| it.label == label && !it.is_outbox) {
-            None => Err(Refusal::Unmatched(label.to_owned())),
-            Some(table) if self.withheld.contains(&table.origin.oid) => Err(refused(
-                "this table has lost what hid its values; restore that, or take a snapshot of all its rows",
-            )),
-            Some(_) if key_jobs.count() >= MAX_KEY_JOBS => Err(refused(
-                "too many requests with keys are waiting; repeat this one later",
-            )),
-            Some(table) => {
-                let scan = Scan::of_keys(named.keys.clone());
-                let adding = self.add(table, Wanted::Keys(named.terms.clone()), scan);
-                adding.map_err(|cause| refused(&cause))
-            }
-        };
+        let added = self.add_keys(label, named, tables);
         Outcome {
             tables: Vec::from_iter(added.is_ok().then(|| label.to_owned())),
             refusals: Vec::from_iter(added.err()),
         }
+    }
+
+    /// One job reads all partitions of a root, so that they have one limit of deletes and one result.
+    fn add_keys(
+        &mut self,
+        label: &str,
+        named: &NamedKeys,
+        tables: &[CapturedTable],
+    ) -> Result<(), Refusal> {
+        let unmatched = || Refusal::Unmatched(label.to_owned());
+        let refused = |cause: &str| Refusal::Failed {
+            table: label.to_owned(),
+            cause: cause.to_owned(),
+        };
+        for group in &named.groups {
+            if !tables
+                .iter()
+                .any(|it| it.origin.oid == group.oid && !it.is_outbox)
+            {
+                return Err(unmatched());
+            }
+            if self.withheld.contains(&group.oid) {
+                return Err(refused(
+                    "this table has lost what hid its values; restore that, or take a snapshot of all its rows",
+                ));
+            }
+        }
+        let key_jobs = self.work.jobs.iter();
+        let key_jobs = key_jobs.filter(|it| matches!(it.wanted, Wanted::Keys(_)));
+        if key_jobs.count() >= MAX_KEY_JOBS {
+            return Err(refused(
+                "too many requests with keys are waiting; repeat this one later",
+            ));
+        }
+        let mut later_keys = VecDeque::from(named.groups.clone());
+        let first = later_keys.pop_front().ok_or_else(unmatched)?;
+        let is_empty = first.keys.is_empty();
+        let index = self.enqueue(Job {
+            table: label.to_owned(),
+            oid: first.oid,
+            wanted: Wanted::Keys(named.terms.clone()),
+            estimated_rows: None,
+            scan: Scan::of_keys(first.keys),
+            later_keys,
+            obstacle: None,
+        });
+        info!(table = label, "queued an incremental snapshot");
+        // All keys belong to other partitions, but the client still waits for a result.
+        if is_empty {
+            self.end(index, SnapshotPhase::Completed, None);
+        }
+        Ok(())
     }
 
     fn start(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
@@ -324,7 +360,7 @@ impl Queue {
                 Some(sql) => Wanted::Where(sql.to_owned()),
                 None => Wanted::All,
             };
-            match self.add(table, wanted, Scan::default()) {
+            match self.add(table, wanted) {
                 Ok(()) => outcome.tables.push(label),
                 Err(cause) => outcome.refusals.push(Refusal::Failed {
                     table: label,
@@ -364,19 +400,31 @@ impl Queue {
         outcome
     }
 
-    /// The same snapshot starts over, because the client that asks again may have missed its first rows.
-    fn add(&mut self, table: &CapturedTable, wanted: Wanted, scan: Scan) -> Result<(), String> {
-        let outlasts = |it: &Ended| it.has_failed() && it.needs_all_rows && wanted != Wanted::All;
-        self.ended
-            .retain(|it| it.view.table != table.label || outlasts(it));
-        let job = Job {
+    fn add(&mut self, table: &CapturedTable, wanted: Wanted) -> Result<(), String> {
+        let index = self.enqueue(Job {
             table: table.label.clone(),
             oid: table.origin.oid,
             wanted,
             estimated_rows: table.estimated_rows,
-            scan,
+            scan: Scan::default(),
+            later_keys: VecDeque::new(),
             obstacle: None,
-        };
+        });
+        if let Some(cause) = &table.refusal {
+            self.end(index, SnapshotPhase::Failed, Some(cause));
+            return Err(cause.clone());
+        }
+        info!(table = table.label, "queued an incremental snapshot");
+        Ok(())
+    }
+
+    /// Returns the job's index. The same snapshot starts over, because the client that asks again may have
+    /// missed its first rows.
+    fn enqueue(&mut self, job: Job) -> usize {
+        let outlasts =
+            |it: &Ended| it.has_failed() && it.needs_all_rows && job.wanted != Wanted::All;
+        self.ended
+            .retain(|it| it.view.table != job.table || outlasts(it));
         let jobs = &mut self.work.jobs;
         let same = jobs
             .iter()
@@ -385,13 +433,7 @@ impl Queue {
             Some(index) => jobs[index] = job,
             None => jobs.push_back(job),
         }
-        if let Some(cause) = &table.refusal {
-            let index = same.unwrap_or(jobs.len() - 1);
-            self.end(index, SnapshotPhase::Failed, Some(cause));
-            return Err(cause.clone());
-        }
-        info!(table = table.label, "queued an incremental snapshot");
-        Ok(())
+        same.unwrap_or(jobs.len() - 1)
     }
 
     /// Ends the job at `index`.
@@ -512,6 +554,19 @@ pub(super) fn wholly_requested<'r>(
 }
 
 impl Job {
+    fn reads(&self, oid: u32) -> bool {
+        self.oid == oid || self.later_keys.iter().any(|group| group.oid == oid)
+    }
+
+    /// The `schema.table` that it reads now. For a partition that is gone it is the root's, whose plan fails.
+    pub(super) fn current_table(&self, tables: &[CapturedTable]) -> String {
+        let is_by_partition = matches!(&self.wanted, Wanted::Keys(terms) if terms.is_by_partition);
+        let partition = tables
+            .iter()
+            .find(|it| is_by_partition && it.origin.oid == self.oid);
+        partition.map_or(&self.table, |it| &it.label).clone()
+    }
+
     fn view(&self, state: SnapshotPhase, cause: Option<&str>) -> TableSnapshot {
         TableSnapshot {
             table: self.table.clone(),

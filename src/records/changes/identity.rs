@@ -26,6 +26,36 @@ pub(crate) fn delete_refusal(
         .or_else(|| topic_refusal(connector, plan, tables))
 }
 
+/// Whether these partitions are merged so that one of them can publish the deletes of a dropped sibling: neither
+/// the topic nor a field of the key names the partition.
+pub(crate) fn can_delete_for_siblings(
+    connector: &SourceConnector,
+    partitions: &[&CapturedTable],
+) -> bool {
+    let Some((first, others)) = partitions.split_first() else {
+        return false;
+    };
+    let topic_of = |it: &CapturedTable| fixed_change_topic(connector, &it.name.0, &it.name.1);
+    let Some(topic) = topic_of(first) else {
+        return false;
+    };
+    let (schema, table) = &first.name;
+    let raw = raw_topic(connector, schema, table);
+    let is_merged = if others.is_empty() {
+        topic != raw && !topic.contains(table.as_str())
+    } else {
+        others
+            .iter()
+            .all(|it| topic_of(it).as_ref() == Some(&topic))
+    };
+    let adds_table_to_key = |transform: &Transform| match &transform.kind {
+        TransformKind::Change(ChangeTransform::LogicalTable(it)) => it.key_field.is_some(),
+        _ => false,
+    };
+    let transforms = transform::possible_transforms(&connector.routing.transforms, raw);
+    is_merged && !transforms.into_iter().any(adds_table_to_key)
+}
+
 fn transform_refusal(transform: &Transform, key_columns: usize) -> Option<String> {
     const BY_CONTENT: &str = "routes records by their content or time";
     const MERGES_KEYS: &str = "can give different rows the same key";

@@ -185,6 +185,7 @@ impl ChunkConnection {
                     self.wait_for_stream(plan, &mut latest_keys, lsn).await?;
                     keys.extend(latest_keys.borrow().keys.iter().cloned());
                 }
+                self.reject_keys_of_siblings(plan, keys).await?;
                 None
             }
         };
@@ -223,6 +224,24 @@ impl ChunkConnection {
             visibility,
             lsn,
         }))
+    }
+
+    /// Named keys were assigned to this partition when they were requested, which may be long ago.
+    async fn reject_keys_of_siblings(&mut self, plan: &Plan, keys: &[Key]) -> Result<(), Failure> {
+        let Some(tree) = &plan.tree else {
+            return Ok(());
+        };
+        let connection = self.connect(plan).await?;
+        let located = tree.locate(connection, plan, keys).await?;
+        if located
+            .iter()
+            .any(|it| it.partition.is_some_and(|oid| oid != plan.oid))
+        {
+            return Err(Failure::config(
+                "a key now belongs to another partition; name the keys again",
+            ));
+        }
+        Ok(())
     }
 
     /// Waits until the stream has passed `lsn`, and so has shown the keys that moving rows have in this

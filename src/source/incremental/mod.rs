@@ -12,16 +12,19 @@
 //!   keys as of its snapshot.
 //! - Named keys are read like moved ones. A key gets a delete only if the chunk has no row for it and no change
 //!   has touched it since. Keys must be of types whose equal values have one text, and
-//!   `records/changes/identity` is asked again for each plan.
+//!   `records/changes/identity` is asked again for each plan. A chunk of a partition also verifies that none
+//!   of its keys belongs to a sibling.
 //! - Each chunk verifies that row-level security hides nothing, and compares keys as their index does, because
 //!   a tie would skip rows.
 
+mod ambiguity;
 mod attached;
 mod connection;
 mod cursor;
 #[cfg(test)]
 mod model;
 mod order;
+mod partition_tree;
 mod partitioned;
 mod plan;
 mod reader;

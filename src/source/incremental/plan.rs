@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::order::ColumnOrder;
+use super::partition_tree::{PartitionTree, reader_of, rows_through, without_children};
 use super::tables::{CapturedTable, Exposure, usable_key};
 use super::{Key, Range, Wanted, key_of};
 use crate::common::error::Failure;
@@ -31,6 +32,10 @@ pub(crate) struct Plan {
     pub(crate) key_positions: Vec<usize>,
     /// Changes with the table's OID and files, and with the types and collations of the key.
     pub(crate) order: String,
+    /// The types and collations of the key, which all partitions of a table share.
+    pub(crate) key_types: String,
+    /// For named keys of a partition.
+    pub(crate) tree: Option<PartitionTree>,
     pub(crate) is_standby: bool,
     /// The transactions that were writing to the table after the plan was made.
     pub(crate) writers: Vec<u32>,
@@ -48,7 +53,7 @@ pub(crate) struct Plan {
     /// For each key column, its [`ColumnOrder::suffix`].
     suffixes: Vec<String>,
     /// The table, as an item of `FROM`.
-    all_rows: String,
+    pub(super) all_rows: String,
     /// A subquery for the wanted rows, with the start of a `WHERE` clause.
     wanted_rows: String,
 }
@@ -100,9 +105,18 @@ impl Plan {
             return Ok(None);
         }
         let index = usable_key(table, &publication).map_err(Failure::config)?;
-        verify_access(table, &connector.database.user)?;
-
         let key = Vec::from_iter(index.key_columns().cloned());
+        let user = &connector.database.user;
+        let mut tree = None;
+        let mut ancestors = Vec::new();
+        // Only keys are read through an ancestor, where each range would scan the other partitions too.
+        if matches!(wanted, Wanted::Keys(_)) && !table.ancestors.is_empty() {
+            tree = Some(PartitionTree::read(session, user, &publication, table, &key).await?);
+            ancestors = catalog.tables(&table.ancestors).await?;
+        }
+        let reader = reader_of(table, &ancestors);
+        verify_access(reader, user)?;
+
         let sent = publication.columns(table);
         let sent = attributes
             .iter()
@@ -117,8 +131,7 @@ impl Plan {
             .row_filters(&publication, &tables)
             .await?
             .remove(&oid);
-        let only = if table.partitioned { "" } else { "ONLY " };
-        let all_rows = format!("{only}{}", table.qualified());
+        let all_rows = rows_through(table, reader);
         let condition = match wanted {
             Wanted::All | Wanted::Keys(_) => "true".to_owned(),
             Wanted::Where(sql) => sql.clone(),
@@ -140,34 +153,43 @@ impl Plan {
         let order = of_key.fold(format!("{oid} {files}"), |all, it| {
             format!("{all} {}/{}/{}", it.1, it.2, it.3)
         });
-        let policy_check = format!("SELECT {}", shows_all_rows(oid));
+        let policy_check = format!("SELECT {}", shows_all_rows(reader.oid));
+        // A named key may have a new row in any partition.
+        let written = ancestors.last().map_or(oid, |root| root.oid);
         Ok(Some(Self {
             oid,
             resolved,
             key_positions: key.iter().filter_map(position).collect(),
             order: order + &String::from_iter(orders.iter().map(ColumnOrder::deviation)),
+            key_types: key_types(&key, &attributes),
             is_standby: row.get(1) == Some("t"),
             label: table.label(),
             database: connector.database.clone(),
             settings: format!(
                 "{LIMITS}; SET enable_sort = {has_condition}; SET row_security = {}{search_path}",
-                table.row_security
+                reader.row_security
             ),
-            lock: format!("LOCK TABLE {all_rows} IN ACCESS SHARE MODE"),
+            lock: format!(
+                "LOCK TABLE {} IN ACCESS SHARE MODE",
+                without_children(reader)
+            ),
             is_current: format!(
-                "to_regclass({})::oid = {oid} AND {} = {} AND {}",
-                literal(&table.qualified()),
+                "to_regclass({})::oid = {} AND {} = {} AND {} AND {}",
+                literal(&reader.qualified()),
+                reader.oid,
                 definition(oid),
                 literal(defined),
-                shows_all_rows(oid)
+                shows_all_rows(reader.oid),
+                tree.as_ref().map_or("true", |it| it.is_current.as_str())
             ),
+            tree,
             all_rows,
             wanted_rows,
             has_condition,
             writers: catalog
-                .json("look for the table's writers", &writers(oid))
+                .json("look for the table's writers", &writers(written))
                 .await?,
-            policy_check: table.row_security.then_some(policy_check),
+            policy_check: reader.row_security.then_some(policy_check),
             suffixes: orders.iter().map(ColumnOrder::suffix).collect(),
             relation: Arc::new(relation),
             key,
@@ -198,14 +220,24 @@ impl Plan {
 
     /// An SQL expression for whether a wanted row has the key of these expressions.
     pub(super) fn has_row(&self, key: &[String]) -> String {
+        format!(
+            "EXISTS (SELECT FROM {} AND {})",
+            self.wanted_rows,
+            self.has_key(key)
+        )
+    }
+
+    /// An SQL condition for the row that has the key of these expressions.
+    pub(super) fn has_key(&self, key: &[String]) -> String {
         let parts = key.iter().zip(&self.suffixes);
         let parts = Vec::from_iter(parts.map(|(part, suffix)| format!("{part}{suffix}")));
-        format!(
-            "EXISTS (SELECT FROM {} AND ({}) = ({}))",
-            self.wanted_rows,
-            self.key_list(""),
-            parts.join(", ")
-        )
+        format!("({}) = ({})", self.key_list(""), parts.join(", "))
+    }
+
+    /// An SQL condition for the rows that have one of the `keys`.
+    pub(super) fn has_key_in(&self, keys: &[Key]) -> String {
+        let rows = Vec::from_iter(keys.iter().map(|key| self.literals(key)));
+        format!("({}) IN (({}))", self.key_list(""), rows.join("), ("))
     }
 
     /// The key of one of its rows.
@@ -242,21 +274,23 @@ impl Plan {
     }
 
     /// A literal without a suffix takes the type and collation of its column.
+    fn literals(&self, key: &Key) -> String {
+        let parts = key.iter().zip(&self.suffixes);
+        Vec::from_iter(parts.map(|(part, suffix)| literal(part) + suffix)).join(", ")
+    }
+
     pub(super) fn select(&self, range: &Range, limit: usize) -> String {
-        let row = |key: &Key| {
-            let parts = key.iter().zip(&self.suffixes);
-            Vec::from_iter(parts.map(|(part, suffix)| literal(part) + suffix)).join(", ")
-        };
         let key = self.key_list("");
         let condition = match range {
             Range::Start => "true".to_owned(),
             Range::Between(after, last) => {
-                format!("({key}) > ({}) AND ({key}) <= ({})", row(after), row(last))
+                format!(
+                    "({key}) > ({}) AND ({key}) <= ({})",
+                    self.literals(after),
+                    self.literals(last)
+                )
             }
-            Range::Keys(keys) => {
-                let rows = Vec::from_iter(keys.iter().map(row));
-                format!("({key}) IN (({}))", rows.join("), ("))
-            }
+            Range::Keys(keys) => self.has_key_in(keys),
         };
         let columns = self.relation.columns.iter().map(|it| identifier(&it.name));
         format!(
@@ -265,6 +299,15 @@ impl Plan {
             self.wanted_rows
         )
     }
+}
+
+/// In the order of the key, because partitions can differ in the order of their columns.
+fn key_types(key: &[String], attributes: &[Attribute]) -> String {
+    let of_key = key
+        .iter()
+        .filter_map(|name| attributes.iter().find(|it| it.0 == *name));
+    let types = of_key.map(|(_, oid, modifier, collation)| format!("{oid}/{modifier}/{collation}"));
+    Vec::from_iter(types).join(" ")
 }
 
 fn relation<'a>(
@@ -299,7 +342,7 @@ async fn partition_bounds(session: &Session, oid: u32) -> Result<String, Failure
 }
 
 /// A new table often gets its grants later, so the snapshot waits for them.
-fn verify_access(table: &Table, user: &str) -> Result<(), Failure> {
+pub(super) fn verify_access(table: &Table, user: &str) -> Result<(), Failure> {
     if !table.may_select {
         let grant = table.grant_statements(user);
         return Err(

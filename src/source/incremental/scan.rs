@@ -56,6 +56,16 @@ impl Scan {
         }
     }
 
+    /// Continues with the named keys of another partition, and keeps the counts.
+    pub(crate) fn continue_with(&mut self, keys: BTreeSet<Key>) {
+        self.named = Some(keys);
+    }
+
+    /// Whether this named key is still to be read.
+    pub(crate) fn awaits(&self, key: &Key) -> bool {
+        self.named.as_ref().is_some_and(|named| named.contains(key))
+    }
+
     /// Starts over if the cursor belongs to another key or order. Returns whether it was kept.
     pub(crate) fn use_key(&mut self, key: &[String], order: &str) -> bool {
         let is_same = self.key == key && self.order == order;

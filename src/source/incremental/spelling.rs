@@ -3,20 +3,25 @@
 
 use std::collections::BTreeSet;
 
+use super::ambiguity::KeyType;
+use super::partition_tree::LocatedKey;
 use super::plan::Plan;
 use super::tables::CapturedTable;
 use super::{Key, Wanted};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
-use crate::config::key_list::KeyColumn;
-use crate::postgres::{Connection, Doing, Session, literal, sqlstate};
+use crate::config::key_list::{KeyColumn, KeyTerms};
+use crate::postgres::{Connection, Doing, Session, literal, number, sqlstate};
+use crate::source::replication::first;
 
 /// For the column `$2` of the table `$1`: its base type with and without the modifier, whether it is a string,
-/// and whether equal values have one text. They do not with `citext`, floats, or a `numeric` without a scale.
+/// whether its input depends on the session, and whether equal values have one text.
+/// They do not with `citext`, floats, or a `numeric` without a scale.
 const KEY_TYPE: &str = "WITH RECURSIVE types (oid, modifier) AS (SELECT atttypid, atttypmod FROM pg_attribute \
     WHERE attrelid = $1 AND attname = $2 UNION ALL SELECT typbasetype, greatest(modifier, typtypmod) \
     FROM types JOIN pg_type USING (oid) WHERE typtype = 'd') \
-    SELECT format_type(oid, modifier), format_type(oid, -1), typcategory IN ('S', 'E'), (typtype = 'e' \
+    SELECT format_type(oid, modifier), format_type(oid, -1), typcategory IN ('S', 'E'), \
+    (SELECT provolatile <> 'i' FROM pg_proc p WHERE p.oid = typinput), (typtype = 'e' \
     OR oid = ANY ('{int2,int4,int8,oid,bool,uuid,text,varchar,bytea,date,time,timestamp,timestamptz,inet,cidr,\
     macaddr}'::regtype[]) OR oid = ANY ('{numeric,bpchar}'::regtype[]) AND modifier >= 0) AND NOT EXISTS (\
     SELECT FROM pg_collation WHERE NOT collisdeterministic AND oid IN (SELECT attcollation FROM pg_attribute \
@@ -29,8 +34,7 @@ const DATA_EXCEPTION: &str = "22";
 pub(crate) struct KeySpeller {
     pub(crate) plan: Plan,
     pub(crate) columns: Vec<KeyColumn>,
-    /// Each column's type with and without its modifier.
-    types: Vec<(String, String)>,
+    types: Vec<KeyType>,
     connection: Connection,
 }
 
@@ -41,16 +45,33 @@ pub(crate) enum Spelling {
     Invalid(usize),
 }
 
+fn changed() -> Failure {
+    Failure::retriable("the table has just changed; try again")
+}
+
 impl KeySpeller {
     pub(crate) async fn open(
         session: &Session,
         connector: &SourceConnector,
         table: &CapturedTable,
     ) -> Result<Self, Failure> {
-        const ATTEMPT: &str = "read the key's types";
-        let changed = || Failure::retriable("the table has just changed; try again");
         let plan = Plan::new(session, connector, table, &Wanted::All).await?;
-        let plan = plan.ok_or_else(changed)?;
+        Self::with_plan(plan.ok_or_else(changed)?).await
+    }
+
+    /// Like [`KeySpeller::open`], with the plan that the snapshot of the keys will have.
+    pub(crate) async fn for_request(
+        session: &Session,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+    ) -> Result<Self, Failure> {
+        let wanted = Wanted::Keys(KeyTerms::default());
+        let plan = Plan::new(session, connector, table, &wanted).await?;
+        Self::with_plan(plan.ok_or_else(changed)?).await
+    }
+
+    async fn with_plan(plan: Plan) -> Result<Self, Failure> {
+        const ATTEMPT: &str = "read the key's types";
         let mut connection = plan.connect().await?;
         let mut columns = Vec::new();
         let mut types = Vec::new();
@@ -59,7 +80,8 @@ impl KeySpeller {
             let sql = sql.replace("$2", &literal(name));
             let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
             let row = Vec::from_iter(rows.into_iter().flatten().flatten());
-            let [exact, base, is_text, has_one_text] = row.try_into().map_err(|_| changed())?;
+            let [exact, base, is_text, depends_on_session, has_one_text] =
+                row.try_into().map_err(|_| changed())?;
             if has_one_text != "t" {
                 return Err(Failure::config(format!(
                     "equal keys can have different texts in column {name}, with type {exact} and its \
@@ -70,7 +92,11 @@ impl KeySpeller {
                 name: name.clone(),
                 is_text: is_text == "t",
             });
-            types.push((exact, base));
+            types.push(KeyType {
+                exact,
+                base,
+                depends_on_session: depends_on_session == "t",
+            });
         }
         Ok(Self {
             plan,
@@ -98,6 +124,51 @@ impl KeySpeller {
             }
         }
         Ok(Spelling::Invalid(valid))
+    }
+
+    /// The index of a valid key that has two readings, and the name of the column.
+    pub(crate) async fn find_ambiguous(
+        &mut self,
+        keys: &[Key],
+    ) -> Result<Option<(usize, String)>, Failure> {
+        let mut found = Vec::new();
+        for (column, key_type) in self.types.iter().enumerate() {
+            let texts = Vec::from_iter(keys.iter().map(|key| key[column].as_str()));
+            if let Some(index) = key_type
+                .first_ambiguous(&mut self.connection, &texts)
+                .await?
+            {
+                found.push((index, self.plan.key[column].clone()));
+            }
+        }
+        Ok(found.into_iter().min())
+    }
+
+    /// How to write the key's columns, as the end of a message. It is empty if their types leave no doubt.
+    pub(crate) fn advice(&self) -> String {
+        let columns = self.plan.key.iter().zip(&self.types);
+        columns
+            .filter_map(|(name, it)| Some(format!("; write {name} as {}", it.example()?)))
+            .collect()
+    }
+
+    /// Finds the partition of each spelled key. The planned table must be a partition.
+    pub(crate) async fn locate(&mut self, keys: &[Key]) -> Result<Vec<LocatedKey>, Failure> {
+        let tree = self.plan.tree.as_ref().ok_or_else(changed)?;
+        tree.locate(&mut self.connection, &self.plan, keys).await
+    }
+
+    /// How many of these spelled keys have no row in the partition `oid`.
+    pub(crate) async fn count_absent(&mut self, oid: u32, keys: &[Key]) -> Result<u64, Failure> {
+        const ATTEMPT: &str = "look up the keys";
+        let tree = self.plan.tree.as_ref().ok_or_else(changed)?;
+        let sql = tree.count_rows(&self.plan, oid, keys).ok_or_else(changed)?;
+        let rows = self
+            .connection
+            .query(ATTEMPT, Doing::Anything, &sql)
+            .await?;
+        let present: u64 = number(ATTEMPT, first(&rows, 0).unwrap_or_default())?;
+        Ok((keys.len() as u64).saturating_sub(present))
     }
 
     /// The keys, each with whether it has a row; `None` if one is invalid.
@@ -130,7 +201,7 @@ impl KeySpeller {
     fn statement(&self, keys: &[Key]) -> String {
         let mut values = Vec::new();
         let mut checks = Vec::new();
-        for (number, (exact, base)) in (1..).zip(&self.types) {
+        for (number, KeyType { exact, base, .. }) in (1..).zip(&self.types) {
             let given = format!("named.column{number}");
             values.push(format!("{given}::{exact}"));
             checks.push(format!("{given}::{exact}::{base} = {given}::{base}"));

@@ -35,6 +35,16 @@ pub(crate) struct CapturedTable {
     pub(super) exposure: Exposure,
 }
 
+impl CapturedTable {
+    /// The `schema.table` of each table that it is a partition of, nearest first.
+    pub(crate) fn ancestor_labels(&self) -> Vec<String> {
+        let roots = self.exposure.roots.iter();
+        roots
+            .map(|(schema, table)| format!("{schema}.{table}"))
+            .collect()
+    }
+}
+
 /// What decides which values of a table are hidden. Only a listing finds out whether a change is a loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Exposure {

@@ -14,7 +14,7 @@ use super::gather::see;
 use super::letters::requester;
 use super::peers::Peers;
 use super::users::LoggedIn;
-use crate::admin::named_keys::Lookup;
+use crate::admin::named_keys::{Lookup, OmittedKeys};
 use crate::config::SnapshotRequest;
 use crate::config::key_list::{
     DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
@@ -101,6 +101,7 @@ async fn change<const IS_STOP: bool>(
     if let Some(response) = forwarding.await? {
         return Ok(response);
     }
+    let mut omitted = OmittedKeys::default();
     if let Some(keys) = selection.keys {
         let max_deletes = selection.max_deletes.unwrap_or(DEFAULT_MAX_DELETES);
         let found = match herder
@@ -111,14 +112,17 @@ async fn change<const IS_STOP: bool>(
             Lookup::Invalid(index, cause) => return Ok(invalid_key(index, &cause)),
         };
         // Postgres may spell a key longer than the client did.
-        if found.named.keys.iter().map(key_bytes).sum::<usize>() > 4 * MAX_REQUEST_BYTES {
+        let groups = &found.named.groups;
+        let bytes: usize = groups.iter().flat_map(|it| &it.keys).map(key_bytes).sum();
+        if bytes > 4 * MAX_REQUEST_BYTES {
             return Err(invalid(TOO_MANY_KEYS));
         }
         let absent = found.absent;
+        omitted = found.omitted;
         if selection.dry_run {
             let answer =
                 json!({ "tables": [found.table], "key_columns": found.columns, "absent": absent });
-            return Ok(Json(answer).into_response());
+            return Ok(Json(with_omitted(answer, omitted)).into_response());
         } else if absent > max_deletes {
             return Err(Refusal::Invalid(format!(
                 "{absent} of the keys have no row, and max_deletes allows {max_deletes}"
@@ -134,13 +138,21 @@ async fn change<const IS_STOP: bool>(
         (false, names) => format!("queued a snapshot of {names}"),
     };
     message.extend(refused.iter().map(|cause| format!("; refused {cause}")));
+    message.extend(omitted.notes().iter().map(|note| format!("; {note}")));
     let code = if IS_STOP {
         StatusCode::OK
     } else {
         StatusCode::ACCEPTED
     };
     let answer = json!({ "message": message, "tables": tables, "refused": refused });
-    Ok((code, Json(answer)).into_response())
+    Ok((code, Json(with_omitted(answer, omitted))).into_response())
+}
+
+fn with_omitted(mut answer: Value, omitted: OmittedKeys) -> Value {
+    if omitted != OmittedKeys::default() {
+        answer["omitted"] = json!(omitted);
+    }
+    answer
 }
 
 #[derive(Default, Deserialize)]

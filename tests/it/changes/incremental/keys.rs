@@ -9,7 +9,7 @@ use crate::changes::{json, scene, summary, topic};
 use crate::support::command::{Finished, run};
 use crate::support::{Connector, Scene, Walpost, wait};
 
-fn snapshot(
+pub(super) fn snapshot(
     scene: &Scene,
     walpost: &mut Walpost,
     table: &str,
@@ -117,6 +117,45 @@ fn postgres_spells_each_key_and_a_wrong_one_publishes_nothing() {
         [json(&records[1].key), json(&records[2].key)],
         [key.clone(), key]
     );
+    walpost.stop();
+}
+
+#[test]
+fn a_key_with_two_readings_is_rejected_with_the_accepted_spelling() {
+    let mut scene = scene("readings");
+    scene.sql(
+        r"create domain workday as date;
+          create table item (d workday, z timestamptz, s timestamp, t time, b bytea, primary key (d, z, s, t, b));
+          insert into item values ('2024-03-13', '2024-03-04 10:00Z', '2024-03-04 10:00', '10:00', '\x0a0b')",
+    );
+    scene.kafka.create_topic(&topic(&scene, "item"), 1, &[]);
+    let mut walpost = start(&scene, &every_table(&scene));
+    let live = json!({
+        "d": "03/13/2024", "z": "2024-03-04T12:00+02", "s": "4 Mar 2024 10:00Z", "t": "10:00", "b": r"\x0A0B",
+    });
+    for (column, text) in [
+        ("d", "04.03.2024"),
+        ("d", "yesterday"),
+        ("z", "2024-03-04 10:00"),
+        ("z", "2024-03-04 10:00 UTC+2"),
+        ("z", "2024-10-27 02:30 Europe/Berlin"),
+        ("s", "2024-03-04 10:00+02"),
+        ("t", "120000"),
+        ("b", "Cgs="),
+    ] {
+        let mut key = live.clone();
+        key[column] = text.into();
+        let keys = format!("{live}\n{key}");
+        let cause = format!("line 2 has an ambiguous value for {column}");
+        let advice = format!("write {column} as ");
+        let failed = snapshot(&scene, &mut walpost, "public.item", &keys, &[])
+            .expect(2)
+            .says(&[&cause, &advice]);
+        assert!(!failed.text().contains(text), "{text}");
+    }
+    assert!(!walpost.log().contains("04.03.2024"));
+    snapshot(&scene, &mut walpost, "public.item", &live.to_string(), &[]).expect(0);
+    assert_eq!(summary(tail(&scene, "item").complete()), "r");
     walpost.stop();
 }
 

@@ -1,0 +1,204 @@
+//! Finds the partition that a named key belongs to. A partition lacks the rows of its siblings, so their keys
+//! would otherwise count as deleted.
+
+use super::Key;
+use super::plan::{Plan, verify_access};
+use super::tables::{CapturedTable, usable_key};
+use crate::common::error::Failure;
+use crate::postgres::{Connection, Doing, Session, array, identifier, literal, number};
+use crate::source::catalog::{Catalog, Publication, Table, oid_array, with_descendants};
+
+/// The partitions under a partition's root, including itself.
+pub(crate) struct PartitionTree {
+    /// The root has a key of its own, so a key is unique across partitions, and their bounds show where it belongs.
+    pub(crate) has_root_key: bool,
+    /// The planned partition comes first.
+    partitions: Vec<Partition>,
+    /// An SQL expression: whether no partition has been attached, detached or renamed since.
+    pub(super) is_current: String,
+}
+
+struct Partition {
+    oid: u32,
+    /// An item of `FROM`.
+    rows: String,
+    /// SQL conditions.
+    bounds: String,
+    row_filter: String,
+}
+
+/// A key, and the OID of the partition that it belongs to.
+pub(crate) struct LocatedKey {
+    pub(crate) key: Key,
+    pub(crate) partition: Option<u32>,
+}
+
+/// The table through which the role reads the keys of `table`. A grant on a root does not extend to its partitions.
+pub(super) fn reader_of<'t>(table: &'t Table, relatives: &'t [Table]) -> &'t Table {
+    if table.may_select || table.partitioned {
+        return table;
+    }
+    let is_readable_ancestor = |it: &&Table| it.may_select && table.ancestors.contains(&it.oid);
+    relatives.iter().find(is_readable_ancestor).unwrap_or(table)
+}
+
+/// The table as an item of `FROM` or `LOCK`, without its children by `INHERITS`.
+pub(super) fn without_children(table: &Table) -> String {
+    let only = if table.partitioned { "" } else { "ONLY " };
+    format!("{only}{}", table.qualified())
+}
+
+/// The rows of `table` as an item of `FROM`.
+pub(super) fn rows_through(table: &Table, reader: &Table) -> String {
+    let rows = without_children(reader);
+    if reader.oid == table.oid {
+        return rows;
+    }
+    format!("(SELECT * FROM {rows} WHERE tableoid = {}) leaf", table.oid)
+}
+
+impl PartitionTree {
+    /// For the partition `table` with the columns `key`.
+    pub(super) async fn read(
+        session: &Session,
+        user: &str,
+        publication: &Publication,
+        table: &Table,
+        key: &[String],
+    ) -> Result<Self, Failure> {
+        const ATTEMPT: &str = "read the table's partitions";
+        let catalog = Catalog::new(session);
+        let tree = with_descendants(&oid_array(table.ancestors.last().copied()));
+        // Read first, so that a change during the other queries leads to another plan.
+        let layout = format!(
+            "ARRAY(SELECT (inhrelid, i.xmin, relnamespace, relname) FROM pg_inherits i \
+             JOIN pg_class c ON c.oid = inhrelid WHERE inhrelid IN ({tree}) ORDER BY inhrelid)::text"
+        );
+        let row = session.row(ATTEMPT, &format!("SELECT {layout}")).await?;
+        let is_current = format!("{layout} = {}", literal(row.get(0).unwrap_or_default()));
+        let sql = format!(
+            "SELECT json_build_array(oid::bigint, coalesce(pg_get_partition_constraintdef(oid), 'true')) \
+             FROM ({tree}) members ORDER BY oid <> {}, oid",
+            table.oid
+        );
+        let members: Vec<(u32, String)> = catalog.json(ATTEMPT, &sql).await?;
+        let oids = Vec::from_iter(members.iter().map(|(oid, _)| *oid));
+        let relatives = catalog.tables(&oids).await?;
+        if relatives.first().is_none_or(|it| it.oid != table.oid) {
+            return Err(Failure::retriable("the partitions have just changed"));
+        }
+        let mut row_filters = catalog.row_filters(publication, &relatives).await?;
+        let has_same_key =
+            |it: &Table| usable_key(it, publication).is_ok_and(|index| index.key_columns().eq(key));
+        let has_root_key = relatives.iter().all(|it| {
+            it.partition_key.iter().all(|column| key.contains(column))
+                && (!publication.sends(it) || has_same_key(it))
+        });
+        let mut partitions = Vec::new();
+        for (oid, bounds) in members {
+            let member = relatives.iter().find(|it| it.oid == oid);
+            let Some(member) = member.filter(|it| oid == table.oid || !it.partitioned) else {
+                continue;
+            };
+            let reader = reader_of(member, &relatives);
+            if !has_root_key {
+                // Only rows show where a key belongs, and consumers have none of an unpublished partition.
+                if !publication.sends(member) {
+                    continue;
+                }
+                verify_access(reader, user)?;
+            }
+            partitions.push(Partition {
+                oid,
+                rows: rows_through(member, reader),
+                bounds,
+                row_filter: row_filters
+                    .remove(&oid)
+                    .unwrap_or_else(|| "true".to_owned()),
+            });
+        }
+        Ok(Self {
+            has_root_key,
+            partitions,
+            is_current,
+        })
+    }
+
+    fn partition(&self, oid: u32) -> Option<&Partition> {
+        self.partitions.iter().find(|it| it.oid == oid)
+    }
+
+    /// A query for how many of the `keys` have a published row in the partition `oid`.
+    pub(super) fn count_rows(&self, plan: &Plan, oid: u32, keys: &[Key]) -> Option<String> {
+        let partition = self.partition(oid)?;
+        Some(format!(
+            "SELECT count(*) FROM {} WHERE ({}) AND {}",
+            partition.rows,
+            partition.row_filter,
+            plan.has_key_in(keys)
+        ))
+    }
+
+    pub(super) async fn locate(
+        &self,
+        connection: &mut Connection,
+        plan: &Plan,
+        keys: &[Key],
+    ) -> Result<Vec<LocatedKey>, Failure> {
+        const ATTEMPT: &str = "find the partitions of the keys";
+        let sql = self.select_partitions(plan, keys);
+        let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+        let mut located = Vec::new();
+        for mut row in rows {
+            let oid = row.pop().flatten();
+            located.push(LocatedKey {
+                partition: oid.map(|oid| number(ATTEMPT, &oid)).transpose()?,
+                key: row.into_iter().flatten().collect(),
+            });
+        }
+        Ok(located)
+    }
+
+    /// A query for each key, followed by the OID of its partition.
+    fn select_partitions(&self, plan: &Plan, keys: &[Key]) -> String {
+        let columns = Vec::from_iter(plan.key.iter().map(|name| identifier(name)));
+        // The subquery gives the values the column's domain and collation, on which the bounds depend.
+        let values = columns.iter().enumerate().map(|(index, column)| {
+            let texts = array(keys.iter().map(|key| key[index].as_str()));
+            format!(
+                "coalesce({}, ARRAY(SELECT {column} FROM {} LIMIT 0))",
+                literal(&texts),
+                plan.all_rows
+            )
+        });
+        let named = Vec::from_iter(columns.iter().map(|column| format!("named.{column}")));
+        let cases = self.partitions.iter().map(|partition| {
+            let test = if self.has_root_key {
+                partition.bounds.clone()
+            } else {
+                format!(
+                    "EXISTS (SELECT FROM (SELECT * FROM {}) present WHERE {})",
+                    partition.rows,
+                    plan.has_key(&named)
+                )
+            };
+            format!(" WHEN {test} THEN {}", partition.oid)
+        });
+        format!(
+            "SELECT *, CASE{} END FROM unnest({}) named ({})",
+            String::from_iter(cases),
+            Vec::from_iter(values).join(", "),
+            columns.join(", ")
+        )
+    }
+}
+
+impl Plan {
+    /// Those of the `tables` that may have other rows under this table's keys, and so must not share its topic.
+    pub(crate) fn unrelated(&self, tables: &[CapturedTable]) -> Vec<CapturedTable> {
+        let tree = self.tree.as_ref().filter(|tree| tree.has_root_key);
+        let is_unrelated =
+            |it: &&CapturedTable| tree.is_none_or(|tree| tree.partition(it.origin.oid).is_none());
+        tables.iter().filter(is_unrelated).cloned().collect()
+    }
+}
