@@ -134,7 +134,7 @@ impl TableLog {
         let unpublished = coverage.unpublished();
         // A further problem, such as a publication without inserts, may concern any table.
         let has_others = problems.len() + coverage.added_late().len() > unpublished.len();
-        self.causes.set_current(problems, unpublished, has_others);
+        self.causes.set_current(problems, coverage, has_others);
         if !coverage.added_late().is_empty() {
             self.causes
                 .add_late_table(&coverage.added_late().join(", "), unpublished);

@@ -34,6 +34,8 @@ pub(crate) struct Coverage {
     pub(super) changes: Vec<PublicationChange>,
     /// OIDs of the outbox tables that the publication lacked.
     pub(super) unpublished: Vec<u32>,
+    /// The `schema.table` of those tables.
+    pub(super) unpublished_labels: Vec<String>,
     pub(super) slot_exists: bool,
     /// The tables that were added although the slot already existed.
     pub(super) added_late: Vec<String>,
@@ -74,6 +76,10 @@ impl Coverage {
 
     pub(crate) fn unpublished(&self) -> &[u32] {
         &self.unpublished
+    }
+
+    pub(crate) fn unpublished_labels(&self) -> &[String] {
+        &self.unpublished_labels
     }
 
     /// Without a slot, no event can have been lost yet.

@@ -285,6 +285,7 @@ mod tests {
             }),
             open_cause: Some(OpenCause {
                 text: "late".to_owned(),
+                tables: vec!["a.b".to_owned()],
                 since: (1, 2),
             }),
             recovering: Some(RecoveryMark::default()),

@@ -147,6 +147,9 @@ pub(crate) struct Unverified {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OpenCause {
     pub(crate) text: String,
+    /// The `schema.table` of some of the tables that the publication has lacked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tables: Vec<String>,
     /// It concerns no rows from before this transaction id and time.
     pub(crate) since: (u64, i64),
 }

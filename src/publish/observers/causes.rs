@@ -12,29 +12,17 @@ use crate::common::error::{Class, Failure};
 use crate::comparison::{Finished, TableDoubts};
 use crate::observability::{LossCause, Telemetry};
 use crate::offset::{HorizonTracker, OpenCause};
+use crate::source::Coverage;
 
 /// The offset is written many times a second.
 const STORED_CHARS: usize = 300;
 
+/// How many tables the text of an ended cause names.
+const NAMED_TABLES: usize = 5;
+
 const LOST_LOG: &str = "has lost records, or was replaced";
 
 const PUBLISHED_LATE: &str = "entered the publication late";
-
-/// What still holds of a cause that has ended. A problem's text describes the present and has a remedy, and
-/// it is all that an offset has of its cause.
-fn in_retrospect(text: &str) -> String {
-    if text.ends_with(LOST_LOG) || text.ends_with(PUBLISHED_LATE) {
-        return text.to_owned();
-    }
-    let between = |before: &str, after: &str| Some(text.split_once(before)?.1.split_once(after)?.0);
-    let tables = between("does not contain ", ", whose events")
-        .or_else(|| between("can send the rows of ", ", whose events"))
-        .or_else(|| between("events of ", " are missing until"));
-    match tables {
-        Some(tables) => format!("events of {tables} were not published for a time"),
-        None => "an outbox table or the publication had a problem, which was logged as table_not_published".to_owned(),
-    }
-}
 
 fn lost_log(topic: &str) -> String {
     format!("topic {topic:?} {LOST_LOG}")
@@ -63,6 +51,8 @@ struct Cause {
     /// The OIDs of tables that it concerns, and whether it may concern all others too.
     tables: Vec<u32>,
     concerns_all: bool,
+    /// The `schema.table` of some of the tables that the publication has lacked.
+    labels: Vec<String>,
     since: (u64, i64),
     /// `None` while it is going on.
     ended: Option<Instant>,
@@ -75,6 +65,21 @@ struct Cause {
 }
 
 impl Cause {
+    /// The text of a problem describes the present and has a remedy, so it no longer holds after its end.
+    fn description(&self) -> String {
+        let is_event = self.text.ends_with(LOST_LOG) || self.text.ends_with(PUBLISHED_LATE);
+        if is_event || self.ended.is_none() {
+            self.text.clone()
+        } else if self.labels.is_empty() {
+            "an outbox table or the publication had a problem for a time".to_owned()
+        } else {
+            format!(
+                "events of {} were not published for a time",
+                self.labels.join(", ")
+            )
+        }
+    }
+
     fn is_due(&self) -> bool {
         self.ended.is_some() && self.is_clearable()
     }
@@ -105,7 +110,13 @@ impl Cause {
 }
 
 impl State {
-    fn add(&mut self, text: &str, (tables, concerns_all): (&[u32], bool), is_current: bool) {
+    fn add(
+        &mut self,
+        text: &str,
+        (tables, concerns_all): (&[u32], bool),
+        labels: &[String],
+        is_current: bool,
+    ) {
         let ended = (!is_current).then(Instant::now);
         if let Some(known) = self.causes.iter_mut().find(|cause| cause.text == text) {
             known.ended = ended;
@@ -117,6 +128,7 @@ impl State {
             noticed: Instant::now(),
             tables: tables.to_vec(),
             concerns_all,
+            labels: labels.iter().take(NAMED_TABLES).cloned().collect(),
             since: self.checked.unwrap_or_default(),
             ended,
             xmax: None,
@@ -149,7 +161,7 @@ impl LossCauses {
                 .iter()
                 .any(|cause| cause.text.starts_with(&stored.text))
             {
-                state.add(&stored.text, (&[], true), false);
+                state.add(&stored.text, (&[], true), &stored.tables, false);
             }
         }
     }
@@ -166,11 +178,11 @@ impl LossCauses {
         self.state().checked = now;
     }
 
-    /// Replaces the causes that are going on. They concern `tables`, and perhaps all others.
+    /// Replaces the causes that are going on. They concern the unpublished tables, and perhaps all others.
     pub(in crate::publish) fn set_current(
         &self,
         problems: &[String],
-        tables: &[u32],
+        coverage: &Coverage,
         concerns_all: bool,
     ) {
         let mut state = self.state();
@@ -178,7 +190,8 @@ impl LossCauses {
             cause.ended.get_or_insert_with(Instant::now);
         }
         for text in problems {
-            state.add(text, (tables, concerns_all), true);
+            let tables = (coverage.unpublished(), concerns_all);
+            state.add(text, tables, coverage.unpublished_labels(), true);
         }
         self.publish_and_request(&state);
     }
@@ -192,7 +205,7 @@ impl LossCauses {
         };
         if tables.is_empty() || !tables.iter().all(is_open) {
             let text = format!("{label} {PUBLISHED_LATE}");
-            state.add(&text, (tables, tables.is_empty()), false);
+            state.add(&text, (tables, tables.is_empty()), &[], false);
         }
         self.publish_and_request(&state);
     }
@@ -206,7 +219,7 @@ impl LossCauses {
                 topic,
                 "the topic has lost records, or was replaced; comparing its rows again"
             );
-            state.add(&text, (&[], false), false);
+            state.add(&text, (&[], false), &[], false);
             self.publish(&state);
         }
     }
@@ -295,10 +308,7 @@ impl LossCauses {
 
     fn publish(&self, state: &State) {
         let shown = |cause: &Cause| LossCause {
-            text: match cause.ended {
-                Some(_) => in_retrospect(&cause.text),
-                None => cause.text.clone(),
-            },
+            text: cause.description(),
             noticed: cause.noticed,
             is_current: cause.ended.is_none(),
             is_clearable: cause.is_clearable(),
@@ -314,6 +324,7 @@ impl LossCauses {
             .min_by_key(|cause| cause.since)
             .map(|cause| OpenCause {
                 text: cause.text.chars().take(STORED_CHARS).collect(),
+                tables: cause.labels.clone(),
                 since: cause.since,
             });
         self.horizon.update(|horizon| horizon.open_cause = oldest);
@@ -321,28 +332,5 @@ impl LossCauses {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cause_that_has_ended_has_neither_its_problem_nor_its_remedy() {
-        for problem in [
-            "publication \"p\" does not contain a.b, whose events are therefore missing; run: ALTER",
-            "no publication can send the rows of a.b, whose events are therefore missing: it is",
-            "events of a.b are missing until it is in the publication: run: ALTER",
-        ] {
-            assert_eq!(
-                in_retrospect(problem),
-                "events of a.b were not published for a time"
-            );
-        }
-        assert!(in_retrospect("publication \"p\" is gone; run: CREATE").contains("had a problem"));
-        for past in [lost_log("t"), format!("a.b {PUBLISHED_LATE}")] {
-            assert_eq!(in_retrospect(&past), past);
-        }
     }
 }

@@ -214,8 +214,8 @@ struct Check<'a> {
     isolated: Vec<String>,
     /// Tables whose rows become events.
     routed: Vec<u32>,
-    /// See [`Coverage::unpublished`].
-    unpublished: Vec<u32>,
+    /// See [`Coverage::unpublished`]. Each OID has its label.
+    unpublished: Vec<(u32, String)>,
     changes: Vec<PublicationChange>,
     /// See [`Coverage::withheld`].
     withheld: BTreeSet<String>,
@@ -313,7 +313,12 @@ impl<'a> Check<'a> {
             problems: self.isolated,
             warnings: self.warnings,
             changes: self.changes,
-            unpublished: self.unpublished,
+            unpublished: self.unpublished.iter().map(|(oid, _)| *oid).collect(),
+            unpublished_labels: self
+                .unpublished
+                .into_iter()
+                .map(|(_, label)| label)
+                .collect(),
             slot_exists: self.has_backlog,
         }
     }

@@ -69,7 +69,8 @@ impl Check<'_> {
             let sent = tables
                 .iter()
                 .filter(|it| existing.state.sender(it).is_some());
-            self.unpublished.extend(sent.map(|table| table.oid));
+            self.unpublished
+                .extend(sent.map(|table| (table.oid, table.label())));
         }
         if existing.state.all_tables {
             self.notes.push(format!(
@@ -230,7 +231,7 @@ impl Check<'_> {
             .map(|sender| sender.label())
             .collect();
         if !missing.is_empty() {
-            self.unpublished.push(table.oid);
+            self.unpublished.push((table.oid, table.label()));
         }
         let breaks_writes = self.connector.change_events.is_some()
             && state.needs_identity

@@ -24,7 +24,8 @@ impl Check<'_> {
             let is_outbox = self.is_chosen(&table, publication)
                 && (outbox.is_some() || self.has_router_columns(&table));
             if is_outbox {
-                self.unpublished.push(outbox.unwrap_or(table.oid));
+                self.unpublished
+                    .push((outbox.unwrap_or(table.oid), table.label()));
             } else if table.is_foreign {
                 continue;
             }
