@@ -353,6 +353,8 @@ async fn load_and_decide(
         server,
     )
     .await?;
+    facts.other_offsets = store.loaded_others().to_vec();
+    let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
     store.set_publication(&connector.publication.name);
     if !held && context.recover_once.is_none() {
         facts.publications = store.loaded_publications();
@@ -365,8 +367,6 @@ async fn load_and_decide(
         .horizon
         .reset(facts.horizon.clone(), facts.offset());
     store.track_horizon(context.observers.horizon.clone());
-    facts.other_offsets = store.loaded_others().to_vec();
-    let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
     if !held {
         facts.verify(connector)?;
         let wait = store.loaded_table_wait();

@@ -1,7 +1,7 @@
 //! Whether a slot can continue with another `publication.name`.
 //!
 //! `pgoutput` looks the publication up as of each change, so a new one cannot deliver older changes. The
-//! previous one still can. A premature switch is therefore a configuration error and not a gap: a recovery
+//! previous one still can. A premature switch therefore stops the connector with every strategy: a recovery
 //! or a snapshot would lose the rows that have been deleted since.
 
 use super::catalog::{Catalog, Publication, Table};
@@ -88,9 +88,11 @@ impl<'a> PublicationSwitch<'a> {
         let server = server.identify(&self.connector.database).await?;
         let range = delivered..server.wal_position;
         if slot_lacks_publication(self.session, self.connector, range, slot).await? {
-            return Err(self.rejection(
-                "the slot has changes that were written while that publication did not exist",
-            ));
+            let reason =
+                "the slot has changes that were written while that publication did not exist";
+            // Scripts rely on the exit code of a gap for a slot that cannot be decoded.
+            let rejection = self.rejection(reason);
+            return Err(Failure::gap(rejection.to_string()).coded(rejection.code()));
         }
         Ok(())
     }

@@ -67,7 +67,7 @@ fn a_publication_for_all_tables_is_replaced_without_a_loss() {
     walpost.stop();
     open.batch_execute("commit").unwrap();
     assert_rejected(&outbox, UNDECODABLE);
-    spawn(&outbox).expect_exit(2, &[RETURN, "first", UNDECODABLE]);
+    spawn(&outbox).expect_exit(3, &[RETURN, "first", UNDECODABLE]);
 
     let second = std::mem::replace(&mut outbox.connector, first);
     let mut walpost = deliver(&mut outbox, 3);
@@ -123,7 +123,7 @@ fn a_transaction_that_overlaps_the_creation_is_not_left_to_a_recovery() {
     walpost.wait_streaming();
     outbox.catch_up();
     open.batch_execute("commit").unwrap();
-    walpost.expect_exit(2, &[RETURN, "first"]);
+    walpost.expect_exit(3, &[RETURN, "first"]);
     wait::until("the slot is free", wait::SOON, || {
         outbox.scene.walsender().is_none()
     });
