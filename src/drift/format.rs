@@ -215,6 +215,7 @@ impl Format {
     pub(super) fn accept_records_of(&mut self, partition: &Self) {
         let values = partition.origin.iter().map(|(_, value)| value.as_str());
         self.merged_origins.insert(values.collect());
+        self.owner_mark.merge(&partition.owner_mark);
     }
 
     fn is_of_merged_partition(&self, owner: &Members<'_>) -> bool {

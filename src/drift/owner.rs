@@ -3,6 +3,7 @@
 
 use crate::common::record::Record;
 
+#[derive(Clone)]
 pub(super) enum OwnerMark {
     /// The topic has its default name, or each of the connector's keys contains that name.
     TopicOrKey,
@@ -35,6 +36,13 @@ impl OwnerMark {
         }
     }
 
+    /// Extends the mark to a `partition` in the same topic. Keys show their owner only if those of all partitions do.
+    pub(super) fn merge(&mut self, partition: &Self) {
+        if matches!(self, Self::TopicOrKey) {
+            self.clone_from(partition);
+        }
+    }
+
     /// Whether a record with this value, and with a key that the connector would write, is the connector's.
     pub(super) fn is_shown(&self, value: &str) -> bool {
         match self {
@@ -48,6 +56,19 @@ impl OwnerMark {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_partition_without_a_mark_leaves_the_merged_topic_without_one() {
+        let mut mark = OwnerMark::TopicOrKey;
+        for (partition, expected) in [
+            (OwnerMark::TopicOrKey, true),
+            (OwnerMark::None, false),
+            (OwnerMark::TopicOrKey, false),
+        ] {
+            mark.merge(&partition);
+            assert_eq!(mark.is_shown("{}"), expected);
+        }
+    }
 
     #[test]
     fn a_renamed_topic_needs_the_prefix_in_each_record() {
