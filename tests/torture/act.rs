@@ -4,7 +4,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::broker_faults::BrokerFault;
-use crate::changes::{Changes, Repairs};
+use crate::changes::{Changes, Hazards, Repairs};
 use crate::layout::Layout;
 use crate::plan::{Plan, Side};
 use crate::recovery::Recovering;
@@ -104,6 +104,9 @@ pub(crate) fn open<'a>(
                     loses_always,
                     &[],
                 ));
+            }
+            if matches!(settings.recovery, Recovery::Alternating) && number.is_multiple_of(4) {
+                return Box::new(Hazards::open(servers, seed, number / 4, settings.delivery));
             }
             let promise = settings.delivery.unwrap_or(source::in_turn(number));
             return Box::new(Changes::open(servers, (seed, number), promise, &[]));

@@ -4,11 +4,12 @@
 //! duplicates included. Partitions have no common order, so `source.lsn` relates a key change or a truncate
 //! to the records of other keys.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
 
 use super::event::{self, Columns, Event, Key, Op, PLACEHOLDER};
+use super::harm::Agreement;
 use super::tables::{BODY, TABLES};
 use crate::support::checker::{Breach, Findings};
 
@@ -75,7 +76,13 @@ impl Fold {
     }
 
     /// Compares with all rows of the tables.
-    pub(super) fn compare(&self, mut tables: BTreeMap<Key, Columns>, findings: &mut Findings) {
+    pub(super) fn compare(
+        &self,
+        mut tables: BTreeMap<Key, Columns>,
+        findings: &mut Findings,
+    ) -> Agreement<Key> {
+        let mut equal = BTreeSet::new();
+        let mut wrong = BTreeSet::new();
         let rows = self.rows.iter();
         for (key, row) in rows.filter(|(key, row)| row.lsn > self.truncated_at[key.0]) {
             let mut folded = row.columns.clone();
@@ -84,9 +91,13 @@ impl Fold {
                 None => (Breach::Ghost, "the table has no such row".to_owned()),
                 Some(actual) => match event::difference(&folded, &actual, true) {
                     Some(text) => (Breach::Altered, text),
-                    None => continue,
+                    None => {
+                        equal.insert(key.clone());
+                        continue;
+                    }
                 },
             };
+            wrong.insert(key.clone());
             findings.breach(
                 breach,
                 format!("{} in the fold: {text}", event::describe(key)),
@@ -99,5 +110,7 @@ impl Fold {
             );
             findings.breach(Breach::Lost, text);
         }
+        wrong.extend(tables.into_keys());
+        Agreement { equal, wrong }
     }
 }

@@ -2,6 +2,8 @@
 
 mod event;
 mod fold;
+mod harm;
+mod hazards;
 mod hiding;
 mod history;
 mod load;
@@ -19,6 +21,7 @@ use std::time::Duration;
 
 use event::{Columns, Event, Key, Op};
 use fold::Fold;
+pub(crate) use hazards::Hazards;
 use hiding::Hiding;
 use history::{Allowance, History};
 use load::{Load, Transaction};

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::event::Key;
+use super::harm::Agreement;
 use super::load::{self, NEW_VERSION, Statement, Transaction};
 use super::tables::{ACCOUNTS, DOCUMENTS};
 use super::{Changes, Setup, Snapshot, files, history, marker, mixed};
@@ -36,6 +38,8 @@ pub(crate) struct Repairs<'a> {
     /// How many runs have compared the tables, and how many deletes the repairs have published.
     comparisons: usize,
     deletes: u64,
+    /// The equal keys that the third oracle has checked, summed over the repairs.
+    checked_keys: usize,
 }
 
 impl<'a> Repairs<'a> {
@@ -67,6 +71,7 @@ impl<'a> Repairs<'a> {
             runs: Arc::default(),
             comparisons: 0,
             deletes: 0,
+            checked_keys: 0,
         }
     }
 
@@ -106,12 +111,19 @@ impl<'a> Repairs<'a> {
         self.changes.findings.breach(Breach::Misreported, text);
     }
 
-    fn compare_fold(&mut self) {
+    fn compare_fold(&mut self) -> Agreement<Key> {
         let changes = &mut self.changes;
         changes.finish();
         wait::until("all has arrived", Duration::from_secs(60), || {
             changes.arrived().is_ok()
         });
+        self.fold_new_events();
+        let rows = self.changes.table_rows();
+        self.changes.fold.compare(rows, &mut self.changes.findings)
+    }
+
+    fn fold_new_events(&mut self) {
+        let changes = &mut self.changes;
         changes.servers.gateways.without_writes(|| ());
         let topics = changes.all_topics();
         let events = changes.new_events(&topics);
@@ -119,8 +131,13 @@ impl<'a> Repairs<'a> {
         events
             .into_iter()
             .for_each(|event| changes.fold.apply(event));
-        let rows = changes.table_rows();
-        changes.fold.compare(rows, &mut changes.findings);
+    }
+
+    /// Compares the fold after a repair, and applies the third oracle.
+    fn judge_repair(&mut self, before: &Agreement<Key>) -> Agreement<Key> {
+        let after = self.compare_fold();
+        self.checked_keys += after.check_since(before, "the database", &mut self.changes.findings);
+        after
     }
 
     /// Repairs under load. The fold is judged first, since it does not depend on what `verify` says.
@@ -128,15 +145,19 @@ impl<'a> Repairs<'a> {
         if !self.has_warning() {
             return self.misreported("the status does not warn of the gap".to_owned());
         }
+        self.fold_new_events();
+        let rows = self.changes.table_rows();
+        // The differences that the gap has left are expected.
+        let after_gap = self.changes.fold.compare(rows, &mut Findings::default());
         let mut rng = mixed(self.changes.seed ^ 0x4E9B, round);
         let writers = vec![load::writer(&mut rng, 40), load::writer(&mut rng, 40)];
         let writers = self.changes.spawn_writers(writers);
         let under_load = self.repair();
         writers.into_iter().for_each(|it| it.join().unwrap());
-        self.compare_fold();
+        let repaired = self.judge_repair(&after_gap);
         // A key change leaves a placeholder for its TOAST value, so a proof needs a quiet moment.
         let last = self.repair();
-        self.compare_fold();
+        self.judge_repair(&repaired);
         if !self.changes.findings.is_empty() {
             return;
         }
@@ -295,8 +316,9 @@ impl Act for Repairs<'_> {
 
     fn close(self: Box<Self>) {
         println!(
-            "torture: {} comparisons beside the writers; repairs have published {} deletes",
-            self.comparisons, self.deletes
+            "torture: {} comparisons beside the writers; repairs have published {} deletes; \
+             {} equal keys checked for harm",
+            self.comparisons, self.deletes, self.checked_keys
         );
         Box::new(self.changes).close();
     }
