@@ -8,15 +8,27 @@ use serde_json::value::RawValue;
 
 use crate::common::error::Failure;
 use crate::common::text::counted;
+use crate::comparison::recovery::Facts;
 use crate::config::SnapshotRequest;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::key_list::{KeyColumn, KeyGroup, KeyTerms, NamedKeys, key_from_json};
 use crate::postgres::Session;
-use crate::records::{can_delete_for_siblings, delete_refusal, route_table};
-use crate::source::incremental::{CapturedTable, Key, KeySpeller, Spelling, captured_tables};
+use crate::publish::published_in;
+use crate::records::{KeyOverlap, delete_refusal, route_table, shares_keys};
+use crate::source::incremental::{
+    CapturedTable, CapturedTables, Key, KeySpeller, LocatedKey, Plan, Spelling, captured_tables,
+};
 
 const NO_ROOT_KEY: &str =
     "it has no usable key that is unique across its partitions; name one partition";
+
+/// How a request wants its keys to be treated.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyOptions {
+    pub(crate) max_deletes: u64,
+    /// The client has seen these keys in the records of the named partition, wherever they belong now.
+    pub(crate) pin_to_partition: bool,
+}
 
 pub(crate) enum Lookup {
     Found(FoundKeys),
@@ -88,16 +100,14 @@ pub(crate) async fn look_up(
     config: &Config,
     request: &SnapshotRequest,
     keys: &[Box<RawValue>],
-    max_deletes: u64,
+    options: KeyOptions,
 ) -> Result<Lookup, Failure> {
     let connector = config.single_source("snapshot")?;
     let session = Session::open(&connector.database, "snapshot keys").await?;
     let connector = connector.at(session.host());
-    let tables = captured_tables(&session, &connector, route_table)
-        .await?
-        .tables;
-    let target = find_target(request, &tables)?;
-    let mut speller = open(&session, &connector, &target, &tables)
+    let captured = captured_tables(&session, &connector, route_table).await?;
+    let target = find_target(request, &captured.tables)?;
+    let mut speller = open(&session, &connector, &target, &captured.tables)
         .await
         .map_err(|failure| failure.within(&format!("refused {}", target.label)))?;
     let mut texts = Vec::new();
@@ -119,8 +129,22 @@ pub(crate) async fn look_up(
         let cause = format!("has an ambiguous value for {column}{}", speller.advice());
         return Ok(Lookup::Invalid(index, cause));
     }
-    let assignment = if speller.plan.tree.is_some() {
-        assign(&connector, &mut speller, &target, &Vec::from_iter(keys)).await?
+    let is_partition = speller.plan.tree.is_some();
+    let is_pinned = options.pin_to_partition && is_partition && !target.is_root();
+    let ignores_siblings = is_pinned && !shares_keys(&connector, &speller.plan, &captured.tables);
+    let assignment = if is_partition && !ignores_siblings {
+        let mut located = speller.locate(&Vec::from_iter(keys)).await?;
+        let plan = &speller.plan;
+        if located.iter().any(|it| it.partition.is_none())
+            && (is_pinned
+                || takes_unlocated_keys(config, &session, &connector, &captured, &target, plan)
+                    .await?)
+        {
+            for key in &mut located {
+                key.partition.get_or_insert(plan.oid);
+            }
+        }
+        assign(&mut speller, &target, located).await?
     } else {
         let oid = speller.plan.oid;
         Assignment {
@@ -139,8 +163,9 @@ pub(crate) async fn look_up(
         } else {
             plan.order
         },
-        max_deletes,
+        max_deletes: options.max_deletes,
         is_by_partition,
+        ignores_siblings,
     };
     Ok(Lookup::Found(FoundKeys {
         table: target.label,
@@ -176,22 +201,59 @@ async fn open(
     Ok(speller)
 }
 
-/// Assigns spelled keys to the partitions of the `target`.
-async fn assign(
+/// Whether the planned partition publishes the deletes of the keys that fit no partition. They may be those of a
+/// dropped sibling, whose records a delete replaces only if it has the same topic and key bytes.
+async fn takes_unlocated_keys(
+    config: &Config,
+    session: &Session,
     connector: &SourceConnector,
+    captured: &CapturedTables,
+    target: &Target<'_>,
+    plan: &Plan,
+) -> Result<bool, Failure> {
+    // Without a key of the root, the target is one partition, and none of its deleted keys can be located.
+    if plan.tree.as_ref().is_none_or(|it| !it.has_root_key) {
+        return Ok(true);
+    }
+    let overlap = |name: &(String, String)| KeyOverlap::of(connector, plan, name);
+    if let [_, siblings @ ..] = &target.tables[..]
+        && !siblings.is_empty()
+    {
+        return Ok(siblings
+            .iter()
+            .all(|it| overlap(&it.name) == KeyOverlap::KeyBytes));
+    }
+    let mut overlaps = Vec::new();
+    if let Some(root) = captured.partitioned_table_of(target.tables[0]) {
+        let siblings = root.leaves.iter().filter(|(oid, _)| **oid != plan.oid);
+        overlaps.extend(siblings.map(|(_, name)| overlap(name)));
+        // Only a transform can merge topics, and reading the offset is slow.
+        if overlaps.is_empty() && !connector.routing.transforms.is_empty() {
+            let facts = Facts::read(&config.worker, connector, session).await?;
+            let mut published = published_in(facts.known_tables());
+            published.update(captured);
+            let former = published.former_partitions(root);
+            overlaps.extend(former.iter().map(|it| overlap(&it.name)));
+        }
+    }
+    overlaps.retain(|it| *it != KeyOverlap::None);
+    if overlaps.is_empty() {
+        // The partition has a topic of its own, which only its own name asks for.
+        return Ok(!target.is_root());
+    }
+    Ok(overlaps.iter().all(|it| *it == KeyOverlap::KeyBytes))
+}
+
+/// Assigns the keys to the partitions of the `target`.
+async fn assign(
     speller: &mut KeySpeller,
     target: &Target<'_>,
-    keys: &[Key],
+    keys: Vec<LocatedKey>,
 ) -> Result<Assignment, Failure> {
-    let first = speller.plan.oid;
-    let has_root_key = speller.plan.tree.as_ref().is_some_and(|it| it.has_root_key);
-    // Without a key of the root, the target is one partition, and none of its deleted keys can be located.
-    let first_takes_rest =
-        !target.is_root() || !has_root_key || can_delete_for_siblings(connector, &target.tables);
     let mut assignment = Assignment::default();
     let mut by_partition = BTreeMap::<u32, Vec<Key>>::new();
-    for located in speller.locate(keys).await? {
-        match located.partition.or(first_takes_rest.then_some(first)) {
+    for located in keys {
+        match located.partition {
             Some(oid) if target.tables.iter().any(|it| it.origin.oid == oid) => {
                 by_partition.entry(oid).or_default().push(located.key);
             }
@@ -206,7 +268,7 @@ async fn assign(
     }
     if assignment.groups.is_empty() {
         assignment.groups.push(KeyGroup {
-            oid: first,
+            oid: speller.plan.oid,
             keys: BTreeSet::new(),
         });
     }

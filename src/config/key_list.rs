@@ -58,6 +58,9 @@ pub(crate) struct KeyTerms {
     /// The request names a root, and is read from its partitions. `order` then has only the key's types.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_by_partition: bool,
+    /// A key without a row in the named partition is deleted, also if it now belongs to a sibling.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ignores_siblings: bool,
 }
 
 /// A key of a file, and its line.

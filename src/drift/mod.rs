@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 #[cfg(feature = "fuzzing")]
 pub use decoder::check_change_keys;
-pub(crate) use report::{Report, State, TableReport, Verdict};
+pub(crate) use report::{Report, State, TableKey, TableReport, Verdict};
 use round::{Round, blocking};
 use tables::{Inspection, Prepared};
 pub(crate) use units::Selection;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::cells::Hashes;
 use super::decoder::key_parts;
 use super::encoder::Image;
-use super::report::{State, TableReport};
+use super::report::{Repair, State, TableKey, TableReport};
 use super::tables::ComparedTable;
 use super::tally::MAX_SUSPECTS;
 use crate::common::error::{Class, Failure};
@@ -17,7 +17,7 @@ use crate::kafka::{Role, Settings};
 use crate::postgres::Session;
 use crate::records::RecordBuilder;
 use crate::registry::Resolver;
-use crate::source::incremental::{Key, KeySpeller, Spelling};
+use crate::source::incremental::{Key, KeySpeller, Plan, Spelling};
 
 const FOREIGN: &str = "the topic has records of another producer, whose rows a delete could hit";
 const OTHER_BYTES: &str =
@@ -56,6 +56,7 @@ impl Planner<'_> {
         let risks = &report.risks;
         let rows = report.count(State::needs_row) - risks.incomplete_nulls;
         let repair = &mut report.repair;
+        repair.is_of_partitions = !table.captured.ancestor_labels().is_empty();
         repair.refuse(POISON, poison);
         repair.refuse(LOSES_NULL, risks.incomplete_nulls);
         if rows + orphaned == 0 {
@@ -64,8 +65,12 @@ impl Planner<'_> {
         let harm = risks.snapshot_harm();
         // A snapshot would also publish rows that are not wanted.
         let may_take_snapshot = table.without_snapshot.is_none() && harm.is_none();
-        let opening = KeySpeller::open(self.session, self.connector, table.captured);
-        let mut speller = match opening.await {
+        let opened = if table.siblings.is_empty() {
+            KeySpeller::open(self.session, self.connector, table.captured).await
+        } else {
+            KeySpeller::for_request(self.session, self.connector, table.captured).await
+        };
+        let mut speller = match opened {
             Err(failure) if failure.class() == Class::Config => {
                 let cause = failure.to_string();
                 repair.clear_rows();
@@ -93,20 +98,55 @@ impl Planner<'_> {
         repair.is_cut |= orphaned > orphans.len() as u64;
         repair.may_be_shared =
             risks.unmarked_orphans > 0 || self.has_several_row_filters(table).await?;
-        let mut deletes = Deletes::new(self.connector, table)?;
+        self.plan_deletes(table, &mut speller, partitions, orphans, repair)
+            .await
+    }
+
+    /// Finds the table whose delete replaces each orphan's record. Merged partitions can differ in their key bytes.
+    async fn plan_deletes(
+        &self,
+        table: &ComparedTable<'_>,
+        speller: &mut KeySpeller,
+        partitions: usize,
+        orphans: &[Orphan],
+        repair: &mut Repair,
+    ) -> Result<(), Failure> {
+        let plans = table.plans();
+        let mut deletes = Deletes::new(self.connector, &plans)?;
         for orphans in orphans.chunks(MAX_REQUEST_KEYS) {
             let guesses = orphans.iter().filter_map(|it| self.guess_key(table, it));
+            let keys = spell(speller, guesses.collect()).await?;
+            let located = if plans.len() > 1 && !keys.is_empty() {
+                speller.locate(&keys).await?
+            } else {
+                Vec::new()
+            };
+            // A key's present partition is tried first, because no other one may delete a key that they share.
+            let mut candidates = Vec::new();
+            for found in &located {
+                let plan = plans.iter().find(|it| Some(it.oid) == found.partition);
+                candidates.extend(plan.map(|plan| (*plan, &found.key)));
+            }
+            for plan in &plans {
+                candidates.extend(keys.iter().map(|key| (*plan, key)));
+            }
             let by_bytes = orphans.iter().map(|it| (it.key_hash, it.partition));
             let mut by_bytes = FastMap::from_iter(by_bytes);
-            for key in spell(&mut speller, guesses.collect()).await? {
-                let Some(bytes) = deletes.key_bytes(table, &key).await? else {
+            for (plan, key) in candidates {
+                if by_bytes.is_empty() {
+                    break;
+                }
+                let Some(bytes) = deletes.key_bytes(plan, key).await? else {
                     continue;
                 };
                 match by_bytes.remove(&self.hashes.key(0, &bytes)) {
                     Some(found)
                         if found.is_some() && found == deletes.partition(&bytes, partitions) =>
                     {
-                        repair.deletes.push(key);
+                        repair.deletes.push(TableKey {
+                            table: plan.label.clone(),
+                            key: key.clone(),
+                        });
                     }
                     Some(_) => repair.refuse(OTHER_PARTITION, 1),
                     None => {}
@@ -119,13 +159,18 @@ impl Planner<'_> {
 
     /// Connectors that split a table by row filters can write the very same records.
     async fn has_several_row_filters(&self, table: &ComparedTable<'_>) -> Result<bool, Failure> {
-        // Postgres 14 has no such column.
-        let sql = format!(
-            "SELECT count(*) FROM pg_publication_rel r WHERE prrelid = {} AND to_jsonb(r) ->> 'prqual' IS NOT NULL",
-            table.plan.oid
-        );
-        let filters: u64 = self.session.number("look for row filters", &sql).await?;
-        Ok(filters > 1)
+        for plan in table.plans() {
+            // Postgres 14 has no such column.
+            let sql = format!(
+                "SELECT count(*) FROM pg_publication_rel r WHERE prrelid = {} AND to_jsonb(r) ->> 'prqual' IS NOT NULL",
+                plan.oid
+            );
+            let filters: u64 = self.session.number("look for row filters", &sql).await?;
+            if filters > 1 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn guess_key(&self, table: &ComparedTable<'_>, orphan: &Orphan) -> Option<Key> {
@@ -151,15 +196,16 @@ async fn spell(speller: &mut KeySpeller, keys: Vec<Key>) -> Result<Vec<Key>, Fai
     Ok(spelled)
 }
 
-/// What the connector's deletes of a table would look like.
+/// What the connector's deletes of a unit's tables would look like.
 struct Deletes {
-    builder: RecordBuilder,
+    /// By the OID of their table.
+    builders: FastMap<u32, RecordBuilder>,
     resolver: Resolver,
     producer: Settings,
 }
 
 impl Deletes {
-    fn new(connector: &SourceConnector, table: &ComparedTable<'_>) -> Result<Self, Failure> {
+    fn new(connector: &SourceConnector, plans: &[&Plan]) -> Result<Self, Failure> {
         let mut connector = connector.clone();
         connector.routing.transaction_topic = None;
         // The value's Avro schema may not be registered yet.
@@ -168,25 +214,26 @@ impl Deletes {
             decimal_numeric: false,
             null_to_default: true,
         });
-        let mut builder = RecordBuilder::for_run(&connector, "");
-        builder.bind_resolved(&table.plan.relation, &table.plan.resolved)?;
+        let mut builders = FastMap::default();
+        for plan in plans {
+            let mut builder = RecordBuilder::for_run(&connector, "");
+            builder.bind_resolved(&plan.relation, &plan.resolved)?;
+            builders.insert(plan.oid, builder);
+        }
         Ok(Self {
-            builder,
+            builders,
             resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
             producer: Settings::translate(&connector.delivery.producer, Role::Producer, "")?,
         })
     }
 
-    async fn key_bytes(
-        &mut self,
-        table: &ComparedTable<'_>,
-        key: &Key,
-    ) -> Result<Option<Vec<u8>>, Failure> {
-        let old = table.plan.deleted_row(key);
-        let (item, details) = Image::Deleted(old.as_tuple()).event(&table.plan.relation);
-        let converting = self
-            .resolver
-            .change_records_of(&mut self.builder, &item, &details, 0);
+    async fn key_bytes(&mut self, plan: &Plan, key: &Key) -> Result<Option<Vec<u8>>, Failure> {
+        let Some(builder) = self.builders.get_mut(&plan.oid) else {
+            return Ok(None);
+        };
+        let old = plan.deleted_row(key);
+        let (item, details) = Image::Deleted(old.as_tuple()).event(&plan.relation);
+        let converting = self.resolver.change_records_of(builder, &item, &details, 0);
         let last = converting.await?.ok().and_then(|mut it| it.records.pop());
         Ok(last.and_then(|it| Some(it.record.key?.into_owned())))
     }

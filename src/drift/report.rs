@@ -1,6 +1,6 @@
 //! What a comparison has found, and what follows from it. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::risks::{Risk, Risks};
 use crate::source::incremental::Key;
@@ -97,6 +97,8 @@ pub(super) struct Suspect {
 #[derive(Debug, Default)]
 pub(crate) struct TableReport {
     pub(crate) topic: Option<String>,
+    /// The names by which a snapshot selects all its rows.
+    pub(crate) snapshot_names: BTreeSet<String>,
     /// Why the table was not compared.
     pub(crate) refusal: Option<String>,
     /// Retention has removed records, and with them any sign of an orphaned key.
@@ -112,15 +114,24 @@ pub(crate) struct TableReport {
     pub(crate) repair: Repair,
 }
 
+/// A key as Postgres spells it, and the `schema.table` under which it is to be published.
+#[derive(Debug)]
+pub(crate) struct TableKey {
+    pub(crate) table: String,
+    pub(crate) key: Key,
+}
+
 /// What the connector is to be asked for.
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
-    pub(crate) rows: Vec<Key>,
+    /// The tables of its keys are partitions.
+    pub(crate) is_of_partitions: bool,
+    pub(crate) rows: Vec<TableKey>,
     /// More rows, which would replace records that could be another connector's.
-    pub(crate) unmarked_rows: Vec<Key>,
+    pub(crate) unmarked_rows: Vec<TableKey>,
     /// The rows are too many to name, or their keys cannot be named.
     pub(crate) needs_snapshot: bool,
-    pub(crate) deletes: Vec<Key>,
+    pub(crate) deletes: Vec<TableKey>,
     /// Nothing shows that the orphaned keys are not another connector's.
     pub(crate) may_be_shared: bool,
     /// How many keys cannot be repaired, by cause.
@@ -175,7 +186,7 @@ impl TableReport {
         &mut self,
         suspect: Suspect,
         record_key: &[u8],
-        table_key: Option<Key>,
+        table_key: Option<TableKey>,
     ) {
         let Suspect { state, risk } = suspect;
         self.list_key(state, record_key);

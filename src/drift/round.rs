@@ -251,6 +251,7 @@ impl<'a, 'c> Round<'a, 'c> {
         let columns = columns.map(|((state, at), count)| ((state, fields[at].name.clone()), count));
         let mut report = TableReport {
             topic: Some(table.topic.clone()),
+            snapshot_names: table.unit.snapshot_names(),
             without_snapshot: table.without_snapshot.clone(),
             counts: found.counts,
             risks: found.risks,

@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use super::cells::Hashes;
 use super::encoder::{Encoder, Image, value_text};
 use super::format::Format;
+use super::report::TableKey;
 use super::scratch::{Entry, Kind};
 use super::tables::ComparedTable;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
 use crate::postgres::row::{Cell, Tuple};
-use crate::source::incremental::{Key, Plan, Step, TableCursor};
+use crate::source::incremental::{Plan, Step, TableCursor};
 
 /// A row, as [`read_rows`] passes it on.
 pub(super) struct EncodedRow<'a> {
@@ -47,9 +48,11 @@ impl EncodedRow<'_> {
         }
     }
 
-    /// As Postgres spells it.
-    pub(super) fn table_key(&self) -> Option<Key> {
-        self.plan.key_of(self.tuple)
+    pub(super) fn table_key(&self) -> Option<TableKey> {
+        Some(TableKey {
+            table: self.plan.label.clone(),
+            key: self.plan.key_of(self.tuple)?,
+        })
     }
 }
 

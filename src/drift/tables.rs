@@ -35,9 +35,15 @@ pub(super) struct Sibling {
 }
 
 impl ComparedTable<'_> {
+    /// One for each of the unit's tables.
+    pub(super) fn plans(&self) -> Vec<&Plan> {
+        let siblings = self.siblings.iter().map(|it| &it.plan);
+        std::iter::once(&self.plan).chain(siblings).collect()
+    }
+
     /// The transactions that were writing to the unit after its plans were made.
     pub(super) fn writers(&self) -> Vec<u32> {
-        let plans = self.siblings.iter().map(|it| &it.plan).chain([&self.plan]);
+        let plans = self.plans().into_iter();
         plans.flat_map(|plan| &plan.writers).copied().collect()
     }
 }

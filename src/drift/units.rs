@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::config::{Autocreate, SnapshotRequest};
-use crate::publish::{Parent, PublishedTable, PublishedTables};
+use crate::publish::{PublishedTable, PublishedTables};
 use crate::records::{fixed_change_topic, route_table};
 use crate::source::TableRouting;
 use crate::source::incremental::{CapturedTable, CapturedTables, PartitionedTable};
@@ -35,11 +35,19 @@ pub(super) struct Merged<'c> {
 }
 
 impl<'c> Unit<'c> {
-    /// Its `schema.table` in the report and in a repair.
+    /// Its `schema.table` in the report.
     pub(super) fn label(&self) -> &'c str {
         match &self.merged {
             Some(merged) => &merged.root.label,
             None => &self.first.label,
+        }
+    }
+
+    /// The names by which a snapshot selects all its rows. The lists may select partitions without their root.
+    pub(super) fn snapshot_names(&self) -> BTreeSet<String> {
+        match &self.merged {
+            Some(_) => self.tables().map(|it| it.selected_as.clone()).collect(),
+            None => BTreeSet::from([self.first.label.clone()]),
         }
     }
 
@@ -184,7 +192,7 @@ impl<'c> ConnectorTables<'c> {
         if root.key.is_none() || leaves.iter().any(|it| it.is_outbox || !has_topic(&it.name)) {
             return None;
         }
-        let mut former = self.former_partitions(root);
+        let mut former = self.published.former_partitions(root);
         former.retain(|it| has_topic(&it.name));
         if siblings.is_empty() && former.is_empty() {
             return None;
@@ -197,19 +205,11 @@ impl<'c> ConnectorTables<'c> {
         Some(Unit { first, merged })
     }
 
-    /// A table that no listing has shown may have been a partition of any root.
-    fn former_partitions(&self, root: &PartitionedTable) -> Vec<&'c PublishedTable> {
-        let attached = BTreeSet::from_iter(root.leaves.values());
-        let tables = self.published.all();
-        let tables = tables.filter(|it| it.parent.is(root) || it.parent == Parent::Unknown);
-        tables.filter(|it| !attached.contains(&it.name)).collect()
-    }
-
     fn left_behind(&self, roots: &[&PartitionedTable], units: &[Unit<'_>]) -> Vec<LeftBehind> {
         let tables = self.captured.tables.iter();
         let used = BTreeSet::from_iter(tables.filter_map(|it| self.topic(&it.name)));
         let of_root = |root: &&PartitionedTable| {
-            let former = self.former_partitions(root).into_iter();
+            let former = self.published.former_partitions(root).into_iter();
             let topics = former.filter_map(|it| Some((self.topic(&it.name)?, label(&it.name))));
             let is_merged = units.iter().any(|it| it.label() == root.label);
             LeftBehind {

@@ -46,8 +46,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 pub(crate) use changes::{
-    ChangeRecords, KeyPart, Op, SOURCE_VERSION, ValueLayout, can_delete_for_siblings,
-    delete_refusal,
+    ChangeRecords, KeyOverlap, KeyPart, Op, SOURCE_VERSION, ValueLayout, delete_refusal,
+    shares_keys,
 };
 pub(crate) use columns::UnchangedToast;
 pub(crate) use convert::avro::{Pending, SchemaRequest};

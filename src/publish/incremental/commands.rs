@@ -12,7 +12,7 @@ use super::{Active, Asked, IncrementalSnapshots};
 use crate::common::error::Failure;
 use crate::common::log::warn;
 use crate::observability::{ConcernKind, SnapshotPhase};
-use crate::records::delete_refusal;
+use crate::records::{delete_refusal, shares_keys};
 use crate::source::incremental::{
     Answer, CapturedTables, Command, Plan, Wanted, Window, is_transient,
 };
@@ -191,6 +191,11 @@ impl IncrementalSnapshots {
             );
         }
         let tables = self.listed.as_ref().map_or(&[][..], |it| &it.tables);
+        if terms.ignores_siblings && shares_keys(&self.connector, plan, tables) {
+            return Some(
+                "another table now shares its topic and its keys; name the keys again".to_owned(),
+            );
+        }
         delete_refusal(&self.connector, plan, &plan.unrelated(tables))
     }
 

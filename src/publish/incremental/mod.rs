@@ -45,7 +45,7 @@ use events::Outgoing;
 pub(super) use handover::Handover;
 pub(crate) use known::exclusion as snapshot_exclusion;
 use known::{Known, exclusion};
-pub(crate) use published::{Parent, PublishedTable, PublishedTables};
+pub(crate) use published::{PublishedTable, PublishedTables};
 use queue::{Queue, Work, decode, encode};
 
 /// How many requests of clients may wait for the list of tables.

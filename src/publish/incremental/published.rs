@@ -65,6 +65,14 @@ impl PublishedTables {
             .chain(&self.present)
     }
 
+    /// A table that no listing has shown may have been a partition of any root.
+    pub(crate) fn former_partitions(&self, root: &PartitionedTable) -> Vec<&PublishedTable> {
+        let attached = BTreeSet::from_iter(root.leaves.values());
+        let tables = self.all();
+        let tables = tables.filter(|it| it.parent.is(root) || it.parent == Parent::Unknown);
+        tables.filter(|it| !attached.contains(&it.name)).collect()
+    }
+
     /// Whether `root` may have had a partition that no entry names.
     pub(crate) fn has_forgotten(&self, root: &PartitionedTable) -> bool {
         let mut parents = self.forgotten.iter();

@@ -2,14 +2,16 @@
 //! has not read from the WAL.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::common::lsn::Lsn;
+use crate::common::record::Record;
 use crate::config::internal::{SourceConnector, Transform, TransformKind};
-use crate::config::{ChangeTransform, Converter, FieldAction, FieldTransform};
+use crate::config::{ChangeTransform, Converter, FieldAction, FieldTransform, JsonConverter};
 use crate::postgres::row::{Cell, OwnedTuple};
 use crate::records::{Item, RecordBuilder, described, fixed_change_topic, raw_topic, transform};
 use crate::source::incremental::{CapturedTable, Plan};
-use crate::source::row::{Change, Details, Operation};
+use crate::source::row::{Change, Details, Operation, Relation};
 
 /// Why a delete of a key of this table could miss its row, or hit another one. `tables` are all captured ones.
 pub(crate) fn delete_refusal(
@@ -26,34 +28,106 @@ pub(crate) fn delete_refusal(
         .or_else(|| topic_refusal(connector, plan, tables))
 }
 
-/// Whether these partitions are merged so that one of them can publish the deletes of a dropped sibling: neither
-/// the topic nor a field of the key names the partition.
-pub(crate) fn can_delete_for_siblings(
+/// What the records of one row have in common under two table names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyOverlap {
+    /// They have different topics.
+    None,
+    /// A field of the key tells them apart.
+    Topic,
+    /// A consumer decodes the same key, but the schemas may differ, so compaction keeps both.
+    DecodedKey,
+    KeyBytes,
+}
+
+impl KeyOverlap {
+    /// Passes a delete through the chain, under the table's own name and under `other`.
+    pub(crate) fn of(connector: &SourceConnector, plan: &Plan, other: &(String, String)) -> Self {
+        let own = &plan.relation;
+        let topic = fixed_change_topic(connector, &own.schema, &own.table);
+        if topic != fixed_change_topic(connector, &other.0, &other.1) {
+            return Self::None;
+        }
+        let mut renamed = Arc::clone(own);
+        let relation = Arc::make_mut(&mut renamed);
+        relation.schema.clone_from(&other.0);
+        relation.table.clone_from(&other.1);
+        let keys = [own, &renamed].map(|it| probe_key(connector, it, plan));
+        // This answer allows no delete on behalf of either table.
+        let [Some(own_key), Some(other_key)] = keys else {
+            return Self::DecodedKey;
+        };
+        let has_schema = match &connector.routing.converters.key {
+            Converter::Json(options) => options.schemas,
+            Converter::Avro(_) => true,
+            _ => false,
+        };
+        if own_key["payload"] != other_key["payload"] {
+            Self::Topic
+        } else if has_schema && own_key["schema"] != other_key["schema"] {
+            Self::DecodedKey
+        } else {
+            Self::KeyBytes
+        }
+    }
+}
+
+/// Whether a consumer could take a delete of the planned table for that of a row in another of the `tables`.
+pub(crate) fn shares_keys(
     connector: &SourceConnector,
-    partitions: &[&CapturedTable],
+    plan: &Plan,
+    tables: &[CapturedTable],
 ) -> bool {
-    let Some((first, others)) = partitions.split_first() else {
-        return false;
+    let others = tables
+        .iter()
+        .filter(|it| it.origin.oid != plan.oid && !it.is_outbox);
+    let mut overlaps = others.map(|it| KeyOverlap::of(connector, plan, &it.name));
+    overlaps.any(|it| matches!(it, KeyOverlap::DecodedKey | KeyOverlap::KeyBytes))
+}
+
+/// The `schema` and the `payload` of a delete's key. JSON stands in for the converters, which may need a registry.
+fn probe_key(
+    connector: &SourceConnector,
+    relation: &Arc<Relation>,
+    plan: &Plan,
+) -> Option<serde_json::Value> {
+    let mut connector = connector.clone();
+    connector.routing.transaction_topic = None;
+    let converters = &mut connector.routing.converters;
+    for converter in [&mut converters.key, &mut converters.value] {
+        *converter = Converter::Json(JsonConverter {
+            schemas: true,
+            decimal_numeric: false,
+            null_to_default: true,
+        });
+    }
+    let mut builder = RecordBuilder::for_run(&connector, "");
+    builder.bind_resolved(relation, &plan.resolved).ok()?;
+    let delete = probe_delete(&mut builder, relation).ok()?;
+    serde_json::from_slice(delete.key.as_deref()?).ok()
+}
+
+/// The last record of a delete in a bound table, or why it has none.
+fn probe_delete(
+    builder: &mut RecordBuilder,
+    relation: &Arc<Relation>,
+) -> Result<Record<'static>, String> {
+    let old = OwnedTuple::from_cells(relation.columns.iter().map(|_| Cell::Null));
+    let delete = Item::Change(Change {
+        relation,
+        operation: Operation::Delete,
+        lsn: Lsn::MIN,
+        commit: None,
+    });
+    let details = Details {
+        deleted: Some(old.as_tuple()),
+        ..Details::default()
     };
-    let topic_of = |it: &CapturedTable| fixed_change_topic(connector, &it.name.0, &it.name.1);
-    let Some(topic) = topic_of(first) else {
-        return false;
-    };
-    let (schema, table) = &first.name;
-    let raw = raw_topic(connector, schema, table);
-    let is_merged = if others.is_empty() {
-        topic != raw && !topic.contains(table.as_str())
-    } else {
-        others
-            .iter()
-            .all(|it| topic_of(it).as_ref() == Some(&topic))
-    };
-    let adds_table_to_key = |transform: &Transform| match &transform.kind {
-        TransformKind::Change(ChangeTransform::LogicalTable(it)) => it.key_field.is_some(),
-        _ => false,
-    };
-    let transforms = transform::possible_transforms(&connector.routing.transforms, raw);
-    is_merged && !transforms.into_iter().any(adds_table_to_key)
+    let mut converted = builder
+        .convert_change_event(&delete, &details, 0)
+        .map_err(|poison| format!("its deletes cannot be published: {}", poison.reason))?;
+    let last = converted.records.pop().map(|it| it.record.into_owned());
+    last.ok_or_else(|| "skipped.operations or a transform drops its deletes".to_owned())
 }
 
 fn transform_refusal(transform: &Transform, key_columns: usize) -> Option<String> {
@@ -117,27 +191,7 @@ fn record_refusal(connector: &SourceConnector, plan: &Plan) -> Option<String> {
             "StringConverter can give different keys of several columns one text".to_owned(),
         );
     }
-    let old = OwnedTuple::from_cells(relation.columns.iter().map(|_| Cell::Null));
-    let delete = Item::Change(Change {
-        relation,
-        operation: Operation::Delete,
-        lsn: Lsn::MIN,
-        commit: None,
-    });
-    let details = Details {
-        deleted: Some(old.as_tuple()),
-        ..Details::default()
-    };
-    match builder.convert_change_event(&delete, &details, 0) {
-        Ok(converted) if converted.records.is_empty() => {
-            Some("skipped.operations or a transform drops its deletes".to_owned())
-        }
-        Ok(_) => None,
-        Err(poison) => Some(format!(
-            "its deletes cannot be published: {}",
-            poison.reason
-        )),
-    }
+    probe_delete(&mut builder, relation).err()
 }
 
 fn topic_refusal(

@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 
 pub(crate) use envelope::VERSION as SOURCE_VERSION;
 pub(super) use envelope::{Blocks, Body, Envelope, Metadata, SOURCE_SCHEMA, TableSchemas};
-pub(crate) use identity::{can_delete_for_siblings, delete_refusal};
+pub(crate) use identity::{KeyOverlap, delete_refusal, shares_keys};
 pub(super) use key::with_record_key;
 pub(crate) use layout::{KeyPart, ValueLayout};
 use template::Template;

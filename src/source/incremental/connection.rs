@@ -228,7 +228,7 @@ impl ChunkConnection {
 
     /// Named keys were assigned to this partition when they were requested, which may be long ago.
     async fn reject_keys_of_siblings(&mut self, plan: &Plan, keys: &[Key]) -> Result<(), Failure> {
-        let Some(tree) = &plan.tree else {
+        let Some(tree) = plan.tree.as_ref().filter(|_| !plan.ignores_siblings) else {
             return Ok(());
         };
         let connection = self.connect(plan).await?;

@@ -13,7 +13,7 @@
 //! - Named keys are read like moved ones. A key gets a delete only if the chunk has no row for it and no change
 //!   has touched it since. Keys must be of types whose equal values have one text, and
 //!   `records/changes/identity` is asked again for each plan. A chunk of a partition also verifies that none
-//!   of its keys belongs to a sibling.
+//!   of its keys belongs to a sibling, except in a repair where no sibling's records can have those keys.
 //! - Each chunk verifies that row-level security hides nothing, and compares keys as their index does, because
 //!   a tie would skip rows.
 
@@ -36,6 +36,7 @@ mod window;
 
 pub(crate) use connection::is_transient;
 pub(crate) use cursor::{Step, TableCursor};
+pub(crate) use partition_tree::LocatedKey;
 pub(crate) use partitioned::PartitionedTable;
 pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command};

@@ -36,10 +36,12 @@ pub(crate) struct Plan {
     pub(crate) key_types: String,
     /// For named keys of a partition.
     pub(crate) tree: Option<PartitionTree>,
+    /// Its named keys may belong to other partitions.
+    pub(super) ignores_siblings: bool,
     pub(crate) is_standby: bool,
     /// The transactions that were writing to the table after the plan was made.
     pub(crate) writers: Vec<u32>,
-    pub(super) label: String,
+    pub(crate) label: String,
     database: Database,
     /// Prepares a session.
     settings: String,
@@ -183,6 +185,7 @@ impl Plan {
                 tree.as_ref().map_or("true", |it| it.is_current.as_str())
             ),
             tree,
+            ignores_siblings: matches!(wanted, Wanted::Keys(terms) if terms.ignores_siblings),
             all_rows,
             wanted_rows,
             has_condition,

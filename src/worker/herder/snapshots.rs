@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::letters::resolved;
 use super::offsets::apart_from;
 use super::{Herder, PATIENCE, Refusal};
-use crate::admin::named_keys::{Lookup, look_up};
+use crate::admin::named_keys::{KeyOptions, Lookup, look_up};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Connector;
 use crate::observability::{SnapshotReceipt, StreamCall, StreamRequest};
@@ -43,12 +43,12 @@ impl Herder {
         name: &str,
         request: SnapshotRequest,
         keys: Vec<Box<RawValue>>,
-        max_deletes: u64,
+        options: KeyOptions,
     ) -> Result<Lookup, Refusal> {
         self.snapshot_calls(name).await?;
         let definition = self.definition_of(name)?;
         let looking_up = apart_from(move || async move {
-            look_up(&resolved(&definition).await?, &request, &keys, max_deletes).await
+            look_up(&resolved(&definition).await?, &request, &keys, options).await
         });
         timeout(PATIENCE, looking_up).await.map_err(|_| {
             Refusal::Starting("Postgres has not looked up the keys in time".to_owned())

@@ -14,7 +14,7 @@ use super::gather::see;
 use super::letters::requester;
 use super::peers::Peers;
 use super::users::LoggedIn;
-use crate::admin::named_keys::{Lookup, OmittedKeys};
+use crate::admin::named_keys::{KeyOptions, Lookup, OmittedKeys};
 use crate::config::SnapshotRequest;
 use crate::config::key_list::{
     DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
@@ -42,6 +42,7 @@ struct Selection {
     keys: Option<Vec<Box<RawValue>>>,
     max_deletes: Option<u64>,
     dry_run: bool,
+    pin_to_partition: bool,
 }
 
 impl Selection {
@@ -50,7 +51,9 @@ impl Selection {
             None if self.dry_run || self.max_deletes.is_some() => {
                 Some("dry_run and max_deletes need keys")
             }
-            None => None,
+            None => self
+                .pin_to_partition
+                .then_some("pin_to_partition needs keys"),
             Some(_) if is_stop || self.condition.is_some() => {
                 Some("keys go with neither a stop nor a condition")
             }
@@ -104,10 +107,11 @@ async fn change<const IS_STOP: bool>(
     let mut omitted = OmittedKeys::default();
     if let Some(keys) = selection.keys {
         let max_deletes = selection.max_deletes.unwrap_or(DEFAULT_MAX_DELETES);
-        let found = match herder
-            .look_up_keys(&name, request, keys, max_deletes)
-            .await?
-        {
+        let options = KeyOptions {
+            max_deletes,
+            pin_to_partition: selection.pin_to_partition,
+        };
+        let found = match herder.look_up_keys(&name, request, keys, options).await? {
             Lookup::Found(found) => found,
             Lookup::Invalid(index, cause) => return Ok(invalid_key(index, &cause)),
         };

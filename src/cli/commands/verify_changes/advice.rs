@@ -135,7 +135,8 @@ impl Advice<'_> {
                 continue;
             }
             if has_expired {
-                of_rows.push(self.snapshot(name, &["--wait"]));
+                let names = table.snapshot_names.iter();
+                of_rows.extend(names.map(|it| self.snapshot(it, &["--wait"])));
             }
             of_keys.push(self.snapshot(name, &["--keys", "FILE"]));
         }

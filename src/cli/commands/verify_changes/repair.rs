@@ -1,6 +1,6 @@
 //! Hands the suspects of a comparison to the running connector, and compares their tables again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
@@ -10,9 +10,8 @@ use crate::cli::commands::connector_api::ConnectorApi;
 use crate::cli::commands::snapshot_keys::{batches, count};
 use crate::cli::commands::status::text;
 use crate::common::error::Failure;
-use crate::config::key_list::DEFAULT_MAX_DELETES;
-use crate::drift::{Comparison, Report, Selection, State, TableReport};
-use crate::source::incremental::Key;
+use crate::config::key_list::{DEFAULT_MAX_DELETES, ListedKey};
+use crate::drift::{Comparison, Report, Selection, State, TableKey, TableReport};
 
 /// What the connector has published.
 #[derive(Debug, Default)]
@@ -114,29 +113,51 @@ impl Repairer<'_> {
                 info!(table, keys = keys.len(), all_rows, "repairing");
             }
             if all_rows {
-                self.snapshot(table, json!({})).await?;
+                let names = found.snapshot_names.iter();
+                let expressions = Vec::from_iter(names.map(|it| table_expression(it)));
+                self.snapshot(table, json!({ "tables": expressions }))
+                    .await?;
             }
-            self.named_keys(table, keys).await?;
+            self.named_keys(table, keys, repair.is_of_partitions)
+                .await?;
             tables.extend((is_asked || repair.is_cut).then(|| table.clone()));
             has_asked |= is_asked;
         }
         Ok(if has_asked { tables } else { BTreeSet::new() })
     }
 
-    async fn named_keys(&mut self, table: &str, keys: Vec<Key>) -> Result<(), Failure> {
-        let keys = Vec::from_iter((1..).zip(keys));
-        for batch in batches(&keys).map_err(|_| Failure::config("a key is longer than 48 KiB"))? {
-            let keys = Vec::from_iter(batch.iter().map(|(_, key)| key));
-            let allowed = self.max_deletes.saturating_sub(self.done.deletes);
-            self.snapshot(table, json!({ "keys": keys, "max_deletes": allowed }))
-                .await?;
+    /// `unit` is the name in the report, which is the root's for merged partitions.
+    async fn named_keys(
+        &mut self,
+        unit: &str,
+        keys: Vec<TableKey>,
+        is_of_partitions: bool,
+    ) -> Result<(), Failure> {
+        let mut by_table = BTreeMap::<String, Vec<ListedKey>>::new();
+        for (number, TableKey { table, key }) in (1..).zip(keys) {
+            by_table.entry(table).or_default().push((number, key));
+        }
+        for (table, keys) in &by_table {
+            for batch in
+                batches(keys).map_err(|_| Failure::config("a key is longer than 48 KiB"))?
+            {
+                let keys = Vec::from_iter(batch.iter().map(|(_, key)| key));
+                let allowed = self.max_deletes.saturating_sub(self.done.deletes);
+                let mut body = json!({
+                    "tables": [table_expression(table)], "keys": keys, "max_deletes": allowed,
+                });
+                // An older connector rejects this member, so other tables are requested without it.
+                if is_of_partitions {
+                    body["pin_to_partition"] = json!(true);
+                }
+                self.snapshot(unit, body).await?;
+            }
         }
         Ok(())
     }
 
     /// A refusal or a failure concerns only this request, so the others go on.
-    async fn snapshot(&mut self, table: &str, mut body: Value) -> Result<(), Failure> {
-        body["tables"] = json!([table_expression(table)]);
+    async fn snapshot(&mut self, table: &str, body: Value) -> Result<(), Failure> {
         let answer = self.api.post("snapshots", &body).await?;
         if answer.status == StatusCode::BAD_REQUEST {
             self.done
@@ -144,8 +165,12 @@ impl Repairer<'_> {
                 .insert((table.to_owned(), text(&answer.body, "message")));
             return Ok(());
         }
-        // The snapshot of a partitioned table can run under the names of its partitions.
         let receipt = answer.into_body()?;
+        if receipt["omitted"].is_object() || receipt["refused"][0].is_string() {
+            let cause = text(&receipt, "message");
+            self.done.failures.insert((table.to_owned(), cause));
+        }
+        // The snapshot of a partitioned table can run under the names of its partitions.
         let queued = receipt["tables"].as_array().cloned().unwrap_or_default();
         for ended in self.api.wait_for_snapshots(&queued).await? {
             self.done.rows += count(&ended, "rows");

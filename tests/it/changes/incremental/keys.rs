@@ -256,6 +256,7 @@ fn a_table_is_refused_if_a_delete_could_hit_another_row() {
             "neither a stop nor",
         ),
         (json!({ "dry_run": true }), "need keys"),
+        (json!({ "pin_to_partition": true }), "needs keys"),
         (
             json!({ "keys": [1, null] }),
             "the key at index 1 has a value",

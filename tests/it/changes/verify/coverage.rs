@@ -5,7 +5,8 @@ use crate::changes::scene;
 use crate::support::{Connector, Scene, Walpost, consumer};
 
 /// The last partition has its columns in another order.
-const PARTS: &str = "create table parts (id int primary key, note text) partition by range (id);
+pub(super) const PARTS: &str =
+    "create table parts (id int primary key, note text) partition by range (id);
     create table parts_1 partition of parts for values from (10) to (20);
     create table parts_2 partition of parts for values from (20) to (30);
     create table parts_3 (note text, id int primary key);
@@ -14,7 +15,7 @@ const PARTS: &str = "create table parts (id int primary key, note text) partitio
 
 const WARNINGS: &[&str] = &["rows_changed_without_events", "table_not_published"];
 
-fn start(scene: Scene, connector: Connector) -> Site {
+pub(super) fn start(scene: Scene, connector: Connector) -> Site {
     let worker = scene.worker();
     let mut walpost = Walpost::start(&worker, &[&connector]).allowing_codes(WARNINGS);
     walpost.wait_streaming();

@@ -5,6 +5,7 @@ mod coverage;
 mod formats;
 mod harmless;
 mod limits;
+mod partitions;
 mod procedure;
 
 use serde_json::Value;
