@@ -178,3 +178,27 @@ fn with_debeziums_offset_the_row_of_the_last_record_is_evidence() {
     assert_eq!(counts(&result), "published 1, missing 1");
     outbox.assert_exactly([1, 4, 7]);
 }
+
+#[test]
+#[ignore = "extended"]
+fn a_late_table_whose_first_row_was_just_deleted_keeps_its_event() {
+    let mut outbox = Outbox::new("deletes").set("table.include.list", "public.outbox.*");
+    outbox.deliver(1..=1);
+    (outbox.scene).sql("create table outbox2 (like outbox including all)");
+    let mut writer = outbox.scene.connect();
+    let event = |n| {
+        let insert = crate::support::outbox::insert("outbox2", [n]);
+        format!("{insert}; delete from outbox2")
+    };
+    // A session reports its statistics at most once a second, and otherwise after ten idle seconds.
+    writer.batch_execute("table outbox").unwrap();
+    writer.batch_execute(&event(0)).unwrap();
+    let add = format!("alter publication {} add table outbox2", outbox.scene.name);
+    writer.batch_execute(&add).unwrap();
+    writer.batch_execute(&event(2)).unwrap();
+    (outbox.spawn()).expect_exit(3, &["rows were deleted", "offset.gap.strategy=stop"]);
+
+    outbox = outbox.set("offset.gap.strategy", "stop");
+    outbox.deliver(3..=3);
+    outbox.assert_exactly(1..=3);
+}

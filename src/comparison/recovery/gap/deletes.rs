@@ -15,7 +15,7 @@ use crate::comparison::recovery::horizon::read_deletes;
 use crate::comparison::rows::Routed;
 use crate::offset::DeleteStatistics;
 use crate::postgres::Session;
-use crate::source::{ComparedTable, Condition};
+use crate::source::{Catalog, ComparedTable, Condition, TableWrites, counted_changes};
 
 /// An idle session reports its deletes to the statistics after ten seconds.
 const STATISTICS_DELAY: Duration = Duration::from_secs(11);
@@ -105,11 +105,13 @@ impl CleanedTable {
 }
 
 /// Why rows of the gap may have been deleted; `None` if there is evidence that they were not.
+/// The rows' snapshot was taken before `since`.
 pub(super) async fn find_deletes(
     comparison: &mut Comparison,
     table: &ComparedTable,
     rules: &TableRules,
     request: &GapRequest,
+    since: Instant,
 ) -> Result<Option<String>, Failure> {
     let reader = &mut comparison.router.reader;
     let gap = &rules.gap;
@@ -131,7 +133,29 @@ pub(super) async fn find_deletes(
         let had_events = !request.horizon.witnesses_of(&table.label).is_empty();
         has_deletes |= had_events && !reader.has_row(table, &Condition::All).await?;
     }
+    let is_undecided = !has_deletes && !rules.activity.has_deletes && !request.force;
+    if is_undecided && !reader.has_row(table, &Condition::All).await? {
+        has_deletes = has_unreported_deletes(&comparison.router.session, table, since).await?;
+    }
     Ok(has_deletes.then(|| UNEXPLAINED_DELETES.to_owned()))
+}
+
+/// For a table without rows, whose statistics show no delete yet. If it has been written to, either its rows
+/// were deleted at once, or their inserts have not committed. Only the final statistics tell which.
+async fn has_unreported_deletes(
+    session: &Session,
+    table: &ComparedTable,
+    since: Instant,
+) -> Result<bool, Failure> {
+    let found = Catalog::new(session).tables(&[table.oid()]).await?;
+    if let Some(found) = found.first()
+        && TableWrites::read(session, found).await? == TableWrites::None
+    {
+        return Ok(false);
+    }
+    sleep_until(since + STATISTICS_DELAY).await;
+    let counted = counted_changes(session, &Vec::from_iter(table.member_oids())).await?;
+    Ok(counted.is_none_or(|(_, deletes)| deletes > 0))
 }
 
 /// Whether the newest record that the comparison has read is without a row. For an offset without a

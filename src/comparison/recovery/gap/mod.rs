@@ -108,7 +108,7 @@ impl<'a> GapSearch<'a> {
             let (conditions, mut rules) = select_gap(self.comparison, &table, request).await?;
             let has_gap = !has_slot || rules.gap.is_late;
             if has_gap && needs_evidence {
-                match find_deletes(self.comparison, &table, &rules, request).await? {
+                match find_deletes(self.comparison, &table, &rules, request, began).await? {
                     Some(reason) if rules.gap.has_horizon || has_slot => {
                         refuse_unless_forced(request, &may_lack_rows(&table.label, &reason))?;
                     }
@@ -240,7 +240,8 @@ fn refuse_unless_forced(request: &GapRequest, reason: &str) -> Result<(), Failur
     if !request.force {
         return Err(Failure::gap(format!(
             "{reason}; a recovery skips the events that the slot still has, so first let the connector \
-             deliver any such events (docs/postgres-reference.md#events-that-only-the-slot-has); \
+             deliver any such events, with offset.gap.strategy=stop \
+             (docs/postgres-reference.md#events-that-only-the-slot-has); \
              {FORCE} publishes the rows that exist, and accepts the loss of the others"
         ))
         .coded(LogCode::RecoveryRejected));
