@@ -31,6 +31,9 @@ pub(crate) async fn dry_run(
     let (session, connector) = connect(config, configured, "recover").await?;
     let mut facts = Facts::read(&config.worker, &connector, &session).await?;
     publish::slot_owner::verify(&session, &connector, &facts).await?;
+    facts
+        .verify_switch_before_recovery(&connector, &session, options)
+        .await?;
     facts.verify(&connector)?;
     facts.probe_publication(&connector, &session).await?;
     let late_tables = LateTables::stored(&connector, &facts);

@@ -356,8 +356,12 @@ async fn load_and_decide(
     facts.other_offsets = store.loaded_others().to_vec();
     let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
     store.set_publication(&connector.publication.name);
-    if !held && context.recover_once.is_none() {
-        facts.publications = store.loaded_publications();
+    facts.publications = store.loaded_publications();
+    if let Some(options) = context.recover_once {
+        facts
+            .verify_switch_before_recovery(connector, session, options)
+            .await?;
+    } else if !held {
         facts
             .verify_publication_switch(connector, session, ProbedSlot::Own)
             .await?;

@@ -11,6 +11,7 @@ use super::server::Server;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
+use crate::config::Autocreate;
 use crate::config::internal::SourceConnector;
 use crate::offset::PublicationNames;
 use crate::postgres::{Session, literal};
@@ -81,7 +82,9 @@ impl<'a> PublicationSwitch<'a> {
         }
         // Before the end of the WAL is read, so that a transaction that ends in between is decoded.
         if let Some(transaction) = self.older_open_transaction().await? {
-            let reason = format!("{transaction} is older than that publication, and is still open");
+            let reason = format!(
+                "{transaction} began to write while that publication did not exist, and is still open"
+            );
             return Err(self.rejection(&reason));
         }
         let server = Server::new(self.session);
@@ -90,11 +93,21 @@ impl<'a> PublicationSwitch<'a> {
         if slot_lacks_publication(self.session, self.connector, range, slot).await? {
             let reason =
                 "the slot has changes that were written while that publication did not exist";
-            // Scripts rely on the exit code of a gap for a slot that cannot be decoded.
             let rejection = self.rejection(reason);
+            if self.configured.is_none()
+                && self.connector.publication.autocreate == Autocreate::Disabled
+            {
+                return Err(rejection);
+            }
+            // Scripts rely on the exit code of a gap for a slot that cannot be decoded.
             return Err(Failure::gap(rejection.to_string()).coded(rejection.code()));
         }
         Ok(())
+    }
+
+    /// Whether a publication still exists that the slot was, or may have been, read with.
+    pub(crate) fn can_be_undone(&self) -> bool {
+        !self.previous.is_empty()
     }
 
     /// The name of the publication that this start replaces, if that has every selected table.

@@ -4,6 +4,7 @@
 //! slot without confirming it: after a stream has failed that way, and before a recovery that would keep the
 //! stored offset. `check` never occupies the slot.
 
+use super::RecoverOptions;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
@@ -155,6 +156,32 @@ impl Facts {
         {
             let name = &connector.publication.name;
             self.horizon.members = catalog.publication_checksum(name, version).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if `walpost recover` would skip events that the previous publication can still deliver.
+    pub(crate) async fn verify_switch_before_recovery(
+        &self,
+        connector: &SourceConnector,
+        session: &Session,
+        options: RecoverOptions,
+    ) -> Result<(), Failure> {
+        if !options.force
+            && !self.is_slot_active()
+            && let Some(delivered) = self.resumes_from(connector)
+            && let Some(switch) =
+                PublicationSwitch::find(session, connector, &self.publications).await?
+            && switch.can_be_undone()
+        {
+            let verified = Box::pin(switch.verify(delivered, ProbedSlot::Own)).await;
+            return verified.map_err(|failure| match failure.code() {
+                code @ LogCode::PublicationMismatch => Failure::gap(format!(
+                    "{failure}; --force recovers anyway, and loses the events of deleted rows"
+                ))
+                .coded(code),
+                _ => failure,
+            });
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use crate::support::outbox::{Outbox, insert};
 use crate::support::{Walpost, wait};
 
 const RETURN: &str = "set publication.name back to";
-const UNDECODABLE: &str = "while that publication did not exist";
+const UNDECODABLE: &str = "written while that publication did not exist";
 
 /// No recovery can find this event.
 fn deleted_event(n: i64) -> String {
@@ -33,8 +33,8 @@ fn deliver(outbox: &mut Outbox, n: i64) -> Walpost {
 }
 
 #[track_caller]
-fn assert_rejected(outbox: &Outbox, reason: &str) {
-    let checked = outbox.run(&["check"]).expect(2);
+fn assert_rejected(outbox: &Outbox, code: i32, reason: &str) {
+    let checked = outbox.run(&["check"]).expect(code);
     let failure = first_failure(&checked);
     let remedy = format!("{RETURN} \"first\"");
     assert!(failure.contains(&remedy), "{failure}");
@@ -62,12 +62,16 @@ fn a_publication_for_all_tables_is_replaced_without_a_loss() {
     let (_, statement) = first_failure(&checked).split_once("run: ").unwrap();
     outbox.scene.sql(statement);
     outbox = outbox.set("publication.name", &name);
-    assert_rejected(&outbox, "is still open");
+    assert_rejected(&outbox, 2, "is still open");
 
     walpost.stop();
     open.batch_execute("commit").unwrap();
-    assert_rejected(&outbox, UNDECODABLE);
+    assert_rejected(&outbox, 3, UNDECODABLE);
     spawn(&outbox).expect_exit(3, &[RETURN, "first", UNDECODABLE]);
+    outbox
+        .run(&["recover"])
+        .expect(3)
+        .says(&[RETURN, "--force"]);
 
     let second = std::mem::replace(&mut outbox.connector, first);
     let mut walpost = deliver(&mut outbox, 3);
@@ -88,20 +92,20 @@ fn every_premature_switch_names_the_previous_publication() {
     outbox = outbox.set("publication.name", "second");
     spawn(&outbox).expect_exit(2, &[RETURN, "create the new publication"]);
     outbox.scene.sql("create publication second");
-    assert_rejected(&outbox, "lacks public.outbox");
+    assert_rejected(&outbox, 2, "lacks public.outbox");
     outbox
         .scene
         .sql("alter publication second add table outbox");
-    assert_rejected(&outbox, "before a table was added");
+    assert_rejected(&outbox, 2, "before a table was added");
 
     let with_offset = outbox.connector.clone();
     outbox.connector = with_offset.clone().named("without_offset");
-    assert_rejected(&outbox, "does not record");
+    assert_rejected(&outbox, 3, "does not record");
     outbox.scene.sql("drop publication first");
     let checked = outbox.run(&["check"]).expect(2);
     assert!(first_failure(&checked).contains("cannot be decoded"));
     outbox.connector = with_offset;
-    assert_rejected(&outbox, "was dropped or renamed");
+    assert_rejected(&outbox, 3, "was dropped or renamed");
 }
 
 #[test]
