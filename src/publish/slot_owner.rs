@@ -200,9 +200,13 @@ fn judge(
         option("--from", &owner.connector),
         connector.file_arguments
     );
-    // Without a shared table the slot has nothing to keep, and would prevent the initial snapshot.
+    // Without a shared table the slot would mainly prevent the initial snapshot.
     if overlap.shared.is_empty() {
-        takeover = format!("{takeover}, and then `{}`", drop_statement(slot));
+        takeover = format!(
+            "{takeover}; for an initial snapshot, which lacks the rows that were deleted before it, also \
+             run `{}`",
+            drop_statement(slot)
+        );
     }
     Err(Failure::config(format!(
         "{ownership}; this connector {difference}, so it would confirm the slot past the owner's events; \
