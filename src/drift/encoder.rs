@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::json::SchemaRemover;
 use crate::avro::frame::{self, SchemaId};
 use crate::avro::{Registered, Schema, Side};
 use crate::common::error::{Class, Failure};
@@ -75,6 +76,8 @@ pub(super) struct Encoder {
     resolver: Resolver,
     /// The Avro schemas, by the ids that this encoder has given them.
     schemas: Vec<Schema>,
+    key_remover: SchemaRemover,
+    value_remover: SchemaRemover,
     without_defaults: Option<Box<WithoutDefaults>>,
 }
 
@@ -112,13 +115,10 @@ impl Encoder {
         local.routing.transaction_topic = None;
         let converters = &mut local.routing.converters;
         for converter in [&mut converters.key, &mut converters.value] {
-            match converter {
-                Converter::Json(options) => options.schemas = false,
-                Converter::Avro(options) => {
-                    options.framing.headers = false;
-                    options.framing.id_bytes = 8;
-                }
-                _ => {}
+            if let Converter::Avro(options) = converter {
+                // The shortest framing, so that no record seems larger than it is.
+                options.framing.headers = false;
+                options.framing.id_bytes = 4;
             }
         }
         let mut builder = RecordBuilder::for_run(&local, "");
@@ -128,6 +128,8 @@ impl Encoder {
             relation: Arc::clone(&plan.relation),
             resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
             schemas: Vec::new(),
+            key_remover: SchemaRemover::default(),
+            value_remover: SchemaRemover::default(),
             without_defaults: None,
         })
     }
@@ -146,8 +148,19 @@ impl Encoder {
         Ok(other.encoder.encode(Image::Read(row)).await?.ok())
     }
 
-    /// The image's last record. An Avro key or value has become JSON.
+    /// The image's last record, [decoded](Self::decode).
     pub(super) async fn encode(
+        &mut self,
+        image: Image<'_>,
+    ) -> Result<Result<Record<'static>, Unpublished>, Failure> {
+        match self.convert(image).await? {
+            Ok(record) => self.decode(record).map(Ok),
+            Err(cause) => Ok(Err(cause)),
+        }
+    }
+
+    /// The image's last record, as the producer would get it.
+    pub(super) async fn convert(
         &mut self,
         image: Image<'_>,
     ) -> Result<Result<Record<'static>, Unpublished>, Failure> {
@@ -173,8 +186,8 @@ impl Encoder {
                 completed => completed?,
             }
         }
-        self.decode(Side::Key, &mut record.key)?;
-        self.decode(Side::Value, &mut record.value)?;
+        // A topic's limits must not reject the made-up time.
+        record.timestamp_ms = None;
         Ok(Ok(record))
     }
 
@@ -201,7 +214,28 @@ impl Encoder {
         }
     }
 
-    fn decode(&self, side: Side, part: &mut Option<Cow<'static, [u8]>>) -> Result<(), Failure> {
+    /// Turns a JSON or Avro key and value into JSON without a schema.
+    pub(super) fn decode(
+        &mut self,
+        mut record: Record<'static>,
+    ) -> Result<Record<'static>, Failure> {
+        let converters = &self.builder.connector().routing.converters;
+        remove_schema(&converters.key, &mut self.key_remover, &mut record.key);
+        remove_schema(
+            &converters.value,
+            &mut self.value_remover,
+            &mut record.value,
+        );
+        self.decode_avro(Side::Key, &mut record.key)?;
+        self.decode_avro(Side::Value, &mut record.value)?;
+        Ok(record)
+    }
+
+    fn decode_avro(
+        &self,
+        side: Side,
+        part: &mut Option<Cow<'static, [u8]>>,
+    ) -> Result<(), Failure> {
         let converters = &self.builder.connector().routing.converters;
         let options = side.pick(&converters.key, &converters.value).avro();
         let (Some(options), Some(bytes)) = (options, &part) else {
@@ -221,6 +255,19 @@ impl Encoder {
         let json = decode().ok_or_else(|| Failure::internal("decode the Avro record of a row"))?;
         *part = Some(Cow::Owned(json.into_bytes()));
         Ok(())
+    }
+}
+
+fn remove_schema(
+    converter: &Converter,
+    remover: &mut SchemaRemover,
+    part: &mut Option<Cow<'static, [u8]>>,
+) {
+    if matches!(converter, Converter::Json(options) if options.schemas)
+        && let Some(Ok(text)) = part.as_deref().map(std::str::from_utf8)
+    {
+        let payload = remover.payload(text).as_bytes().to_vec();
+        *part = Some(Cow::Owned(payload));
     }
 }
 

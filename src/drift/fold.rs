@@ -140,6 +140,15 @@ impl Key {
     }
 
     fn judge(&self, has_every_row: bool) -> (State, Vec<usize>) {
+        let (state, columns) = self.judge_records(has_every_row);
+        let is_oversized = matches!(self.row, Some((Kind::Oversized, _)));
+        if is_oversized && (state.needs_row() || state == State::Expired) {
+            return (State::Poison, Vec::new());
+        }
+        (state, columns)
+    }
+
+    fn judge_records(&self, has_every_row: bool) -> (State, Vec<usize>) {
         if let Some(omitted) = &self.later {
             return self.judge_changed(omitted);
         }
@@ -178,11 +187,11 @@ impl Key {
     fn judge_log(&self, log: &Log) -> (State, Vec<usize>) {
         let state = match (&self.row, log.kind) {
             (_, Kind::Unusable) => State::Foreign,
-            (None, Kind::Live | Kind::Unmarked) => State::Orphaned,
             (None, Kind::Deleted) => State::Equal,
+            (None, _) => State::Orphaned,
             (Some((Kind::Unusable, _)), _) => State::Poison,
             (Some(_), Kind::Deleted) => State::Missing,
-            (Some((_, row)), Kind::Live | Kind::Unmarked) => return compare(row, &log.cells),
+            (Some((_, row)), _) => return compare(row, &log.cells),
         };
         (state, Vec::new())
     }
@@ -222,7 +231,7 @@ mod tests {
     use super::*;
 
     /// Words such as `1aB`: partition 1, or 2 for another encoding, and a letter for each column.
-    /// A capital can be omitted, `n` is null, `-` is a delete, and `!` is unusable.
+    /// A capital can be omitted, `n` is null, `-` is a delete, `!` is unusable, and `+` begins an oversized row.
     fn add(words: &str, mut add: impl FnMut(&Entry<'_>)) {
         for (offset, word) in words.split_whitespace().enumerate() {
             let columns = word.trim_start_matches(|it: char| it.is_ascii_digit());
@@ -232,6 +241,9 @@ mod tests {
             let (kind, cells) = match columns {
                 "-" => (Kind::Deleted, Vec::new()),
                 "!" => (Kind::Unusable, Vec::new()),
+                _ if columns.starts_with('+') => {
+                    (Kind::Oversized, columns.bytes().skip(1).map(cell).collect())
+                }
                 _ => (Kind::Live, columns.bytes().map(cell).collect()),
             };
             add(&Entry {
@@ -285,6 +297,11 @@ mod tests {
             ("ad an", "aN", "", "equal"),
             ("!", "", "", "poison"),
             ("!", "ab", "", "poison"),
+            ("+ab", "", "", "poison"),
+            ("+ab", "ax", "", "poison"),
+            ("+aB", "aP", "", "poison"),
+            ("+ab", "ab", "", "equal"),
+            ("+ab", "", "ax", "changed"),
             ("ab", "ab !", "", "foreign"),
             ("", "!", "", "foreign"),
             ("ab", "! ab", "", "equal"),

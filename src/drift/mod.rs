@@ -24,6 +24,7 @@ mod risks;
 mod round;
 mod rows;
 mod scratch;
+mod sizes;
 mod tables;
 mod tally;
 mod topics;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 pub use decoder::check_change_keys;
 pub(crate) use report::{Report, State, TableKey, TableReport, Verdict};
 use round::{Round, blocking};
+use sizes::SizeLimits;
 use tables::{Inspection, Prepared};
 pub(crate) use units::Selection;
 use units::{ConnectorTables, LeftBehind};
@@ -203,10 +205,11 @@ impl<'w> Comparison<'w> {
         let writers = Vec::from_iter(tables.iter().flat_map(|it| it.writers()));
         waits::wait_for_writers(&session, &writers).await?;
         drop(session);
+        let limits = SizeLimits::read(self, &ends).await?;
         #[cfg(debug_assertions)]
         crate::common::pause::at("verify_has_planned").await;
 
-        for (label, result) in Round::new(self, tables, ends).run().await? {
+        for (label, result) in Round::new(self, tables, ends, limits).run().await? {
             match result {
                 Some(result) => _ = report.tables.insert(label, result),
                 None => _ = outdated.insert(label),

@@ -25,7 +25,7 @@ const OTHER_BYTES: &str =
 const OTHER_PARTITION: &str =
     "a delete would go to another partition than its record, or replace only one of several";
 const LOSES_NULL: &str = "its row would be published with a column's default in place of NULL";
-const POISON: &str = "its row cannot be published";
+pub(super) const POISON: &str = "its row cannot be published";
 
 /// The last record of an orphaned key.
 pub(super) struct Orphan {
@@ -57,7 +57,9 @@ impl Planner<'_> {
         let rows = report.count(State::needs_row) - risks.incomplete_nulls;
         let repair = &mut report.repair;
         repair.is_of_partitions = !table.captured.ancestor_labels().is_empty();
-        repair.refuse(POISON, poison);
+        // So far only the oversized rows are refused, each with its limit.
+        let oversized: u64 = repair.refused.values().sum();
+        repair.refuse(POISON, poison.saturating_sub(oversized));
         repair.refuse(LOSES_NULL, risks.incomplete_nulls);
         if rows + orphaned == 0 {
             return Ok(());

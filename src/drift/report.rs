@@ -19,7 +19,7 @@ pub(crate) enum State {
     Stale,
     /// It has a live record, and no row.
     Orphaned,
-    /// Its row cannot become a record.
+    /// Its row cannot become a record, or is too large to replace what the topic has.
     Poison,
     /// Its records have only a placeholder for a TOAST value, or its last record has null for one.
     Incomplete,

@@ -7,10 +7,11 @@ use std::sync::atomic::AtomicU64;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::repair::{Orphan, Planner};
+use super::repair::{Orphan, POISON, Planner};
 use super::report::{State, TableReport};
 use super::rows::{EncodedRow, read_rows};
 use super::scratch::ScratchWriter;
+use super::sizes::SizeLimits;
 use super::tables::ComparedTable;
 use super::tally::{Evidence, Extent, TableTally, Tally};
 use super::topics::{RecordPosition, Topics};
@@ -43,6 +44,7 @@ pub(super) struct Round<'a, 'c> {
     /// An entry's table number is an index into these.
     tables: Vec<ComparedTable<'c>>,
     topics: Arc<Topics>,
+    limits: SizeLimits,
     rows_read: Arc<AtomicU64>,
 }
 
@@ -52,6 +54,7 @@ impl<'a, 'c> Round<'a, 'c> {
         comparison: &'a Comparison<'a>,
         tables: Vec<ComparedTable<'c>>,
         ends: Offsets,
+        limits: SizeLimits,
     ) -> Self {
         let numbered = (0..).zip(&tables);
         let formats =
@@ -71,6 +74,7 @@ impl<'a, 'c> Round<'a, 'c> {
             comparison,
             tables,
             topics: Arc::new(topics),
+            limits,
             rows_read: Arc::default(),
         }
     }
@@ -121,7 +125,7 @@ impl<'a, 'c> Round<'a, 'c> {
                 let hashes = &self.topics.hashes;
                 let on_row =
                     |row: &EncodedRow<'_>| scratch.push(&row.entry(number, hashes, &mut cells));
-                lsns.push(read_rows(table, &self.rows_read, on_row).await?);
+                lsns.push(read_rows(table, &self.limits, &self.rows_read, on_row).await?);
             }
             Ok((scratch.finish()?, lsns))
         };
@@ -262,9 +266,12 @@ impl<'a, 'c> Round<'a, 'c> {
             return Ok(Some(report));
         }
         let hashes = &self.topics.hashes;
-        let reading = read_rows(table, &self.rows_read, |row| {
+        let reading = read_rows(table, &self.limits, &self.rows_read, |row| {
             if let Some(&suspect) = found.suspects.get(&hashes.key(number as u32, row.key)) {
                 report.add_suspect(suspect, row.key, row.table_key());
+                if let (State::Poison, Some(limit)) = (suspect.state, row.exceeded_limit) {
+                    report.repair.refuse(&format!("{POISON}: {limit}"), 1);
+                }
             }
             Ok(())
         });

@@ -8,6 +8,7 @@ use super::encoder::{Encoder, Image, value_text};
 use super::format::Format;
 use super::report::TableKey;
 use super::scratch::{Entry, Kind};
+use super::sizes::SizeLimits;
 use super::tables::ComparedTable;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
@@ -21,6 +22,8 @@ pub(super) struct EncodedRow<'a> {
     pub(super) key: &'a [u8],
     /// One for each of its encodings; none if it cannot be published.
     records: &'a [Record<'static>],
+    /// The size limit that keeps a snapshot from publishing it.
+    pub(super) exceeded_limit: Option<&'a str>,
     tuple: Tuple<'a>,
     plan: &'a Plan,
     format: &'a Format,
@@ -37,6 +40,9 @@ impl EncodedRow<'_> {
         let mut kind = Kind::Unusable;
         for record in self.records {
             kind = self.format.read_row(value_text(record), hashes, cells);
+        }
+        if kind == Kind::Live && self.exceeded_limit.is_some() {
+            kind = Kind::Oversized;
         }
         Entry {
             key: hashes.key(table, self.key),
@@ -59,6 +65,7 @@ impl EncodedRow<'_> {
 /// Returns an LSN after all changes that the rows show; `None` if the table's definition has changed.
 pub(super) async fn read_rows(
     table: &mut ComparedTable<'_>,
+    limits: &SizeLimits,
     rows_read: &AtomicU64,
     mut on_row: impl FnMut(&EncodedRow<'_>) -> Result<(), Failure>,
 ) -> Result<Option<Lsn>, Failure> {
@@ -67,7 +74,7 @@ pub(super) async fn read_rows(
     let parts = Vec::from_iter(first.chain(siblings.map(|it| (&it.plan, &mut it.encoder))));
     let mut latest = Lsn::MIN;
     for (plan, encoder) in parts {
-        match read_part(plan, encoder, &table.format, rows_read, &mut on_row).await? {
+        match read_part(plan, encoder, &table.format, limits, rows_read, &mut on_row).await? {
             Some(lsn) => latest = latest.max(lsn),
             None => return Ok(None),
         }
@@ -80,6 +87,7 @@ async fn read_part(
     plan: &Plan,
     encoder: &mut Encoder,
     format: &Format,
+    limits: &SizeLimits,
     rows_read: &AtomicU64,
     on_row: &mut impl FnMut(&EncodedRow<'_>) -> Result<(), Failure>,
 ) -> Result<Option<Lsn>, Failure> {
@@ -95,11 +103,14 @@ async fn read_part(
         rows_read.fetch_add(rows.len() as u64, Relaxed);
         for row in &rows {
             let tuple = row.as_tuple();
-            let has_odd_date = dates.iter().any(|at| is_odd_date(tuple.cell(*at)));
-            let streamed = has_odd_date.then_some(Image::Inserted(tuple));
             records.clear();
-            for image in [Image::Read(tuple)].into_iter().chain(streamed) {
-                records.extend(encoder.encode(image).await?);
+            let mut exceeded_limit = None;
+            if let Ok(record) = encoder.convert(Image::Read(tuple)).await? {
+                exceeded_limit = limits.exceeded_by(&record);
+                records.push(encoder.decode(record)?);
+            }
+            if dates.iter().any(|at| is_odd_date(tuple.cell(*at))) {
+                records.extend(encoder.encode(Image::Inserted(tuple)).await?);
             }
             if !records.is_empty() {
                 records.extend(encoder.encode_keeping_nulls(tuple).await?);
@@ -111,6 +122,7 @@ async fn read_part(
             on_row(&EncodedRow {
                 key: &key,
                 records: &records,
+                exceeded_limit: exceeded_limit.as_deref(),
                 tuple,
                 plan,
                 format,

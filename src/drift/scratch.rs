@@ -24,6 +24,8 @@ pub(super) enum Kind {
     Unusable,
     /// A live record in a renamed topic that does not name its connector.
     Unmarked,
+    /// A row whose record exceeds a size limit. It may have been published under an earlier limit.
+    Oversized,
 }
 
 /// A row of a table, or a record of its topic.
@@ -140,8 +142,14 @@ fn decode<'c>(bytes: &mut &[u8], cells: &'c mut Vec<u32>) -> Option<Entry<'c>> {
     let key = u128::from_le_bytes(take(bytes)?);
     let table = u32::from_le_bytes(take(bytes)?);
     let [kind] = take(bytes)?;
-    let kind =
-        *[Kind::Live, Kind::Deleted, Kind::Unusable, Kind::Unmarked].get(usize::from(kind))?;
+    let kind = *[
+        Kind::Live,
+        Kind::Deleted,
+        Kind::Unusable,
+        Kind::Unmarked,
+        Kind::Oversized,
+    ]
+    .get(usize::from(kind))?;
     let partition = i32::from_le_bytes(take(bytes)?);
     let offset = i64::from_le_bytes(take(bytes)?);
     let encoding = u32::from_le_bytes(take(bytes)?);

@@ -1,5 +1,6 @@
 //! What cannot be compared or repaired is named, and never counts as verified.
 
+use super::coverage::start;
 use super::{Site, counts, every_table, table};
 use crate::changes::{json, scene, tail};
 use crate::support::command::{run_files, run_with};
@@ -274,9 +275,41 @@ fn nothing_is_deleted_from_a_topic_with_another_connectors_records() {
 fn a_repair_that_the_connector_cannot_publish_is_reported() {
     let mut site = Site::new("too_large", "", |it| it.set("flush.lsn.source", "false"));
     site.hide("insert into orders values (1, repeat('x', 2000000))");
+    // With compression in its file, the command cannot know that the row is too large.
+    site.connector = site
+        .connector
+        .set("producer.override.compression.type", "lz4");
     site.verify(&["--repair"])
         .expect(3)
         .says(&["a repair has not completed: failed"]);
+}
+
+#[test]
+fn an_oversized_row_is_poison_unless_it_has_an_equal_record() {
+    let mut scene = scene("oversized");
+    // The large rows exceed the limits below only together with their schemas.
+    scene
+        .sql("insert into orders values (1, ''), (2, repeat('x', 19000)), (3, repeat('x', 19000))");
+    let connector = every_table(&scene).converters("schemas.enable", "true");
+    let mut site = start(scene, connector.clone());
+    let topic = site.topic("orders");
+    site.scene.kafka.delete_records(&topic, 0, 2);
+
+    site.connector = connector
+        .clone()
+        .set("producer.override.max.request.size", "20000");
+    site.verify(&[])
+        .expect(3)
+        .says(&["1 key is refused", "max.request.size (20000"]);
+
+    site.connector = connector;
+    site.scene
+        .kafka
+        .set_topic(&topic, &[("max.message.bytes", "20000")]);
+    let result = site.result(&["--repair"], "different");
+    assert_eq!(counts(&result), "1 equal, 1 poison, 1 expired");
+    let causes = result["repair"]["unrepaired"].to_string();
+    assert!(causes.contains("max.message.bytes (20000)"), "{causes}");
 }
 
 #[test]
