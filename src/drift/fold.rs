@@ -116,27 +116,28 @@ impl Fold {
 impl Key {
     fn risk(&self, width: usize) -> Risk {
         let has = |kind: Kind| self.logs.iter().any(|log| log.kind == kind);
-        Risk {
-            loses_null: self.loses_null(width),
+        let mut risk = Risk {
             is_unmarked: has(Kind::Unmarked),
             is_contested: self.row.is_some() && has(Kind::Unusable),
-        }
-    }
-
-    /// Whether a snapshot would publish a default for a NULL, which the key's records do not have already.
-    fn loses_null(&self, width: usize) -> bool {
-        let Some((Kind::Live, row)) = &self.row else {
-            return false;
+            ..Risk::default()
         };
-        row.iter().take(width).enumerate().any(|(at, &published)| {
+        let Some((Kind::Live, row)) = &self.row else {
+            return risk;
+        };
+        for (at, &published) in row.iter().take(width).enumerate() {
             let mut encodings = row[at..].iter().step_by(width);
-            let is_replaced = !is_null(published) && encodings.any(|cell| is_null(*cell));
-            let has_default = |log: &Log| {
-                let cell = log.cells.get(at);
-                cell.is_some_and(|[last, _]| have_same_value(*last, published))
-            };
-            is_replaced && (self.logs.is_empty() || !self.logs.iter().all(has_default))
-        })
+            let gets_default = !is_null(published) && encodings.any(|cell| is_null(*cell));
+            if !gets_default {
+                continue;
+            }
+            risk.loses_null |= self.logs.is_empty();
+            for log in &self.logs {
+                let last = log.cells.get(at).map(|[last, _]| *last);
+                risk.loses_null |= last.is_none_or(|last| !have_same_value(last, published));
+                risk.has_right_null |= last.is_some_and(is_null);
+            }
+        }
+        risk
     }
 
     fn judge(&self, has_every_row: bool) -> (State, Vec<usize>) {
@@ -347,6 +348,21 @@ mod tests {
         ] {
             let risk = find(row, records, "", false).unwrap().risk;
             assert_eq!(risk.loses_null, expected, "{row} | {records}");
+        }
+    }
+
+    #[test]
+    fn a_differing_key_is_withheld_only_for_a_null_in_its_last_record() {
+        for (records, expected) in [
+            ("xn", true),
+            ("xN", true),
+            ("xd", false),
+            ("an ax", false),
+            ("an -", false),
+            ("", false),
+        ] {
+            let found = find("ad an", records, "", true).unwrap();
+            assert_eq!(found.risk.protects_null(found.state), expected, "{records}");
         }
     }
 

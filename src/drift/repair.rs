@@ -54,13 +54,13 @@ impl Planner<'_> {
         let [orphaned, poison, foreign] = [State::Orphaned, State::Poison, State::Foreign]
             .map(|state| report.count(|it| it == state));
         let risks = &report.risks;
-        let rows = report.count(State::needs_row) - risks.incomplete_nulls;
+        let rows = report.count(State::needs_row) - risks.withheld_nulls;
         let repair = &mut report.repair;
         repair.is_of_partitions = !table.captured.ancestor_labels().is_empty();
         // So far only the oversized rows are refused, each with its limit.
         let oversized: u64 = repair.refused.values().sum();
         repair.refuse(POISON, poison.saturating_sub(oversized));
-        repair.refuse(LOSES_NULL, risks.incomplete_nulls);
+        repair.refuse(LOSES_NULL, risks.withheld_nulls);
         if rows + orphaned == 0 {
             return Ok(());
         }

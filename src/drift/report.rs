@@ -6,7 +6,7 @@ use super::risks::{Risk, Risks};
 use crate::source::incremental::Key;
 
 /// How many keys of each state a table's report lists.
-const LISTED_KEYS: usize = 1_000;
+pub(super) const LISTED_KEYS: usize = 1_000;
 
 /// The result for a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,6 +8,8 @@ use super::report::State;
 pub(super) struct Risk {
     /// Its row would be published with a default for a NULL, where consumers may have null.
     pub(super) loses_null: bool,
+    /// Its last record has that null, so the column is right even if another one is stale.
+    pub(super) has_right_null: bool,
     /// Its last record is live, and could be another connector's.
     pub(super) is_unmarked: bool,
     /// It has a row, and its last record is another producer's.
@@ -15,20 +17,20 @@ pub(super) struct Risk {
 }
 
 impl Risk {
-    /// Whether the key may be right, and its row must not be published because of a NULL.
+    /// Whether its row must not be published, because a default could replace a null that is right.
     pub(super) fn protects_null(self, state: State) -> bool {
-        self.loses_null && !state.is_difference()
+        self.loses_null && (self.has_right_null || !state.is_difference())
     }
 }
 
 /// How many keys of a table have each risk.
 #[derive(Debug, Default)]
 pub(crate) struct Risks {
-    /// They may be right, and would lose a null.
+    /// They could lose a null that is right.
     pub(crate) protected_nulls: u64,
-    /// Those of them that are incomplete, and are therefore not repaired.
-    pub(crate) incomplete_nulls: u64,
-    /// They differ, so their repair publishes a default for a NULL, as their next update would.
+    /// Those of them that need their row, and are not repaired.
+    pub(crate) withheld_nulls: u64,
+    /// They differ and have no null to lose, so their repair publishes a default for a NULL, as their next update would.
     pub(crate) replaced_nulls: u64,
     /// Their repair replaces a record that could be another connector's.
     pub(crate) unmarked_rows: u64,
@@ -41,7 +43,7 @@ impl Risks {
     pub(super) fn add(&mut self, state: State, risk: Risk) {
         if risk.protects_null(state) {
             self.protected_nulls += 1;
-            self.incomplete_nulls += u64::from(state == State::Incomplete);
+            self.withheld_nulls += u64::from(state.needs_row());
         } else if state.needs_row() {
             self.replaced_nulls += u64::from(risk.loses_null);
             self.unmarked_rows += u64::from(risk.is_unmarked);
@@ -69,10 +71,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_key_that_may_be_right_forbids_a_snapshot() {
+    fn only_a_value_that_may_be_right_forbids_a_snapshot() {
         let null = Risk {
             loses_null: true,
             ..Risk::default()
+        };
+        let right_null = Risk {
+            has_right_null: true,
+            ..null
         };
         let contested = Risk {
             is_contested: true,
@@ -83,7 +89,9 @@ mod tests {
             (State::Equal, null, true),
             (State::Expired, null, true),
             (State::Incomplete, null, true),
+            (State::Missing, null, false),
             (State::Stale, null, false),
+            (State::Stale, right_null, true),
             (State::Foreign, contested, true),
         ] {
             let mut risks = Risks::default();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::fold::{Finding, Fold};
-use super::report::{State, Suspect};
+use super::report::{LISTED_KEYS, State, Suspect};
 use super::risks::Risks;
 use super::scratch::{BUCKETS, Entry, Scratch};
 use super::topics::RecordPosition;
@@ -104,6 +104,10 @@ impl Tally {
         *table.counts.entry(state).or_default() += 1;
         for column in &finding.columns {
             *table.columns.entry((state, *column)).or_default() += 1;
+        }
+        // Withheld rows are only listed, and must leave room for those that can be repaired.
+        if risk.protects_null(state) && table.counts[&state] > LISTED_KEYS as u64 {
+            return;
         }
         if (state.needs_row() || state == State::Poison) && self.suspects < MAX_SUSPECTS {
             table.suspects.insert(finding.key, Suspect { state, risk });

@@ -17,20 +17,22 @@ fn a_null_is_not_replaced_with_a_later_default() {
     let create = "create extension citext; create table people (id citext primary key, consent bool);
                   insert into people values ('a', null), ('b', false);
                   alter table orders add scores real[], add rank int; alter table orders alter scores set storage external;
-                  insert into orders values (1, null, null), (2, null, array_fill(1.5::real, array[3000]))";
+                  insert into orders values (1, null, null), (2, null, array_fill(1.5::real, array[3000])), (3, null, null)";
     let mut site = Site::new("nulls", create, |it| it);
     site.deliver("update orders set rank = 1 where id = 2");
     site.scene.kafka.delete_records(&site.topic("orders"), 0, 1);
     site.scene.sql("alter table people alter consent set default true; alter table orders alter note set default 'x'");
-    site.hide("update people set consent = true where id = 'b'");
+    site.hide(
+        "update people set consent = true where id = 'b'; update orders set rank = 1 where id = 3",
+    );
 
     let said = site.verify(&["--repair"]).expect(3).says(&[
         "published 0 rows and 0 deletes",
         "public.people: 1 key is refused: a snapshot of the table would publish a column's default",
-        "public.orders: 1 key is refused: its row would be published with a column's default",
+        "public.orders: 2 keys are refused: its row would be published with a column's default",
         "public.orders: a snapshot of the table would publish a column's default",
         "set value.converter.replace.null.with.default=false",
-        "in 1 key; in addition, 1 row has no record",
+        "in 2 keys; in addition, 1 row has no record",
     ]);
     assert!(!said.stdout.contains("run:"), "{said:?}");
 
@@ -39,7 +41,7 @@ fn a_null_is_not_replaced_with_a_later_default() {
         .set("value.converter.replace.null.with.default", "false");
     site.restart();
     let result = site.result(&["--repair"], "partly_verified");
-    assert_eq!(counts(&result["repair"]["remaining"]), "3 equal, 1 expired");
+    assert_eq!(counts(&result["repair"]["remaining"]), "4 equal, 1 expired");
     let records = tail(&site.scene, "people").complete().to_vec();
     for row in records.iter().map(|it| json(&it.value)["after"].clone()) {
         assert_eq!(row["consent"].is_null(), row["id"] == "a", "{row}");
