@@ -14,9 +14,13 @@ use crate::config::internal::{Config, SourceConnector};
 use crate::config::printable;
 use crate::drift::{State, Verdict};
 
-const SHARED_TOPIC: &str = "some records could be another connector's, and a repair would then delete or overwrite \
-    its live rows; to mark new records, set extended.headers.enabled=true and a distinct topic.prefix in each \
-    connector that writes to these topics\n";
+const SHARED_TOPIC: &str = "some records could be another connector's, and a repair or a tombstone would then \
+    delete or overwrite its live rows";
+const ENABLE_HEADERS: &str = "to mark new records, set extended.headers.enabled=true and a distinct topic.prefix \
+    in each connector that writes to these topics";
+const OLDER_RECORDS: &str = "extended.headers.enabled is set, but older records lack the mark, as do those of a \
+    connector without that property";
+const ROW_FILTERS: &str = "several publications have a row filter for their table";
 const UNMARKED_ROWS: &str =
     "a snapshot of the table would replace records that could be another connector's";
 
@@ -36,10 +40,28 @@ pub(super) fn null_remedy(outcome: &Outcome, connector: &SourceConnector) -> Opt
     (is_at_risk && !remedies.is_empty()).then(|| remedies.join(", and "))
 }
 
+/// The risk and its cause, if records that differ from their tables could be another connector's.
+pub(super) fn shared_topic_risk(outcome: &Outcome, connector: &SourceConnector) -> Option<String> {
+    let tables = || outcome.report.tables.values();
+    let has_unmarked = tables().any(|it| it.risks.unmarked_rows + it.risks.unmarked_orphans > 0);
+    let detail = if has_unmarked && connector.routing.context_headers {
+        OLDER_RECORDS
+    } else if has_unmarked {
+        ENABLE_HEADERS
+    } else if tables().any(|it| it.repair.may_be_shared && it.counts.contains_key(&State::Orphaned))
+    {
+        ROW_FILTERS
+    } else {
+        return None;
+    };
+    Some(format!("{SHARED_TOPIC}; {detail}"))
+}
+
 impl Advice<'_> {
     pub(super) fn text(&self) -> String {
         [
             self.nulls(),
+            self.shared_topics(),
             self.repair(),
             self.refused_keys(),
             self.snapshots(),
@@ -55,6 +77,10 @@ impl Advice<'_> {
                  {remedy}, restart the connector, and verify again\n"
             )
         })
+    }
+
+    fn shared_topics(&self) -> String {
+        shared_topic_risk(self.outcome, self.connector).map_or_else(String::new, |risk| risk + "\n")
     }
 
     fn repair(&self) -> String {
@@ -80,9 +106,6 @@ impl Advice<'_> {
             self.verify(&self.options.tables, &more)
         };
         let mut text = String::new();
-        if done.may_be_shared || done.withheld_rows > 0 {
-            text += SHARED_TOPIC;
-        }
         if done.withheld_rows > 0 {
             let rows = counted(done.withheld_rows, "row was", "rows were");
             let purpose = format!(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::advice::{Advice, null_remedy};
+use super::advice::{Advice, null_remedy, shared_topic_risk};
 use super::repair::Repaired;
 use crate::cli::commands::ListFormat;
 use crate::cli::commands::delivery::{id_lines, line};
@@ -235,6 +235,7 @@ impl Outcome {
         let mut json = Value::Object(self.found.json.clone());
         json["limits"] = listed(self.limits());
         json["null_remedy"] = json!(null_remedy(self, connector));
+        json["shared_topic_risk"] = json!(shared_topic_risk(self, connector));
         json["repaired"] = json!(self.repaired.as_ref().map_or(0, |it| it.rows + it.deletes));
         json["repair"] = json!(repair);
         json["warning"] = json!(warning);

@@ -91,7 +91,10 @@ fn only_a_mark_in_the_record_shows_its_owner() {
     own.restart();
     own.deliver("insert into orders values (4)");
     own.hide("update orders set note = 'new' where id = 4");
-    let repair = own.result(&["--repair"], "different")["repair"].take();
+    let result = own.result(&["--repair"], "different");
+    let risk = result["shared_topic_risk"].to_string();
+    assert!(risk.contains("older records lack the mark"), "{risk}");
+    let repair = &result["repair"];
     assert_eq!(counts(&repair["remaining"]), "2 equal, 1 stale, 1 orphaned");
     assert_eq!(repair["withheld_rows"], 1);
 

@@ -257,6 +257,13 @@ fn nothing_is_deleted_from_a_topic_with_another_connectors_records() {
                 "--max-deletes 2",
             ];
             own.verify(&["--repair"]).expect(3).says(&said);
+            // The risk is also named without a repair, and if no delete would have the records' key bytes.
+            own.connector = own.connector.set("key.converter.schemas.enable", "true");
+            own.verify(&[]).expect(3).says(&[
+                "2 keys are refused",
+                "could be another connector's",
+                "extended.headers.enabled=true",
+            ]);
             continue;
         }
         consumer::write(&own.scene.kafka.bootstrap(), &shared, "text", "no JSON");
