@@ -57,7 +57,8 @@ use crate::source::incremental::captured_tables;
 /// How often a table is compared if its definition keeps changing.
 const MAX_ROUNDS: usize = 3;
 
-const UNPUBLISHED: &str = "it is not in the publication, or has just been dropped or renamed";
+const UNPUBLISHED: &str = "it is not in the publication, or has just been dropped or renamed; \
+    run \"walpost check\" for the remedy";
 const UNSTEADY: &str = "it was altered, rewritten or truncated during each try";
 
 pub(crate) struct Comparison<'w> {

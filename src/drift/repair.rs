@@ -22,6 +22,8 @@ use crate::source::incremental::{Key, KeySpeller, Plan, Spelling};
 const FOREIGN: &str = "the topic has records of another producer, whose rows a delete could hit";
 const OTHER_BYTES: &str =
     "the connector would encode the key differently, so its delete would not replace the record";
+const CREATE_PARTITION: &str = "if its partition was dropped, create the partition again with the same name, \
+    and repeat the repair";
 const OTHER_PARTITION: &str =
     "a delete would go to another partition than its record, or replace only one of several";
 const LOSES_NULL: &str = "its row would be published with a column's default in place of NULL";
@@ -113,6 +115,10 @@ impl Planner<'_> {
         orphans: &[Orphan],
         repair: &mut Repair,
     ) -> Result<(), Failure> {
+        let other_bytes = match table.unit.merged {
+            Some(_) => format!("{OTHER_BYTES}; {CREATE_PARTITION}"),
+            None => OTHER_BYTES.to_owned(),
+        };
         let plans = table.plans();
         let mut deletes = Deletes::new(self.connector, &plans)?;
         for orphans in orphans.chunks(MAX_REQUEST_KEYS) {
@@ -154,7 +160,7 @@ impl Planner<'_> {
                     None => {}
                 }
             }
-            repair.refuse(OTHER_BYTES, by_bytes.len() as u64);
+            repair.refuse(&other_bytes, by_bytes.len() as u64);
         }
         Ok(())
     }

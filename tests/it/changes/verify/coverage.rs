@@ -78,6 +78,7 @@ fn a_selected_table_outside_the_publication_is_named() {
         let result = site.result(&[], "partly_verified");
         let refusal = table(&result, "keyless")["refused"].to_string();
         assert!(refusal.contains("not in the publication"), "{refusal}");
+        assert!(refusal.contains("walpost check"), "{refusal}");
     }
 }
 

@@ -112,6 +112,7 @@ fn a_dropped_partition_whose_key_schema_has_its_name_gets_no_delete() {
     assert_eq!(result["repair"]["deletes"], 1);
     let causes = result["repair"]["unrepaired"].to_string();
     assert!(causes.contains("encode the key differently"), "{causes}");
+    assert!(causes.contains("create the partition again"), "{causes}");
 }
 
 #[test]
