@@ -100,34 +100,50 @@ pub(super) struct Row {
 
 pub(super) struct Database {
     pub(super) stage: Stage,
-    first_id: u32,
+    /// Where its own keys begin; `None` if it has only the contested ones.
+    first_id: Option<u32>,
 }
 
 impl Database {
     /// The database whose connector repairs the topics.
     pub(super) fn first(servers: &Servers) -> Self {
-        Self::create(servers, 0)
+        Self::create(servers, Some(0))
     }
 
     pub(super) fn second(servers: &Servers) -> Self {
-        let mut database = Self::create(servers, SECOND_DATABASE_FROM);
+        let mut database = Self::create(servers, Some(SECOND_DATABASE_FROM));
         database.insert(CONTESTED);
         database
     }
 
-    fn create(servers: &Servers, first_id: u32) -> Self {
+    /// A second database with only keys that the first has too, so that no orphaned key reveals it.
+    pub(super) fn second_without_own_keys(servers: &Servers) -> Self {
+        let mut database = Self::create(servers, None);
+        database.insert(CONTESTED);
+        database
+    }
+
+    fn create(servers: &Servers, first_id: Option<u32>) -> Self {
         let stage = Stage::new(servers, "true");
         let mut database = Self { stage, first_id };
         database.sql("create extension citext");
         for table in Table::ALL {
             database.sql(&table.create());
-            database.sql(&table.upsert(database.own(QUIET), "null"));
+            if database.has_own_keys() {
+                database.sql(&table.upsert(database.own(QUIET), "null"));
+            }
         }
         database
     }
 
+    /// Without any, it must not write once its connector streams, because that would undo a repair's harm.
+    pub(super) fn has_own_keys(&self) -> bool {
+        self.first_id.is_some()
+    }
+
     fn own(&self, ids: Range<u32>) -> Range<u32> {
-        self.first_id + ids.start..self.first_id + ids.end
+        let first_id = self.first_id.expect("it has its own keys");
+        first_id + ids.start..first_id + ids.end
     }
 
     pub(super) fn name(&self) -> &str {
@@ -180,7 +196,12 @@ impl Database {
 
     /// Returns the LSN after one more change, because an idle stream confirms an LSN only after an interval.
     pub(super) fn write_last(&mut self) -> i64 {
-        self.sql(&Table::Logins.upsert(self.own(LAST), "false"));
+        let ids = if self.has_own_keys() {
+            self.own(LAST)
+        } else {
+            CONTESTED
+        };
+        self.sql(&Table::Logins.upsert(ids, "false"));
         self.stage.scene.position()
     }
 

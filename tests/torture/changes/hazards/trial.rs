@@ -40,7 +40,7 @@ pub(super) struct Trial<'a> {
 impl<'a> Trial<'a> {
     pub(super) fn start(
         servers: &'a Servers,
-        rng: fastrand::Rng,
+        mut rng: fastrand::Rng,
         hazard: Hazard,
         promise: Promise,
     ) -> Self {
@@ -67,7 +67,11 @@ impl<'a> Trial<'a> {
         let mut second = None;
         if let Hazard::SecondConnector(mark) = hazard {
             // Its snapshot is the later one, so the contested keys equal its rows.
-            let database = second.insert(Database::second(servers));
+            let database = second.insert(if rng.bool() {
+                Database::second(servers)
+            } else {
+                Database::second_without_own_keys(servers)
+            });
             start(
                 database,
                 Hazard::SecondConnector(mark.of_second_connector()),
@@ -91,7 +95,8 @@ impl<'a> Trial<'a> {
 
     pub(super) fn spawn_writers(&mut self) -> Vec<JoinHandle<()>> {
         let mut writers = Vec::new();
-        for database in self.second.iter().chain([&self.first]) {
+        let databases = self.second.iter().chain([&self.first]);
+        for database in databases.filter(|it| it.has_own_keys()) {
             for table in &self.written_tables {
                 writers.push(database.spawn_writer(&mut self.rng, *table));
             }
@@ -158,8 +163,8 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// `logins` always remains different: it has either marked keys that forbid its snapshot, or unmarked ones
-    /// that cannot be deleted.
+    /// `logins` remains different if the second database has marked keys, which forbid its snapshot, or keys of
+    /// its own, which cannot be deleted.
     fn repair_shared_topics(&mut self, mark: Mark) {
         self.repair(3, DIFFERENT);
         self.expect_equal("the repair", |key| {
@@ -173,7 +178,13 @@ impl<'a> Trial<'a> {
             ALL_DELETES
         };
         self.max_deletes = Some(max_deletes);
-        self.repair(3, DIFFERENT);
+        // If all orphaned keys have this connector's mark, the first repair has deleted them.
+        let deletes_orphans = max_deletes > 0 || mark == Mark::HeaderOfFirst;
+        if is_doubtful && deletes_orphans && self.has_only_contested_keys() {
+            self.repair(0, "verdict: verified");
+        } else {
+            self.repair(3, DIFFERENT);
+        }
         if is_doubtful {
             self.expect_equal("--max-deletes", |key| {
                 max_deletes > 0 || !ORPHANED.contains(&key.id)
@@ -258,9 +269,15 @@ impl<'a> Trial<'a> {
         matches!(self.hazard, Hazard::SecondConnector(mark) if mark.of_second_connector() == Mark::None)
     }
 
+    fn has_only_contested_keys(&self) -> bool {
+        self.second.as_ref().is_some_and(|it| !it.has_own_keys())
+    }
+
     fn catch_up(&mut self) {
         self.first.wait_delivered();
-        if let Some(second) = &mut self.second {
+        if let Some(second) = &mut self.second
+            && second.has_own_keys()
+        {
             second.wait_delivered();
         }
         self.servers.gateways.without_writes(|| ());
@@ -289,6 +306,9 @@ impl<'a> Trial<'a> {
 impl fmt::Display for Trial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "repairs with {:?}, {:?}", self.hazard, self.promise)?;
+        if self.has_only_contested_keys() {
+            write!(f, ", only contested keys")?;
+        }
         if let Some(count) = self.max_deletes {
             write!(f, ", then --max-deletes {count}")?;
         }
