@@ -12,6 +12,9 @@ use crate::records::{fixed_change_topic, route_table};
 use crate::source::TableRouting;
 use crate::source::incremental::{CapturedTable, CapturedTables, PartitionedTable};
 
+/// How many topics of former partitions the report names for one table.
+const MAX_NAMED_TOPICS: usize = 10;
+
 pub(crate) enum Selection {
     All,
     /// As for `walpost snapshot`.
@@ -75,16 +78,21 @@ impl LeftBehind {
         const FORGOTTEN: &str = "it has lost more partitions than the offset records; check that consumers \
             have removed their rows, and run \"walpost verify\" with --dismiss";
         let mut topics = self.topics.iter().filter(|it| written.contains(it.0));
-        let Some((topic, table)) = topics.next() else {
-            return self.has_forgotten.then(|| FORGOTTEN.to_owned());
+        let named = topics.by_ref().take(MAX_NAMED_TOPICS);
+        let named = Vec::from_iter(named.map(|(topic, table)| format!("{topic} (of {table})")));
+        let (noun, each) = match named.len() {
+            0 => return self.has_forgotten.then(|| FORGOTTEN.to_owned()),
+            1 => ("topic", "the topic"),
+            _ => ("topics", "each topic"),
         };
+        let named = named.join(", ");
         let more = match topics.count() {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
         Some(format!(
-            "consumers may keep the rows of a dropped or detached partition, because no table has the topic \
-             {topic} (of {table}){more}; remove its rows there, and delete the topic unless another \
+            "consumers may keep the rows of a dropped or detached partition, because no table has the {noun} \
+             {named}{more}; remove its rows there, and delete {each} unless another \
              producer writes to it"
         ))
     }
@@ -253,8 +261,13 @@ mod tests {
         let written = BTreeSet::from(["b", "c", "other"].map(str::to_owned));
         let cause = left.cause(&written).unwrap();
         assert!(
-            cause.contains("topic b (of public.b) and 1 more"),
+            cause.contains("topics b (of public.b), c (of public.c);"),
             "{cause}"
         );
+
+        let written = BTreeSet::from_iter(('a'..='l').map(String::from));
+        left.topics = written.iter().map(|it| (it.clone(), it.clone())).collect();
+        let cause = left.cause(&written).unwrap();
+        assert!(cause.contains("j (of j) and 2 more;"), "{cause}");
     }
 }
