@@ -230,7 +230,7 @@ async fn takes_unlocated_keys(
         // Only a transform can merge topics, and reading the offset is slow.
         if overlaps.is_empty() && !connector.routing.transforms.is_empty() {
             let facts = Facts::read(&config.worker, connector, session).await?;
-            let mut published = published_in(facts.known_tables());
+            let mut published = published_in(&facts);
             published.update(captured);
             let former = published.former_partitions(root);
             overlaps.extend(former.iter().map(|it| overlap(&it.name)));

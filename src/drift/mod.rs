@@ -144,9 +144,9 @@ impl<'w> Comparison<'w> {
         let connector = &self.connector;
         let session = self.session().await?;
         let facts = Facts::read(self.worker, connector, &session).await?;
-        let listing = listing_in(facts.known_tables());
+        let listing = listing_in(&facts);
         let captured = captured_tables(&session, connector, route_table).await?;
-        let mut published = published_in(facts.known_tables());
+        let mut published = published_in(&facts);
         published.update(&captured);
         let all = ConnectorTables {
             connector,

@@ -75,7 +75,7 @@ pub(super) struct LeftBehind {
 impl LeftBehind {
     /// Why the table is not verified, if the topics `written` have had records.
     pub(super) fn cause(&self, written: &BTreeSet<String>) -> Option<String> {
-        const FORGOTTEN: &str = "it has lost more partitions than the offset records; check that consumers \
+        const FORGOTTEN: &str = "it has lost partitions whose names the offset lacks; check that consumers \
             have removed their rows, and run \"walpost verify\" with --dismiss";
         let mut topics = self.topics.iter().filter(|it| written.contains(it.0));
         let named = topics.by_ref().take(MAX_NAMED_TOPICS);

@@ -228,7 +228,7 @@ impl Scan {
         let delivered = (at, partial, facts.horizon.recovered.clone());
         let session = &self.router.session;
         let tables = facts.stored_tables();
-        let listing = listing_in(facts.known_tables());
+        let listing = listing_in(facts);
         let mut stream =
             TemporaryStream::copy(session, connector, route_table, delivered, tables, &listing)
                 .await?;

@@ -2,7 +2,7 @@
 
 use tracing::info;
 
-use super::incremental::stored_listing;
+use super::incremental::{stored_listing, upgrade_listing};
 use super::publication::TableLog;
 use super::startup::identity;
 use crate::common::error::Failure;
@@ -124,6 +124,7 @@ pub(crate) async fn recall_tables(
         &Server::new(session).identify(&connector.database).await?,
     ));
     store.recall(ownership.clone(), stored.as_ref());
+    upgrade_listing(&store, &ownership);
     let (found, _) = Inventory::read(session, connector, &ownership.all()).await?;
     let following = follow_outboxes(connector, route_table, found.renamed);
     Ok((following, stored_listing(&store)))

@@ -7,6 +7,7 @@ use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
 use super::context::{Context, Learned};
 use super::drift;
 use super::heartbeat::HeartbeatTask;
+use super::incremental::upgrade_listing;
 use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
@@ -345,6 +346,7 @@ async fn load_and_decide(
     // A promotion while we wait starts a new timeline.
     store.identify(identity(connector, &server));
     store.recall(context.ownership.clone(), stored.as_ref());
+    upgrade_listing(store, &context.ownership);
     let horizon = stored.as_ref().map(|_| store.loaded_horizon());
     let mut facts = Facts::new(
         connector,

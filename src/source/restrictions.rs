@@ -5,7 +5,7 @@
 //! that an operator removes from the file no longer matches the earlier name either, and so is no loss.
 //! Transforms match the names of topics and fields, and are treated in the same way.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -21,17 +21,33 @@ use crate::config::internal::SourceConnector;
 use crate::config::{ColumnRules, TableFilter};
 use crate::postgres::Session;
 
+/// The tables that 0.5.0 or earlier has listed, which did not record what transforms hide. Each OID has the
+/// name of that time, if the offset had it.
+pub(crate) type UnprobedTables = BTreeMap<u32, Option<TableName>>;
+
 /// What an offset says of the tables as they were last listed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LastListing {
     pub(crate) restrictions: Vec<Restriction>,
     /// The published tables and partitions; `None` before the first listing.
     pub(crate) tables: Option<BTreeSet<u32>>,
+    pub(crate) unprobed: UnprobedTables,
 }
 
 impl LastListing {
     pub(crate) fn exists(&self) -> bool {
         self.tables.is_some()
+    }
+
+    /// Gives a table a loss that lasts until a request accepts it, because its earlier name cannot be probed.
+    pub(crate) fn add_unknown_rename(&mut self, oid: u32, label: &str) {
+        self.restrictions.push(Restriction::Table(TableRestriction {
+            oid,
+            name: label.to_owned(),
+            rule_names: vec![label.to_owned()],
+            had_unknown_name: true,
+            ..TableRestriction::default()
+        }));
     }
 
     fn has(&self, oid: u32) -> bool {
@@ -70,7 +86,7 @@ pub(crate) enum Restriction {
 }
 
 /// What hides values of one table or partition.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct TableRestriction {
     /// 0 if it only waits for another table of this name.
     oid: u32,
@@ -89,6 +105,9 @@ pub(crate) struct TableRestriction {
     /// The name under which the transforms hid a column.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     transformed_as: Option<TableName>,
+    /// See [`LastListing::add_unknown_rename`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    had_unknown_name: bool,
 }
 
 /// The columns that a rule or a transform hides by their names, so that a rename would show them.
@@ -184,6 +203,7 @@ impl Restrictions {
                         row_filter: publication.has_row_filter(sender),
                         transformed_as: None,
                         is_guess: false,
+                        had_unknown_name: false,
                     },
                     selected_oid: table.oid,
                     columns: Arc::clone(&columns),
@@ -306,6 +326,13 @@ impl Restrictions {
                 let siblings = siblings.filter(|_| is_new);
                 losses.extend(loss.or_else(|| part.loss_beside(rules, siblings?)));
             }
+            if let Some(Some(name)) = earlier.unprobed.get(&now.oid) {
+                let before = TableRestriction {
+                    transformed_as: Some(name.clone()),
+                    ..now.clone()
+                };
+                losses.extend(part.loss(rules, &before));
+            }
             let lost = |earlier: &&Exclusions| part.lost_exclusion(&self.filter, earlier);
             losses.extend(exclusions.iter().filter_map(lost));
         }
@@ -345,6 +372,16 @@ impl Restrictions {
             }
         }
         roots
+    }
+
+    /// The earlier names of the tables that are not selected now. They are probed once the lists follow a rename.
+    pub(crate) fn still_unprobed(&self, earlier: &LastListing) -> UnprobedTables {
+        let mut unprobed = earlier.unprobed.clone();
+        unprobed.retain(|oid, name| name.is_some() && self.existing.contains(oid));
+        for part in &self.parts {
+            unprobed.remove(&part.restriction.oid);
+        }
+        unprobed
     }
 
     /// What to remember instead of `earlier`. A loss that is not among `losses` is forgotten.
@@ -515,6 +552,10 @@ impl Part {
             ("the row filter".to_owned(), RESTORE)
         } else if before.column_list && !now.column_list {
             ("the column list".to_owned(), RESTORE)
+        } else if before.had_unknown_name {
+            let remedy =
+                "check the predicates against its present name and then request a snapshot";
+            ("a transform with a predicate".to_owned(), remedy)
         } else {
             let column = self.unhidden_column(rules, before)?;
             let remedy = match &before.transformed_as {
@@ -531,6 +572,8 @@ impl Part {
             format!(
                 "{label} may be a detached partition, and then has lost {what} that it had as {names}"
             )
+        } else if before.had_unknown_name {
+            format!("{label} may have lost {what} by a rename during the upgrade of walpost")
         } else {
             format!("{label} has lost {what} that it or its predecessor had as {names}")
         };
@@ -652,6 +695,7 @@ mod tests {
                 transformed_as: None,
                 named_columns: None,
                 is_guess: false,
+                had_unknown_name: false,
             },
             selected_oid: oid,
             columns: Arc::from([(1, "id".to_owned()), (2, "ssn".to_owned())]),
@@ -678,6 +722,7 @@ mod tests {
         let earlier = LastListing {
             restrictions: std::mem::take(memory),
             tables: Some(BTreeSet::new()),
+            ..LastListing::default()
         };
         let losses = now.losses(&rules, &earlier);
         *memory = now.to_remember(&rules, &earlier, &losses);
@@ -757,6 +802,7 @@ mod tests {
             let mut earlier = LastListing {
                 restrictions: Vec::new(),
                 tables: listed.map(BTreeSet::from_iter),
+                ..LastListing::default()
             };
             let losses = now.losses(&rules, &earlier);
             assert_eq!(losses.len(), usize::from(is_lost), "{earlier:?}");
@@ -765,6 +811,23 @@ mod tests {
             now.possible_roots.clear();
             assert_eq!(now.losses(&rules, &earlier).len(), losses.len());
         }
+    }
+
+    #[test]
+    fn an_unprobed_name_is_kept_only_for_an_existing_table_that_is_not_selected() {
+        let now = Restrictions {
+            parts: vec![part(1, "s.a", false)],
+            existing: HashSet::from([1, 2]),
+            ..Restrictions::default()
+        };
+        let earlier = LastListing {
+            unprobed: (1..=3)
+                .map(|oid| (oid, Some(TableName::default())))
+                .collect(),
+            ..LastListing::default()
+        };
+        let kept = now.still_unprobed(&earlier);
+        assert_eq!(Vec::from_iter(kept.into_keys()), [2]);
     }
 
     #[test]

@@ -84,7 +84,7 @@ pub(crate) async fn check_startup(
             checks.add(Subject::Startup, outcome);
             return None;
         }
-        earlier = listing_in(facts.known_tables());
+        earlier = listing_in(facts);
         let known = facts.stored_tables().all();
         let inventory = Inventory::read(&session, &connector, &known).await;
         if let Err(failure) = &inventory {

@@ -17,14 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::published::PublishedTables;
+use super::published::{Parent, PublishedTables};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::offset::TableWait;
+use crate::offset::{Own, OwnTables, TableWait};
 use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed, Wanted};
-use crate::source::{ColumnMark, LastListing, Loss, Restriction};
+use crate::source::{ColumnMark, LastListing, Loss, Restriction, UnprobedTables};
 
 /// The tables whose rows are in Kafka, will be, or are not wanted.
 #[derive(Serialize, Deserialize)]
@@ -40,15 +40,16 @@ pub(super) struct Known {
     newest_oid_at_start: Option<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restrictions: Vec<Restriction>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    unprobed: UnprobedTables,
     /// By OID, for the tables with change events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     columns: BTreeMap<u32, ColumnMark>,
     /// The partitions whose changes Postgres 14 may omit from a stream that starts before this LSN.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     attached: BTreeMap<u32, u64>,
-    /// Outlasts each listing, so the caller of [`Known::new`] sets it.
-    #[serde(default)]
-    pub(super) published: PublishedTables,
+    /// Outlasts each listing, so the caller of [`Known::new`] sets it. `None` in a list of 0.5.0 or earlier.
+    pub(super) published: Option<PublishedTables>,
 }
 
 impl Known {
@@ -65,8 +66,7 @@ impl Known {
         let with_changes = tables.clone().filter(|table| !table.is_outbox);
         let columns = with_changes.map(|table| (table.origin.oid, table.columns.mark()));
         let fingerprints = tables.flat_map(|table| {
-            let name = format!("{}.{}", table.name.0, table.name.1);
-            let entry = |it: &Origin, renamed| (it.oid, (hash(it.entry, &name), renamed));
+            let entry = |it: &Origin, renamed| (it.oid, (fingerprint(it, table), renamed));
             let partitions = table.partitions.iter().map(|it| entry(it, (0, 0)));
             Vec::from_iter(partitions.chain([entry(&table.origin, table.origin.renamed)]))
         });
@@ -78,15 +78,67 @@ impl Known {
             columns: columns.collect(),
             restrictions: captured.restrictions.to_remember(rules, earlier, losses),
             attached: BTreeMap::new(),
-            published: PublishedTables::default(),
+            unprobed: captured.restrictions.still_unprobed(earlier),
+            published: None,
         }
+    }
+
+    /// Completes a list of 0.5.0 or earlier with the names and roots in `own`, the tables of the same offset.
+    pub(super) fn upgrade(&mut self, own: &OwnTables) {
+        if self.published.is_some() {
+            return;
+        }
+        let name_of = |oid: &u32| match own.get(oid)? {
+            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
+            Own::PartitionOf(_) => None,
+        };
+        let mut published = PublishedTables::default();
+        // `columns` has exactly the tables whose names are in change events, but the oldest lists lack it.
+        let is_sender = |oid: &&u32| self.columns.is_empty() || self.columns.contains_key(*oid);
+        for oid in self.tables.keys().filter(is_sender) {
+            self.unprobed.insert(*oid, name_of(oid));
+            let root = match own.get(oid) {
+                Some(Own::Table(..)) => continue,
+                Some(Own::PartitionOf(root)) => name_of(root)
+                    .map(|(schema, table)| Parent::Root(*root, format!("{schema}.{table}"))),
+                // `own` is limited in size.
+                None => None,
+            };
+            published.add_unnamed(*oid, root.unwrap_or(Parent::Unknown));
+        }
+        self.published = Some(published);
     }
 
     pub(super) fn listing(&self) -> LastListing {
         LastListing {
             restrictions: self.restrictions.clone(),
             tables: Some(self.tables.keys().copied().collect()),
+            unprobed: self.unprobed.clone(),
         }
+    }
+
+    /// The listing to compare `captured` with. If a table may have been renamed from a name that the offset
+    /// lacks, any predicate may have matched that name.
+    pub(super) fn listing_for(
+        &self,
+        connector: &SourceConnector,
+        captured: &CapturedTables,
+    ) -> LastListing {
+        let mut listing = self.listing();
+        let transforms = &connector.routing.transforms;
+        if transforms.iter().all(|it| it.predicate.is_none()) {
+            return listing;
+        }
+        for table in captured.tables.iter().filter(|it| !it.is_outbox) {
+            let oid = table.origin.oid;
+            if self.unprobed.get(&oid).is_some_and(Option::is_none)
+                && let Some((before, _)) = self.tables.get(&oid)
+                && *before != fingerprint(&table.origin, table)
+            {
+                listing.add_unknown_rename(oid, &table.label);
+            }
+        }
+        listing
     }
 
     /// Makes these tables and partitions need a snapshot.
@@ -202,6 +254,12 @@ impl Known {
 
 pub(super) fn loss_of<'l>(table: &CapturedTable, losses: &'l [Loss]) -> Option<&'l Loss> {
     losses.iter().find(|loss| loss.sender == table.origin.oid)
+}
+
+/// Changes when a table or partition is published again, or when its `sender` is renamed.
+fn fingerprint(origin: &Origin, sender: &CapturedTable) -> u32 {
+    let (schema, table) = &sender.name;
+    hash(origin.entry, &format!("{schema}.{table}"))
 }
 
 fn hash_of_lists(connector: &SourceConnector) -> u32 {

@@ -31,10 +31,11 @@ use super::timer::Timer;
 use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::comparison::recovery::Facts;
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, SnapshotRequest};
 use crate::observability::{SnapshotReceipt, StreamCall, StreamRequest, Telemetry};
-use crate::offset::OffsetStore;
+use crate::offset::{OffsetStore, Ownership};
 use crate::records::route_table;
 use crate::source::LastListing;
 use crate::source::incremental::{
@@ -63,13 +64,16 @@ pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<Vec
         return Ok(Vec::new());
     }
     let tables = captured_tables(&ready.session, connector, route_table).await?;
-    let earlier = stored_listing(&ready.store);
+    let before = decode::<Known>(log.current().known.as_deref());
+    let earlier = before.as_ref().map(|it| it.listing_for(connector, &tables));
+    let earlier = earlier.unwrap_or_default();
     let rules = &connector.routing.columns;
     let losses = tables.restrictions.losses(rules, &earlier);
     if replaces || !tables.tables.is_empty() {
         let mut known = Known::new(connector, &tables, &earlier, &losses);
-        known.published = published_in(log.current().known.as_deref());
-        known.published.update(&tables);
+        let mut published = before.and_then(|it| it.published).unwrap_or_default();
+        published.update(&tables);
+        known.published = Some(published);
         if let Some(wait) = ready.store.loaded_table_wait()
             && wait.system_id == ready.server.system_id
             && wait.database == ready.server.database
@@ -112,19 +116,37 @@ pub(super) fn forget_tables(store: &OffsetStore, unread: &BTreeSet<u32>) {
     }
 }
 
+/// Completes the known tables of an earlier release. Call this after [`OffsetStore::recall`], before the catalog
+/// replaces the stored names in `ownership`.
+pub(super) fn upgrade_listing(store: &OffsetStore, ownership: &Ownership) {
+    let log = store.snapshots();
+    if let Some(known) = decode_upgraded(log.current().known.as_deref(), ownership) {
+        log.set_known(encode(&known));
+    }
+}
+
+fn decode_upgraded(known: Option<&str>, ownership: &Ownership) -> Option<Known> {
+    let mut known = decode::<Known>(known)?;
+    known.upgrade(&ownership.all());
+    Some(known)
+}
+
 /// The tables, and what was hidden of each, as of the last offset.
 pub(super) fn stored_listing(store: &OffsetStore) -> LastListing {
-    listing_in(store.snapshots().current().known.as_deref())
+    let known = decode::<Known>(store.snapshots().current().known.as_deref());
+    known.map_or_else(LastListing::default, |it| it.listing())
 }
 
 /// The same from an offset's list of known tables.
-pub(crate) fn listing_in(known: Option<&str>) -> LastListing {
-    decode::<Known>(known).map_or_else(LastListing::default, |it| it.listing())
+pub(crate) fn listing_in(facts: &Facts) -> LastListing {
+    let known = decode_upgraded(facts.known_tables(), &facts.stored_tables());
+    known.map_or_else(LastListing::default, |it| it.listing())
 }
 
 /// The tables that the connector has published, from an offset's list of known tables.
-pub(crate) fn published_in(known: Option<&str>) -> PublishedTables {
-    decode::<Known>(known).map_or_else(PublishedTables::default, |it| it.published)
+pub(crate) fn published_in(facts: &Facts) -> PublishedTables {
+    let known = decode_upgraded(facts.known_tables(), &facts.stored_tables());
+    known.and_then(|it| it.published).unwrap_or_default()
 }
 
 /// Whether an offset's known tables, if it has any, were selected by the lists of `connector`.

@@ -51,12 +51,19 @@ pub(crate) struct PublishedTables {
     /// Those that had left before the last dismissal, so that their entries may end without a trace.
     #[serde(with = "runs", skip_serializing_if = "Vec::is_empty")]
     dismissed: Vec<PublishedTable>,
-    /// The parents of the `former` partitions whose entries have ended.
+    /// The parents of the partitions that have left and have no entry.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     forgotten: BTreeSet<Parent>,
+    /// Until the first listing after an upgrade: the partitions of which the offset had only the OIDs.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unnamed: BTreeMap<u32, Parent>,
 }
 
 impl PublishedTables {
+    pub(super) fn add_unnamed(&mut self, oid: u32, parent: Parent) {
+        self.unnamed.insert(oid, parent);
+    }
+
     /// Oldest first.
     pub(crate) fn all(&self) -> impl Iterator<Item = &PublishedTable> {
         self.dismissed
@@ -91,6 +98,17 @@ impl PublishedTables {
             oid: table.origin.oid,
         });
         self.replace_present(listed.collect());
+        self.forget_unnamed(captured);
+    }
+
+    /// Records the parents of the `unnamed` partitions that have left before they got an entry.
+    fn forget_unnamed(&mut self, captured: &CapturedTables) {
+        let mut left = std::mem::take(&mut self.unnamed);
+        let leaves = captured.partitioned.iter().flat_map(|it| it.leaves.keys());
+        for oid in self.all().map(|it| &it.oid).chain(leaves) {
+            left.remove(oid);
+        }
+        self.forgotten.extend(left.into_values());
     }
 
     fn replace_present(&mut self, mut listed: Vec<PublishedTable>) {
@@ -121,8 +139,11 @@ impl PublishedTables {
 
     /// By OID, the last parent that a listing has shown.
     fn parents(&self) -> BTreeMap<u32, Parent> {
-        let listed = self.all().filter(|it| it.parent != Parent::Unknown);
-        listed.map(|it| (it.oid, it.parent.clone())).collect()
+        let listed = self.all().map(|it| (it.oid, it.parent.clone()));
+        let parents = self.unnamed.clone().into_iter().chain(listed);
+        parents
+            .filter(|(_, parent)| *parent != Parent::Unknown)
+            .collect()
     }
 
     fn end_least_needed(&mut self) {
@@ -241,6 +262,30 @@ mod tests {
             tables.replace_present(partitions(first + 1..900));
             assert_eq!(tables.forgotten.len(), 1);
             tables.dismiss();
+        }
+    }
+
+    #[test]
+    fn an_unnamed_partition_is_forgotten_only_if_it_has_left_without_an_entry() {
+        let root = PartitionedTable {
+            oid: 1,
+            label: "public.events".to_owned(),
+            leaves: BTreeMap::from([(2, name("attached"))]),
+            key: None,
+        };
+        let captured = CapturedTables {
+            partitioned: vec![root.clone()],
+            ..CapturedTables::default()
+        };
+        for (oid, is_forgotten) in [(2, false), (3, false), (4, true)] {
+            let mut tables = PublishedTables::default();
+            tables.add_unnamed(oid, Parent::Root(root.oid, root.label.clone()));
+            tables.add_streamed(3, name("in_backlog"));
+            tables.update(&captured);
+            assert_eq!(tables.has_forgotten(&root), is_forgotten, "{oid}");
+            tables.dismiss();
+            tables.update(&captured);
+            assert!(!tables.has_forgotten(&root), "{oid}");
         }
     }
 

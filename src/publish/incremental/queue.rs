@@ -11,7 +11,6 @@ use tracing::info;
 use super::known::{Known, exclusion, loss_of};
 use super::outcome::{Outcome, Refusal};
 use super::published::PublishedTables;
-use super::published_in;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::redact::redact;
@@ -127,9 +126,10 @@ impl Queue {
         let mut seen = HashSet::new();
         ended.retain(|it| seen.insert(it.view.table.clone()));
         ended.iter_mut().for_each(|it| it.recorded = Some(0));
+        let known = decode::<Known>(stored.known.as_deref());
         Self {
             work,
-            published: published_in(stored.known.as_deref()),
+            published: known.and_then(|it| it.published).unwrap_or_default(),
             known: stored.known,
             ended,
             withheld: HashSet::new(),
@@ -166,7 +166,10 @@ impl Queue {
         requested: &HashSet<u32>,
     ) -> Discovery {
         let mut before = decode::<Known>(self.known.as_deref());
-        let earlier = &before.as_ref().map(Known::listing).unwrap_or_default();
+        let earlier = before
+            .as_ref()
+            .map(|it| it.listing_for(connector, captured));
+        let earlier = &earlier.unwrap_or_default();
         let mut losses = captured
             .restrictions
             .losses(&connector.routing.columns, earlier);
@@ -178,7 +181,7 @@ impl Queue {
             before.pass_attached(&mut now, captured, self.start);
         }
         self.published.update(captured);
-        now.published = self.published.clone();
+        now.published = Some(self.published.clone());
         let stored = self.known.replace(encode(&now));
         let mut discovery = Discovery {
             must_be_stored: stored != self.known,
@@ -249,7 +252,7 @@ impl Queue {
 
     fn encode_published(&mut self) {
         if let Some(mut known) = decode::<Known>(self.known.as_deref()) {
-            known.published = self.published.clone();
+            known.published = Some(self.published.clone());
             self.known = Some(encode(&known));
         }
     }

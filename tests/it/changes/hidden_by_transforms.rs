@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::released_offset::downgrade_offset;
 use super::{connector, json, scene, tail, topic};
 use crate::support::command::run_files;
 use crate::support::{Connector, Scene, Walpost};
@@ -113,4 +114,41 @@ fn a_table_that_has_lost_a_transform_gets_no_repair_and_no_snapshot() {
     assert_eq!(last_row(&scene, "orders", 2), order);
     assert_eq!(last_row(&scene, "old", 1)["card"], "");
     walpost.stop();
+}
+
+#[test]
+fn a_table_that_is_renamed_during_an_upgrade_gets_no_snapshot_without_its_transform() {
+    const LOSSES: [&str; 2] = [
+        "public.old has lost the rule for column card",
+        "public.item_b may have lost a transform with a predicate",
+    ];
+    let mut scene = scene("upgraded_transform");
+    scene.sql(TABLES);
+    scene.sql("create table item_c partition of item for values in (3)");
+    let tables = ["people", "old", "plain", "other", "item_a", "item_b"];
+    let topics = tables.map(|table| (topic(&scene, table), 1));
+    scene.kafka.create_topics(&topics, &[]);
+    let connector = hiding(&scene, "ssn", "people|item_a");
+    let mut walpost = start(&scene, &connector, &[]);
+    scene.sql("insert into item values (1, 'marker')");
+    assert_eq!(last_row(&scene, "item_a", 1)["card"], "");
+    walpost.stop();
+
+    downgrade_offset(&scene);
+    scene.sql(
+        "alter table people rename to old; alter table plain rename to other;
+         alter table item_a rename to item_b",
+    );
+    let mut walpost = start(&scene, &connector, &["table_withheld"]);
+    for loss in LOSSES {
+        walpost.wait_complaint(&[loss]);
+    }
+    assert_eq!(last_row(&scene, "other", 1)["card"], "shown");
+    walpost.stop();
+    for table in ["old", "item_b"] {
+        assert!(tail(&scene, table).complete().is_empty(), "{table}");
+    }
+    let checked = run_files(&["check"], &scene.worker(), &[&connector]);
+    let warnings = checked.expect(0).warns(&LOSSES).warnings();
+    assert!(!warnings.contains("item_c may have lost"), "{warnings}");
 }

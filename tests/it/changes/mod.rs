@@ -11,6 +11,7 @@ mod migrations;
 mod oracle;
 mod publication;
 mod records;
+mod released_offset;
 mod schema_changes;
 mod status;
 mod switch;

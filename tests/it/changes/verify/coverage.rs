@@ -1,6 +1,7 @@
 //! A verdict covers the tables that the connector selects, and the partitions that it has published.
 
 use super::{Site, counts, every_table, table};
+use crate::changes::released_offset::downgrade_offset;
 use crate::changes::scene;
 use crate::support::{Connector, Scene, Walpost, consumer};
 
@@ -114,4 +115,31 @@ fn partitions_that_share_a_topic_are_compared_and_repaired_as_their_root() {
     let result = site.result(&[], "partly_verified");
     let refusal = table(&result, "parts")["refused"].to_string();
     assert!(refusal.contains("other columns"), "{refusal}");
+}
+
+#[test]
+fn a_partition_that_is_dropped_during_an_upgrade_counts_until_it_is_dismissed() {
+    let mut scene = scene("upgraded");
+    scene.sql(PARTS);
+    scene.sql(
+        "create table intact (id int primary key) partition by list (id);
+         create table intact_a partition of intact default partition by list (id);
+         create table intact_b partition of intact_a default;
+         create table plain (id int primary key)",
+    );
+    let connector = every_table(&scene);
+    let mut site = start(scene, connector);
+    site.deliver("insert into intact values (1)");
+    site.walpost.stop();
+    downgrade_offset(&site.scene);
+    site.scene.sql("drop table parts_1, plain");
+
+    let mut site = start(site.scene, site.connector);
+    site.deliver("insert into intact values (2)");
+    site.result(&["--table", "public.intact"], "verified");
+    let result = site.result(&[], "partly_verified");
+    let refusal = table(&result, "parts")["refused"].to_string();
+    assert!(refusal.contains("--dismiss"), "{refusal}");
+    site.verify(&["--dismiss"]).expect(0);
+    site.result(&[], "verified");
 }
