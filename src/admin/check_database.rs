@@ -38,8 +38,8 @@ pub(super) async fn check_database(
         };
         let text = format!(
             "max_slot_wal_keep_size is -1, so the slot of a stopped connector retains WAL until the \
-             disk is full; a slot that reaches a limit loses its undelivered events, except for outbox rows \
-             that still exist; to protect the disk, set it to a size that the disk can spare, such as {how}"
+             disk is full; a slot that reaches a limit loses its undelivered events, and only rows \
+             that still exist can be published again; to protect the disk, set it to a size that the disk can spare, such as {how}"
         );
         checks.warn(Subject::WalRetention, text);
     }
