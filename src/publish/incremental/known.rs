@@ -224,7 +224,8 @@ impl Known {
                 LogCode::RowsChangedWithoutEvents,
                 "column {column} was added to {table} with a default, which changes the existing rows \
                  without change events, so their records lack the value; to publish them again, run \
-                 \"walpost snapshot\" for the table"
+                 \"walpost verify --repair\", or \"walpost snapshot\" for the table, which can also replace \
+                 a NULL with its column's default"
             );
         }
     }
