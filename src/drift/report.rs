@@ -115,7 +115,7 @@ pub(crate) struct TableReport {
 }
 
 /// A key as Postgres spells it, and the `schema.table` under which it is to be published.
-#[derive(Debug)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TableKey {
     pub(crate) table: String,
     pub(crate) key: Key,

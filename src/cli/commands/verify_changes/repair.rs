@@ -13,6 +13,10 @@ use crate::common::error::Failure;
 use crate::config::key_list::{DEFAULT_MAX_DELETES, ListedKey};
 use crate::drift::{Comparison, Report, Selection, State, TableKey, TableReport};
 
+/// How often a repair goes on for rows that only a later comparison has found. Writers can keep producing such
+/// rows, since each change of a key leaves a placeholder for a TOAST value.
+const MAX_FOLLOW_UPS: u32 = 2;
+
 /// What the connector has published.
 #[derive(Debug, Default)]
 pub(super) struct Repaired {
@@ -48,8 +52,10 @@ pub(super) async fn repair(
     repairer.done.needed_deletes = (!is_allowed).then_some(needed);
     repairer.done.may_be_shared = may_be_shared;
     let suspects = |report: &Report| report.count(|it| it.is_difference() || it.needs_row());
+    let mut follow_ups = 0;
     loop {
         let before = suspects(report);
+        let requested_rows = repairer.requestable_rows(report);
         let is_cut = report.tables.values().any(|it| it.repair.is_cut);
         let tables = repairer.request(report).await?;
         if tables.is_empty() {
@@ -58,9 +64,15 @@ pub(super) async fn repair(
         info!(tables = tables.len(), "comparing the repaired tables again");
         let again = comparison.compare(&Selection::Named(tables)).await?;
         report.tables.extend(again.tables);
-        if !is_cut || suspects(report) >= before {
+        if is_cut && suspects(report) < before {
+            continue;
+        }
+        // A key that changed during one comparison is judged only by the next.
+        let has_new_rows = !repairer.requestable_rows(report).is_subset(&requested_rows);
+        if !has_new_rows || follow_ups == MAX_FOLLOW_UPS {
             break;
         }
+        follow_ups += 1;
     }
     if !repairer.owns_topics {
         let repairable = report.tables.values().filter(|it| !it.repair.is_empty());
@@ -92,6 +104,18 @@ struct Repairer<'a> {
 }
 
 impl Repairer<'_> {
+    /// The keys whose rows a request for this report would name.
+    fn requestable_rows(&self, report: &Report) -> BTreeSet<TableKey> {
+        let mut rows = BTreeSet::new();
+        for table in report.tables.values() {
+            rows.extend(table.repair.rows.iter().cloned());
+            if self.owns_topics {
+                rows.extend(table.repair.unmarked_rows.iter().cloned());
+            }
+        }
+        rows
+    }
+
     /// Returns the tables that must be compared again.
     async fn request(&mut self, report: &mut Report) -> Result<BTreeSet<String>, Failure> {
         let mut tables = BTreeSet::new();

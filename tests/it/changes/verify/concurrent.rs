@@ -206,3 +206,29 @@ fn a_connector_that_stops_after_its_offset_was_read_has_no_gap() {
     });
     finished.expect(5).says(&["does not stream"]);
 }
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_repair_goes_on_for_a_row_that_has_moved_onto_an_orphaned_key() {
+    let create = "alter table orders alter note set storage external;
+                  insert into orders (id, note) select n, repeat(md5(n::text), 99) from generate_series(1, 3) n";
+    let mut site = Site::new("moved_onto", create, |it| it);
+    site.hide("delete from orders where id in (1, 2)");
+    let pauses = Pauses::new();
+    let planned = pauses.at("verify_has_planned");
+    let waiting = pauses.at("verify_waits_for_connector");
+    let url = site.url();
+    let words = ["verify", "--repair", "--url", &url];
+    let repairing = pauses.run(&words, &site.worker, &[&site.connector]);
+    planned.wait();
+    site.walpost.signal(Signal::STOP);
+    site.scene.sql("insert into orders (id) values (4)");
+    planned.release();
+    waiting.wait();
+    site.walpost.signal(Signal::CONT);
+    // The record has a placeholder, for which a consumer keeps the orphan's value.
+    site.deliver("update orders set id = 1 where id = 3");
+    waiting.release();
+    let finished = repairing.join().unwrap();
+    finished.expect(0).says(&["the topics equal their tables"]);
+}
