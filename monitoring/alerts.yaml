@@ -142,6 +142,14 @@ groups:
           summary: Events of {{ $labels.connector }} may be missing from Kafka
           runbook_url: docs/alerts.md#walposteventsmaybemissing
 
+      - alert: WalpostTopicsMayDiffer
+        expr: max by (connector) (walpost_marked_tables) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Topics of {{ $labels.connector }} may differ from their tables
+          runbook_url: docs/alerts.md#walposttopicsmaydiffer
+
       - alert: WalpostVerificationFails
         expr: max by (connector) (walpost_verify_failing) == 1
         for: 30m

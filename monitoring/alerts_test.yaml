@@ -367,3 +367,17 @@ tests:
             exp_annotations:
               summary: Events of shop may be missing from Kafka
               runbook_url: docs/alerts.md#walposteventsmaybemissing
+
+  - name: a mark that a snapshot clears raises no alert
+    interval: 1m
+    input_series:
+      - { series: 'walpost_marked_tables{instance="a", connector="shop"}', values: "2x30" }
+      - { series: 'walpost_marked_tables{instance="a", connector="loans"}', values: "0x15 1x5 0x8" }
+    alert_rule_test:
+      - alertname: WalpostTopicsMayDiffer
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, connector: shop }
+            exp_annotations:
+              summary: Topics of shop may differ from their tables
+              runbook_url: docs/alerts.md#walposttopicsmaydiffer

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::null_defaults;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{ChangeTransform, SnapshotMode};
 use crate::postgres::Session;
 use crate::records::{
-    ChangeColumns, UnchangedToast, fixed_change_topic, route_table, unknown_type_remedy,
+    ChangeColumns, UnchangedToast, fixed_change_topic, null_defaults, route_table,
+    unknown_type_remedy,
 };
 use crate::source::catalog::{Key, Publication, Storage, Table};
 use crate::source::{

@@ -14,7 +14,6 @@ pub(crate) mod load;
 pub(crate) mod locate;
 pub(crate) mod named_keys;
 mod newer_records;
-pub(crate) mod null_defaults;
 pub(crate) mod offsets;
 pub(crate) mod recover;
 pub(crate) mod shell;

@@ -98,8 +98,9 @@ pub(crate) struct VerifyChanges {
     /// It also lets --repair replace records that could be another connector's.
     #[arg(long, value_name = "N", requires = "repair")]
     pub(crate) max_deletes: Option<u64>,
-    /// Compare nothing, and clear the warning that topics may differ from their tables.
-    #[arg(long, conflicts_with_all = ["repair", "tables"])]
+    /// Compare nothing, and clear the warning that topics may differ from their tables, and the marks that
+    /// migrations have left. With --table, clear only the marks of those tables.
+    #[arg(long, conflicts_with = "repair")]
     pub(crate) dismiss: bool,
     /// The listener of the running walpost, for a repair and to clear its warning [default: `WALPOST_URL`,
     /// or from `listeners`]. With authentication, use http://user:password@host:8083.

@@ -11,6 +11,14 @@ use super::value;
 const PROPAGATED_TYPES: &str = "datatype.propagate.source.type";
 const SNAPSHOT_TABLES: &str = "snapshot.include.collection.list";
 
+/// What follows a migration that changes rows without change events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MigrationStrategy {
+    Report,
+    Snapshot,
+    Log,
+}
+
 /// The options of a connector that publishes whatever no router takes as a change event.
 #[derive(Debug, Clone)]
 pub(crate) struct ChangeEvents {
@@ -30,6 +38,9 @@ pub(crate) struct ChangeEvents {
     pub(crate) tombstones: bool,
     /// `skip.messages.without.change`.
     pub(crate) skips_unchanged: bool,
+    pub(crate) migration_strategy: MigrationStrategy,
+    /// `migration.snapshot.max.rows`.
+    pub(crate) migration_max_rows: u64,
 }
 
 impl ChangeEvents {
@@ -48,6 +59,7 @@ impl ChangeEvents {
             replica_identity::reject(&view, findings);
             reject_for_outbox(&view, findings);
         }
+        let own = settings.view("", &OWN);
         Self::is_enabled(settings).then(|| Self {
             key_columns: key_columns(&view, findings),
             identities: replica_identity::read(&view, findings),
@@ -57,6 +69,12 @@ impl ChangeEvents {
             chunk_rows: view.number("incremental.snapshot.chunk.size"),
             tombstones: view.flag("tombstones.on.delete"),
             skips_unchanged: view.flag("skip.messages.without.change"),
+            migration_strategy: match own.choice("migration.strategy") {
+                "snapshot" => MigrationStrategy::Snapshot,
+                "log" => MigrationStrategy::Log,
+                _ => MigrationStrategy::Report,
+            },
+            migration_max_rows: own.number("migration.snapshot.max.rows"),
         })
     }
 }

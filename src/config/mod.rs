@@ -85,7 +85,7 @@ pub use crate::compat::types::{
     Config, Connector, Database, Definition, Loaded, Notice, ReadModel, Reconciliation, Router,
     Routing, SinkConnector, SourceConnector, Transform, TransformKind,
 };
-pub(crate) use change_events::ChangeEvents;
+pub(crate) use change_events::{ChangeEvents, MigrationStrategy};
 pub(crate) use connection::url_query;
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 pub use date_pattern::{DatePattern, DatePatternError};
@@ -102,7 +102,7 @@ pub(crate) use rest::Endpoints;
 pub use rest::users;
 pub use rewriter::TopicRewriter;
 pub use secret::Secret;
-pub(crate) use signals::SnapshotRequest;
+pub(crate) use signals::{SnapshotRequest, table_expression};
 pub use statement::{Parameter, SqlType, Statement};
 pub(crate) use suggestion::closest_spelling;
 pub use validated::*;

@@ -270,6 +270,11 @@ impl<'r> Expression<'r> {
     }
 }
 
+/// Selects only this table. Its exact name would also accept that it has lost what hid its values.
+pub(crate) fn table_expression(table: &str) -> String {
+    format!("(?-i){}", escape(table).replace('"', "\\x22"))
+}
+
 /// A name with double quotes, such as `"public"."My.Table"`, is no expression.
 fn pattern(text: &str) -> Result<Pattern, super::RegexError> {
     if text.contains('"') {

@@ -14,6 +14,7 @@
 mod cells;
 mod decoder;
 mod encoder;
+mod evidence;
 mod fold;
 mod format;
 mod json;
@@ -36,7 +37,8 @@ use std::sync::Arc;
 
 #[cfg(feature = "fuzzing")]
 pub use decoder::check_change_keys;
-pub(crate) use report::{Report, State, TableKey, TableReport, Verdict};
+use evidence::ComparedRoot;
+pub(crate) use report::{Report, State, TableKey, TableReport};
 use round::{Round, blocking};
 use sizes::SizeLimits;
 use tables::{Inspection, Prepared};
@@ -48,9 +50,11 @@ use crate::comparison::recovery::Facts;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::{Offsets, TopicReader};
+pub(crate) use crate::observability::ComparisonVerdict as Verdict;
+use crate::observability::MarkedTable;
 use crate::offset::{Mode, Policy, SnapshotState};
 use crate::postgres::Session;
-use crate::publish::{has_same_lists, listing_in, published_in, queued_tables};
+use crate::publish::{has_same_lists, listing_in, marked_in, published_in, queued_tables};
 use crate::records::route_table;
 use crate::source::incremental::captured_tables;
 
@@ -70,6 +74,8 @@ pub(crate) struct Comparison<'w> {
     pub(crate) has_same_tables: bool,
     /// The id of the warning that a `verified` result clears, if the offset has one.
     pub(crate) mark: Option<String>,
+    /// The marks that the offset had at the start.
+    pub(crate) marked: Vec<MarkedTable>,
 }
 
 impl<'w> Comparison<'w> {
@@ -90,6 +96,7 @@ impl<'w> Comparison<'w> {
             connector,
             reader: Arc::new(reader),
             has_same_tables,
+            marked: marked_in(&facts),
             mark: facts.drift.map(|mark| mark.id),
         })
     }
@@ -144,6 +151,7 @@ impl<'w> Comparison<'w> {
         let connector = &self.connector;
         let session = self.session().await?;
         let facts = Facts::read(self.worker, connector, &session).await?;
+        let began = facts.server.wal_position;
         let listing = listing_in(&facts);
         let captured = captured_tables(&session, connector, route_table).await?;
         let mut published = published_in(&facts);
@@ -173,6 +181,10 @@ impl<'w> Comparison<'w> {
         for left in &scope.left_behind {
             if let Some(cause) = left.cause(&written) {
                 refuse(&left.label, &cause);
+            } else if let Some(root) = captured.partitioned.iter().find(|it| it.oid == left.root) {
+                report
+                    .roots
+                    .push(ComparedRoot::new(root, &scope.units, began));
             }
         }
         let inspection = Inspection::new(connector, &captured, &listing);
@@ -216,6 +228,7 @@ impl<'w> Comparison<'w> {
                 None => _ = outdated.insert(label),
             }
         }
+        report.set_versions(&scope.units, &captured, began);
         Ok(outdated)
     }
 }

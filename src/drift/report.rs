@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::evidence::ComparedRoot;
 use super::risks::{Risk, Risks};
+use crate::observability::{ComparisonVerdict as Verdict, TableVersion};
 use crate::source::incremental::Key;
 
 /// How many keys of each state a table's report lists.
@@ -97,6 +99,8 @@ pub(super) struct Suspect {
 #[derive(Debug, Default)]
 pub(crate) struct TableReport {
     pub(crate) topic: Option<String>,
+    /// The table, or its merged partitions, when the comparison began.
+    pub(super) versions: Vec<TableVersion>,
     /// The names by which a snapshot selects all its rows.
     pub(crate) snapshot_names: BTreeSet<String>,
     /// Why the table was not compared.
@@ -232,13 +236,7 @@ impl TableReport {
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub(crate) tables: BTreeMap<String, TableReport>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    Different,
-    PartlyVerified,
-    Verified,
+    pub(super) roots: Vec<ComparedRoot>,
 }
 
 impl Report {

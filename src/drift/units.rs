@@ -66,6 +66,8 @@ impl<'c> Unit<'c> {
 
 /// The former partitions of a table, where no unit has their topic.
 pub(super) struct LeftBehind {
+    /// The OID of the table.
+    pub(super) root: u32,
     pub(super) label: String,
     /// Each with the `schema.table` of such a partition. They need not exist.
     pub(super) topics: BTreeMap<String, String>,
@@ -221,6 +223,7 @@ impl<'c> ConnectorTables<'c> {
             let topics = former.filter_map(|it| Some((self.topic(&it.name)?, label(&it.name))));
             let is_merged = units.iter().any(|it| it.label() == root.label);
             LeftBehind {
+                root: root.oid,
                 label: if is_merged {
                     format!("{} (former partitions)", root.label)
                 } else {
@@ -251,6 +254,7 @@ mod tests {
     fn written_topics_are_named_before_forgotten_partitions() {
         let topics = ["a", "b", "c"].map(|it| (it.to_owned(), format!("public.{it}")));
         let mut left = LeftBehind {
+            root: 1,
             label: "public.parts".to_owned(),
             topics: topics.into(),
             has_forgotten: false,

@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::board::Board;
 use super::status::Role;
 use super::telemetry::Reporter;
-use super::{Observability, Telemetry};
+use super::{ComparisonResult, MarkStatus, MarkedTable, Observability, Telemetry};
 use crate::config::SnapshotRequest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +61,8 @@ pub(crate) struct SnapshotReceipt {
     pub(crate) tables: Vec<String>,
     /// The tables that are unknown or have no usable key, each as `table: cause`.
     pub(crate) refused: Vec<String>,
+    /// After a comparison: the tables that are still marked.
+    pub(crate) marked: Vec<MarkedTable>,
 }
 
 /// What a client asks of a stream of change events.
@@ -68,7 +70,11 @@ pub(crate) struct SnapshotReceipt {
 pub(crate) enum StreamRequest {
     Snapshot(SnapshotRequest),
     /// Removes the warning that topics may differ from their tables; with an id, only if it still has that id.
+    /// Without an id, it also dismisses all marks.
     ClearDrift(Option<String>),
+    /// Clears the marks of the tables that match.
+    DismissMarks(SnapshotRequest),
+    Comparison(ComparisonResult),
 }
 
 pub(crate) type StreamCall = (StreamRequest, oneshot::Sender<SnapshotReceipt>);
@@ -76,6 +82,7 @@ pub(crate) type StreamCall = (StreamRequest, oneshot::Sender<SnapshotReceipt>);
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     tables: Vec<TableSnapshot>,
+    marks: MarkStatus,
     /// Closed while the connector does not stream.
     calls: Option<mpsc::Sender<StreamCall>>,
 }
@@ -87,6 +94,14 @@ impl Snapshots {
 }
 
 impl Reporter {
+    /// A standby has none, because the active process may have cleared them.
+    pub(super) fn marks(&self, board: &Board) -> MarkStatus {
+        if matches!(Role::of(board.current_state()), Role::Standby) {
+            return MarkStatus::default();
+        }
+        self.snapshots().marks.clone()
+    }
+
     /// A standby has none: what it knew as the active process is outdated.
     pub(super) fn table_snapshots(&self, board: &Board) -> Vec<TableSnapshot> {
         if matches!(Role::of(board.current_state()), Role::Standby) {
@@ -116,6 +131,10 @@ impl Telemetry {
             .iter()
             .filter(|it| matches!(it.state, SnapshotPhase::Completed | SnapshotPhase::Stopped));
         (receiver, ended.cloned().collect())
+    }
+
+    pub(crate) fn marks(&self, marks: MarkStatus) {
+        self.reporter.snapshots().marks = marks;
     }
 
     pub(crate) fn table_snapshots(&self, tables: Vec<TableSnapshot>) {

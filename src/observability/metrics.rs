@@ -104,6 +104,7 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
     }
     series.operations(reporter);
     series.incremental_snapshots(reporter, &board);
+    series.marks(reporter, &board);
     series.positions(&board, now);
     series.slot(&board, now);
     series.work(&board);
@@ -274,6 +275,15 @@ impl Series<'_> {
                 *count,
             );
         }
+    }
+
+    fn marks(&mut self, reporter: &Reporter, board: &Board) {
+        self.gauge(
+            "walpost_marked_tables",
+            "Tables whose change events may differ from their rows after a migration or a truncate",
+            None,
+            Some(reporter.marks(board).marked_tables.len() as u64),
+        );
     }
 
     fn incremental_snapshots(&mut self, reporter: &Reporter, board: &Board) {

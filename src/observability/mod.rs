@@ -25,6 +25,7 @@ mod log_targets;
 mod loggers;
 mod logging;
 mod marking;
+mod marks;
 mod metrics;
 mod obstacles;
 mod proof;
@@ -54,6 +55,10 @@ pub use log_queue::{flush_log, queue_logs, write_log};
 pub use loggers::{Logger, loggers, set_logger};
 pub use logging::{LogFormat, init_logging};
 pub(crate) use marking::MarkProgress;
+pub(crate) use marks::{
+    ComparisonResult, ComparisonVerdict, Evidence, LastComparison, MarkCause, MarkKind, MarkStatus,
+    MarkedTable, TableResult, TableVersion,
+};
 pub(crate) use metrics::render;
 pub(crate) use proof::{LossCause, Proof, Unproven};
 pub(crate) use recent::Activity;

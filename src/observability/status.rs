@@ -103,6 +103,8 @@ struct ConnectorStatus {
     operations: BTreeMap<&'static str, u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     incremental_snapshots: Vec<super::TableSnapshot>,
+    #[serde(flatten)]
+    marks: super::MarkStatus,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     concerns: Vec<super::Concern>,
     errors: BTreeMap<&'static str, u64>,
@@ -292,6 +294,7 @@ impl ConnectorStatus {
             topics: topics(reporter),
             operations: reporter.operations().clone(),
             incremental_snapshots: reporter.table_snapshots(&board),
+            marks: reporter.marks(&board),
             concerns: board.concerns.listed(),
             errors: Class::ALL
                 .into_iter()

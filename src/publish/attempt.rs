@@ -8,7 +8,7 @@ use tracing::info;
 use super::context::{Context, Learned};
 use super::dead_letters::ReadFrom;
 use super::forced_commits::Aborted;
-use super::incremental::{IncrementalSnapshots, adopt_tables};
+use super::incremental::{Adoption, IncrementalSnapshots, adopt_tables};
 use super::observers::ObserverTasks;
 use super::pipeline::EventSource as _;
 use super::retry::Reason;
@@ -211,7 +211,7 @@ impl<'c> Attempt<'c> {
         resumes: bool,
     ) -> Result<Started<'c>, Failure> {
         let connector = &self.context.connector;
-        adopt_tables(&ready, false).await?;
+        adopt_tables(&ready, Adoption::ExistingSlot).await?;
         let report = publication::prepare(self.context, &ready, false).await?;
         if resumes && report.created {
             drift::raise(&ready.store, &self.context.telemetry, DriftCause::Gap);
@@ -271,7 +271,12 @@ impl<'c> Attempt<'c> {
         if ready.has_waited && slot == SlotFate::Create {
             Box::pin(table_wait::verify_tables(&ready.session, &connector)).await?;
         }
-        let withheld = adopt_tables(&ready, true).await?;
+        let adoption = if with_snapshot {
+            Adoption::Snapshot
+        } else {
+            Adoption::NewSlot
+        };
+        let withheld = adopt_tables(&ready, adoption).await?;
         let is_complete = with_snapshot
             && connector.snapshot.select_overrides.is_empty()
             && self.context.connector.recovery.unsent_condition.is_none();

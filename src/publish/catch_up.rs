@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
 use super::context::Context;
+use super::incremental::mark_truncates;
 use super::pipeline::EventSource;
 use super::snapshot::report_state;
 use super::startup::Prepared;
@@ -79,6 +80,7 @@ async fn enqueue(
             }
         }
     }
+    mark_truncates(&ready.store, pipeline.take_truncates());
     changes.source.stop().await?;
     Ok(true)
 }

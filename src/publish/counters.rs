@@ -1,17 +1,20 @@
 //! Counts delivered records by topic, and counts and logs dropped events and replaced values.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::context::Context;
 use super::publication::TableLog;
 use crate::common::log::{LogCode, error, warn};
+use crate::common::lsn::Lsn;
 use crate::common::record::{FastMap, Record};
 use crate::config::InvalidOp;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, TopicCounter};
-use crate::records::{Dropped, Item, Op, RecordBuilder, Replaced, unrouted_warning};
+use crate::records::{
+    Dropped, Item, Op, RecordBuilder, Replaced, publishes_changes, unrouted_warning,
+};
 use crate::source::row::Operation;
 
 /// The minimum time between two log messages about updates of outbox rows.
@@ -153,6 +156,8 @@ pub(super) struct DropReporter {
     unrouted: HashSet<u32>,
     /// Dropped events that are not in the metrics yet, by reason.
     dropped: Vec<(&'static str, u64)>,
+    /// By OID, the last truncate without an event that has not marked its table yet.
+    pub(super) truncates: BTreeMap<u32, Lsn>,
     updates: u64,
     last: Option<Instant>,
     /// The columns that have been warned about, with their table.
@@ -166,6 +171,7 @@ impl DropReporter {
             table_log: context.table_log.clone(),
             unrouted: HashSet::new(),
             dropped: Vec::new(),
+            truncates: BTreeMap::new(),
             updates: 0,
             last: None,
             warned_columns: HashSet::new(),
@@ -232,14 +238,18 @@ impl DropReporter {
                 &unrouted_warning(&self.connector, schema, table),
             );
         }
-        if let (Dropped::Skipped, Item::Change(change)) = (dropped, item)
+        if let Item::Change(change) = item
             && matches!(change.operation, Operation::Truncate)
-            && self.connector.change_events.is_some()
-            && !self.connector.routing.truncate_events
+            && publishes_changes(
+                &self.connector,
+                &change.relation.schema,
+                &change.relation.table,
+            )
         {
+            self.truncates.insert(change.relation.oid, change.lsn);
             let text = format!(
-                "a TRUNCATE of {}.{} is not published, so consumers keep its rows; use DELETE, or set \
-                 skipped.operations=none if the topic is not compacted",
+                "a TRUNCATE of {}.{} is not published, because of skipped.operations or a transform, so \
+                 consumers keep its rows; to delete them, run \"walpost verify --repair\"",
                 change.relation.schema, change.relation.table
             );
             self.table_log

@@ -11,12 +11,10 @@ use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
 use crate::observability::Telemetry;
-use crate::offset::{ModeMismatch, OffsetStore, Own, OwnTables, Ownership};
+use crate::offset::{ModeMismatch, OffsetStore, Ownership};
 use crate::postgres::Session;
 use crate::records::route_table;
-use crate::source::{
-    Deselected, Inventory, LastListing, Preflight, Server, follow_outboxes, is_change_table,
-};
+use crate::source::{Deselected, Inventory, LastListing, Preflight, Server, follow_outboxes};
 
 /// Updates `ownership` from the catalog and logs renamed tables. Returns the connector with the
 /// current table names.
@@ -29,7 +27,6 @@ pub(super) async fn track_renames(
     let known = ownership.all();
     let (found, ordinary, until) = Inventory::read_with_kinds(session, connector, &known).await?;
     ownership.add_unpartitioned(ordinary);
-    warn_of_removed_partitions(connector, ownership, &found.own, &found.former);
     ownership.settle(&known, found.own, found.former, until);
     let following = follow_outboxes(connector, route_table, found.renamed.clone());
     telemetry.renamed_tables(following.tables.renamed.len());
@@ -54,27 +51,6 @@ pub(super) async fn track_renames(
         }
     }
     Ok(following)
-}
-
-fn warn_of_removed_partitions(
-    connector: &SourceConnector,
-    ownership: &Ownership,
-    own: &OwnTables,
-    former: &OwnTables,
-) {
-    for (oid, was) in former {
-        if let Own::PartitionOf(root) = was
-            && let Some(Own::Table(schema, table)) = own.get(root)
-            && is_change_table(connector, route_table, &(schema.clone(), table.clone()))
-            && ownership.warn_of(*oid)
-        {
-            warn!(
-                LogCode::RowsChangedWithoutEvents,
-                "a partition of {schema}.{table} was dropped or detached; Postgres sends no deletes for \
-                 its rows, so they stay in Kafka"
-            );
-        }
-    }
 }
 
 /// Reports the tables whose change events have ended with a rename. Returns the problems among them.

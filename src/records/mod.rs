@@ -24,6 +24,7 @@ mod java;
 mod json;
 mod losses;
 mod names;
+pub(crate) mod null_defaults;
 mod offline;
 mod omitted;
 mod poison;
@@ -46,8 +47,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 pub(crate) use changes::{
-    ChangeRecords, KeyOverlap, KeyPart, Op, SOURCE_VERSION, ValueLayout, delete_refusal,
-    shares_keys,
+    ChangeRecords, KeyOverlap, KeyPart, Op, RecordShape, SOURCE_VERSION, ValueLayout,
+    delete_refusal, shares_keys,
 };
 pub(crate) use columns::UnchangedToast;
 pub(crate) use convert::avro::{Pending, SchemaRequest};
@@ -57,8 +58,8 @@ pub(crate) use omitted::{incomplete_key, omission_warnings, unknown_type_remedy}
 pub use poison::Poison;
 pub(crate) use shared_topics::{shared_default_topics, shared_topics};
 pub(crate) use table_router::{
-    ChangeColumns, fixed_change_topic, raw_topic, route_table, routed_topic, router_of,
-    unrouted_warning,
+    ChangeColumns, fixed_change_topic, publishes_changes, raw_topic, route_table, routed_topic,
+    router_of, unrouted_warning,
 };
 pub(crate) use types::calendar::timestamp_micros;
 

@@ -25,6 +25,16 @@ pub(crate) fn router_of<'c>(
     transform::router_for(connector, topic, headers.collect())
 }
 
+/// Whether the rows of a selected table become change events that no filter drops, and are no signals.
+pub(crate) fn publishes_changes(connector: &SourceConnector, schema: &str, table: &str) -> bool {
+    let options = connector.change_events.as_ref();
+    let signals = options.and_then(|it| it.signals.as_ref());
+    matches!(
+        route_table(connector, schema, table),
+        TableRouting::ChangeEvents(_)
+    ) && !signals.is_some_and(|it| it.is(schema, table))
+}
+
 /// [`router_of`] for the checks of [`source`](crate::source).
 pub(crate) fn route_table<'c>(
     connector: &'c SourceConnector,

@@ -25,6 +25,9 @@ pub(super) struct Operations([bool; 4]);
 impl Operations {
     const NAMES: [&str; 4] = ["insert", "update", "delete", "truncate"];
 
+    /// A skipped truncate marks its table, so the connector must see it.
+    pub(super) const TRUNCATES: Self = Self([false, false, false, true]);
+
     pub(super) fn of(it: &Publication) -> Self {
         Self([it.inserts, it.updates, it.deletes, it.truncates])
     }
@@ -43,9 +46,9 @@ impl Operations {
     /// Those of a new publication. The delete and the create of a key change come from an update, so it has
     /// updates, unless it could otherwise include a table without a replica identity.
     pub(super) fn for_new(connector: &SourceConnector, tables: &[Table]) -> Self {
-        let Self([inserts, _, deletes, truncates]) = Self::wanted(connector);
+        let Self([inserts, _, deletes, _]) = Self::wanted(connector);
         let updates = needs_identity(connector) || !tables.iter().any(Table::lacks_identity);
-        Self([inserts, updates, deletes, truncates])
+        Self([inserts, updates, deletes, false]).with(Self::TRUNCATES)
     }
 
     pub(super) fn has_updates(self) -> bool {

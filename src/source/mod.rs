@@ -11,7 +11,6 @@
 //!   name, because Postgres has no `publish_via_partition_root` for them, and the parent's predicates and
 //!   column masks must apply.
 
-mod added_columns;
 mod awaited_tables;
 pub(crate) mod catalog;
 mod change_publication;
@@ -50,12 +49,12 @@ mod snapshot;
 mod stream;
 mod stream_facts;
 mod streaming;
+mod table_definition;
 mod temporary;
 #[cfg(test)]
 mod tests;
 mod transaction;
 
-pub(crate) use added_columns::{ColumnMark, TableColumns};
 pub(crate) use awaited_tables::{
     TableWrites, find_table_wait, has_waited_for_tables, state_at_registration,
 };
@@ -102,6 +101,7 @@ pub use snapshot::{SnapshotProgress, SnapshotReader};
 pub use stream::Source;
 pub(crate) use stream_facts::StreamFacts;
 pub(crate) use streaming::{ProtocolSwitch, Streaming};
+pub(crate) use table_definition::{ColumnState, TableDefinition};
 pub(crate) use temporary::TemporaryStream;
 pub use transaction::Unfinished;
 

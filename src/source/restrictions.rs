@@ -260,6 +260,12 @@ impl Restrictions {
         })
     }
 
+    /// The OIDs of the senders that hide all or a part of a column.
+    pub(super) fn with_hidden_columns(&self, rules: &ColumnRules) -> HashSet<u32> {
+        let hiding = self.parts.iter().filter(|part| part.hides_columns(rules));
+        hiding.map(|part| part.sender.0).collect()
+    }
+
     /// The columns of a table of which the transforms leave nothing.
     pub(super) fn hidden_by_transforms(&self, sender: u32) -> Vec<&str> {
         let Some(part) = self.parts.iter().find(|part| part.sender.0 == sender) else {
@@ -498,12 +504,15 @@ impl Part {
     }
 
     fn hides(&self, rules: &ColumnRules) -> bool {
+        self.restriction.row_filter || self.hides_columns(rules)
+    }
+
+    fn hides_columns(&self, rules: &ColumnRules) -> bool {
         let now = &self.restriction;
         let names = RuleNames::from_names(now.rule_names.clone());
         let is_hidden =
             |(_, column): &NumberedColumn| Hiding::of(&names.rule(rules, column)) > Hiding::Nothing;
         now.column_list
-            || now.row_filter
             || self.is_transformed()
             || (rules.can_hide() && self.columns.iter().any(is_hidden))
     }

@@ -186,7 +186,7 @@ log_codes! {
     TablePartitionUnknown = "table_partition_unknown", "change-events-tables.md#rules-for-partitions";
     /// Postgres may not send the changes of an attached partition.
     TablePartitionUnsent = "table_partition_unsent", "incremental-snapshots.md#attached-partitions-on-postgres-14";
-    /// A truncate, a removed partition or a new column has changed rows without events.
+    /// A truncate or a migration has changed rows without events.
     RowsChangedWithoutEvents = "rows_changed_without_events", "table-changes.md#changes-without-events";
     /// Outbox rows may have been deleted before their table was published.
     RowsDeletedBeforePublication = "rows_deleted_before_publication", "outbox.md#a-table-that-is-created-later";

@@ -27,6 +27,19 @@ pub(in super::super) static OWN: Family = Family {
              with Debezium's class that have no declared router and no outbox offset.",
         ),
         works(
+            "migration.strategy",
+            Kind::Choice(&["report", "snapshot", "log"]),
+            "report",
+            "With change events, what follows a [migration that leaves a topic outdated](table-changes.md#changes-without-events): \
+             the status asks for attention, stale values also get an incremental snapshot, or only a warning is logged.",
+        ),
+        works(
+            "migration.snapshot.max.rows",
+            Kind::Number(0, i64::MAX),
+            "1000000",
+            "Tables with more rows are only reported under `migration.strategy=snapshot`.",
+        ),
+        works(
             "database.target.session.attrs",
             Kind::Choice(&[
                 "any",

@@ -29,6 +29,7 @@ impl IncrementalSnapshots {
         let (command, asked) = if std::mem::take(&mut self.must_list) || self.has_requests() {
             let signals = self.queue.work.signals.len();
             let calls = self.calls.len();
+            self.begin_listing();
             (Some(Command::List), Asked::Tables { signals, calls })
         } else {
             (self.job_command(), Asked::ForJob(self.streamed.end()))
@@ -84,6 +85,9 @@ impl IncrementalSnapshots {
         self.deactivate();
         self.uncommitted.scan = None;
         self.is_dirty = true;
+        if let Some(captured) = self.listed.clone() {
+            self.queue_automatic(&captured);
+        }
     }
 
     pub(super) fn on_answer(&mut self, answer: Result<Answer, Failure>) {
@@ -155,6 +159,7 @@ impl IncrementalSnapshots {
             let receipt = self.queue.apply(&request, tables).into_receipt();
             self.receipts.push((u64::MAX, reply, receipt));
         }
+        self.follow_marks(captured, &discovery.migrated);
         // Only the first job ever has a key, so this one is new or has started over.
         if self
             .queue

@@ -14,7 +14,7 @@ use crate::postgres::Session;
 use crate::postgres::row::OwnedTuple;
 use crate::publish::pipeline::{BatchEnd, EventSource, Exclusion, Pipeline};
 use crate::publish::slot_reader::SlotReader;
-use crate::records::{fixed_change_topic, route_table};
+use crate::records::{fixed_change_topic, publishes_changes, route_table};
 use crate::source::incremental::{Key, Plan, Publishable, RowChange, Wanted};
 use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
 use crate::source::{Source, Unfinished, is_change_table};
@@ -70,6 +70,7 @@ impl IncrementalSnapshots {
             && !pipeline.is_holding_record()
             && self.may_publish(&reader.source)
         {
+            self.prepare_chunk();
             self.begin_chunk(pipeline);
         }
         let Some(chunk) = &mut self.outgoing else {
@@ -78,6 +79,11 @@ impl IncrementalSnapshots {
                 snapshots: self,
             };
             let outcome = pipeline.read(&mut events, session, to_commit).await;
+            let truncates = pipeline.take_truncates();
+            if !truncates.is_empty() {
+                self.queue.migrations.add_truncates(truncates);
+                self.store_marks();
+            }
             // Also after a failure, which is followed by a last offset.
             self.proceed(pipeline.resume_lsn().unwrap_or(Lsn::MIN));
             return outcome;
@@ -203,6 +209,9 @@ impl IncrementalSnapshots {
         let is_signal = signals.is_some_and(|it| it.is(&name.0, &name.1));
         if !is_signal && is_change_table(&self.connector, route_table, &name) {
             self.is_dirty |= self.queue.add_streamed_table(relation.oid, name);
+        }
+        if publishes_changes(&self.connector, &relation.schema, &relation.table) {
+            self.record_layout(change);
         }
     }
 

@@ -108,7 +108,7 @@ impl Drop for IncrementalSnapshots {
         let unread = std::iter::from_fn(|| self.incoming.try_recv().ok());
         let unread = unread.filter_map(|call| match call {
             (StreamRequest::Snapshot(request), reply) => Some((request, reply)),
-            (StreamRequest::ClearDrift(_), _) => None,
+            _ => None,
         });
         let calls = self.calls.drain(..).chain(unread);
         self.handover.state().stops = calls.filter(|(request, _)| request.is_stop).collect();

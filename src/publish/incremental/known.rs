@@ -8,8 +8,6 @@
 //!   request accepts that. A partitioned table has an entry of its own, for the partitions that it gains. A
 //!   table whose column names, roots or restrictions differ from the last listing is listed again before it is
 //!   read.
-//! - The list has each table's highest column number and its file, for `source/added_columns`. The stream would
-//!   show a filled column only with the table's next change, and not across a restart.
 //! - The walsender of Postgres 14 does not notice that a table was attached. The list has the LSN from which a
 //!   new stream has the partition.
 
@@ -17,14 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::migrations::{ColumnMark, Migrations};
 use super::published::{Parent, PublishedTables};
-use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Own, OwnTables, TableWait};
 use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed, Wanted};
-use crate::source::{ColumnMark, LastListing, Loss, Restriction, UnprobedTables};
+use crate::source::{LastListing, Loss, Restriction, UnprobedTables};
 
 /// The tables whose rows are in Kafka, will be, or are not wanted.
 #[derive(Serialize, Deserialize)]
@@ -42,7 +40,7 @@ pub(super) struct Known {
     restrictions: Vec<Restriction>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     unprobed: UnprobedTables,
-    /// By OID, for the tables with change events.
+    /// Only in a list of 0.5.0 or earlier: by OID, for the tables with change events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     columns: BTreeMap<u32, ColumnMark>,
     /// The partitions whose changes Postgres 14 may omit from a stream that starts before this LSN.
@@ -50,6 +48,9 @@ pub(super) struct Known {
     attached: BTreeMap<u32, u64>,
     /// Outlasts each listing, so the caller of [`Known::new`] sets it. `None` in a list of 0.5.0 or earlier.
     pub(super) published: Option<PublishedTables>,
+    /// Also outlasts each listing.
+    #[serde(default)]
+    pub(super) migrations: Migrations,
 }
 
 impl Known {
@@ -63,8 +64,6 @@ impl Known {
         let rules = &connector.routing.columns;
         let tables = captured.tables.iter();
         let tables = tables.filter(|table| loss_of(table, losses).is_none());
-        let with_changes = tables.clone().filter(|table| !table.is_outbox);
-        let columns = with_changes.map(|table| (table.origin.oid, table.columns.mark()));
         let fingerprints = tables.flat_map(|table| {
             let entry = |it: &Origin, renamed| (it.oid, (fingerprint(it, table), renamed));
             let partitions = table.partitions.iter().map(|it| entry(it, (0, 0)));
@@ -75,11 +74,12 @@ impl Known {
             tables: fingerprints.collect(),
             newest_oid: captured.newest_oid,
             newest_oid_at_start: connector.waits_for_table.then_some(captured.newest_oid),
-            columns: columns.collect(),
+            columns: BTreeMap::new(),
             restrictions: captured.restrictions.to_remember(rules, earlier, losses),
             attached: BTreeMap::new(),
             unprobed: captured.restrictions.still_unprobed(earlier),
             published: None,
+            migrations: Migrations::default(),
         }
     }
 
@@ -209,25 +209,15 @@ impl Known {
         self.tables == other.tables
     }
 
-    /// Warns of the columns that were added with a default between this list and `now`.
-    pub(super) fn warn_of_filled_columns(&self, now: &Self, captured: &CapturedTables) {
-        let mut filled = BTreeSet::new();
-        // A snapshot of a table that `now` lacks would expose hidden values.
-        for table in captured.tables.iter().filter(|table| now.has(table)) {
-            if let Some(before) = self.columns.get(&table.origin.oid) {
-                let columns = table.columns.filled_since(*before);
-                filled.extend(columns.map(|column| (&table.selected_as, column)));
-            }
-        }
-        for (table, column) in filled {
-            warn!(
-                LogCode::RowsChangedWithoutEvents,
-                "column {column} was added to {table} with a default, which changes the existing rows \
-                 without change events, so their records lack the value; to publish them again, run \
-                 \"walpost verify --repair\", or \"walpost snapshot\" for the table, which can also replace \
-                 a NULL with its column's default"
-            );
-        }
+    pub(super) fn column_mark(&self, oid: u32) -> Option<ColumnMark> {
+        self.columns.get(&oid).copied()
+    }
+
+    /// Whether both lists have the table or partition, and the stream lacked it for some time in between.
+    pub(super) fn has_returned(&self, now: &Self, part: &Origin) -> bool {
+        self.tables.contains_key(&part.oid)
+            && now.tables.contains_key(&part.oid)
+            && !self.is_streamed(now, part)
     }
 
     /// The rows of `table`, which is one of `now`, that need a snapshot.

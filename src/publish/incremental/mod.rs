@@ -3,6 +3,7 @@
 //! A thread runs the queries, so the stream never waits for one. `commands` talks to that
 //! thread, `queue` has what is stored with the offset, `known` finds new tables, `events` joins chunks and
 //! the stream, `published` records the tables for `verify`, and `handover` outlasts an attempt.
+//! `migrations` marks the tables whose topics may be outdated, and `remedies` acts on those marks.
 //!
 //! A request without a signal table goes through the process. A logical message would be a write, and any role
 //! could send a condition.
@@ -11,11 +12,13 @@ mod commands;
 mod events;
 mod handover;
 mod known;
+mod migrations;
 mod outcome;
 mod published;
 mod queue;
+mod remedies;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -34,7 +37,7 @@ use crate::common::lsn::Lsn;
 use crate::comparison::recovery::Facts;
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, SnapshotRequest};
-use crate::observability::{SnapshotReceipt, StreamCall, StreamRequest, Telemetry};
+use crate::observability::{MarkedTable, SnapshotReceipt, StreamCall, StreamRequest, Telemetry};
 use crate::offset::{OffsetStore, Ownership};
 use crate::records::route_table;
 use crate::source::LastListing;
@@ -46,18 +49,32 @@ use events::Outgoing;
 pub(super) use handover::Handover;
 pub(crate) use known::exclusion as snapshot_exclusion;
 use known::{Known, exclusion};
+use migrations::Listing;
 pub(crate) use published::{PublishedTable, PublishedTables};
 use queue::{Queue, Work, decode, encode};
+use remedies::Remedies;
 
 /// How many requests of clients may wait for the list of tables.
 const MAX_CALLS: usize = 16;
 
 type SnapshotCall = (SnapshotRequest, oneshot::Sender<SnapshotReceipt>);
 
+/// How the stream starts.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Adoption {
+    ExistingSlot,
+    NewSlot,
+    Snapshot,
+}
+
 /// Before the stream starts: records the published tables as those that need no incremental snapshot.
-/// Unless `replaces`, an offset that names such tables stays as it is. Returns the tables that are not
+/// With an existing slot, an offset that names such tables stays as it is. Returns the tables that are not
 /// recorded because they have lost a restriction. No snapshot may read them.
-pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<Vec<u32>, Failure> {
+pub(super) async fn adopt_tables(
+    ready: &Prepared,
+    adoption: Adoption,
+) -> Result<Vec<u32>, Failure> {
+    let replaces = adoption != Adoption::ExistingSlot;
     let connector = &ready.connector;
     let log = ready.store.snapshots();
     if connector.change_events.is_none() || (!replaces && log.current().known.is_some()) {
@@ -71,8 +88,30 @@ pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<Vec
     let losses = tables.restrictions.losses(rules, &earlier);
     if replaces || !tables.tables.is_empty() {
         let mut known = Known::new(connector, &tables, &earlier, &losses);
-        let mut published = before.and_then(|it| it.published).unwrap_or_default();
-        published.update(&tables);
+        let before = before.as_ref();
+        let mut published = before
+            .and_then(|it| it.published.clone())
+            .unwrap_or_default();
+        let mut migrations = before.map(|it| it.migrations.clone()).unwrap_or_default();
+        let listing = Listing {
+            connector,
+            captured: &tables,
+            before,
+            now: &known,
+        };
+        migrations.begin_listing();
+        migrations.update(&listing, &mut published);
+        // An initial snapshot is repeated until it is complete.
+        for table in &tables.tables {
+            if adoption == Adoption::Snapshot
+                && known.has(table)
+                && exclusion(connector, table).is_none()
+            {
+                migrations.begin_snapshot(table.origin.oid);
+                migrations.complete_snapshot(table.origin.oid);
+            }
+        }
+        known.migrations = migrations;
         known.published = Some(published);
         if let Some(wait) = ready.store.loaded_table_wait()
             && wait.system_id == ready.server.system_id
@@ -116,6 +155,15 @@ pub(super) fn forget_tables(store: &OffsetStore, unread: &BTreeSet<u32>) {
     }
 }
 
+/// Before the offset that ends the initial snapshot: marks the tables of the truncates that preceded it.
+pub(super) fn mark_truncates(store: &OffsetStore, truncates: BTreeMap<u32, Lsn>) {
+    let log = store.snapshots();
+    if let Some(mut known) = decode::<Known>(log.current().known.as_deref()) {
+        known.migrations.add_truncates(truncates);
+        log.set_known(encode(&known));
+    }
+}
+
 /// Completes the known tables of an earlier release. Call this after [`OffsetStore::recall`], before the catalog
 /// replaces the stored names in `ownership`.
 pub(super) fn upgrade_listing(store: &OffsetStore, ownership: &Ownership) {
@@ -147,6 +195,15 @@ pub(crate) fn listing_in(facts: &Facts) -> LastListing {
 pub(crate) fn published_in(facts: &Facts) -> PublishedTables {
     let known = decode_upgraded(facts.known_tables(), &facts.stored_tables());
     known.and_then(|it| it.published).unwrap_or_default()
+}
+
+/// The marked tables of an offset, which has them under every `migration.strategy`.
+pub(crate) fn marked_in(facts: &Facts) -> Vec<MarkedTable> {
+    let Some(known) = decode::<Known>(facts.known_tables()) else {
+        return Vec::new();
+    };
+    let published = known.published.unwrap_or_default();
+    known.migrations.marked(&published).into_values().collect()
 }
 
 /// Whether an offset's known tables, if it has any, were selected by the lists of `connector`.
@@ -204,6 +261,7 @@ pub(super) struct IncrementalSnapshots {
     telemetry: Telemetry,
     store: Arc<OffsetStore>,
     queue: Queue,
+    remedies: Remedies,
     streamed: StreamedXids,
     /// The OIDs of the tables that have had no change since the stream described them. With
     /// `publish_via_partition_root`, it also describes partitions whose names no record has.
@@ -272,6 +330,7 @@ impl IncrementalSnapshots {
             telemetry: context.telemetry.clone(),
             store: Arc::clone(store),
             queue: Queue::new(store.snapshots().current(), ended, at),
+            remedies: Remedies::default(),
             streamed: StreamedXids::default(),
             described: BTreeSet::new(),
             active: None,
@@ -320,12 +379,15 @@ impl IncrementalSnapshots {
         let Some(this) = snapshots.as_deref_mut().filter(|it| it.outgoing.is_none()) else {
             return std::future::pending().await;
         };
+        let calls = this.calls.len() + this.remedies.comparisons.len();
+        let deadlines = [this.retry_at.or(this.paused_until), this.remedies.list_at];
+        let deadline = deadlines.into_iter().flatten().min();
         tokio::select! {
             biased;
             answer = this.answers.recv() => Input::Answer(answer),
-            Some(call) = this.incoming.recv(), if this.calls.len() < MAX_CALLS => Input::Call(call),
+            Some(call) = this.incoming.recv(), if calls < MAX_CALLS => Input::Call(call),
             () = this.catalog_change.notified() => Input::CatalogChange,
-            () = this.timer.until(this.retry_at.or(this.paused_until)) => Input::Retry,
+            () = this.timer.until(deadline) => Input::Retry,
         }
     }
 
@@ -340,14 +402,25 @@ impl IncrementalSnapshots {
             Input::Call((StreamRequest::ClearDrift(id), reply)) => {
                 let receipt = drift::clear(&self.store, &self.telemetry, id.as_deref());
                 if id.is_none() {
-                    self.queue.dismiss_former_tables();
+                    self.queue.dismiss_all();
                 }
                 self.receipts.push((u64::MAX, reply, receipt));
                 self.is_dirty = true;
             }
+            Input::Call((StreamRequest::DismissMarks(request), reply)) => {
+                let receipt = self.dismiss_marks(&request);
+                self.receipts.push((u64::MAX, reply, receipt));
+                self.is_dirty = true;
+            }
+            Input::Call((StreamRequest::Comparison(result), reply)) => {
+                self.remedies.comparisons.push((result, reply));
+                self.must_list = true;
+            }
             Input::CatalogChange => self.must_list = true,
             Input::Retry => {
                 self.retry_at = None;
+                let due = self.remedies.list_at.take_if(|at| *at <= Instant::now());
+                self.must_list |= due.is_some();
                 self.paused_until.take_if(|until| *until <= Instant::now());
             }
         }
@@ -375,6 +448,7 @@ impl IncrementalSnapshots {
     }
 
     fn report(&self) {
+        self.telemetry.marks(self.mark_status());
         self.telemetry
             .table_snapshots(self.queue.views(self.stored));
     }

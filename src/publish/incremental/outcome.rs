@@ -40,6 +40,7 @@ impl Outcome {
         SnapshotReceipt {
             tables: self.tables,
             refused: refused.collect(),
+            marked: Vec::new(),
         }
     }
 

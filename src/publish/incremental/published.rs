@@ -39,6 +39,22 @@ pub(crate) struct PublishedTable {
     pub(crate) oid: u32,
 }
 
+/// The OID of the last table that had a name, and so its topic.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum NameHolder {
+    Listed(u32),
+    /// Only the stream has had it under this name.
+    Streamed(u32),
+    Former(u32),
+}
+
+impl NameHolder {
+    pub(super) fn oid(self) -> u32 {
+        let (Self::Listed(oid) | Self::Streamed(oid) | Self::Former(oid)) = self;
+        oid
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PublishedTables {
@@ -70,6 +86,47 @@ impl PublishedTables {
             .iter()
             .chain(&self.former)
             .chain(&self.present)
+    }
+
+    pub(super) fn holders(&self) -> BTreeMap<(String, String), NameHolder> {
+        let mut holders = BTreeMap::new();
+        for table in self.dismissed.iter().chain(&self.former) {
+            holders.insert(table.name.clone(), NameHolder::Former(table.oid));
+        }
+        for table in &self.present {
+            let holder = match table.parent {
+                Parent::Unknown => NameHolder::Streamed(table.oid),
+                _ => NameHolder::Listed(table.oid),
+            };
+            holders.insert(table.name.clone(), holder);
+        }
+        holders
+    }
+
+    /// By OID, the `schema.table` of the tables of the last listing, and of all roots.
+    pub(super) fn labels(&self) -> BTreeMap<u32, String> {
+        let mut labels = BTreeMap::new();
+        for parent in self.forgotten.iter().chain(self.all().map(|it| &it.parent)) {
+            if let Parent::Root(oid, label) = parent {
+                labels.insert(*oid, label.clone());
+            }
+        }
+        for table in self
+            .present
+            .iter()
+            .filter(|it| it.parent != Parent::Unknown)
+        {
+            labels.insert(table.oid, format!("{}.{}", table.name.0, table.name.1));
+        }
+        labels
+    }
+
+    /// The OIDs of the present partitions of some roots.
+    pub(super) fn partitions_of(&self, is_wanted: impl Fn(u32) -> bool) -> BTreeSet<u32> {
+        let tables = self.present.iter();
+        let partitions =
+            tables.filter(|it| matches!(it.parent, Parent::Root(oid, _) if is_wanted(oid)));
+        partitions.map(|it| it.oid).collect()
     }
 
     /// A table that no listing has shown may have been a partition of any root.

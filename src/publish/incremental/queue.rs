@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::known::{Known, exclusion, loss_of};
+use super::migrations::{Listing, Migrations};
 use super::outcome::{Outcome, Refusal};
 use super::published::PublishedTables;
 use crate::common::log::{LogCode, warn};
@@ -40,6 +41,9 @@ pub(super) struct Job {
     /// For named keys of a root: those of the partitions after `oid`.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub(super) later_keys: VecDeque<KeyGroup>,
+    /// `migration.strategy` has queued it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) follows_migration: bool,
     /// Why its last query has failed, and since when they fail.
     #[serde(skip)]
     pub(super) obstacle: Option<(String, Instant)>,
@@ -93,6 +97,8 @@ pub(super) struct Discovery {
     /// The state in the offset is outdated.
     pub(super) must_be_stored: bool,
     pub(super) has_other_tables: bool,
+    /// The OIDs of the tables that it has marked.
+    pub(super) migrated: BTreeSet<u32>,
     /// How many tables have rows that the stream has not sent.
     pub(super) late_tables: usize,
     /// Why tables get no snapshot unless one is requested.
@@ -104,11 +110,14 @@ pub(super) struct Discovery {
 pub(super) struct Queue {
     pub(super) work: Work,
     known: Option<Arc<str>>,
-    /// The part of `known` that also changes between listings.
-    published: PublishedTables,
+    /// The parts of `known` that also change between listings.
+    pub(super) published: PublishedTables,
+    pub(super) migrations: Migrations,
+    /// They have changed since `known` was encoded.
+    pub(super) is_known_outdated: bool,
     ended: Vec<Ended>,
     /// The OIDs of the tables that have lost a restriction.
-    withheld: HashSet<u32>,
+    pub(super) withheld: HashSet<u32>,
     /// Where the stream has started.
     start: Lsn,
 }
@@ -127,8 +136,15 @@ impl Queue {
         ended.retain(|it| seen.insert(it.view.table.clone()));
         ended.iter_mut().for_each(|it| it.recorded = Some(0));
         let known = decode::<Known>(stored.known.as_deref());
+        let mut migrations = known
+            .as_ref()
+            .map(|it| it.migrations.clone())
+            .unwrap_or_default();
+        migrations.start_at(start);
         Self {
             work,
+            migrations,
+            is_known_outdated: false,
             published: known.and_then(|it| it.published).unwrap_or_default(),
             known: stored.known,
             ended,
@@ -139,6 +155,9 @@ impl Queue {
 
     /// Passes the state to `store`, which returns its number.
     pub(super) fn checkpoint(&mut self, store: impl FnOnce(SnapshotMembers) -> u64) -> u64 {
+        if std::mem::take(&mut self.is_known_outdated) {
+            self.encode_known();
+        }
         let failed = self.ended.iter().rev().filter(|it| it.has_failed());
         self.work.failed = failed.take(STORED_FAILURES).cloned().collect();
         let Work {
@@ -176,24 +195,31 @@ impl Queue {
         let accepted = Vec::from_iter(losses.extract_if(.., |it| requested.contains(&it.sender)));
         self.withheld = losses.iter().map(|loss| loss.sender).collect();
         let mut now = Known::new(connector, captured, earlier, &losses);
+        let listing = Listing {
+            connector,
+            captured,
+            before: before.as_ref(),
+            now: &now,
+        };
+        let migrated = self.migrations.update(&listing, &mut self.published);
         if let Some(before) = &mut before {
             now.keep_start_of(before);
             before.pass_attached(&mut now, captured, self.start);
         }
-        self.published.update(captured);
+        now.migrations = self.migrations.clone();
         now.published = Some(self.published.clone());
         let stored = self.known.replace(encode(&now));
         let mut discovery = Discovery {
             must_be_stored: stored != self.known,
             has_other_tables: before.as_ref().is_none_or(|it| !it.has_same_tables(&now)),
             unsent_partitions: now.unsent_partitions(captured),
+            migrated,
             ..Discovery::default()
         };
         // Debezium's offset names no tables.
         let Some(before) = before else {
             return discovery;
         };
-        before.warn_of_filled_columns(&now, captured);
         for table in &captured.tables {
             if let Some(loss) = loss_of(table, &losses) {
                 let cause = loss.without_snapshot();
@@ -239,20 +265,21 @@ impl Queue {
     /// Records a table whose change the stream has. Returns whether the state must be stored.
     pub(super) fn add_streamed_table(&mut self, oid: u32, name: (String, String)) -> bool {
         let is_new = self.published.add_streamed(oid, name);
-        if is_new {
-            self.encode_published();
-        }
+        self.is_known_outdated |= is_new;
         is_new
     }
 
-    pub(super) fn dismiss_former_tables(&mut self) {
+    /// Dismisses the former tables, and all marks.
+    pub(super) fn dismiss_all(&mut self) {
         self.published.dismiss();
-        self.encode_published();
+        self.migrations.dismiss(|_| true);
+        self.is_known_outdated = true;
     }
 
-    fn encode_published(&mut self) {
+    fn encode_known(&mut self) {
         if let Some(mut known) = decode::<Known>(self.known.as_deref()) {
             known.published = Some(self.published.clone());
+            known.migrations = self.migrations.clone();
             self.known = Some(encode(&known));
         }
     }
@@ -329,6 +356,7 @@ impl Queue {
             estimated_rows: None,
             scan: Scan::of_keys(first.keys),
             later_keys,
+            follows_migration: false,
             obstacle: None,
         });
         info!(table = label, "queued an incremental snapshot");
@@ -411,6 +439,7 @@ impl Queue {
             estimated_rows: table.estimated_rows,
             scan: Scan::default(),
             later_keys: VecDeque::new(),
+            follows_migration: false,
             obstacle: None,
         });
         if let Some(cause) = &table.refusal {
@@ -419,6 +448,16 @@ impl Queue {
         }
         info!(table = table.label, "queued an incremental snapshot");
         Ok(())
+    }
+
+    pub(super) fn add_after_migration(&mut self, table: &CapturedTable) {
+        let oid = table.origin.oid;
+        self.migrations.note_queued_snapshot(oid);
+        // A failure is logged, and shows in the status.
+        drop(self.add(table, Wanted::All));
+        for job in &mut self.work.jobs {
+            job.follows_migration |= job.oid == oid && job.wanted == Wanted::All;
+        }
     }
 
     /// Returns the job's index. The same snapshot starts over, because the client that asks again may have
@@ -459,6 +498,10 @@ impl Queue {
         };
         // Other rows do not make up for those that a failure has left out.
         let is_whole = job.wanted == Wanted::All && state == SnapshotPhase::Completed;
+        if is_whole {
+            self.migrations.complete_snapshot(job.oid);
+            self.is_known_outdated = true;
+        }
         let earlier = self
             .ended
             .extract_if(.., |it| it.view.table == job.table)

@@ -3,6 +3,8 @@
 //!
 //! A row that the broker rejects cannot be skipped, because the rows of a `COPY` share an LSN and have no id.
 
+use std::collections::BTreeMap;
+
 use smallvec::SmallVec;
 
 use super::held::HeldPart;
@@ -11,6 +13,7 @@ use super::sender::PreparedTopic;
 use super::{EventSource, Pipeline, resume_point_after};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::lsn::Lsn;
 use crate::common::record::{Now, Origin, TableIndex};
 use crate::postgres::Session;
 use crate::records::{Item, Op, omission_warnings};
@@ -27,6 +30,11 @@ enum RowOutcome {
 }
 
 impl Pipeline {
+    /// By OID, the last truncate without an event since the previous call.
+    pub(in crate::publish) fn take_truncates(&mut self) -> BTreeMap<u32, Lsn> {
+        std::mem::take(&mut self.drop_reporter.truncates)
+    }
+
     /// Binds a table's new layout, and warns if its change events get another key.
     pub(super) fn bind(
         &mut self,

@@ -7,8 +7,8 @@ use crate::postgres::literal;
 use crate::source::StartOptions;
 
 impl Catalog<'_> {
-    /// A value that changes with every table, schema and publication, and with the columns and keys of `tables`.
-    /// It costs the server far less than a [`Coverage`](crate::source::Coverage).
+    /// A value that changes with every table, schema, enum and publication, and with the columns and keys of
+    /// `tables`. It costs the server far less than a [`Coverage`](crate::source::Coverage).
     pub(crate) async fn version(
         self,
         tables: impl Iterator<Item = u32>,
@@ -20,6 +20,7 @@ impl Catalog<'_> {
             "pg_class WHERE relkind IN ('r', 'p', 'f') AND relpersistence <> 't'",
             "pg_namespace",
             "pg_inherits",
+            "pg_enum",
             "pg_publication",
             "pg_publication_rel",
             &columns,

@@ -31,6 +31,7 @@ mod reader;
 mod scan;
 mod spelling;
 mod tables;
+mod version;
 mod visibility;
 mod window;
 

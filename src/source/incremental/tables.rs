@@ -1,6 +1,7 @@
 //! The tables whose changes the stream has, and the key by which each can be read.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use serde::Deserialize;
 
@@ -12,7 +13,8 @@ use crate::postgres::{Session, literal};
 use crate::source::catalog::{Catalog, Key, Member, Publication, Table, TableName, oid_array};
 use crate::source::change_publication::takes_every_table;
 use crate::source::restrictions::Restrictions;
-use crate::source::{RouteTable, TableColumns, is_change_table};
+use crate::source::table_definition::enum_labels;
+use crate::source::{RouteTable, TableDefinition, is_change_table};
 
 /// A selected table, or a partition of one, under whose name the publication sends rows.
 #[derive(Debug, Clone)]
@@ -28,7 +30,7 @@ pub(crate) struct CapturedTable {
     pub(crate) origin: Origin,
     /// The partitions whose rows are sent under its name.
     pub(crate) partitions: Vec<Origin>,
-    pub(crate) columns: TableColumns,
+    pub(crate) definition: Arc<TableDefinition>,
     pub(crate) estimated_rows: Option<u64>,
     /// Why it has no usable key.
     pub(crate) refusal: Option<String>,
@@ -86,6 +88,8 @@ pub(crate) struct CapturedTables {
     /// The highest OID of all tables, also of those that are not captured.
     pub(crate) newest_oid: u32,
     pub(crate) restrictions: Restrictions,
+    /// By OID, the labels of their enums, oldest first.
+    pub(crate) enum_labels: BTreeMap<u32, Vec<String>>,
     pub(crate) attached: AttachedPartitions,
     pub(crate) partitioned: Vec<PartitionedTable>,
     /// The `schema.table` of the selected tables that the publication lacks.
@@ -137,8 +141,9 @@ pub(crate) async fn captured_tables(
     let sql = sql.replace("$2", &literal(&publication.name));
     let histories: Vec<(u32, History)> = catalog.json("look for new tables", &sql).await?;
     let histories: HashMap<_, _> = histories.into_iter().collect();
-    let columns =
-        TableColumns::read(catalog, connector, &publication, &restrictions, &tables).await?;
+    let definitions =
+        TableDefinition::read(catalog, connector, &publication, &restrictions, &tables).await?;
+    let enum_labels = enum_labels(catalog, &definitions).await?;
     // `None` for a table or partition that was dropped after it had been listed.
     let origin = |table: &Table| {
         let member = oldest_member(&publication, table);
@@ -169,7 +174,7 @@ pub(crate) async fn captured_tables(
                 .filter(|it| !it.is_unpublishable)
                 .filter_map(origin)
                 .collect(),
-            columns: columns.get(&table.oid).cloned().unwrap_or_default(),
+            definition: Arc::clone(definitions.get(&table.oid)?),
             estimated_rows: rows.map(|it| (it >= fewest).then_some(it as u64)).sum(),
             refusal: usable_key(table, &publication).err(),
             exposure: Exposure::of(table, &publication),
@@ -180,6 +185,7 @@ pub(crate) async fn captured_tables(
         tables: captured.collect(),
         newest_oid,
         restrictions,
+        enum_labels,
         partitioned,
         attached: AttachedPartitions::read(session, &publication, &tables).await?,
         unpublished,

@@ -138,14 +138,16 @@ impl Check<'_> {
         let missing = Operations::wanted(self.connector).without(published);
         if missing.names().is_empty() {
             self.key_changes(published);
+            self.unseen_truncates(publication);
         } else {
+            let widened = published.with(missing).with(Operations::TRUNCATES);
             let delivered = Operations::wanted(self.connector).without(missing);
             let text = format!(
                 "publication \"{name}\" does not publish {}, so those change events are missing; accept \
                  that with skipped.operations={}, or {}",
                 missing.names().join(", "),
                 delivered.as_skipped(),
-                self.widening(publication, published.with(missing)).await?
+                self.widening(publication, widened).await?
             );
             self.mismatch(text, in_use);
         }
@@ -205,6 +207,18 @@ impl Check<'_> {
             labels(&harmed),
             first.label()
         ))
+    }
+
+    fn unseen_truncates(&mut self, publication: &Publication) {
+        if !publication.truncates {
+            self.advice.push(format!(
+                "publication \"{}\" does not publish truncates, so walpost cannot notice that a TRUNCATE \
+                 leaves rows in a topic; run: ALTER PUBLICATION {} SET ({})",
+                publication.name,
+                identifier(&publication.name),
+                Operations::of(publication).with(Operations::TRUNCATES).option()
+            ));
+        }
     }
 
     fn key_changes(&mut self, published: Operations) {

@@ -10,7 +10,9 @@ use super::{Herder, PATIENCE, Refusal};
 use crate::admin::named_keys::{KeyOptions, Lookup, look_up};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Connector;
-use crate::observability::{SnapshotReceipt, StreamCall, StreamRequest};
+use crate::observability::{
+    ComparisonResult, MarkedTable, SnapshotReceipt, StreamCall, StreamRequest,
+};
 
 impl Herder {
     /// The worker that runs the connector, if that is another one of the cluster.
@@ -75,6 +77,36 @@ impl Herder {
                 receipt.refused.join("; ")
             )))
         }
+    }
+
+    /// Returns the tables that `request` matches, once the offset is stored without their marks.
+    pub(crate) async fn dismiss_marks(
+        &self,
+        name: &str,
+        request: SnapshotRequest,
+        by: String,
+    ) -> Result<Vec<String>, Refusal> {
+        let calls = self.snapshot_calls(name).await?;
+        let tables = request.tables.join(",");
+        tracing::info!(connector = name, by, tables, "request to dismiss marks");
+        let mut receipt = call(&calls, StreamRequest::DismissMarks(request)).await?;
+        match receipt.refused.pop() {
+            Some(cause) => Err(Refusal::Invalid(cause)),
+            None => Ok(receipt.tables),
+        }
+    }
+
+    /// Returns the tables that are still marked, once the offset has the result.
+    pub(crate) async fn apply_comparison(
+        &self,
+        name: &str,
+        result: ComparisonResult,
+        by: String,
+    ) -> Result<Vec<MarkedTable>, Refusal> {
+        let calls = self.snapshot_calls(name).await?;
+        tracing::info!(connector = name, by, "received the result of a comparison");
+        let receipt = call(&calls, StreamRequest::Comparison(result)).await?;
+        Ok(receipt.marked)
     }
 
     /// Returns once the offset is stored without the warning that topics may differ from their tables.

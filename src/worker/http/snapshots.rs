@@ -19,7 +19,7 @@ use crate::config::SnapshotRequest;
 use crate::config::key_list::{
     DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
 };
-use crate::observability::SnapshotReceipt;
+use crate::observability::{ComparisonResult, SnapshotReceipt};
 use crate::worker::herder::{Herder, Refusal};
 
 const TOO_MANY_KEYS: &str = "it has more than 1,000 keys, or more than 48 KiB of them";
@@ -32,6 +32,7 @@ pub(super) fn routes() -> Router<Herder> {
         )
         .route("/connectors/{name}/snapshots/stop", post(change::<true>))
         .route("/connectors/{name}/drift/clear", post(clear_drift))
+        .route("/connectors/{name}/drift/comparison", post(comparison))
 }
 
 #[derive(Default, Deserialize)]
@@ -134,8 +135,9 @@ async fn change<const IS_STOP: bool>(
         }
         request = SnapshotRequest::for_keys(found.table, found.named);
     }
-    let SnapshotReceipt { tables, refused } =
-        herder.snapshot(&name, request, requester(user)).await?;
+    let SnapshotReceipt {
+        tables, refused, ..
+    } = herder.snapshot(&name, request, requester(user)).await?;
     let mut message = match (IS_STOP, tables.join(", ")) {
         (true, names) if names.is_empty() => "no such snapshot is running".to_owned(),
         (true, names) => format!("stopped the snapshot of {names}"),
@@ -163,6 +165,7 @@ fn with_omitted(mut answer: Value, omitted: OmittedKeys) -> Value {
 #[serde(deny_unknown_fields)]
 struct Clearance {
     id: Option<String>,
+    tables: Option<Vec<String>>,
 }
 
 async fn clear_drift(
@@ -173,10 +176,10 @@ async fn clear_drift(
     user: Option<Extension<LoggedIn>>,
     body: Body,
 ) -> Result<Response, Refusal> {
-    let Clearance { id } = match body.0.trim_ascii() {
+    let Clearance { id, tables } = match body.0.trim_ascii() {
         b"" => Clearance::default(),
         json => serde_json::from_slice(json)
-            .map_err(|_| invalid(r#"the body must be empty, or {"id": "…"}"#))?,
+            .map_err(|_| invalid(r#"the body must be empty, {"id": "…"} or {"tables": […]}"#))?,
     };
     let forwarding = forward(
         &herder,
@@ -188,9 +191,43 @@ async fn clear_drift(
     if let Some(response) = forwarding.await? {
         return Ok(response);
     }
+    if let Some(tables) = tables {
+        let request = SnapshotRequest::new(false, tables, None).map_err(|cause| invalid(&cause))?;
+        let tables = herder
+            .dismiss_marks(&name, request, requester(user))
+            .await?;
+        let message = format!("the status no longer marks {}", tables.join(", "));
+        return Ok(Json(json!({ "message": message, "tables": tables })).into_response());
+    }
     herder.clear_drift(&name, id, requester(user)).await?;
     let message = "the status no longer warns that changes may be missing";
     Ok(Json(json!({ "message": message })).into_response())
+}
+
+async fn comparison(
+    State(herder): State<Herder>,
+    Extension(peers): Extension<Peers>,
+    Of(name): Of<String>,
+    (query, headers): (Query, HeaderMap),
+    user: Option<Extension<LoggedIn>>,
+    body: Body,
+) -> Result<Response, Refusal> {
+    let result: ComparisonResult = serde_json::from_slice(&body.0)
+        .map_err(|_| invalid("the body must be a result of \"walpost verify\""))?;
+    let forwarding = forward(
+        &herder,
+        &peers,
+        (&name, "drift/comparison"),
+        (&query, &headers),
+        body,
+    );
+    if let Some(response) = forwarding.await? {
+        return Ok(response);
+    }
+    let marked = herder
+        .apply_comparison(&name, result, requester(user))
+        .await?;
+    Ok(Json(json!({ "marked_tables": marked })).into_response())
 }
 
 /// The response of the connector's worker, if that is another one.

@@ -39,6 +39,15 @@ impl ConfigFiles {
         text
     }
 
+    /// The whole command with these `words` for the connector `name`.
+    pub(super) fn command(&self, words: &[&str], name: &str) -> String {
+        let connector = self.connector.as_deref().unwrap_or(name);
+        format!(
+            "walpost {}",
+            shell::arguments(words, self.worker.as_deref(), connector)
+        )
+    }
+
     fn arguments(&self, command: &str, name: &str) -> String {
         let worker = self.worker.as_deref();
         // `check` takes no name, and covers all connectors of a cluster.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Seen;
 use super::figures::{Figures, Verification};
+use super::marks::comparison_text;
 use super::words::{duration, many, some_of, timestamp};
 use crate::observability::Direction;
 
@@ -115,13 +116,20 @@ fn proof(active: &[&Figures], all: &[Seen]) -> Vec<String> {
 struct Proof {
     /// The number of events, and the Unix time through which rows are compared.
     verified: Option<(u64, f64)>,
-    /// A sentence without its period for each reason why events are not verified.
+    /// A sentence without its period for each reason why events are not verified, or for the last comparison
+    /// of change events.
     reasons: Vec<String>,
 }
 
 impl Proof {
     fn of(figures: &Figures) -> Self {
         const OFF: &str = "verification is off; set verify.interval.ms to turn it on";
+        if let Some(last) = &figures.last_comparison {
+            return Self {
+                verified: None,
+                reasons: vec![comparison_text(last)],
+            };
+        }
         let why = match &figures.verification {
             _ if figures.has_change_events() => {
                 "change events are compared with their tables by “walpost verify”"

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::observability::{Activity, Concern, Direction, Observability, Status, TableSnapshot};
+use crate::observability::{
+    Activity, Concern, Direction, LastComparison, MarkedTable, Observability, Status, TableSnapshot,
+};
 
 #[derive(Debug, Deserialize)]
 struct Answer {
@@ -46,6 +48,9 @@ pub(crate) struct Figures {
     pub(crate) operations: BTreeMap<String, u64>,
     #[serde(default)]
     pub(crate) incremental_snapshots: Vec<TableSnapshot>,
+    #[serde(default)]
+    pub(crate) marked_tables: Vec<MarkedTable>,
+    pub(crate) last_comparison: Option<LastComparison>,
     #[serde(default)]
     pub(crate) concerns: Vec<Concern>,
     #[serde(default)]

@@ -7,6 +7,7 @@ mod delivery;
 #[cfg(test)]
 mod delivery_tests;
 pub(super) mod figures;
+pub(super) mod marks;
 pub(crate) mod notes;
 #[cfg(test)]
 pub(super) mod tests;

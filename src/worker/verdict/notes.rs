@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use super::Seen;
 use super::figures::{DeadLetters, Figures, LossCause, Marking, Obstacle};
 use super::words::{lasting, many, sentence, some_of};
+use super::{Seen, marks};
 use crate::observability::{Concern, ConcernKind, Direction, SnapshotPhase, TableSnapshot};
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Kind, State};
@@ -120,6 +120,7 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
     notes.extend(causes.map(|cause| loss_cause(cause, figures)));
     notes.extend(figures.marking.as_ref().and_then(marking));
     notes.extend(figures.incremental_snapshots.iter().filter_map(snapshot));
+    notes.extend(marks::note(seen, &figures.marked_tables));
     notes.extend(delays(figures));
     notes.extend(paused);
     notes

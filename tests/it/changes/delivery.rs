@@ -86,7 +86,9 @@ fn a_key_column_that_was_renamed_since_stays_in_the_key() {
         "insert into orders values (1); alter table orders replica identity full;
          update orders set id = 2; alter table orders rename id to number; delete from orders",
     );
-    let mut walpost = walpost.again().allowing("from (id) to (number)");
+    let mut walpost = walpost
+        .again()
+        .allowing_codes(&["key_changed", "rows_changed_without_events"]);
     walpost.wait_streaming();
     let mut tail = tail(&scene, "orders");
     let records = tail.exactly(6);

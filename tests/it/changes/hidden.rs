@@ -272,6 +272,13 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
     assert_eq!(verdict(&mut walpost)["level"], "attention");
     snapshot(&scene, &mut walpost, "public.old");
     assert_eq!(summary(tail(&scene, "old").complete()), "r1");
+    // The partition was out of the publication for a while.
+    wait_attention(
+        &mut walpost,
+        "public.item: a partition was dropped or detached",
+    );
+    wait_attention(&mut walpost, "public.item_b: it has returned");
+    run_files(&["verify", "--url", &url], &scene.worker(), &[&connector]).expect(0);
     assert_eq!(verdict(&mut walpost)["level"], "well");
     walpost.stop();
 }

@@ -109,7 +109,7 @@ fn a_table_without_an_identity_is_rejected_before_anything_changes() {
     assert_eq!(identities(&mut scene), "dfidfdddf");
 
     let mut walpost = start(&scene, &connector);
-    assert_eq!(operations(&mut scene), "cud");
+    assert_eq!(operations(&mut scene), "cudt");
     scene.sql("create table loose_2 partition of loose for values from (0) to (9)");
     for table in ["log", "\"Coded\"", "silent", "deferred", "parts", "loose"] {
         scene.sql(&format!("delete from {table}"));
@@ -222,7 +222,7 @@ fn later_tables_are_added_only_with_an_identity_and_stop_no_other() {
     walpost.wait_readiness(503);
     assert_eq!(
         (published(&mut scene), operations(&mut scene)),
-        ("orders".into(), "cud".into())
+        ("orders".into(), "cudt".into())
     );
     scene.sql("update log set line = 'b'; insert into orders values (2)");
     let mut orders = tail(&scene, "orders");
@@ -299,7 +299,7 @@ fn a_missing_operation_is_a_mismatch_whose_remedy_breaks_no_other_table() {
         scene.sql("update log set line = 'b'");
     }
     check(&scene, &connector).expect(0);
-    assert_eq!(operations(&mut scene), "cud");
+    assert_eq!(operations(&mut scene), "cudt");
 
     scene.sql(&format!("drop publication \"{}\"", scene.name));
     create_publication(&mut scene, "for all tables with (publish = 'insert')");
@@ -540,6 +540,8 @@ fn an_include_list_must_match_and_skipped_updates_hide_key_changes() {
     check(&scene, &connector)
         .expect(0)
         .warns(&["a change of a row's key gives no records"]);
+    let checked = check(&scene, &connector).warns(&["does not publish truncates"]);
+    checked.says(&["SET (publish = 'insert, delete, truncate')"]);
 }
 
 #[test]

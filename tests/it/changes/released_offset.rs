@@ -16,6 +16,7 @@ pub(super) fn downgrade_offset(scene: &Scene) {
     let members = known.as_object_mut().unwrap();
     members.remove("published").unwrap();
     members.remove("restrictions");
+    members.remove("migrations");
     offset[KNOWN] = known.to_string().into();
     consumer::write(&bootstrap, &topic, last.key_text(), &*offset.to_string());
 }

@@ -19,7 +19,7 @@ const ROUTES: &str = "/ /health /health/live /health/ready /livez /readyz /statu
     /connectors/{}/tasks/0/restart /connectors/{}/topics /connectors/{}/topics/reset /connectors/{}/offsets
     /connectors/{}/dead-letters /connectors/{}/dead-letters/replay /connectors/{}/dead-letters/discard
     /connectors/{}/missing-events /connectors/{}/missing-events/repair
-    /connectors/{}/snapshots /connectors/{}/snapshots/stop /connectors/{}/drift/clear
+    /connectors/{}/snapshots /connectors/{}/snapshots/stop /connectors/{}/drift/clear /connectors/{}/drift/comparison
     /connector-plugins /connector-plugins/PostgresConnector/config
     /connector-plugins/PostgresConnector/config/validate /admin/loggers /admin/loggers/root";
 

@@ -17,6 +17,9 @@ use crate::source::{ReplicationSlot, Server, full_identity_conflict};
 
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
+const MIGRATIONS: &str = "with migration.strategy=snapshot, a table's rows are published again after a migration \
+    changes their values; set it to report to decide that yourself";
+
 const RETENTION: &str = "only a compacted or unexpiring topic can be fully verified; for new topics, set \
     topic.creation.default.cleanup.policy=compact or topic.creation.default.retention.ms=-1";
 
@@ -75,7 +78,7 @@ pub(crate) async fn init_change_events(
     let labels: Vec<String> = members.iter().map(Table::label).collect();
     answer(&format!(
         "wrote {file} for the change events of {}\nthe topics are {name}.SCHEMA.TABLE, and the first \
-         start publishes all existing rows\n{RETENTION}\n\nNext:\n  {program} preview {files}\n  {program} check \
+         start publishes all existing rows\n{MIGRATIONS}\n{RETENTION}\n\nNext:\n  {program} preview {files}\n  {program} check \
          {files}\n  {program} run {files}\n",
         labels.join(", ")
     ))?;
@@ -231,6 +234,7 @@ fn properties(name: &str, tables: &[Table]) -> Pairs {
         ("time.precision.mode", "isostring"),
         ("interval.handling.mode", "string"),
         ("include.unknown.datatypes", "true"),
+        ("migration.strategy", "snapshot"),
         ("key.converter", JSON_CONVERTER),
         ("key.converter.schemas.enable", "false"),
         ("key.converter.replace.null.with.default", "false"),

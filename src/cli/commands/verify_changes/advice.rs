@@ -2,8 +2,7 @@
 //! that would do harm is not printed.
 
 use super::output::{Outcome, Warning};
-use super::repair::{Repaired, table_expression};
-use crate::admin::null_defaults;
+use super::repair::Repaired;
 use crate::admin::shell::program;
 use crate::cli::commands::delivery::{advice, command};
 use crate::cli::commands::worker_url;
@@ -11,8 +10,10 @@ use crate::cli::delivery::VerifyChanges;
 use crate::common::shell::quoted;
 use crate::common::text::counted;
 use crate::config::internal::{Config, SourceConnector};
-use crate::config::printable;
-use crate::drift::{State, Verdict};
+use crate::config::{printable, table_expression};
+use crate::drift::{State, TableReport, Verdict};
+use crate::observability::{MarkKind, MarkedTable};
+use crate::records::null_defaults;
 
 const SHARED_TOPIC: &str = "some records could be another connector's, and a repair or a tombstone would then \
     delete or overwrite its live rows";
@@ -65,6 +66,7 @@ impl Advice<'_> {
             self.repair(),
             self.refused_keys(),
             self.snapshots(),
+            self.marks(),
             self.warning(),
         ]
         .concat()
@@ -170,11 +172,80 @@ impl Advice<'_> {
             );
         }
         if !of_keys.is_empty() {
-            let purpose = "to remove deleted rows that a consumer still has, export its keys of the table to FILE, \
+            let purpose = "consumers may keep rows whose records have expired; \
+                           to remove deleted rows that a consumer still has, export its keys of the table to FILE, \
                            without those of any other database; then";
             text += &advice(purpose, &of_keys.join("\n  "));
         }
         text
+    }
+
+    /// For the marks that stay, unless the advised repair clears them.
+    pub(super) fn marks(&self) -> String {
+        let Outcome {
+            marks,
+            report,
+            repaired,
+            ..
+        } = self.outcome;
+        if let Some(failure) = &marks.failure {
+            if marks.tables.is_empty() && repaired.is_none() {
+                return String::new();
+            }
+            return format!(
+                "the connector has not confirmed this result, so its marks may stay: {failure}\n"
+            );
+        }
+        let mut text = String::new();
+        for marked in &marks.tables {
+            if let Some(table) = report.tables.get(&marked.table)
+                && table.count(State::is_difference) == 0
+                && table.repair.is_empty()
+                && !marked.awaits_snapshot
+            {
+                text += &self.mark(marked, table);
+            }
+        }
+        text
+    }
+
+    fn mark(&self, marked: &MarkedTable, table: &TableReport) -> String {
+        let mut text = format!(
+            "{} stays marked: {}\n",
+            printable(&marked.table),
+            marked.explanation()
+        );
+        let selection = [table_expression(&marked.table)];
+        if table.limits().is_empty() {
+            return text
+                + &advice(
+                    "a later change has marked it; to compare it again",
+                    &self.verify(&selection, &[]),
+                );
+        }
+        // Without a comparison, only the file shows that a snapshot does no harm.
+        let remedies = null_defaults::remedies(self.connector);
+        if table.refusal.is_some()
+            && marked.has(MarkKind::StaleValues)
+            && !marked.has(MarkKind::OldKeys)
+            && self.connector.snapshot.select_overrides.is_empty()
+        {
+            if remedies.is_empty() {
+                text += &advice(
+                    "to publish its rows again",
+                    &self.snapshot(&marked.table, &["--wait"]),
+                );
+            } else {
+                text += &format!(
+                    "a snapshot clears its stale values; to keep NULL in it, first {}\n",
+                    remedies.join(", and ")
+                );
+            }
+        }
+        text + &advice(
+            "finally, to accept what remains, and clear its mark",
+            &self.verify(&selection, &["--dismiss"]),
+        )
     }
 
     fn warning(&self) -> String {

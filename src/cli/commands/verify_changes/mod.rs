@@ -1,6 +1,7 @@
 //! `walpost verify` for change events.
 
 mod advice;
+mod marks;
 mod output;
 mod repair;
 
@@ -15,7 +16,11 @@ use crate::common::error::{Class, Failure};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Config;
 use crate::drift::{Comparison, Report, Selection, Verdict};
+use advice::Advice;
+use marks::Marks;
 use output::{Outcome, Warning};
+
+const OTHER_LISTS: &str = "this file has other table lists than the running connector";
 
 /// Returns the output and the exit code.
 pub(crate) async fn verify(
@@ -32,7 +37,7 @@ pub(crate) async fn verify(
         Ok::<_, Failure>(ConnectorApi::new(&url, &connector.name))
     };
     if options.dismiss {
-        let answer = clear_warning(&api()?, None).await?;
+        let answer = dismiss(&api()?, &options.tables).await?;
         return Ok(match format {
             ListFormat::Text => (text(&answer, "message") + "\n", 0),
             ListFormat::Json => (format!("{answer}\n"), 0),
@@ -57,19 +62,49 @@ pub(crate) async fn verify(
             .map_err(with_url_hint)?;
     }
     let mut report = comparison.compare(&selection).await?;
-    verify_any_compared(&report)?;
     let found = output::Findings::of(&report);
+    let mut marks = Marks::before(&comparison, connector);
+    if let Err(failure) = verify_any_compared(&report) {
+        let outcome = Outcome {
+            found,
+            repaired: None,
+            report,
+            warning: Warning::None,
+            marks,
+        };
+        // The status advises this command, so it must lead to one that clears the marks.
+        let advice = Advice {
+            outcome: &outcome,
+            config,
+            connector,
+            options,
+        };
+        let steps = advice.marks();
+        if steps.is_empty() || matches!(format, ListFormat::Json) {
+            return Err(failure);
+        }
+        return Ok((format!("{failure}\n{steps}"), failure.class().exit_code()));
+    }
     let mut repaired = None;
     if repairs {
         let max_deletes = options.max_deletes;
         repaired = Some(repair::repair(&api()?, &comparison, &mut report, max_deletes).await?);
     }
+    let result = marks::result(&report, options, repairs);
+    let sent = match api() {
+        Ok(api) if comparison.has_same_tables => marks::send(&api, &result).await,
+        Ok(_) => Err(Failure::config(OTHER_LISTS)),
+        Err(failure) => Err(failure),
+    };
+    match sent {
+        Ok(tables) => marks.tables = tables,
+        Err(failure) => marks.failure = Some(failure),
+    }
     let is_proven = report.verdict() == Verdict::Verified && options.tables.is_empty();
     let warning = match &comparison.mark {
         None => Warning::None,
         Some(_) if !comparison.has_same_tables => {
-            let cause = "this file has other table lists than the running connector";
-            Warning::Stays(Some(Failure::config(cause)))
+            Warning::Stays(Some(Failure::config(OTHER_LISTS)))
         }
         Some(id) if is_proven => match async { clear_warning(&api()?, Some(id)).await }.await {
             Ok(_) => Warning::Cleared,
@@ -82,6 +117,7 @@ pub(crate) async fn verify(
         repaired,
         report,
         warning,
+        marks,
     };
     let text = match format {
         ListFormat::Text => outcome.text(config, connector, options),
@@ -115,6 +151,14 @@ fn verify_any_compared(report: &Report) -> Result<(), Failure> {
 
 async fn clear_warning(api: &ConnectorApi, id: Option<&str>) -> Result<Value, Failure> {
     let answer = api.post("drift/clear", &json!({ "id": id })).await;
+    answer.map_err(with_url_hint)?.into_body()
+}
+
+async fn dismiss(api: &ConnectorApi, tables: &[String]) -> Result<Value, Failure> {
+    if tables.is_empty() {
+        return clear_warning(api, None).await;
+    }
+    let answer = api.post("drift/clear", &json!({ "tables": tables })).await;
     answer.map_err(with_url_hint)?.into_body()
 }
 

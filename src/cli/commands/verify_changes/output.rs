@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::advice::{Advice, null_remedy, shared_topic_risk};
+use super::marks::Marks;
 use super::repair::Repaired;
 use crate::cli::commands::ListFormat;
 use crate::cli::commands::delivery::{id_lines, line};
@@ -47,6 +48,7 @@ pub(super) struct Outcome {
     /// After any repair.
     pub(super) report: Report,
     pub(super) warning: Warning,
+    pub(super) marks: Marks,
 }
 
 pub(super) fn gap(failure: &Failure, format: ListFormat) -> String {
@@ -240,6 +242,8 @@ impl Outcome {
         json["repair"] = json!(repair);
         json["warning"] = json!(warning);
         json["warning_error"] = json!(error);
+        json["marked_tables"] = json!(self.marks.tables);
+        json["marks_error"] = json!(self.marks.failure.as_ref().map(Failure::to_string));
         json["gap"] = Value::Null;
         json["verdict"] = json!(self.verdict().0);
         json

@@ -11,6 +11,7 @@ use crate::cli::commands::snapshot_keys::{batches, count};
 use crate::cli::commands::status::text;
 use crate::common::error::Failure;
 use crate::config::key_list::{DEFAULT_MAX_DELETES, ListedKey};
+use crate::config::table_expression;
 use crate::drift::{Comparison, Report, Selection, State, TableKey, TableReport};
 
 /// How often a repair goes on for rows that only a later comparison has found. Writers can keep producing such
@@ -79,11 +80,6 @@ pub(super) async fn repair(
         repairer.done.withheld_rows = repairable.map(|it| it.risks.unmarked_rows).sum();
     }
     Ok(repairer.done)
-}
-
-/// Selects the table for a snapshot. An exact name would accept that the table has lost what hid its values.
-pub(super) fn table_expression(table: &str) -> String {
-    format!("(?-i){}", fancy_regex::escape(table).replace('"', "\\x22"))
 }
 
 /// Also counts the orphaned keys that only a later comparison will list.

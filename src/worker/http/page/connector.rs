@@ -18,11 +18,12 @@ use super::{Fleet, TWO_UP, Text, html};
 use crate::common::redact::redact;
 use crate::config::internal::{Connector, Database};
 use crate::config::{EffectiveConfig, Topics};
-use crate::observability::{Direction, SnapshotPhase, TableSnapshot};
+use crate::observability::{Direction, MarkedTable, SnapshotPhase, TableSnapshot};
 use crate::worker::herder::{Herder, Refusal};
 use crate::worker::http::access::MayWrite;
 use crate::worker::http::connect::{Of, encoded};
 use crate::worker::http::peers::Peers;
+use crate::worker::verdict::marks::comparison_text;
 
 type Pairs = Vec<(String, String)>;
 
@@ -44,6 +45,8 @@ struct Page<'a> {
     topics: Pairs,
     operations: Pairs,
     snapshots: Snapshots,
+    last_comparison: Option<String>,
+    marked: &'a [MarkedTable],
     config: Vec<Fold>,
 }
 
@@ -154,6 +157,10 @@ pub(super) async fn page(
             &row.name,
             figures.map_or(&[][..], |it| &it.incremental_snapshots[..]),
         ),
+        last_comparison: figures
+            .and_then(|it| it.last_comparison.as_ref())
+            .map(comparison_text),
+        marked: figures.map_or(&[][..], |it| &it.marked_tables[..]),
         config: folds(config, fleet.may_write),
     })
 }

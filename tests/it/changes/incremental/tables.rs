@@ -116,6 +116,7 @@ fn a_table_without_a_usable_key_is_refused_with_the_cause() {
     let verdict = |walpost: &mut Walpost| walpost.get("/status").json()["verdict"].to_string();
     assert!(verdict(&mut walpost).contains("The snapshot of public.log has failed"));
     // Some rows do not make up for a snapshot of all.
+    walpost.allow_codes(&["key_changed"]);
     scene.sql("alter table log add primary key (id)");
     let some = json!({ "tables": ["public.log"], "condition": "id = 1" });
     assert_eq!(post(&scene, &mut walpost, "", &some).status, 202);
@@ -292,7 +293,7 @@ fn only_the_rows_of_an_attached_partition_are_read() {
         let connector = (connector(&scene).set("table.include.list", "public.parts"))
             .set("publish.via.partition.root", &via_root.to_string());
         let mut walpost = start(&scene, &connector)
-            .allowing("detached")
+            .allowing_codes(&["rows_changed_without_events"])
             .allowing("Postgres 14");
         scene.sql(
             "create table p2 partition of parts for values in (2); insert into parts values (2)",
@@ -338,6 +339,7 @@ fn a_table_or_partition_that_is_dropped_during_a_listing_gets_no_snapshot() {
     // The query for the history of the tables that the listing has found.
     relay.stall_at("tree (lineage)");
     wait::until("a listing is under way", wait::SOON, || relay.is_stalled());
+    walpost.allow_codes(&["rows_changed_without_events"]);
     scene.sql("drop table p1, plain");
     relay.set(Weather::Fair);
     settle(&scene, &mut walpost);

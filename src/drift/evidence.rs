@@ -1,0 +1,128 @@
+//! What a comparison proves about the marks of its tables. Pure.
+
+use super::report::{Report, State, TableReport};
+use super::units::Unit;
+use crate::common::lsn::Lsn;
+use crate::observability::{Evidence, TableResult, TableVersion};
+use crate::source::incremental::{CapturedTables, PartitionedTable};
+
+/// A partitioned table none of whose former partitions has left a topic behind.
+#[derive(Debug)]
+pub(super) struct ComparedRoot {
+    version: TableVersion,
+    /// The units whose topics may still have the rows of such a partition.
+    units: Vec<String>,
+}
+
+impl ComparedRoot {
+    pub(super) fn new(root: &PartitionedTable, units: &[Unit<'_>], began: Lsn) -> Self {
+        let units = units
+            .iter()
+            .filter(|it| root.leaves.contains_key(&it.first.origin.oid));
+        Self {
+            version: TableVersion {
+                oid: root.oid,
+                checksum: root.version(),
+                lsn: began.as_u64(),
+            },
+            units: units.map(|it| it.label().to_owned()).collect(),
+        }
+    }
+}
+
+impl TableReport {
+    fn evidence(&self, differences: &[State], doubts: &[State]) -> Evidence {
+        if self.count(|it| differences.contains(&it)) > 0 {
+            Evidence::Found
+        } else if self.refusal.is_some() || self.count(|it| doubts.contains(&it)) > 0 {
+            Evidence::Unknown
+        } else {
+            Evidence::Absent
+        }
+    }
+
+    fn stale_values(&self) -> Evidence {
+        self.evidence(
+            &[State::Missing, State::Stale, State::Poison],
+            &[
+                State::Incomplete,
+                State::Expired,
+                State::Unordered,
+                State::Foreign,
+            ],
+        )
+    }
+
+    fn leftover_rows(&self) -> Evidence {
+        self.evidence(&[State::Orphaned], &[State::Unordered])
+    }
+
+    fn old_keys(&self) -> Evidence {
+        self.evidence(&[], &[State::Orphaned, State::Unordered, State::Foreign])
+    }
+}
+
+impl Report {
+    /// Records how the `units` were defined when their comparison `began`.
+    pub(super) fn set_versions(
+        &mut self,
+        units: &[Unit<'_>],
+        captured: &CapturedTables,
+        began: Lsn,
+    ) {
+        for unit in units {
+            if let Some(report) = self.tables.get_mut(unit.label()) {
+                let versions = unit.tables().map(|table| TableVersion {
+                    oid: table.origin.oid,
+                    checksum: captured.version_of(table),
+                    lsn: began.as_u64(),
+                });
+                report.versions = versions.collect();
+            }
+        }
+    }
+
+    pub(crate) fn results(&self) -> Vec<TableResult> {
+        let mut results = Vec::new();
+        for table in self.tables.values() {
+            results.extend(table.versions.iter().map(|version| TableResult {
+                version: *version,
+                stale_values: table.stale_values(),
+                leftover_rows: table.leftover_rows(),
+                old_keys: table.old_keys(),
+            }));
+        }
+        for root in &self.roots {
+            let mut units = root.units.iter().map(|label| self.tables.get(label));
+            if units.all(|unit| unit.is_some_and(|it| it.leftover_rows() == Evidence::Absent)) {
+                results.push(TableResult {
+                    version: root.version,
+                    stale_values: Evidence::Unknown,
+                    leftover_rows: Evidence::Absent,
+                    old_keys: Evidence::Unknown,
+                });
+            }
+        }
+        results
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_records_leave_only_the_values_unknown() {
+        let aged = TableReport {
+            has_lost_start: true,
+            counts: [(State::Equal, 1), (State::Expired, 1)].into(),
+            ..TableReport::default()
+        };
+        assert_eq!(aged.stale_values(), Evidence::Unknown);
+        assert_eq!(aged.leftover_rows(), Evidence::Absent);
+        assert_eq!(
+            TableReport::refused("no key").leftover_rows(),
+            Evidence::Unknown
+        );
+    }
+}

@@ -1,0 +1,176 @@
+//! The tables whose topics may differ from them, and what a comparison tells the connector about that.
+
+use serde::{Deserialize, Serialize};
+
+/// Why a table is marked. Offsets store the numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum MarkCause {
+    ColumnAdded = 0,
+    ColumnRenamed = 1,
+    ColumnRetyped = 2,
+    ColumnReplaced = 3,
+    LabelRenamed = 4,
+    RowsDiffer = 5,
+    Truncated = 6,
+    Recreated = 7,
+    PartitionRemoved = 8,
+    Returned = 9,
+    OrphansFound = 10,
+    KeyChanged = 11,
+}
+
+/// What a cause does to the topic, and thus what clears it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MarkKind {
+    StaleValues,
+    LeftoverRows,
+    OldKeys,
+}
+
+impl MarkCause {
+    pub(crate) const ALL: [Self; 12] = [
+        Self::ColumnAdded,
+        Self::ColumnRenamed,
+        Self::ColumnRetyped,
+        Self::ColumnReplaced,
+        Self::LabelRenamed,
+        Self::RowsDiffer,
+        Self::Truncated,
+        Self::Recreated,
+        Self::PartitionRemoved,
+        Self::Returned,
+        Self::OrphansFound,
+        Self::KeyChanged,
+    ];
+
+    pub(crate) fn kind(self) -> MarkKind {
+        match self {
+            Self::ColumnAdded
+            | Self::ColumnRenamed
+            | Self::ColumnRetyped
+            | Self::ColumnReplaced
+            | Self::LabelRenamed
+            | Self::RowsDiffer => MarkKind::StaleValues,
+            Self::Truncated
+            | Self::Recreated
+            | Self::PartitionRemoved
+            | Self::Returned
+            | Self::OrphansFound => MarkKind::LeftoverRows,
+            Self::KeyChanged => MarkKind::OldKeys,
+        }
+    }
+
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::ColumnAdded => "a column was added with a default",
+            Self::ColumnRenamed => "a column was renamed",
+            Self::ColumnRetyped => "a column's type was changed",
+            Self::ColumnReplaced => "a column was replaced or newly published",
+            Self::LabelRenamed => "an enum's label was renamed",
+            Self::RowsDiffer => "a comparison has found missing or stale rows",
+            Self::Truncated => "it was truncated without an event",
+            Self::Recreated => "it was dropped or renamed, and created again",
+            Self::PartitionRemoved => "a partition was dropped or detached",
+            Self::Returned => "it has returned to the publication or the lists",
+            Self::OrphansFound => "a comparison has found orphaned keys",
+            Self::KeyChanged => "its key has changed",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct MarkedTable {
+    pub(crate) table: String,
+    pub(crate) causes: Vec<MarkCause>,
+    /// Why `migration.strategy=snapshot` takes no snapshot for its stale values.
+    pub(crate) no_snapshot: Option<String>,
+    /// A snapshot is due or running that clears its stale values.
+    pub(crate) awaits_snapshot: bool,
+}
+
+impl MarkedTable {
+    pub(crate) fn has(&self, kind: MarkKind) -> bool {
+        self.causes.iter().any(|cause| cause.kind() == kind)
+    }
+
+    pub(crate) fn explanation(&self) -> String {
+        let causes = Vec::from_iter(self.causes.iter().map(|cause| cause.text())).join(", and ");
+        match &self.no_snapshot {
+            _ if self.awaits_snapshot => format!("{causes} (a snapshot follows by itself)"),
+            Some(reason) => format!("{causes} (no automatic snapshot: {reason})"),
+            None => causes,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ComparisonVerdict {
+    Different,
+    PartlyVerified,
+    Verified,
+}
+
+/// The last `walpost verify` that has reached the connector. It is stored with the offset.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct LastComparison {
+    pub(crate) timestamp_seconds: i64,
+    pub(crate) verdict: ComparisonVerdict,
+    pub(crate) tables: u64,
+    /// It ran without `--table`.
+    pub(crate) all_tables: bool,
+}
+
+/// The members of a connector in `/status`.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(crate) struct MarkStatus {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) marked_tables: Vec<MarkedTable>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_comparison: Option<LastComparison>,
+}
+
+/// What `walpost verify` sends to the connector.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ComparisonResult {
+    pub(crate) summary: LastComparison,
+    pub(crate) is_repair: bool,
+    pub(crate) tables: Vec<TableResult>,
+}
+
+/// A table as it was when its comparison began.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct TableVersion {
+    pub(crate) oid: u32,
+    pub(crate) checksum: u32,
+    /// The end of the WAL.
+    pub(crate) lsn: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TableResult {
+    pub(crate) version: TableVersion,
+    pub(crate) stale_values: Evidence,
+    pub(crate) leftover_rows: Evidence,
+    pub(crate) old_keys: Evidence,
+}
+
+/// Whether a topic has one [`MarkKind`] of difference.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Evidence {
+    Absent,
+    Unknown,
+    Found,
+}
+
+impl TableResult {
+    pub(crate) fn evidence(&self, kind: MarkKind) -> Evidence {
+        match kind {
+            MarkKind::StaleValues => self.stale_values,
+            MarkKind::LeftoverRows => self.leftover_rows,
+            MarkKind::OldKeys => self.old_keys,
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Marks the tables that a migration or a truncate has changed without change events. No I/O but the log.
+//!
+//! `facts` has what is stored of each table, `listing` compares the catalog with that, and `encoding` puts it into
+//! the offset. A definition that came and went between two listings shows only in the stream, so each layout of
+//! the stream that differs from the facts waits for the next listing.
+//!
+//! A remedy clears only what preceded its beginning:
+//!
+//! - A whole snapshot flags the mark with its first chunk, and each new cause of stale values removes that flag.
+//! - A comparison brings a checksum of the definition that it began with, and the LSN of that time. The first
+//!   must match a new listing, and the second must follow each cause that the stream has shown.
+
+mod encoding;
+mod facts;
+mod listing;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::known::exclusion;
+use super::published::PublishedTables;
+use crate::common::lsn::Lsn;
+use crate::config::MigrationStrategy;
+use crate::config::internal::SourceConnector;
+use crate::observability::{
+    ComparisonResult, Evidence, LastComparison, MarkCause, MarkKind, MarkedTable,
+};
+use crate::source::incremental::CapturedTable;
+use crate::source::row::Change;
+pub(super) use facts::ColumnMark;
+use facts::{EnumFact, Layout, ListedTable, StoredTable};
+pub(super) use listing::Listing;
+
+/// How many layouts the offset has room for.
+const MAX_LAYOUTS: usize = 50;
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Mark {
+    causes: BTreeSet<MarkCause>,
+    /// Of the last cause that the catalog does not show.
+    lsn: u64,
+    /// A whole snapshot has begun since its values became stale.
+    has_snapshot_begun: bool,
+    /// One was queued or begun since the last migration. If it fails or is stopped, no automatic one follows.
+    was_snapshot_queued: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(into = "encoding::Encoded", try_from = "encoding::Encoded")]
+pub(super) struct Migrations {
+    /// The name of the publication at the last listing.
+    publication: String,
+    /// By OID. A table that has left keeps its key and its mark, for the next table of its name.
+    tables: BTreeMap<u32, StoredTable>,
+    marks: BTreeMap<u32, Mark>,
+    enums: BTreeMap<u32, EnumFact>,
+    layouts: Vec<Layout>,
+    pub(super) last_comparison: Option<LastComparison>,
+}
+
+impl Migrations {
+    /// Returns whether the table did not have this cause.
+    fn raise(&mut self, oid: u32, cause: MarkCause, lsn: u64) -> bool {
+        let mark = self.marks.entry(oid).or_default();
+        mark.lsn = mark.lsn.max(lsn);
+        if is_stale_by_migration(cause) {
+            mark.was_snapshot_queued = false;
+        }
+        if cause.kind() == MarkKind::StaleValues {
+            mark.has_snapshot_begun = false;
+        }
+        mark.causes.insert(cause)
+    }
+
+    fn clear(&mut self, oid: u32, is_cleared: impl Fn(MarkKind) -> bool) {
+        if let Some(mark) = self.marks.get_mut(&oid) {
+            mark.causes.retain(|cause| !is_cleared(cause.kind()));
+            if mark.causes.is_empty() {
+                self.marks.remove(&oid);
+            }
+        }
+    }
+
+    fn causes(&self, oid: u32) -> impl Iterator<Item = MarkCause> {
+        let mark = self.marks.get(&oid).into_iter();
+        mark.flat_map(|it| it.causes.iter().copied())
+    }
+
+    pub(super) fn has(&self, oid: u32, kind: MarkKind) -> bool {
+        self.causes(oid).any(|cause| cause.kind() == kind)
+    }
+
+    /// After a failover, the WAL may end before the LSN of a cause. A stream from `start` repeats later ones.
+    pub(super) fn start_at(&mut self, start: Lsn) {
+        let marks = self.marks.values_mut().map(|it| &mut it.lsn);
+        for lsn in marks.chain(self.layouts.iter_mut().map(|it| &mut it.lsn)) {
+            *lsn = start.as_u64().min(*lsn);
+        }
+    }
+
+    pub(super) fn add_truncates(&mut self, truncates: BTreeMap<u32, Lsn>) {
+        for (oid, lsn) in truncates {
+            self.raise(oid, MarkCause::Truncated, lsn.as_u64());
+        }
+    }
+
+    /// Takes the first change after the stream has described its table. Returns whether it needs a listing.
+    pub(super) fn add_layout(&mut self, connector: &SourceConnector, change: &Change<'_>) -> bool {
+        let layout = Layout::of(connector, change);
+        let is_new = self
+            .tables
+            .get(&layout.oid)
+            .is_none_or(|it| !layout.is_that_of(it));
+        if is_new {
+            self.layouts.retain(|it| {
+                it.oid != layout.oid
+                    || it.name != layout.name
+                    || it.columns != layout.columns
+                    || it.key != layout.key
+            });
+            self.layouts.push(layout);
+        }
+        is_new
+    }
+
+    pub(super) fn has_layouts(&self) -> bool {
+        !self.layouts.is_empty()
+    }
+
+    /// Whether a listing should make room for more.
+    pub(super) fn has_many_layouts(&self) -> bool {
+        self.layouts.len() > MAX_LAYOUTS / 2
+    }
+
+    pub(super) fn begin_listing(&mut self) {
+        for layout in &mut self.layouts {
+            layout.precedes_listing = true;
+        }
+    }
+
+    pub(super) fn begin_snapshot(&mut self, oid: u32) {
+        if let Some(mark) = self.marks.get_mut(&oid) {
+            mark.has_snapshot_begun = true;
+            mark.was_snapshot_queued = true;
+        }
+    }
+
+    pub(super) fn complete_snapshot(&mut self, oid: u32) {
+        if self.marks.get(&oid).is_some_and(|it| it.has_snapshot_begun) {
+            self.clear(oid, |kind| kind == MarkKind::StaleValues);
+        }
+    }
+
+    /// Whether a migration has made its values stale, and no automatic snapshot was queued since.
+    pub(super) fn needs_snapshot(&self, oid: u32) -> bool {
+        self.causes(oid).any(is_stale_by_migration)
+            && self
+                .marks
+                .get(&oid)
+                .is_some_and(|it| !it.was_snapshot_queued)
+    }
+
+    pub(super) fn note_queued_snapshot(&mut self, oid: u32) {
+        if let Some(mark) = self.marks.get_mut(&oid) {
+            mark.was_snapshot_queued = true;
+        }
+    }
+
+    /// Why only an operator may decide on a snapshot of the table.
+    pub(super) fn snapshot_obstacle(
+        &self,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+    ) -> Option<String> {
+        let oid = table.origin.oid;
+        let definition = &table.definition;
+        let max_rows = connector.change_events.as_ref()?.migration_max_rows;
+        let reason = if self.tables.get(&oid).is_some_and(|it| it.hides_columns) {
+            "it hides a column, so check first that the migration exposes no hidden value"
+        } else if self.has(oid, MarkKind::OldKeys) {
+            "consumers would have each row under two keys"
+        } else if let Some(property) = exclusion(connector, table) {
+            return Some(format!("{property} rules it out"));
+        } else if table.refusal.is_some() {
+            "it has no usable key"
+        } else if ListedTable::new(connector, definition).replaces_null() {
+            "a NULL would be published as its column's default"
+        } else if definition.live_rows.max(table.estimated_rows.unwrap_or(0)) > max_rows {
+            "it has more rows than migration.snapshot.max.rows"
+        } else if self.causes(oid).any(|it| it == MarkCause::RowsDiffer) {
+            "a repair may have withheld its rows on purpose"
+        } else {
+            return None;
+        };
+        Some(reason.to_owned())
+    }
+
+    /// `checksums` has each table of a listing that has followed the comparison.
+    pub(super) fn apply_comparison(
+        &mut self,
+        comparison: &ComparisonResult,
+        checksums: &BTreeMap<u32, u32>,
+    ) {
+        for result in &comparison.tables {
+            let version = result.version;
+            let oid = version.oid;
+            let Some(checksum) = checksums.get(&oid) else {
+                continue;
+            };
+            let mark = self.marks.get(&oid);
+            let was_marked = mark.is_some();
+            if *checksum == version.checksum && mark.is_some_and(|it| it.lsn <= version.lsn) {
+                self.clear(oid, |kind| result.evidence(kind) == Evidence::Absent);
+            }
+            // A table must not lose its last mark while it is known to differ.
+            for cause in [MarkCause::RowsDiffer, MarkCause::OrphansFound] {
+                let is_found = result.evidence(cause.kind()) == Evidence::Found;
+                if is_found
+                    && (comparison.is_repair || (was_marked && !self.has(oid, cause.kind())))
+                {
+                    self.raise(oid, cause, version.lsn);
+                }
+            }
+        }
+        self.last_comparison = Some(comparison.summary.clone());
+    }
+
+    pub(super) fn dismiss(&mut self, is_dismissed: impl Fn(u32) -> bool) {
+        self.marks.retain(|oid, _| !is_dismissed(*oid));
+        self.layouts.retain(|it| !is_dismissed(it.oid));
+    }
+
+    /// By OID, the marks of the tables that are published now, whatever the strategy.
+    pub(super) fn marked(&self, published: &PublishedTables) -> BTreeMap<u32, MarkedTable> {
+        let mut marked = BTreeMap::new();
+        if self.marks.is_empty() {
+            return marked;
+        }
+        for (oid, table) in published.labels() {
+            let causes = Vec::from_iter(self.causes(oid));
+            if !causes.is_empty() && self.has_remedy(oid) {
+                let table = MarkedTable {
+                    table,
+                    causes,
+                    no_snapshot: None,
+                    awaits_snapshot: false,
+                };
+                marked.insert(oid, table);
+            }
+        }
+        marked
+    }
+
+    /// No record can replace one without a key, so the migrations of such a table are only logged.
+    fn has_remedy(&self, oid: u32) -> bool {
+        self.tables.get(&oid).is_some_and(|table| {
+            let is_root = table.columns.is_empty();
+            is_root || !table.key.is_empty() || self.has(oid, MarkKind::OldKeys)
+        })
+    }
+}
+
+fn is_stale_by_migration(cause: MarkCause) -> bool {
+    cause.kind() == MarkKind::StaleValues && cause != MarkCause::RowsDiffer
+}
+
+pub(super) fn strategy(connector: &SourceConnector) -> MigrationStrategy {
+    let options = connector.change_events.as_ref();
+    options.map_or(MigrationStrategy::Log, |it| it.migration_strategy)
+}

@@ -1,0 +1,250 @@
+//! What follows a table's mark: its entry in the status, an automatic snapshot, a comparison or a dismissal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tracing::info;
+
+use super::IncrementalSnapshots;
+use super::migrations::strategy;
+use crate::config::{MigrationStrategy, SnapshotRequest};
+use crate::observability::{
+    ComparisonResult, MarkKind, MarkStatus, SnapshotPhase, SnapshotReceipt,
+};
+use crate::records::RecordShape;
+use crate::source::incremental::{CapturedTables, Range, Wanted};
+use crate::source::row::Change;
+
+/// A burst of migrations has ended once a listing after this time finds no further one.
+const QUIET: Duration = Duration::from_secs(10);
+
+/// Migrations that never end delay the snapshots only for this long.
+const LONGEST_BURST: Duration = Duration::from_secs(300);
+
+/// Each queued snapshot enlarges the offset, so the other tables wait with their marks.
+const MAX_AUTOMATIC_JOBS: usize = 8;
+
+#[derive(Clone, Copy)]
+struct Burst {
+    began: Instant,
+    ends: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct Remedies {
+    /// When to list the tables, even if the catalog has not changed.
+    pub(super) list_at: Option<Instant>,
+    /// Each waits for a listing, which notices the migrations that have preceded it.
+    pub(super) comparisons: Vec<(ComparisonResult, oneshot::Sender<SnapshotReceipt>)>,
+    /// How many of them had arrived when the last listing began.
+    listed_comparisons: usize,
+    burst: Option<Burst>,
+    /// By OID, why a table with stale values gets no automatic snapshot.
+    obstacles: BTreeMap<u32, String>,
+    /// The tables with stale values that may get one.
+    eligible: BTreeSet<u32>,
+}
+
+impl IncrementalSnapshots {
+    pub(super) fn begin_listing(&mut self) {
+        self.remedies.listed_comparisons = self.remedies.comparisons.len();
+        self.queue.migrations.begin_listing();
+    }
+
+    pub(super) fn record_layout(&mut self, change: &Change<'_>) {
+        if self.queue.migrations.add_layout(&self.connector, change) {
+            self.must_list |= self.queue.migrations.has_many_layouts();
+            self.remedies.list_at.get_or_insert(Instant::now() + QUIET);
+            self.store_marks();
+        }
+    }
+
+    pub(super) fn store_marks(&mut self) {
+        self.queue.is_known_outdated = true;
+        self.is_dirty = true;
+    }
+
+    /// After a listing, which has marked the `changed` tables.
+    pub(super) fn follow_marks(&mut self, captured: &CapturedTables, changed: &BTreeSet<u32>) {
+        // A chunk that waits to be published may be older than the migration.
+        self.active.take_if(|it| changed.contains(&it.plan.oid));
+        self.apply_comparisons(captured);
+        self.find_obstacles(captured);
+        let now = Instant::now();
+        let remedies = &mut self.remedies;
+        if !changed.is_empty() && !remedies.eligible.is_empty() {
+            let began = remedies.burst.map_or(now, |it| it.began);
+            let ends = (now + QUIET).min(began + LONGEST_BURST);
+            remedies.burst = Some(Burst { began, ends });
+        }
+        remedies.burst.take_if(|it| it.ends <= now);
+        let for_layouts = self.queue.migrations.has_layouts().then_some(now + QUIET);
+        remedies.list_at = remedies.burst.map(|it| it.ends).or(for_layouts);
+        self.queue_automatic(captured);
+        self.report();
+    }
+
+    fn apply_comparisons(&mut self, captured: &CapturedTables) {
+        let count = std::mem::take(&mut self.remedies.listed_comparisons);
+        for (comparison, reply) in Vec::from_iter(self.remedies.comparisons.drain(..count)) {
+            let tables = captured
+                .tables
+                .iter()
+                .map(|it| (it.origin.oid, captured.version_of(it)));
+            let roots = captured.partitioned.iter().map(|it| (it.oid, it.version()));
+            let checksums = BTreeMap::from_iter(tables.chain(roots));
+            self.queue
+                .migrations
+                .apply_comparison(&comparison, &checksums);
+            let receipt = SnapshotReceipt {
+                marked: self.mark_status().marked_tables,
+                ..SnapshotReceipt::default()
+            };
+            self.receipts.push((u64::MAX, reply, receipt));
+            self.store_marks();
+        }
+    }
+
+    /// Also stops the automatic snapshots that are no longer allowed, or no longer needed.
+    fn find_obstacles(&mut self, captured: &CapturedTables) {
+        self.remedies.obstacles.clear();
+        self.remedies.eligible.clear();
+        let migrations = &self.queue.migrations;
+        let is_automatic = strategy(&self.connector) == MigrationStrategy::Snapshot;
+        for table in &captured.tables {
+            let oid = table.origin.oid;
+            if !is_automatic || !migrations.has(oid, MarkKind::StaleValues) {
+                continue;
+            }
+            let is_withheld = self.queue.withheld.contains(&oid);
+            let loss = is_withheld.then(|| "it has lost what hid its values".to_owned());
+            match loss.or_else(|| migrations.snapshot_obstacle(&self.connector, table)) {
+                Some(obstacle) => _ = self.remedies.obstacles.insert(oid, obstacle),
+                None => _ = self.remedies.eligible.insert(oid),
+            }
+        }
+        for index in (0..self.queue.work.jobs.len()).rev() {
+            let job = &self.queue.work.jobs[index];
+            if job.follows_migration && !self.remedies.eligible.contains(&job.oid) {
+                self.queue.end(index, SnapshotPhase::Stopped, None);
+                self.is_dirty = true;
+            }
+        }
+    }
+
+    pub(super) fn queue_automatic(&mut self, captured: &CapturedTables) {
+        if self.remedies.burst.is_some() {
+            return;
+        }
+        for table in &captured.tables {
+            let oid = table.origin.oid;
+            if !self.remedies.eligible.contains(&oid) || !self.queue.migrations.needs_snapshot(oid)
+            {
+                continue;
+            }
+            let automatic = self
+                .queue
+                .work
+                .jobs
+                .iter()
+                .filter(|it| it.follows_migration);
+            if automatic.count() >= MAX_AUTOMATIC_JOBS {
+                return;
+            }
+            if !self.has_whole_job(oid) {
+                self.queue.add_after_migration(table);
+                self.queued_in = u64::MAX;
+                self.store_marks();
+            }
+        }
+    }
+
+    fn has_whole_job(&self, oid: u32) -> bool {
+        let mut jobs = self.queue.work.jobs.iter();
+        jobs.any(|it| it.oid == oid && it.wanted == Wanted::All)
+    }
+
+    /// Before each chunk of the first job, which this may stop.
+    pub(super) fn prepare_chunk(&mut self) {
+        let (Some(active), Some(job)) = (&self.active, self.queue.work.jobs.front()) else {
+            return;
+        };
+        let connector = &self.connector;
+        // The statistics can be wrong, and a default can be newer than the listing.
+        if job.follows_migration {
+            let plan = &active.plan;
+            let shape = RecordShape::of(
+                connector,
+                &plan.relation,
+                &plan.resolved.facts,
+                &plan.resolved.rules,
+            );
+            let options = connector.change_events.as_ref();
+            if shape.replaces_null
+                || options.is_some_and(|it| job.scan.rows > it.migration_max_rows)
+            {
+                info!(
+                    table = job.table,
+                    "the table exceeds migration.snapshot.max.rows, or a NULL would become a default"
+                );
+                return self.end_job(SnapshotPhase::Stopped, None);
+            }
+        }
+        if job.wanted == Wanted::All && matches!(job.scan.next_range(), Some(Range::Start)) {
+            let oid = job.oid;
+            let tables = self.listed.as_ref().map_or(&[][..], |it| &it.tables[..]);
+            if let Some(table) = tables.iter().find(|it| it.origin.oid == oid) {
+                self.queue.migrations.judge_layouts_of(connector, table);
+            }
+            self.queue.migrations.begin_snapshot(oid);
+            self.queue.is_known_outdated = true;
+        }
+    }
+
+    /// Clears the marks of the tables that `request` matches. A root stands for its partitions too.
+    pub(super) fn dismiss_marks(&mut self, request: &SnapshotRequest) -> SnapshotReceipt {
+        let matcher = request.matcher();
+        let mut labels = self.queue.published.labels();
+        let unmatched = matcher.unmatched(&Vec::from_iter(labels.values().map(String::as_str)));
+        let mut receipt = SnapshotReceipt::default();
+        if let Some(text) = unmatched.first() {
+            receipt
+                .refused
+                .push(format!("no published table matches {text}"));
+            return receipt;
+        }
+        labels.retain(|_, label| matcher.selects(&[label.as_str()]));
+        let partitions = self
+            .queue
+            .published
+            .partitions_of(|root| labels.contains_key(&root));
+        self.queue
+            .migrations
+            .dismiss(|oid| labels.contains_key(&oid) || partitions.contains(&oid));
+        self.store_marks();
+        receipt.tables.extend(labels.into_values());
+        receipt
+    }
+
+    pub(super) fn mark_status(&self) -> MarkStatus {
+        let migrations = &self.queue.migrations;
+        let mut marked_tables = Vec::new();
+        if strategy(&self.connector) != MigrationStrategy::Log {
+            for (oid, mut table) in migrations.marked(&self.queue.published) {
+                if table.has(MarkKind::StaleValues) {
+                    table.no_snapshot = self.remedies.obstacles.get(&oid).cloned();
+                    table.awaits_snapshot = self.remedies.eligible.contains(&oid)
+                        && (migrations.needs_snapshot(oid) || self.has_whole_job(oid));
+                }
+                marked_tables.push(table);
+            }
+        }
+        marked_tables.sort_by(|one, other| one.table.cmp(&other.table));
+        MarkStatus {
+            marked_tables,
+            last_comparison: migrations.last_comparison.clone(),
+        }
+    }
+}

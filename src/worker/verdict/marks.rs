@@ -1,0 +1,67 @@
+//! What the status says of marked tables, and of the last comparison of change events. Pure.
+
+use super::Seen;
+use super::notes::{Level, Note};
+use super::words::{many, timestamp};
+use crate::config::table_expression;
+use crate::observability::{ComparisonVerdict, LastComparison, MarkedTable};
+
+/// With more tables, the note counts the others, and its command compares all.
+const NAMED_TABLES: usize = 20;
+
+/// The command names the tables, so that it does not repair those whose marks were dismissed.
+pub(super) fn note(seen: &Seen, marked: &[MarkedTable]) -> Option<Note> {
+    let title = match marked {
+        [] => return None,
+        [only] => format!("The topic of {} may differ from the table", only.table),
+        _ => format!(
+            "The topics of {} may differ from them",
+            many(marked.len() as u64, "table")
+        ),
+    };
+    let named = &marked[..marked.len().min(NAMED_TABLES)];
+    let mut causes = Vec::from_iter(
+        named
+            .iter()
+            .map(|it| format!("{}: {}", it.table, it.explanation())),
+    );
+    let expressions = Vec::from_iter(named.iter().map(|it| table_expression(&it.table)));
+    let mut words = vec!["verify", "--repair"];
+    match marked.len() - named.len() {
+        0 => words.extend(expressions.iter().flat_map(|it| ["--table", it.as_str()])),
+        more => causes.push(format!("and {more} more, which /status lists")),
+    }
+    let command = seen.files.command(&words, &seen.status.name);
+    let start = if marked.iter().any(|it| it.awaits_snapshot) {
+        "Wait for the automatic snapshots. If this stays, run"
+    } else {
+        "Run"
+    };
+    Some(Note {
+        level: Level::Attention,
+        title,
+        lasting: None,
+        cause: Some(causes.join("; ")),
+        remedy: format!(
+            "{start} “{command}”, and follow its output. It also deletes from Kafka the rows that a table no \
+             longer has; to keep them, use --dismiss instead of --repair."
+        ),
+        runbook: "docs/alerts.md#walposttopicsmaydiffer".to_owned(),
+    })
+}
+
+/// A sentence without its period.
+pub(crate) fn comparison_text(last: &LastComparison) -> String {
+    let tables = if last.all_tables {
+        "all tables".to_owned()
+    } else {
+        many(last.tables, "table")
+    };
+    let result = match last.verdict {
+        ComparisonVerdict::Different => "different",
+        ComparisonVerdict::PartlyVerified => "partly verified",
+        ComparisonVerdict::Verified => "verified",
+    };
+    let time = timestamp(last.timestamp_seconds as f64);
+    format!("The last comparison, of {tables} at {time}, has the result: {result}")
+}
