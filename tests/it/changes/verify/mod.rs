@@ -5,6 +5,7 @@ mod coverage;
 mod formats;
 mod harmless;
 mod limits;
+mod marks;
 mod partitions;
 mod procedure;
 

@@ -1,0 +1,284 @@
+//! A migration marks its table until a snapshot, a comparison or the operator clears that.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::{Site, every_table};
+use crate::changes::incremental::assert_fold_is_table;
+use crate::changes::{scene, summary, tail};
+use crate::support::command::{binary, run};
+use crate::support::pause::Pauses;
+use crate::support::{Connector, Scene, http, wait};
+
+const WARNINGS: &[&str] = &["rows_changed_without_events", "key_changed"];
+
+/// A database with one row in `orders` and in each of the `tables`, and a publication of all tables.
+fn database(stem: &str, tables: &[&str]) -> Scene {
+    let mut scene = scene(stem);
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "insert into orders values (1, 'a'); create publication {name} for all tables"
+    ));
+    for table in tables {
+        scene.sql(&format!(
+            "create table {table} (id int primary key, note varchar(9)); insert into {table} values (1, '1')"
+        ));
+    }
+    scene
+}
+
+fn file(scene: &Scene) -> Connector {
+    every_table(scene)
+        .without("publication.autocreate.mode")
+        .set("topic.creation.default.partitions", "1")
+}
+
+fn start(scene: Scene, connector: Connector, pauses: &Pauses) -> Site {
+    let worker = scene.worker();
+    let mut walpost = pauses
+        .start(&worker, &[&connector])
+        .allowing_codes(WARNINGS);
+    walpost.wait_streaming();
+    Site {
+        walpost,
+        scene,
+        worker,
+        connector,
+    }
+}
+
+fn post(site: &mut Site, route: &str, body: &Value) -> u16 {
+    let path = format!("/connectors/{}/{route}", site.scene.name);
+    let headers = [("content-type", "application/json")];
+    let answer = wait::value("the request is answered", wait::SOON, || {
+        http::send(
+            site.walpost.port(),
+            "POST",
+            &path,
+            &headers,
+            &body.to_string(),
+        )
+        .filter(|it| it.status < 500)
+    });
+    answer.status
+}
+
+/// The marked tables after a new listing, which each request for snapshots causes.
+fn marked(site: &mut Site) -> Vec<Value> {
+    assert_eq!(
+        post(site, "snapshots/stop", &json!({ "tables": ["none"] })),
+        200
+    );
+    let status = site.walpost.get("/status").json();
+    status["connectors"][0]["marked_tables"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default()
+}
+
+/// Each as `table cause,cause`.
+fn marks(site: &mut Site) -> Vec<String> {
+    let marked = marked(site).into_iter();
+    let texts = marked.map(|it| format!("{} {}", it["table"], it["causes"]));
+    texts
+        .map(|it| it.replace(['"', '[', ']'], "").replace("public.", ""))
+        .collect()
+}
+
+fn wait_snapshots(site: &mut Site) {
+    let path = format!("/connectors/{}/snapshots", site.scene.name);
+    wait::until("all snapshots are complete", wait::SOON, || {
+        let answer = site.walpost.get(&path).json();
+        answer["snapshots"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|it| it["state"] == "completed")
+    });
+}
+
+#[test]
+fn each_cause_marks_its_table_until_the_advised_command_has_repaired_it() {
+    let tables = [
+        "again", "emptied", "harmless", "labeled", "rekeyed", "renamed", "replaced", "retyped",
+    ];
+    let mut scene = database("causes", &tables);
+    scene.sql(
+        "create type mood as enum ('sad'); alter table labeled add moods mood[]; update labeled set moods = '{sad}';
+         create type size as enum ('large'); alter table harmless add size size, add unused int",
+    );
+    let connector = file(&scene).set("column.exclude.list", "public.harmless.secret");
+    let pauses = Pauses::new();
+    let mut site = start(scene, connector, &pauses);
+    assert!(marks(&mut site).is_empty());
+    site.deliver(
+        "alter table orders add rank int not null default 7; truncate emptied;
+         drop table again; create table again (id int primary key);
+         alter type mood rename value 'sad' to 'blue'; alter table renamed rename note to remark;
+         alter table rekeyed drop id, add primary key (note); alter table replaced drop note, add note text;
+         alter table retyped alter note type int using note::int;
+         create table brief (id int primary key, a int); insert into brief values (1, 1); alter table brief rename a to b;
+         alter table harmless alter note type varchar(20), add plain int, add secret int default 1, drop unused;
+         create index on harmless (note); alter type size add value 'small' before 'large'",
+    );
+    site.scene.sql("vacuum full harmless");
+    let expected = [
+        "again recreated",
+        "brief column_renamed",
+        "emptied truncated",
+        "labeled label_renamed",
+        "orders column_added",
+        "rekeyed key_changed",
+        "renamed column_renamed",
+        "replaced column_replaced",
+        "retyped column_retyped",
+    ];
+    assert_eq!(marks(&mut site), expected);
+    wait_snapshots(&mut site);
+    site.walpost.stop();
+    let mut site = start(site.scene, site.connector, &pauses);
+    assert_eq!(marks(&mut site), expected);
+    site.walpost.wait_ready();
+    assert_eq!(
+        site.walpost.metrics().sum("walpost_marked_tables", &[]),
+        9.0
+    );
+    let page = format!("/page/connectors/{}", site.scene.name);
+    assert!(
+        site.walpost
+            .get(&page)
+            .body
+            .contains("<dt>public.rekeyed</dt><dd>its key has changed")
+    );
+
+    site.verify(&["--dismiss", "--table", "public.absent"])
+        .expect(2)
+        .says(&["no published table matches"]);
+    site.verify(&["--dismiss", "--table", "public.rekeyed"])
+        .expect(0);
+    assert_eq!(post(&mut site, "drift/comparison", &json!({})), 400);
+    let verdict = site.walpost.get("/status").json()["verdict"].take();
+    assert_eq!(verdict["level"], "attention", "{verdict}");
+    let advised = verdict["summary"]
+        .as_str()
+        .unwrap()
+        .split(['“', '”'])
+        .nth(1)
+        .unwrap();
+    let command = advised.replacen("walpost", binary().to_str().unwrap(), 1);
+    let pasted = Command::new("sh")
+        .args(["-c", &command])
+        .env("WALPOST_URL", site.url())
+        .output()
+        .unwrap();
+    assert!(pasted.status.success(), "{pasted:?}");
+    for table in ["again", "brief", "emptied", "orders"] {
+        assert_fold_is_table(&mut site.scene, table);
+    }
+    run(&["status", &site.url()])
+        .expect(0)
+        .says(&["of 8 tables", "the result: verified"]);
+    assert!(
+        site.walpost
+            .get(&page)
+            .body
+            .contains("the result: verified")
+    );
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_remedy_clears_what_preceded_it_whether_or_not_that_was_noticed() {
+    let mut scene = database("preceded", &[]);
+    scene.sql("insert into orders values (2, 'b')");
+    let connector = file(&scene).set("incremental.snapshot.chunk.size", "1");
+    let pauses = Pauses::new();
+    let mut site = start(scene, connector, &pauses);
+    site.deliver("alter table orders add a int not null default 1; update orders set a = 1");
+    site.result(&["--table", "public.orders"], "verified");
+    assert!(marks(&mut site).is_empty());
+
+    let all_rows = json!({ "tables": ["public.orders"] });
+    let chunk = pauses.at("chunk_read");
+    assert_eq!(post(&mut site, "snapshots", &all_rows), 202);
+    // The initial snapshot and the update have four records, and the first chunk has the fifth.
+    chunk.step();
+    tail(&site.scene, "orders").at_least(5);
+    site.scene
+        .sql("alter table orders add b int not null default 2");
+    chunk.release();
+    wait_snapshots(&mut site);
+    assert_eq!(marks(&mut site), ["orders column_added"]);
+
+    site.scene.sql("alter table orders rename b to c");
+    assert_eq!(post(&mut site, "snapshots", &all_rows), 202);
+    wait_snapshots(&mut site);
+    assert!(marks(&mut site).is_empty());
+
+    // The slot's earlier changes precede this snapshot, and its rows cannot make up for the truncate.
+    site.walpost.stop();
+    site.scene
+        .sql("truncate orders; alter table orders rename c to d");
+    let always = site.connector.set("snapshot.mode", "always");
+    let mut site = start(site.scene, always, &pauses);
+    assert_eq!(marks(&mut site), ["orders truncated"]);
+    site.connector = site.connector.set("skipped.operations", "d,t");
+    site.verify(&["--repair"])
+        .expect(2)
+        .says(&["public.orders stays marked", "--dismiss"]);
+
+    site.walpost.stop();
+    let logging = file(&site.scene).set("migration.strategy", "log");
+    let mut site = start(site.scene, logging, &pauses);
+    site.scene.sql("alter table orders rename d to e");
+    assert!(marks(&mut site).is_empty());
+    site.walpost.wait_code("rows_changed_without_events");
+}
+
+#[test]
+fn a_burst_gets_one_snapshot_unless_that_could_do_harm() {
+    let reported = [
+        ("big", "migration.snapshot.max.rows"),
+        ("hiding", "hides a column"),
+        ("nullable", "a NULL"),
+        ("rekeyed", "two keys"),
+        ("unwanted", "snapshot.include.collection.list"),
+    ];
+    let mut scene = database("burst", &reported.map(|(table, _)| table));
+    scene.sql("insert into big select generate_series(2, 20); analyze big");
+    let connector = file(&scene)
+        .set("migration.strategy", "snapshot")
+        .set("migration.snapshot.max.rows", "10")
+        .set("column.exclude.list", "public.hiding.note")
+        .set("snapshot.include.collection.list", "public.[^u].*");
+    let mut site = start(scene, connector, &Pauses::new());
+    site.scene.sql(
+        "alter table nullable alter note set default 'x'; alter table rekeyed alter id type text",
+    );
+    for (table, _) in reported {
+        site.scene
+            .sql(&format!("alter table {table} add a int not null default 1"));
+    }
+    site.scene
+        .sql("alter table orders add a int not null default 1");
+    assert_eq!(marks(&mut site).len(), 6);
+    site.scene.sql("alter table orders rename a to b");
+    site.walpost.wait_log("incremental snapshot completed");
+    assert_eq!(
+        summary(&assert_fold_is_table(&mut site.scene, "orders")),
+        "r1 r1"
+    );
+    let marked = marked(&mut site);
+    assert_eq!(marked.len(), reported.len(), "{marked:?}");
+    for (mark, (_, reason)) in marked.iter().zip(reported) {
+        assert!(mark["no_snapshot"].to_string().contains(reason), "{mark}");
+    }
+    assert_eq!(
+        site.walpost
+            .log()
+            .matches("queued an incremental snapshot")
+            .count(),
+        1
+    );
+}
