@@ -141,6 +141,11 @@ impl Codec {
             Codec::Vector => pgvector::decode_dense(text, Value::Float64)?,
             Codec::HalfVector => pgvector::decode_dense(text, Value::Float32)?,
             Codec::SparseVector => pgvector::decode_sparse(schema, text)?,
+            Codec::IntegerVector(item) => {
+                let words = text.split_ascii_whitespace();
+                let items = words.map(|word| item.scalar(schema, word, origin));
+                Value::List(items.collect::<Option<_>>()?)
+            }
             Codec::Array(_) => return None,
         })
     }
@@ -168,7 +173,6 @@ fn decode_array<'a>(
         _ => return Err(Unconvertible),
     };
     let Some(elements) = literal::parse_delimited(text, item.delimiter(text)) else {
-        // An int2vector is called an array and is not written as one.
         return Ok(Decoded {
             value: Value::List(Vec::new()),
             lost: true,

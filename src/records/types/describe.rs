@@ -147,12 +147,18 @@ fn array(
             "tsvector" | "isbn" | "vector" | "halfvec" | "sparsevec" => {
                 base(element, measure, options)?
             }
-            _ if matches!(name, "int2vector" | "oidvector") => base(element, measure, options)?,
+            _ if built_in && matches!(name, "int2vector" | "oidvector") => {
+                let (item, codec) = base(element, measure, options)?;
+                let schema = Schema::new(Kind::Array(Arc::new(item)));
+                return Some((schema, Codec::IntegerVector(Box::new(codec))));
+            }
             _ => match base(element, measure, options) {
                 Some((item, codec)) => (item.or_null(), codec),
                 None => opaque(element, options)?,
             },
         },
+        // A domain inherits the array delimiter of its base type, which for `box` is no comma.
+        PgTypeKind::Domain(..) if root(element).name == "box" => opaque(root(element), options)?,
         _ => opaque(element, options)?,
     };
     Some((

@@ -51,7 +51,9 @@ impl Codec {
             Codec::Geometry => postgis::empty(schema),
             // Debezium fails instead.
             Codec::SparseVector => pgvector::sparse(schema, 0, Vec::new()),
-            Codec::Vector | Codec::HalfVector | Codec::Array(_) => Value::List(Vec::new()),
+            Codec::Vector | Codec::HalfVector | Codec::Array(_) | Codec::IntegerVector(_) => {
+                Value::List(Vec::new())
+            }
         }
     }
 

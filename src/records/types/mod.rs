@@ -62,6 +62,8 @@ pub(super) enum Codec {
     HalfVector,
     SparseVector,
     Array(Box<Codec>),
+    /// An `int2vector` or `oidvector`: integers with spaces between them, and no braces.
+    IntegerVector(Box<Codec>),
 }
 
 /// A numeric column.

@@ -76,6 +76,45 @@ fn arrays_lose_what_javas_old_classes_lose() {
 }
 
 #[test]
+fn an_integer_vector_has_its_elements() {
+    for (name, element, text, expected) in [
+        ("oidvector", "oid", "23 4294967295", Some("[23,4294967295]")),
+        ("oidvector", "oid", "", Some("[]")),
+        ("int2vector", "int2", "-1 0 2", Some("[-1,0,2]")),
+        ("int2vector", "int2", "1 x", None),
+    ] {
+        let vector = PgType {
+            name: name.to_owned(),
+            ..array(base(element))
+        };
+        assert_eq!(read(&vector, text).as_deref(), expected);
+        let domain = PgType {
+            kind: PgTypeKind::Domain(Arc::new(vector), -1),
+            ..base("d")
+        };
+        assert_eq!(read(&domain, text).as_deref(), expected);
+    }
+}
+
+#[test]
+fn an_array_of_a_domain_over_box_is_read_like_an_array_of_boxes() {
+    let options = ValueOptions {
+        include_unknown: true,
+        ..options()
+    };
+    let codec = |element| {
+        let pg_type = array(element);
+        let (_, codec) = describe(&pg_type, Measure::of(&pg_type, -1), &options).unwrap();
+        codec
+    };
+    let domain = PgType {
+        kind: PgTypeKind::Domain(Arc::new(base("box")), -1),
+        ..base("d")
+    };
+    assert_eq!(codec(domain), codec(base("box")));
+}
+
+#[test]
 fn some_types_are_not_seen() {
     for pg_type in [
         base("box"),
