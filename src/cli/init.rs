@@ -6,7 +6,7 @@ use crate::cli::commands::{
     CutOverOptions, InitRequest, RelayOptions, init_change_events, init_cut_over,
 };
 use crate::common::error::Failure;
-use clap::Args;
+use clap::{ArgGroup, Args};
 
 pub(crate) const AFTER_HELP: &str = "\
 Examples:
@@ -14,6 +14,7 @@ Examples:
   walpost init --url postgresql://postgres@localhost/shop --bootstrap-servers localhost:9092 --install
   walpost init --table public.outbox --topic orders --sent-value SENT
   walpost init --change-events --table public.orders --table public.customers --install
+  walpost init --change-events --schema public --install
   walpost init --sample --yes --url postgresql://postgres@localhost/shop
   walpost init --print-sql | psql shop
 
@@ -24,6 +25,7 @@ Exit codes:
 
 /// Every prompt has an option. Without a terminal, missing options are reported instead.
 #[derive(Debug, Clone, Args)]
+#[command(group(ArgGroup::new("selection").args(["table", "schema"]).multiple(true)))]
 pub(crate) struct Init {
     /// Database URL in libpq or JDBC format: `postgresql://user:password@host:port/database`.
     ///
@@ -51,8 +53,11 @@ pub(crate) struct Init {
     /// Outbox table, as `schema.table`, if there are several candidates. Repeat it with --change-events.
     #[arg(long, value_name = "TABLE", help_heading = "Database")]
     table: Vec<String>,
-    /// Publish the inserts, updates and deletes of each --table, instead of an outbox.
-    #[arg(long, requires = "table", help_heading = "Database")]
+    /// With --change-events, select the present and future tables of this schema. Repeatable.
+    #[arg(long, value_name = "NAME", help_heading = "Database")]
+    schema: Vec<String>,
+    /// Publish the inserts, updates and deletes of each --table and --schema, instead of an outbox.
+    #[arg(long, requires = "selection", help_heading = "Database")]
     #[arg(conflicts_with_all = ["sample", "RelayOptions", "CutOverOptions"])]
     change_events: bool,
     /// Replication slot to take over or create.
@@ -96,7 +101,18 @@ impl Init {
     ) -> Result<u8, Failure> {
         let request = InitRequest::from(self.clone());
         match (self.change_events, self.table.len()) {
-            (true, _) => Box::pin(init_change_events(&request, &self.table, answer)).await,
+            (true, _) => {
+                Box::pin(init_change_events(
+                    &request,
+                    &self.table,
+                    &self.schema,
+                    answer,
+                ))
+                .await
+            }
+            (false, _) if !self.schema.is_empty() => Err(Failure::config(
+                "--schema needs --change-events; name an outbox with --table",
+            )),
             (false, 2..) => Err(Failure::config(
                 "an outbox has one --table; for the changes of several tables, add --change-events",
             )),

@@ -57,6 +57,14 @@ pub(crate) struct Member {
 }
 
 impl Publication {
+    /// The start of the comment of a publication that `init --schema` has created.
+    pub(crate) const FOR_SCHEMAS: &str = "walpost publishes the schemas ";
+
+    pub(crate) fn is_for_schemas(&self) -> bool {
+        let comment = self.comment.as_deref().unwrap_or_default();
+        comment.starts_with(Self::FOR_SCHEMAS)
+    }
+
     /// The connector's publication before it is created.
     pub(crate) fn planned(connector: &SourceConnector) -> Self {
         Self {

@@ -339,7 +339,15 @@ impl<'a> Check<'a> {
         let unpublishable = self
             .unpublishable(&selection, &tables, publication.as_ref())
             .await?;
-        if tables.is_empty() {
+        // `init` has found these schemas, so the lists are not mistyped.
+        let has_empty_schemas = publication
+            .as_ref()
+            .is_some_and(|it| it.is_for_schemas() && it.tables.is_empty());
+        if tables.is_empty() && has_empty_schemas {
+            self.notes
+                .push("the selected schemas have no table to publish yet".to_owned());
+            self.warnings.extend(unpublishable);
+        } else if tables.is_empty() {
             self.no_tables(unpublishable).await?;
         }
         let tables = members(self.connector, publication.as_ref(), tables);

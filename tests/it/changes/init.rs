@@ -92,15 +92,15 @@ fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
 fn a_consumer_of_its_file_gets_each_value_as_the_table_has_it() {
     let mut scene = fresh();
     scene.sql(
-        "create domain label as text;
+        "create domain label as text; create domain positions as int2vector;
          create table orders (id int primary key, total numeric(10,2), state text default 'new',
            created timestamptz default now(), due timestamp, day date, wait interval, owner name,
-           label label default 'none', at pg_lsn)",
+           label label default 'none', at pg_lsn, types oidvector, positions positions, lists oidvector[])",
     );
     let insert = |id| {
         format!(
             "insert into orders values ({id}, 0.8, null, null, '2020-01-02 03:04:05.678901', '2020-01-02',
-               '6.669 s', 'ann', null, '0/1')"
+               '6.669 s', 'ann', null, '0/1', '23 25', '1 2', '{{1 2}}')"
         )
     };
     scene.sql(&insert(1));
@@ -119,10 +119,68 @@ fn a_consumer_of_its_file_gets_each_value_as_the_table_has_it() {
         let row = json!({
             "id": id, "total": "0.80", "state": null, "created": null, "due": "2020-01-02T03:04:05.678901Z",
             "day": "2020-01-02Z", "wait": "P0Y0M0DT0H0M6.669S", "owner": "ann", "label": null, "at": "MC8x",
+            "types": [23, 25], "positions": [1, 2], "lists": ["MSAy"],
         });
         assert_eq!(json(&record.value)["after"], row);
     }
     walpost.stop();
     let message_topic = format!("{}.changes.message", scene.name);
     assert!(!scene.kafka.topics().contains_key(&message_topic));
+}
+
+#[test]
+fn a_schema_is_selected_with_its_future_tables() {
+    let mut scene = fresh();
+    scene.sql(
+        r#"create role shop_owner; create schema "Sales" authorization shop_owner;
+           create schema sales; create table sales.keyless (n int); create table sales.log (n int);
+           create unlogged table sales.scratch (n int);
+           create table sales.parts (id int primary key) partition by range (id);
+           create table sales.part partition of sales.parts default;
+           create table orders (id int primary key)"#,
+    );
+    let with =
+        |more: &[&'static str]| [&["--change-events", "--install", "--force"][..], more].concat();
+    init(&scene, &["--schema", "Sales"])
+        .expect(2)
+        .says(&["--change-events"]);
+    init(&scene, &with(&["--schema", "absent"]))
+        .expect(2)
+        .says(&["no schema"]);
+
+    let empty = with(&["--schema", "Sales"]);
+    let advice = init(&scene, &empty).expect(0).stdout;
+    let written = fs::read_to_string(file(&scene)).unwrap();
+    let statements: String = advice.lines().filter(|line| line.ends_with(';')).collect();
+    let mut walpost = start(&scene).allowing_codes(&["table_not_published"]);
+    scene.sql(&format!(
+        r#"set role shop_owner;
+           create table "Sales".scratch as select 1 as n; delete from "Sales".scratch;
+           drop table "Sales".scratch;
+           create table "Sales".new_table (id int primary key, types oidvector);
+           insert into "Sales".new_table values (1, '23 25'); {statements} reset role"#
+    ));
+    // The row precedes the statements, so an incremental snapshot publishes it.
+    let mut tail = scene.follow(&[&format!("{}.changes.Sales.new_table", scene.name)]);
+    let record = json(&tail.at_least(1)[0].value);
+    assert_eq!(record["after"], json!({"id": 1, "types": [23, 25]}));
+    walpost.stop();
+    init(&scene, &empty).expect(0);
+    assert_eq!(fs::read_to_string(file(&scene)).unwrap(), written);
+
+    let mixed = with(&[
+        "--schema", "Sales", "--schema", "sales", "--table", "orders",
+    ]);
+    let refused = init(&scene, &mixed).expect(2);
+    assert_eq!(scene.number("select count(*) from pg_publication"), Some(1));
+    for line in refused.text().lines() {
+        if let Some((_, statement)) = line.split_once("run: ") {
+            scene.sql(statement);
+        }
+    }
+    init(&scene, &mixed).expect(0).says(&[
+        "public.orders, Sales.new_table, sales.keyless, sales.log, sales.parts, future tables",
+        ".changes_2.SCHEMA",
+        "it is unlogged",
+    ]);
 }

@@ -1,16 +1,17 @@
-//! `walpost init --change-events`: a connector file for the change events of named tables.
+//! `walpost init --change-events`: a connector file for the change events of named tables and schemas.
 
 use super::dialogue::Dialogue;
 use super::files::{self, Pairs};
 use super::install::Plan;
 use super::outbox::connector_name;
+use super::schemas::Schemas;
 use super::survey::{self, Rights, Stream};
 use super::trial::try_out;
 use super::{InitRequest, install, role, shown, warn_of_own_credentials};
 use crate::admin::shell::program;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
-use crate::postgres::{Session, literal};
+use crate::postgres::{Session, identifier, literal};
 use crate::records::shared_default_topics;
 use crate::source::catalog::{Catalog, Publication, Table};
 use crate::source::{ReplicationSlot, Server, full_identity_conflict};
@@ -23,10 +24,11 @@ const MIGRATIONS: &str = "with migration.strategy=snapshot, a table's rows are p
 const RETENTION: &str = "only a compacted or unexpiring topic can be fully verified; for new topics, set \
     topic.creation.default.cleanup.policy=compact or topic.creation.default.retention.ms=-1";
 
-/// As [`super::init`], for the tables with these `names`.
+/// As [`super::init`], for the tables with these `names` and those in the named schemas.
 pub(crate) async fn init_change_events(
     request: &InitRequest,
     names: &[String],
+    schema_names: &[String],
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
     let dialogue = &mut Dialogue::new(request.yes);
@@ -38,10 +40,27 @@ pub(crate) async fn init_change_events(
     if let Some(problem) = Server::new(&session).wal_level_problem().await? {
         return Err(unchanged(problem));
     }
-    let tables = find(&session, names).await.map_err(unchanged)?;
+    let schemas = Schemas::find(&session, schema_names)
+        .await
+        .map_err(unchanged)?;
+    let named = find(&session, names).await.map_err(unchanged)?;
+    let comment = schemas.comment(&named);
+    let others = schemas.other_tables(&session, &named).await?;
+    let tables = [named, others].concat();
     let members = with_children(&session, &tables).await.map_err(unchanged)?;
-    let stream = stream(&session, request, &login.database.dbname, &members).await;
+    let database = &login.database.dbname;
+    let stream = stream(&session, request, database, &members, comment.as_deref()).await;
     let (name, stream) = stream.map_err(unchanged)?;
+    let publication = &stream.publication;
+    let mut after_creation = Vec::new();
+    if let Some(comment) = &comment {
+        after_creation.push(comment_statement(publication, comment));
+        after_creation.extend(
+            schemas
+                .owner_statement(&session, publication, &members)
+                .await?,
+        );
+    }
     let mut rights = survey::rights(&session, None, &stream).await?;
     if request.print_sql {
         // Otherwise the trial of the file reports them.
@@ -51,14 +70,17 @@ pub(crate) async fn init_change_events(
         // An administrator will run it.
         rights.can_publish = true;
         rights.can_create_role = true;
-        let plan = Plan::for_change_events(&members, &stream, &rights);
+        let plan = Plan::for_change_events(&members, &schemas, &after_creation, &stream, &rights);
+        if let Some(advice) = schemas.advice(&session, publication, &rights.role).await? {
+            dialogue.tell(advice);
+        }
         return answer(&format!("{}\n", plan.shown(&rights.role))).map(|()| 0);
     }
     limit_to_owner(&mut rights, &members);
     let kafka = request.kafka(dialogue)?;
     let place = request.place(&name, dialogue)?;
     let login = role::choose(&session, &place, None, &mut rights, login, dialogue).await?;
-    let plan = Plan::for_change_events(&members, &stream, &rights);
+    let plan = Plan::for_change_events(&members, &schemas, &after_creation, &stream, &rights);
     let login = install(&session, request, dialogue, &plan, login).await?;
     warn_of_own_credentials(&login, &rights, dialogue);
     if let Some(statement) = plan.left_to_owner().filter(|_| !stream.published) {
@@ -69,20 +91,42 @@ pub(crate) async fn init_change_events(
     let secret = place.keep_secret(&login)?;
     let mut pairs = kafka;
     pairs.extend(files::connection(&login, secret.as_deref(), &stream));
-    pairs.extend(properties(&name, &members));
+    pairs.extend(properties(&name, &members, &schemas));
     place.write(&place.connector, &files::connector(&name, pairs))?;
+    let user = &login.database.user;
+    let advice = schemas.advice(&session, publication, user).await?;
+    let advice = advice.map_or(String::new(), |lines| format!("\n{lines}\n"));
     let code = try_out(request, &place.connector, None, dialogue).await;
     let program = program();
     let file = shown(&place.connector);
     let files = format!("{}{file}", request.worker_option());
-    let labels: Vec<String> = members.iter().map(Table::label).collect();
+    let preview = if members.is_empty() {
+        String::new()
+    } else {
+        format!("  {program} preview {files}\n")
+    };
     answer(&format!(
         "wrote {file} for the change events of {}\nthe topics are {name}.SCHEMA.TABLE, and the first \
-         start publishes all existing rows\n{MIGRATIONS}\n{RETENTION}\n\nNext:\n  {program} preview {files}\n  {program} check \
+         start publishes all existing rows\n{MIGRATIONS}\n{RETENTION}\n{advice}\nNext:\n{preview}  {program} check \
          {files}\n  {program} run {files}\n",
-        labels.join(", ")
+        labels(&members, &schemas).join(", ")
     ))?;
     Ok(code)
+}
+
+fn labels(members: &[Table], schemas: &Schemas) -> Vec<String> {
+    let future = schemas
+        .names()
+        .map(|name| format!("future tables in schema {name}"));
+    members.iter().map(Table::label).chain(future).collect()
+}
+
+fn comment_statement(publication: &str, comment: &str) -> String {
+    let publication = identifier(publication);
+    format!(
+        "COMMENT ON PUBLICATION {publication} IS {}",
+        literal(comment)
+    )
 }
 
 /// The tables in the order of their names, which is that of the snapshot.
@@ -117,7 +161,8 @@ async fn with_children(session: &Session, tables: &[Table]) -> Result<Vec<Table>
     if problems.is_empty() {
         Ok(members)
     } else {
-        Err(Failure::config(problems.join("; ")))
+        // A problem may end in a statement, which is copied up to the end of its line.
+        Err(Failure::config(problems.join("\n  ")))
     }
 }
 
@@ -151,6 +196,7 @@ async fn stream(
     request: &InitRequest,
     database: &str,
     members: &[Table],
+    comment: Option<&str>,
 ) -> Result<(String, Stream), Failure> {
     let stem = format!("{}_changes", survey::plain_name(database));
     let has_slot = async |name: &str| {
@@ -165,7 +211,7 @@ async fn stream(
             _ => format!("_{number}"),
         };
         let name = format!("{stem}{suffix}");
-        match has_exactly(session, &name, members).await? {
+        match has_exactly(session, &name, members, comment).await? {
             Some(true) => break (suffix, true),
             None if !has_slot(&name).await? => break (suffix, false),
             _ => {}
@@ -192,10 +238,12 @@ async fn stream(
 }
 
 /// Whether the publication has all changes of these tables, and no others; `None` if it does not exist.
+/// The tables of schemas come and go, so their publication is recognized by its `comment`.
 async fn has_exactly(
     session: &Session,
     name: &str,
     members: &[Table],
+    comment: Option<&str>,
 ) -> Result<Option<bool>, Failure> {
     let Some(publication) = Catalog::new(session).publication(name).await? else {
         return Ok(None);
@@ -206,11 +254,12 @@ async fn has_exactly(
     );
     let operations = session.row("read the publication", &sql).await?;
     let is_member = |table: &Table| publication.tables.contains_key(&table.oid);
-    Ok(Some(
-        operations.get(0) == Some("t")
-            && publication.tables.len() == members.len()
-            && members.iter().all(is_member),
-    ))
+    let has_same_tables = if comment.is_some() || publication.is_for_schemas() {
+        publication.comment.as_deref() == comment
+    } else {
+        publication.tables.len() == members.len() && members.iter().all(is_member)
+    };
+    Ok(Some(operations.get(0) == Some("t") && has_same_tables))
 }
 
 /// Only the owner can publish a table, or grant access to it.
@@ -220,8 +269,11 @@ fn limit_to_owner(rights: &mut Rights, tables: &[Table]) {
     rights.can_create_role &= owns_all;
 }
 
-fn properties(name: &str, tables: &[Table]) -> Pairs {
-    let expressions = tables.iter().map(|it| files::expression(&it.label()));
+fn properties(name: &str, tables: &[Table], schemas: &Schemas) -> Pairs {
+    let by_name = tables.iter().filter(|table| !schemas.contain(table));
+    let expressions = by_name
+        .map(|it| files::expression(&it.label()))
+        .chain(schemas.expressions());
     let list = expressions.collect::<Vec<_>>().join(",");
     let pairs = [
         ("change.events", "true"),

@@ -3,6 +3,7 @@
 use postgres_protocol::password::scram_sha_256;
 
 use super::polled::Polled;
+use super::schemas::Schemas;
 use super::survey::{PUBLICATION, Rights, Stream};
 use crate::common::error::Failure;
 use crate::postgres::{Session, identifier, literal, qualified};
@@ -85,16 +86,31 @@ impl Plan {
         }
     }
 
-    pub(super) fn for_change_events(tables: &[Table], stream: &Stream, rights: &Rights) -> Self {
-        let mut schemas: Vec<String> = tables.iter().map(|it| identifier(&it.name.0)).collect();
+    /// The statements `after_creation` run only for a new publication.
+    pub(super) fn for_change_events(
+        tables: &[Table],
+        schemas: &Schemas,
+        after_creation: &[String],
+        stream: &Stream,
+        rights: &Rights,
+    ) -> Self {
+        let names = tables.iter().map(|it| &it.name.0).chain(schemas.names());
+        let mut schemas: Vec<String> = names.map(|name| identifier(name)).collect();
         schemas.sort();
         schemas.dedup();
         let tables: Vec<String> = tables.iter().map(Table::qualified).collect();
-        let statement = format!(
-            "CREATE PUBLICATION {} FOR TABLE {} WITH (publish_via_partition_root = true)",
-            identifier(&stream.publication),
-            tables.join(", ")
+        let members = if tables.is_empty() {
+            String::new()
+        } else {
+            format!(" FOR TABLE {}", tables.join(", "))
+        };
+        let mut statement = format!(
+            "CREATE PUBLICATION {}{members} WITH (publish_via_partition_root = true)",
+            identifier(&stream.publication)
         );
+        for further in after_creation {
+            statement.push_str(&format!("; {further}"));
+        }
         Self {
             table: false,
             publication: (!stream.published && rights.can_publish)
@@ -151,6 +167,7 @@ impl Plan {
         };
         let may = match &self.marking {
             Some(privilege) => format!("has SELECT and {privilege} on {tables}"),
+            None if self.tables.is_empty() => "may use the selected schemas".to_owned(),
             None if self.is_reused => format!("may also read {tables}"),
             None => format!("may read {tables} and nothing else"),
         };
@@ -186,7 +203,10 @@ impl Plan {
         }
         if let Some(role) = &self.role {
             let schema = format!("ON SCHEMA {}", self.schemas.join(", "));
-            let text = ROLE_SQL.replace(ROLE, role);
+            let mut text = ROLE_SQL.replace(ROLE, role);
+            if self.tables.is_empty() {
+                text = text.replace(&format!("GRANT SELECT ON outbox TO {role};"), "");
+            }
             let text = text.replace("ON SCHEMA public", &schema);
             sql.push_str(&text.replace("ON outbox", &format!("ON {tables}")));
             if let Some(privilege) = &self.marking {

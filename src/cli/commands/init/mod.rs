@@ -13,6 +13,7 @@ mod partitioner;
 mod polled;
 mod role;
 mod sample;
+mod schemas;
 mod server;
 mod survey;
 mod trial;
