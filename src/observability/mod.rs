@@ -60,6 +60,7 @@ pub(crate) use marks::{
     MarkedTable, TableResult, TableVersion,
 };
 pub(crate) use metrics::render;
+pub(crate) use obstacles::UNCOVERED_TABLES;
 pub(crate) use proof::{LossCause, Proof, Unproven};
 pub(crate) use recent::Activity;
 pub use reports::{

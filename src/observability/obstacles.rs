@@ -39,6 +39,13 @@ const OF_LOOKUP: &str = "if the topic does not exist, create it or set topic.cre
                          check the brokers in bootstrap.servers";
 const OF_SINK_TOPIC: &str = "create the topic, or correct its name in topics or topics.regex; a source may also create it with its first event";
 
+/// The one obstacle that concerns only some changes, while the stream continues. Every release reports it with
+/// these words, so they also identify it in the status of another worker.
+pub(crate) const UNCOVERED_TABLES: &str = "the publication does not cover the selected tables";
+const OF_TABLES: &str = "this does not stop the stream, but changes may be missing until you apply the \
+                         remedy that the warning names; a fix in the database is noticed within 10 s, \
+                         and a changed connector file needs a restart of the process";
+
 /// Remedies that replace the general one, by a phrase of the cause.
 const SPECIFIC: [(&str, &str); 3] = [
     ("create the topic, set topic.creation", OF_TOPIC),
@@ -266,11 +273,7 @@ fn without_time(text: &str) -> &str {
 /// What was told of slot and publication.
 fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
     let known = [
-        (
-            Trouble::Publication,
-            "the publication does not cover the selected tables",
-            "fix the publication as described; streaming resumes automatically",
-        ),
+        (Trouble::Publication, UNCOVERED_TABLES, OF_TABLES),
         (
             Trouble::Slot,
             "the slot retains too much wal",

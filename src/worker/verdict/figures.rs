@@ -129,6 +129,12 @@ pub(crate) struct Obstacle {
     pub(crate) remedy: String,
 }
 
+impl Obstacle {
+    pub(super) fn blocks_delivery(&self) -> bool {
+        self.what != crate::observability::UNCOVERED_TABLES
+    }
+}
+
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 pub(crate) struct Lag {
     pub(crate) bytes: Option<u64>,

@@ -265,6 +265,7 @@ fn not_ready(figures: &Figures) -> Option<Note> {
 fn obstacle(figures: &Figures, obstacle: &Obstacle) -> Note {
     let level = match (figures.state.as_str(), obstacle.seconds) {
         ("stopped", _) => Level::Failed,
+        _ if !obstacle.blocks_delivery() => Level::Attention,
         (_, Some(seconds)) if seconds < STALL_SECONDS => Level::Waiting,
         _ => Level::Stalled,
     };
@@ -435,7 +436,8 @@ fn loss_cause(cause: &LossCause, figures: &Figures) -> Note {
 fn delays(figures: &Figures) -> Vec<Note> {
     let mut notes = Vec::new();
     let late = figures.delivered().seconds.filter(|lag| *lag > LATE);
-    if late.is_some() && figures.obstacles.is_empty() && figures.state != "paused" {
+    let is_blocked = figures.obstacles.iter().any(Obstacle::blocks_delivery);
+    if late.is_some() && !is_blocked && figures.state != "paused" {
         let remedy = if figures.events_per_second > 0.0 {
             "Events are flowing. If the lag does not shrink, find the bottleneck."
         } else {

@@ -1,7 +1,7 @@
 use super::figures::{Figures, Obstacle, own};
 use super::notes::Level;
 use super::{ConnectorVerdict, Seen, Verdict};
-use crate::observability::{About, Backlog, Direction, Observability, State as Doing};
+use crate::observability::{About, Backlog, Direction, Observability, State as Doing, Trouble};
 use crate::worker::herder::{Away, Kind, Standing, State, Status};
 
 fn about(name: &str, direction: Direction) -> About {
@@ -98,6 +98,25 @@ fn a_short_wait_is_a_fact_a_long_one_is_stuck_and_an_error_is_worse() {
         verdict.tally,
         "2 connectors: 1 stalled, 1 healthy. 0 events/s."
     );
+}
+
+#[test]
+fn an_unpublished_table_needs_attention_and_hides_no_other_problem() {
+    let observability = Observability::new();
+    let telemetry = observability.connector(about("orders", Direction::Source));
+    telemetry.state(Doing::Streaming);
+    telemetry.trouble(Trouble::Publication, Some("public.scratch".to_owned()));
+    let mut figures = own(&observability).remove(0);
+    assert_eq!(figures.reasons, ["public.scratch"]);
+    let lag = figures.lag.as_mut().unwrap().get_mut("delivered").unwrap();
+    lag.seconds = Some(61.0);
+    let verdict = ConnectorVerdict::new(&seen("orders", State::Running, figures));
+    assert_eq!(verdict.level, Level::Attention);
+    assert!(!verdict.problems[0].remedy.contains("automatically"));
+    assert_eq!(verdict.problems[1].title, "Events are late");
+
+    telemetry.trouble(Trouble::Slot, Some("too much WAL".to_owned()));
+    assert_eq!(level(&own(&observability)[0]), Level::Stalled);
 }
 
 #[test]
