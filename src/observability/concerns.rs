@@ -27,6 +27,8 @@ pub(crate) enum ConcernKind {
     WithheldSnapshot,
     /// Postgres 14 may not send the changes of an attached partition.
     UnsentPartition,
+    /// Postgres rejects the updates and deletes of a published table, which has no replica identity.
+    RejectedWrites,
     /// A first start waits for a table that it can publish.
     AwaitedTable,
     /// An outbox may have lost rows before the connector, which had waited for it, created its slot.
@@ -40,6 +42,7 @@ impl ConcernKind {
             Self::UnknownTable => LogCode::TablePartitionUnknown,
             Self::WithheldTable | Self::WithheldSnapshot => LogCode::TableWithheld,
             Self::UnsentPartition => LogCode::TablePartitionUnsent,
+            Self::RejectedWrites => LogCode::PublicationMismatch,
             Self::AwaitedTable => LogCode::TableMissing,
             Self::DeletedBeforePublication => LogCode::RowsDeletedBeforePublication,
         }

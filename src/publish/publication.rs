@@ -100,6 +100,10 @@ impl TableLog {
             self.warn_once(LogCode::PublicationMismatch, text);
         }
         telemetry.set_concerns(ConcernKind::WithheldTable, coverage.withheld().clone());
+        telemetry.set_concerns(
+            ConcernKind::RejectedWrites,
+            coverage.rejected_writes().clone(),
+        );
         for table in coverage.added_late() {
             // An incremental snapshot follows, or a warning that none does.
             if self.has_change_events {

@@ -1,7 +1,7 @@
 //! The operations and tables that a publication for change events has.
 //!
 //! Change events need updates and deletes, so a table without a replica identity is left out. One that is
-//! already published only gets a warning: no event is missing, and a stop would not make its statements work. A
+//! already published is only reported: no event is missing, and a stop would not make its statements work. A
 //! root without a key is replaced by its partitions, because it would publish each new one before that has an
 //! identity.
 

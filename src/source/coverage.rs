@@ -41,6 +41,8 @@ pub(crate) struct Coverage {
     pub(super) added_late: Vec<String>,
     /// Why tables are not added although they could be.
     pub(super) withheld: BTreeSet<String>,
+    /// Why Postgres rejects the updates and deletes of published tables. No event is missing for that.
+    pub(super) rejected_writes: BTreeSet<String>,
 }
 
 /// An `ALTER PUBLICATION` for one table, which mode and role allow.
@@ -101,6 +103,10 @@ impl Coverage {
 
     pub(crate) fn withheld(&self) -> &BTreeSet<String> {
         &self.withheld
+    }
+
+    pub(crate) fn rejected_writes(&self) -> &BTreeSet<String> {
+        &self.rejected_writes
     }
 
     /// Runs the changes, and returns the statements that succeeded. Once there is a slot,

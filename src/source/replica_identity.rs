@@ -165,7 +165,8 @@ pub(super) fn remedy(table: &Table, publication: &Publication, all: &[Publicatio
         let indexes = part
             .keys
             .iter()
-            .filter_map(|key| Identity::of_index(table, part, key));
+            .filter_map(|key| Identity::of_index(table, part, key))
+            .filter(|it| it.conflict(table, publication).is_none());
         let full = allows_full.then(|| Identity::new(part, 'f'));
         let mut identities = std::iter::once(Identity::new(part, 'd'))
             .chain(indexes)

@@ -107,13 +107,21 @@ impl Check<'_> {
     ) {
         if is_published {
             // No event is missing, and stopping would not make the statements work.
-            return self.warnings.push(format!(
+            let text = format!(
                 "{} has no usable replica identity, so Postgres rejects its updates and deletes, which \
                  publication \"{}\" publishes; {}",
                 subject(table),
                 publication.name,
                 remedy(table, publication, &self.publications)
-            ));
+            );
+            // Postgres checks only the tables that hold rows, so a root alone makes no statement fail yet.
+            let mut parts = table.parts_without_identity(publication.generated_columns);
+            if parts.any(|part| !part.partitioned && publication.includes(part)) {
+                self.rejected_writes.insert(text);
+            } else {
+                self.warnings.push(text);
+            }
+            return;
         }
         match self.unless_accepted(self.not_published(table, publication), in_use) {
             Some((Severity::Fatal, text)) => self.reject_table(table, text),

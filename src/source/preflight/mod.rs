@@ -221,6 +221,8 @@ struct Check<'a> {
     withheld: BTreeSet<String>,
     /// Why published tables get no snapshot. A running connector finds them when it lists its tables.
     withheld_snapshots: BTreeSet<String>,
+    /// See [`Coverage::rejected_writes`].
+    rejected_writes: BTreeSet<String>,
     warnings: Vec<String>,
     /// Warnings that only the preflight check reports; a running connector does not log them.
     advice: Vec<String>,
@@ -269,6 +271,7 @@ impl<'a> Check<'a> {
             changes: Vec::new(),
             withheld: BTreeSet::new(),
             withheld_snapshots: BTreeSet::new(),
+            rejected_writes: BTreeSet::new(),
             warnings: Vec::new(),
             advice: Vec::new(),
             notes: Vec::new(),
@@ -310,6 +313,7 @@ impl<'a> Check<'a> {
         Coverage {
             added_late: Vec::new(),
             withheld: self.withheld,
+            rejected_writes: self.rejected_writes,
             problems: self.isolated,
             warnings: self.warnings,
             changes: self.changes,
@@ -399,6 +403,7 @@ impl<'a> Check<'a> {
             }
         }
         self.advice.append(&mut self.warnings);
+        self.advice.extend(self.rejected_writes.iter().cloned());
         if self.has_backlog {
             let missing = self.changes.iter().flat_map(|change| &change.missing);
             self.advice

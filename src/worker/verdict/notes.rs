@@ -149,6 +149,14 @@ fn concern(concern: &Concern) -> Note {
             )
             .caused_by(Some(&concern.cause));
         }
+        ConcernKind::RejectedWrites => {
+            return Note::new(
+                "Postgres rejects the updates and deletes of a published table",
+                "Give the table a replica identity, as the warning describes. This then clears within 10 s.",
+                "change-events-tables.md#replica-identity",
+            )
+            .caused_by(Some(&concern.cause));
+        }
         ConcernKind::AwaitedTable => {
             return Note::new(
                 "Waiting for a table",

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{connector, scene, tail};
 use crate::support::command::run;
-use crate::support::{Walpost, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 #[test]
 fn records_are_counted_by_operation_and_nothing_claims_or_offers_proof() {
@@ -45,4 +45,41 @@ fn records_are_counted_by_operation_and_nothing_claims_or_offers_proof() {
     for hidden in ["Find an event", "Missing events", "Repair", "Dead letters"] {
         assert!(!page.contains(hidden), "{hidden}: {page}");
     }
+}
+
+#[test]
+fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
+    let mut scene = Scene::bare("lost_key", Postgres::at_least(15, &[]), Kafka::shared());
+    let name = scene.name.clone();
+    // As the identity, the index of `code` would lack the column of the row filter.
+    scene.sql(&format!(
+        "create table orders (id int primary key, code int not null unique);
+         create publication {name} for table orders where (id > 0)"
+    ));
+    let connector = connector(&scene);
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing_codes(&["publication_mismatch"]);
+    walpost.wait_streaming();
+    let rejection = |walpost: &mut Walpost| {
+        let status = walpost.get("/status").json();
+        let problems = status["verdict"]["connectors"][0]["problems"].as_array()?;
+        let title = "Postgres rejects the updates and deletes of a published table";
+        problems.iter().find(|it| it["title"] == title).cloned()
+    };
+
+    scene.sql("alter table orders drop constraint orders_pkey");
+    let problem = wait::value("the status shows it", wait::SOON, || {
+        rejection(&mut walpost)
+    });
+    assert_eq!(problem["level"], "attention");
+    walpost.wait_ready();
+
+    let cause = problem["cause"].as_str().unwrap();
+    let (_, statement) = cause.split_once("run: ").expect(cause);
+    scene.sql(statement);
+    scene.sql("update orders set code = 1");
+    wait::until("it clears", wait::SOON, || {
+        rejection(&mut walpost).is_none()
+    });
+    walpost.stop();
 }
