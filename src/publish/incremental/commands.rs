@@ -171,7 +171,8 @@ impl IncrementalSnapshots {
             self.active = None;
             self.uncommitted.scan = None;
         }
-        if discovery.late_tables > 0 || signals > 0 || calls > 0 {
+        if discovery.late_tables > 0 || discovery.has_obsolete_snapshots || signals > 0 || calls > 0
+        {
             self.queued_in = u64::MAX;
             self.is_dirty = true;
         }

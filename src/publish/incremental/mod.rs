@@ -13,6 +13,7 @@ mod events;
 mod handover;
 mod known;
 mod migrations;
+mod obsolete;
 mod outcome;
 mod published;
 mod queue;

@@ -51,17 +51,20 @@ pub(super) struct Job {
 
 /// The result of a table's snapshots.
 #[derive(Clone, Serialize, Deserialize)]
-struct Ended {
-    view: TableSnapshot,
+pub(super) struct Ended {
+    pub(super) view: TableSnapshot,
+    /// `None` if only the name identifies the table: for named keys, and in the offset of an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) oid: Option<u32>,
     /// Only a snapshot of the whole table makes up for this failure.
-    needs_all_rows: bool,
+    pub(super) needs_all_rows: bool,
     /// The number of the state that records it; `None` until that state exists.
     #[serde(skip)]
     recorded: Option<u64>,
 }
 
 impl Ended {
-    fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         self.view.state == SnapshotPhase::Failed
     }
 }
@@ -99,6 +102,8 @@ pub(super) struct Discovery {
     pub(super) has_other_tables: bool,
     /// The OIDs of the tables that it has marked.
     pub(super) migrated: BTreeSet<u32>,
+    /// Snapshots were stopped or moved, because their tables are gone or have other names.
+    pub(super) has_obsolete_snapshots: bool,
     /// How many tables have rows that the stream has not sent.
     pub(super) late_tables: usize,
     /// Why tables get no snapshot unless one is requested.
@@ -116,6 +121,9 @@ pub(super) struct Queue {
     /// They have changed since `known` was encoded.
     pub(super) is_known_outdated: bool,
     ended: Vec<Ended>,
+    /// The part of `known` that also changes between listings.
+    published: PublishedTables,
+    pub(super) ended: Vec<Ended>,
     /// The OIDs of the tables that have lost a restriction.
     pub(super) withheld: HashSet<u32>,
     /// Where the stream has started.
@@ -128,6 +136,7 @@ impl Queue {
         let mut work: Work = decode(stored.work.as_deref()).unwrap_or_default();
         let others = ended.into_iter().map(|view| Ended {
             view,
+            oid: None,
             needs_all_rows: false,
             recorded: None,
         });
@@ -212,6 +221,7 @@ impl Queue {
         let mut discovery = Discovery {
             must_be_stored: stored != self.known,
             has_other_tables: before.as_ref().is_none_or(|it| !it.has_same_tables(&now)),
+            has_obsolete_snapshots: self.stop_obsolete(&captured.tables),
             unsent_partitions: now.unsent_partitions(captured),
             migrated,
             ..Discovery::default()
@@ -431,7 +441,7 @@ impl Queue {
         outcome
     }
 
-    fn add(&mut self, table: &CapturedTable, wanted: Wanted) -> Result<(), String> {
+    pub(super) fn add(&mut self, table: &CapturedTable, wanted: Wanted) -> Result<(), String> {
         let index = self.enqueue(Job {
             table: table.label.clone(),
             oid: table.origin.oid,
@@ -492,6 +502,7 @@ impl Queue {
         }
         let mut ended = Ended {
             view: job.view(state, cause),
+            oid: (!matches!(job.wanted, Wanted::Keys(_))).then_some(job.oid),
             needs_all_rows: cause.is_some()
                 && !matches!(job.wanted, Wanted::Where(_) | Wanted::Keys(_)),
             recorded: None,
@@ -604,7 +615,7 @@ impl Job {
         self.oid == oid || self.later_keys.iter().any(|group| group.oid == oid)
     }
 
-    /// The `schema.table` that it reads now. For a partition that is gone it is the root's, whose plan fails.
+    /// The `schema.table` that it reads now. For a partition that is gone it is the root's.
     pub(super) fn current_table(&self, tables: &[CapturedTable]) -> String {
         let is_by_partition = matches!(&self.wanted, Wanted::Keys(terms) if terms.is_by_partition);
         let partition = tables

@@ -77,10 +77,6 @@ fn definition(oid: u32) -> String {
     )
 }
 
-pub(super) fn gone() -> Failure {
-    Failure::config("the table was dropped or renamed, or is no longer selected and published")
-}
-
 impl Plan {
     /// `None` if the table must be listed again.
     pub(crate) async fn new(
@@ -102,7 +98,9 @@ impl Plan {
         let publication = catalog.publication_of(connector).await?;
         let mut tables = catalog.tables(&[oid]).await?;
         tables.retain(|table| publication.sends(table) && table.label() == captured.label);
-        let table = tables.first().ok_or_else(gone)?;
+        let Some(table) = tables.first() else {
+            return Ok(None);
+        };
         if Exposure::of(table, &publication) != captured.exposure {
             return Ok(None);
         }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::connection::ChunkConnection;
-use super::plan::{Plan, gone};
+use super::plan::Plan;
 use super::tables::{CapturedTables, captured_tables};
 use super::{Chunk, LatestKeys, Range, Wanted};
 use crate::common::error::Failure;
@@ -44,7 +44,7 @@ pub(crate) enum Answer {
     Tables(Arc<CapturedTables>, u32),
     Plan(Arc<Plan>),
     Chunk(Chunk),
-    /// The table's definition has changed.
+    /// The table is gone, or its name or definition has changed.
     Outdated,
 }
 
@@ -120,7 +120,9 @@ impl ChunkReader {
             }
             Command::Plan { table, wanted } => {
                 let table = self.listed.tables.iter().find(|it| it.label == table);
-                let table = table.ok_or_else(gone)?;
+                let Some(table) = table else {
+                    return Ok(Answer::Outdated);
+                };
                 let (session, connector) = self.session().await?;
                 let plan = Plan::new(&session, &connector, table, &wanted).await?;
                 self.chunks.begin_table();

@@ -58,7 +58,7 @@ impl Migrated {
         id.is_none_or(|id| !self.is_detached(id - id % SPARE_ROWS))
     }
 
-    /// Whether `label` is a former partition or a former name, whose snapshot may have failed for that reason.
+    /// Whether `label` is a former partition or a former name, whose snapshot may have stopped for that reason.
     pub(super) fn has_left(&self, label: &str) -> bool {
         let number = |prefix| label.strip_prefix(prefix)?.parse::<u32>().ok();
         number("public.events_").is_some_and(|first| self.is_detached(first))

@@ -90,7 +90,7 @@ pub(super) fn completed(stage: &Stage, migrated: &Migrated) -> Result<(), String
         .into_iter()
         .flatten();
     let is_obsolete =
-        |it: &Value| it["state"] == "failed" && migrated.has_left(it["table"].as_str().unwrap());
+        |it: &Value| it["state"] == "stopped" && migrated.has_left(it["table"].as_str().unwrap());
     match snapshots.find(|it| it["state"] != "completed" && !is_obsolete(it)) {
         Some(snapshot) => Err(format!("a snapshot is not complete: {snapshot}")),
         None => Ok(()),

@@ -246,7 +246,7 @@ fn a_truncate_a_new_key_and_a_drop_give_a_correct_result_or_an_error() {
             &scene,
             &mut walpost,
             "orders",
-            ("failed", "was dropped or renamed"),
+            ("stopped", "was dropped or renamed"),
         );
     }
     walpost.stop();

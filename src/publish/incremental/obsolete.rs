@@ -1,0 +1,108 @@
+//! Stops the snapshots whose tables were dropped, renamed or deselected, and passes them on to the tables that
+//! still need the rows. A failure under the old name could never be made up for.
+
+use tracing::info;
+
+use super::queue::Queue;
+use crate::observability::{SnapshotPhase, TableSnapshot};
+use crate::source::incremental::{CapturedTable, Wanted};
+
+/// A snapshot that takes the place of an obsolete one.
+struct Successor<'t> {
+    table: &'t CapturedTable,
+    wanted: Wanted,
+}
+
+impl Queue {
+    /// Applies a listing to the unfinished and the failed snapshots. Returns whether any was obsolete.
+    pub(super) fn stop_obsolete(&mut self, tables: &[CapturedTable]) -> bool {
+        // They are added last, because two tables may have swapped their names.
+        let mut successors = Vec::new();
+        let had_jobs = self.stop_obsolete_jobs(tables, &mut successors);
+        let had_failures = self.stop_obsolete_failures(tables, &mut successors);
+        for Successor { table, wanted } in successors {
+            if !self.withheld.contains(&table.origin.oid) {
+                // A failure is logged, and shows in the status.
+                drop(self.add(table, wanted));
+            }
+        }
+        had_jobs || had_failures
+    }
+
+    fn stop_obsolete_jobs<'t>(
+        &mut self,
+        tables: &'t [CapturedTable],
+        successors: &mut Vec<Successor<'t>>,
+    ) -> bool {
+        let count = self.work.jobs.len();
+        let mut index = 0;
+        while let Some(job) = self.work.jobs.get(index) {
+            let listed = tables.iter().find(|it| it.origin.oid == job.oid);
+            if listed.is_some_and(|it| it.label == job.current_table(tables)) {
+                index += 1;
+                continue;
+            }
+            // Named keys can be deleted, and were checked only for one table and topic.
+            if !matches!(job.wanted, Wanted::Keys(_)) {
+                let renamed = listed.filter(|it| may_follow_rename(it, &job.table));
+                let replacement = tables.iter().find(|it| it.label == job.table);
+                for table in [renamed, replacement].into_iter().flatten() {
+                    let wanted = job.wanted.clone();
+                    successors.push(Successor { table, wanted });
+                }
+            }
+            self.end(index, SnapshotPhase::Stopped, None);
+            if let Some(ended) = self.ended.last_mut().filter(|it| !it.has_failed()) {
+                show_as_stopped(&mut ended.view, listed);
+            }
+        }
+        self.work.jobs.len() < count
+    }
+
+    fn stop_obsolete_failures<'t>(
+        &mut self,
+        tables: &'t [CapturedTable],
+        successors: &mut Vec<Successor<'t>>,
+    ) -> bool {
+        let mut has_stopped = false;
+        for failure in self.ended.iter_mut().filter(|it| it.has_failed()) {
+            let label = &failure.view.table;
+            let listed = tables.iter().find(|it| Some(it.origin.oid) == failure.oid);
+            let is_current = match failure.oid {
+                Some(_) => listed.is_some_and(|it| it.label == *label),
+                None => tables
+                    .iter()
+                    .any(|it| it.label == *label || it.ancestor_labels().contains(label)),
+            };
+            if is_current {
+                continue;
+            }
+            if failure.needs_all_rows
+                && let Some(table) = listed.filter(|it| may_follow_rename(it, label))
+            {
+                let wanted = Wanted::All;
+                successors.push(Successor { table, wanted });
+            }
+            show_as_stopped(&mut failure.view, listed);
+            has_stopped = true;
+        }
+        has_stopped
+    }
+}
+
+/// A table that has become an outbox by its new name would publish its rows as events, which needs a request.
+fn may_follow_rename(table: &CapturedTable, old_label: &str) -> bool {
+    !table.is_outbox || table.selected_as == old_label
+}
+
+fn show_as_stopped(view: &mut TableSnapshot, renamed: Option<&CapturedTable>) {
+    let cause = match renamed {
+        Some(table) => format!("the table was renamed to {}", table.label),
+        None => {
+            "the table was dropped or renamed, or is no longer selected and published".to_owned()
+        }
+    };
+    info!(table = view.table, "incremental snapshot stopped: {cause}");
+    view.state = SnapshotPhase::Stopped;
+    view.cause = Some(cause);
+}

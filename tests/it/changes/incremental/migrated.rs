@@ -1,0 +1,60 @@
+//! A migration leaves a failed snapshot only where rows are missing.
+
+use serde_json::json;
+
+use super::super::{scene, summary, tail};
+use super::tables::create_topics;
+use super::{post, request, wait_cause, wait_completed, without_rows};
+use crate::support::pause::Pauses;
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_snapshot_follows_a_rename_and_ends_with_a_drop() {
+    let mut scene = scene("obsolete");
+    create_topics(&scene, &["renamed", "keyed", "exposed"]);
+    scene.sql(
+        "insert into orders values (1); create table queued (id int primary key);
+         create table people (id int primary key, ssn text); insert into people values (1, 'x');
+         create table log_1 (id int); alter table log_1 replica identity full;
+         create table log_2 (id int); alter table log_2 replica identity full; insert into log_2 values (2)",
+    );
+    let connector = without_rows(&scene)
+        .set("table.include.list", "public.*")
+        .set("column.exclude.list", "public.people.ssn");
+    let pauses = Pauses::new();
+    let chunk = pauses.at("chunk_read");
+    let mut walpost = pauses
+        .start(&scene.worker(), &[&connector])
+        .allowing_codes(&[
+            "incremental_snapshot_failed",
+            "table_published_late",
+            "table_withheld",
+        ]);
+    walpost.wait_streaming();
+    request(&scene, &mut walpost, ".*");
+    chunk.wait();
+    wait_cause(&scene, &mut walpost, "log_1", ("failed", "no primary key"));
+    scene.sql(
+        "alter table orders rename to renamed; alter table people rename to exposed; drop table queued, log_1;
+         alter table log_2 add primary key (id); alter table log_2 rename to keyed",
+    );
+    chunk.release();
+
+    for (table, cause) in [
+        ("orders", "renamed to public.renamed"),
+        ("people", "renamed to public.exposed"),
+        ("log_2", "renamed to public.keyed"),
+        ("queued", "dropped"),
+        ("log_1", "dropped"),
+    ] {
+        wait_cause(&scene, &mut walpost, table, ("stopped", cause));
+    }
+    for (table, expected) in [("renamed", "r1"), ("keyed", "r2")] {
+        wait_completed(&scene, &mut walpost, table);
+        assert_eq!(summary(tail(&scene, table).complete()), expected);
+    }
+    assert!(tail(&scene, "exposed").complete().is_empty());
+    let unfinished = post(&scene, &mut walpost, "/stop", &json!({})).json();
+    assert_eq!(unfinished["tables"], json!([]));
+    walpost.stop();
+}
