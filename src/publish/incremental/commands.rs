@@ -149,6 +149,7 @@ impl IncrementalSnapshots {
         if discovery.has_other_tables || self.listed.is_none() {
             self.streamed.distrust_before(next_xid);
         }
+        self.queue.work.rewrites.end_listing(captured.newest_oid);
         for _ in 0..discovery.late_tables {
             self.telemetry.late_table();
         }

@@ -186,6 +186,11 @@ impl IncrementalSnapshots {
                 self.on_signal(change);
                 self.on_change(xid, change, details);
                 self.on_change_of_sibling(change);
+                if matches!(change.operation, Operation::Truncate) {
+                    let newest_oid = self.listed.as_ref().map_or(0, |it| it.newest_oid);
+                    let rewrites = &mut self.queue.work.rewrites;
+                    self.is_dirty |= rewrites.add_truncate(change.relation.oid, newest_oid);
+                }
             }
             Event::Commit(point) => {
                 self.last_commit = point.lsn();

@@ -230,11 +230,23 @@ impl Known {
         attached.map(|it| Wanted::Partition(it.oid)).collect()
     }
 
+    /// For a new table that would need no snapshot if no file of it had been replaced: an LSN after that.
+    pub(super) fn only_rewritten_before(&self, now: &Self, table: &CapturedTable) -> Option<u64> {
+        let parts = || table.partitions.iter().chain([&table.origin]);
+        if self.has(table) || !parts().all(|it| self.is_created_published(now, it)) {
+            return None;
+        }
+        parts().filter_map(|it| it.rewritten_before).max()
+    }
+
+    /// Whether it was created since this list, and was selected and published from then on.
+    fn is_created_published(&self, now: &Self, it: &Origin) -> bool {
+        self.lists == now.lists && it.oid > self.newest_oid && it.is_published_from_start
+    }
+
     fn is_streamed(&self, now: &Self, it: &Origin) -> bool {
         match self.tables.get(&it.oid).zip(now.tables.get(&it.oid)) {
-            None => {
-                self.lists == now.lists && it.oid > self.newest_oid && it.is_published_from_start
-            }
+            None => self.is_created_published(now, it) && it.rewritten_before.is_none(),
             // Unless its owner has changed, the table has had another name meanwhile.
             Some(((before, (xid, owner)), (after, renamed))) => {
                 before == after && (*xid == renamed.0 || *owner != renamed.1)

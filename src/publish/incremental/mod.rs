@@ -18,6 +18,7 @@ mod outcome;
 mod published;
 mod queue;
 mod remedies;
+mod rewrites;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -456,6 +457,10 @@ impl IncrementalSnapshots {
 
     /// Records the queue as of the resume point `at`, and keeps the reader busy.
     fn proceed(&mut self, at: Lsn) {
+        if self.queue.forget_unexplained_rewrites(at) {
+            self.must_list = true;
+            self.is_dirty = true;
+        }
         if self.is_dirty {
             self.checkpoint(at, false);
         }

@@ -12,6 +12,7 @@ use super::known::{Known, exclusion, loss_of};
 use super::migrations::{Listing, Migrations};
 use super::outcome::{Outcome, Refusal};
 use super::published::PublishedTables;
+use super::rewrites::Rewrites;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::redact::redact;
@@ -77,6 +78,8 @@ pub(super) struct Work {
     /// Only the first one runs.
     pub(super) jobs: VecDeque<Job>,
     failed: Vec<Ended>,
+    #[serde(skip_serializing_if = "Rewrites::is_empty")]
+    pub(super) rewrites: Rewrites,
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Arc<str> {
@@ -173,8 +176,10 @@ impl Queue {
             signals,
             jobs,
             failed,
+            rewrites,
         } = &self.work;
-        let is_empty = signals.is_empty() && jobs.is_empty() && failed.is_empty();
+        let is_empty =
+            signals.is_empty() && jobs.is_empty() && failed.is_empty() && rewrites.is_empty();
         let number = store(SnapshotMembers {
             work: (!is_empty).then(|| encode(&self.work)),
             known: self.known.clone(),
@@ -248,6 +253,12 @@ impl Queue {
             if unsent.is_empty() {
                 continue;
             }
+            if table.refusal.is_some()
+                && let Some(lsn) = before.only_rewritten_before(&now, table)
+            {
+                self.work.rewrites.expect_truncate(table.origin.oid, lsn);
+                continue;
+            }
             discovery.late_tables += 1;
             // A wait ends with the first table, and later migrations create the others.
             let excluded_by = if !before.has(table) && now.is_newer_than_connector(table) {
@@ -292,6 +303,20 @@ impl Queue {
             known.migrations = self.migrations.clone();
             self.known = Some(encode(&known));
         }
+    }
+
+    /// Makes the tables need a snapshot whose rewrite the stream has passed without a truncate. Returns whether
+    /// there are any.
+    pub(super) fn forget_unexplained_rewrites(&mut self, at: Lsn) -> bool {
+        let tables = self.work.rewrites.take_unexplained(at.as_u64());
+        if tables.is_empty() {
+            return false;
+        }
+        if let Some(mut known) = decode::<Known>(self.known.as_deref()) {
+            known.forget(&tables);
+            self.known = Some(encode(&known));
+        }
+        true
     }
 
     /// Ends the snapshots that were queued while the table still had its restriction.

@@ -77,6 +77,8 @@ pub(crate) struct Origin {
     pub(crate) renamed: Renamed,
     /// The catalog shows no time without its name or its publication. Deleted catalog rows do not show.
     pub(crate) is_published_from_start: bool,
+    /// If its file was replaced, as by `TRUNCATE` or `SET LOGGED`: an LSN after that. `None` on a standby.
+    pub(crate) rewritten_before: Option<u64>,
 }
 
 /// The transaction that last gave a table its name or its owner, and that owner.
@@ -151,6 +153,7 @@ pub(crate) async fn captured_tables(
         Some(Origin {
             oid: table.oid,
             renamed: history.renamed,
+            rewritten_before: history.rewritten_before,
             entry: history
                 .attachments
                 .wrapping_add(member.map_or(0, |it| it.oid)),
@@ -200,16 +203,19 @@ struct History {
     /// The sum of the transaction ids that attached it and its ancestors.
     attachments: u32,
     renamed: Renamed,
+    rewritten_before: Option<u64>,
     /// No catalog row that decides on its name or its publication is newer than the table.
     is_as_created: bool,
 }
 
 /// The dependency of a table's row type dates its creation, because nothing rewrites it. A rename rewrites the
 /// row type, attaching rewrites all attributes, and `SET LOGGED` replaces the file. A standby has no command ids.
+/// A commit that replaces a file is flushed before it is visible, also with `synchronous_commit=off`.
 const HISTORIES: &str = "SELECT json_build_array(c.oid::bigint, json_build_array(\
     (SELECT coalesce(sum(xmin::text::bigint), 0) % 4294967296 FROM pg_inherits WHERE inhrelid = ANY (lineage)), \
     (SELECT json_build_array(xmin::text::bigint, typowner::bigint) FROM pg_type WHERE oid = reltype), \
-    relfilenode IN (0, c.oid) AND NOT pg_is_in_recovery() AND (NOT relispartition OR EXISTS (\
+    CASE WHEN relfilenode NOT IN (0, c.oid) AND NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() - '0/0' END, \
+    NOT pg_is_in_recovery() AND (NOT relispartition OR EXISTS (\
     SELECT FROM pg_attribute WHERE attrelid = c.oid AND attinhcount > 0 AND xmin = d.xmin AND cmin = d.cmin)) \
     AND (SELECT bool_and(age(xid) > age(d.xmin) OR xid = d.xmin AND command::text::bigint <= d.cmin::text::bigint) \
     FROM (SELECT t.xmin, t.cmin FROM pg_class r JOIN pg_type t ON t.oid = r.reltype WHERE r.oid = ANY (lineage) \

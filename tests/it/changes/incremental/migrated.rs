@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use super::super::{scene, summary, tail};
+use super::super::{connector, scene, summary, tail};
 use super::tables::create_topics;
-use super::{post, request, wait_cause, wait_completed, without_rows};
+use super::{post, request, start, wait_cause, wait_completed, without_rows};
 use crate::support::pause::Pauses;
 
 #[test]
@@ -56,5 +56,33 @@ fn a_snapshot_follows_a_rename_and_ends_with_a_drop() {
     assert!(tail(&scene, "exposed").complete().is_empty());
     let unfinished = post(&scene, &mut walpost, "/stop", &json!({})).json();
     assert_eq!(unfinished["tables"], json!([]));
+    walpost.stop();
+}
+
+#[test]
+fn a_new_table_without_a_key_lacks_rows_after_set_logged_but_not_after_a_truncate() {
+    let mut scene = scene("rewritten");
+    let name = scene.name.clone();
+    create_topics(&scene, &["truncated"]);
+    scene.sql(&format!("create publication {name} for all tables"));
+    let connector = connector(&scene)
+        .without("publication.autocreate.mode")
+        .set("table.include.list", "public.*");
+    start(&scene, &connector).stop();
+    scene.sql(
+        "create table truncated (id int); alter table truncated replica identity full;
+         create unlogged table logged (id int); alter table logged replica identity full;
+         insert into truncated values (1); insert into logged values (1)",
+    );
+    scene
+        .sql("truncate truncated; insert into truncated values (2); alter table logged set logged");
+
+    let mut walpost = start(&scene, &connector)
+        .allowing_codes(&["incremental_snapshot_failed", "rows_changed_without_events"]);
+    wait_cause(&scene, &mut walpost, "logged", ("failed", "no primary key"));
+    assert_eq!(summary(tail(&scene, "truncated").complete()), "c c");
+    let failed = post(&scene, &mut walpost, "/stop", &json!({})).json();
+    assert_eq!(failed["tables"], json!(["public.logged"]));
+    assert!(!walpost.log().contains("public.truncated has failed"));
     walpost.stop();
 }

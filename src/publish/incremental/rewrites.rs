@@ -1,0 +1,72 @@
+//! Finds out whether a new table whose file was replaced has rows that the stream has not sent.
+//!
+//! The catalog cannot tell `TRUNCATE` from `SET LOGGED`, before which no row is streamed. A table with a key
+//! simply gets a snapshot. Without a key that would fail, so the stream decides: after a streamed truncate, the
+//! table has only streamed rows. The listing or the truncate can come first, so both are stored with the offset.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Rewrites {
+    /// The OIDs of the truncated tables that no listing has shown yet.
+    truncated: BTreeSet<u32>,
+    /// By OID, the LSN before which the stream must have a truncate of the table.
+    awaited: BTreeMap<u32, u64>,
+}
+
+impl Rewrites {
+    pub(super) fn is_empty(&self) -> bool {
+        self.truncated.is_empty() && self.awaited.is_empty()
+    }
+
+    /// `newest_oid` is that of the last listing. Returns whether the state must be stored.
+    pub(super) fn add_truncate(&mut self, oid: u32, newest_oid: u32) -> bool {
+        self.awaited.remove(&oid).is_some() || (oid > newest_oid && self.truncated.insert(oid))
+    }
+
+    pub(super) fn expect_truncate(&mut self, oid: u32, before: u64) {
+        if !self.truncated.contains(&oid) {
+            self.awaited.insert(oid, before);
+        }
+    }
+
+    /// After a listing, no table up to its `newest_oid` is new any more.
+    pub(super) fn end_listing(&mut self, newest_oid: u32) {
+        self.truncated.retain(|oid| *oid > newest_oid);
+    }
+
+    /// Removes the tables whose truncate a stream that has reached `lsn` would have had.
+    pub(super) fn take_unexplained(&mut self, lsn: u64) -> BTreeSet<u32> {
+        let passed = self.awaited.extract_if(.., |_, before| *before <= lsn);
+        passed.map(|(oid, _)| oid).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_truncate_explains_a_rewrite_before_or_after_the_listing() {
+        let mut rewrites = Rewrites::default();
+        assert!(!rewrites.add_truncate(10, 10));
+        assert!(rewrites.add_truncate(11, 10));
+        for oid in [11, 12, 13] {
+            rewrites.expect_truncate(oid, 500);
+        }
+        let stored = json!({ "truncated": [11], "awaited": { "12": 500, "13": 500 } });
+        assert_eq!(json!(rewrites), stored);
+
+        let mut rewrites: Rewrites = serde_json::from_str(&stored.to_string()).unwrap();
+        rewrites.end_listing(13);
+        assert!(rewrites.add_truncate(12, 13));
+        assert!(rewrites.take_unexplained(499).is_empty());
+        assert_eq!(rewrites.take_unexplained(500), BTreeSet::from([13]));
+        assert!(rewrites.is_empty());
+    }
+}
