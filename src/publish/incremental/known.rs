@@ -214,6 +214,7 @@ impl Known {
     }
 
     /// Whether both lists have the table or partition, and the stream lacked it for some time in between.
+    /// One that was [forgotten](Self::forget) only needs a snapshot, and has not returned.
     pub(super) fn has_returned(&self, now: &Self, part: &Origin) -> bool {
         self.tables.contains_key(&part.oid)
             && now.tables.contains_key(&part.oid)

@@ -43,7 +43,8 @@ impl Queue {
                 continue;
             }
             // Named keys can be deleted, and were checked only for one table and topic.
-            if !matches!(job.wanted, Wanted::Keys(_)) {
+            // The successor of an automatic snapshot would lack its guards.
+            if !matches!(job.wanted, Wanted::Keys(_)) && !job.follows_migration {
                 let renamed = listed.filter(|it| may_follow_rename(it, &job.table));
                 let replacement = tables.iter().find(|it| it.label == job.table);
                 for table in [renamed, replacement].into_iter().flatten() {

@@ -123,9 +123,6 @@ pub(super) struct Queue {
     pub(super) migrations: Migrations,
     /// They have changed since `known` was encoded.
     pub(super) is_known_outdated: bool,
-    ended: Vec<Ended>,
-    /// The part of `known` that also changes between listings.
-    published: PublishedTables,
     pub(super) ended: Vec<Ended>,
     /// The OIDs of the tables that have lost a restriction.
     pub(super) withheld: HashSet<u32>,

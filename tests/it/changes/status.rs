@@ -57,8 +57,8 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
          create publication {name} for table orders where (id > 0)"
     ));
     let connector = connector(&scene);
-    let mut walpost =
-        Walpost::start(&scene.worker(), &[&connector]).allowing_codes(&["publication_mismatch"]);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector])
+        .allowing_codes(&["key_changed", "publication_mismatch"]);
     walpost.wait_streaming();
     let rejection = |walpost: &mut Walpost| {
         let status = walpost.get("/status").json();

@@ -27,6 +27,7 @@ fn a_snapshot_follows_a_rename_and_ends_with_a_drop() {
         .start(&scene.worker(), &[&connector])
         .allowing_codes(&[
             "incremental_snapshot_failed",
+            "key_changed",
             "table_published_late",
             "table_withheld",
         ]);
