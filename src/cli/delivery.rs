@@ -98,6 +98,10 @@ pub(crate) struct VerifyChanges {
     /// It also lets --repair replace records that could be another connector's.
     #[arg(long, value_name = "N", requires = "repair")]
     pub(crate) max_deletes: Option<u64>,
+    /// For each table whose key has changed, publish a tombstone for each old key, and then a snapshot.
+    /// Until the snapshot arrives, a consumer may see live rows deleted.
+    #[arg(long, requires = "repair")]
+    pub(crate) delete_old_keys: bool,
     /// Compare nothing, and clear the warning that topics may differ from their tables, and the marks that
     /// migrations have left. With --table, clear only the marks of those tables.
     #[arg(long, conflicts_with = "repair")]

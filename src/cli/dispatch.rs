@@ -214,7 +214,7 @@ async fn verify(config: &Config, options: &Verify) -> Result<(String, u8), Failu
         commands::delivery::verify(config, options.request(), format).await
     } else {
         Err(Failure::config(
-            "--table, --max-deletes, --dismiss and --url need a connector with change.events=true",
+            "--table, --max-deletes, --delete-old-keys, --dismiss and --url need a connector with change.events=true",
         ))
     }
 }

@@ -21,6 +21,14 @@ impl Hashes {
         u128::from(high) << 64 | u128::from(low)
     }
 
+    /// Differs from each [`Hashes::key`], because no table has the complement of another's number.
+    pub(super) fn old_key(&self, table: u32, partition: i32, bytes: &[u8]) -> u128 {
+        self.key(
+            !table,
+            &[partition.to_be_bytes().as_slice(), bytes].concat(),
+        )
+    }
+
     pub(super) fn encoding(&self, bytes: &[u8]) -> u32 {
         let mut hasher = self.0[0].build_hasher();
         hasher.write(bytes);

@@ -214,6 +214,15 @@ impl Encoder {
         }
     }
 
+    /// The Avro schema of a [converted](Self::convert) record's key.
+    pub(super) fn key_schema(&self, record: &Record<'_>) -> Option<Schema> {
+        let options = self.builder.connector().routing.converters.key.avro()?;
+        match frame::read(options.framing, Side::Key, record.key.as_deref()?, |_| None) {
+            Ok((SchemaId::Number(_, id), _)) => self.schemas.get(id as usize).cloned(),
+            _ => None,
+        }
+    }
+
     /// Turns a JSON or Avro key and value into JSON without a schema.
     pub(super) fn decode(
         &mut self,

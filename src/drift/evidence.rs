@@ -58,7 +58,12 @@ impl TableReport {
     }
 
     fn old_keys(&self) -> Evidence {
-        self.evidence(&[], &[State::Orphaned, State::Unordered, State::Foreign])
+        match &self.old_keys {
+            // The comparison has not looked for them.
+            None => Evidence::Unknown,
+            Some(old) if old.count > 0 => Evidence::Found,
+            Some(_) => self.evidence(&[], &[State::Orphaned, State::Unordered, State::Foreign]),
+        }
     }
 }
 
@@ -112,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expired_records_leave_only_the_values_unknown() {
+    fn expired_records_leave_no_doubt_about_leftover_rows() {
         let aged = TableReport {
             has_lost_start: true,
             counts: [(State::Equal, 1), (State::Expired, 1)].into(),
@@ -120,6 +125,7 @@ mod tests {
         };
         assert_eq!(aged.stale_values(), Evidence::Unknown);
         assert_eq!(aged.leftover_rows(), Evidence::Absent);
+        assert_eq!(aged.old_keys(), Evidence::Unknown);
         assert_eq!(
             TableReport::refused("no key").leftover_rows(),
             Evidence::Unknown

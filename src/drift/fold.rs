@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::cells::{can_be_omitted, have_same_value, is_null};
 use super::report::State;
 use super::risks::Risk;
-use super::scratch::{Entry, Kind};
+use super::scratch::{Entry, Kind, OLD_KEY};
 use crate::common::record::FastMap;
 
 /// The keys of one bucket.
@@ -17,6 +17,7 @@ pub(super) struct Fold {
 #[derive(Default)]
 struct Key {
     table: u32,
+    is_old: bool,
     /// Its kind, and the cells of each of its encodings. A snapshot would publish the first.
     row: Option<(Kind, Vec<u32>)>,
     logs: SmallVec<[Log; 1]>,
@@ -38,6 +39,8 @@ struct Log {
 pub(super) struct Finding {
     pub(super) table: u32,
     pub(super) key: u128,
+    /// Its table can no longer have this key.
+    pub(super) is_old: bool,
     pub(super) state: State,
     pub(super) risk: Risk,
     /// The stale or incomplete ones.
@@ -50,6 +53,7 @@ impl Fold {
     fn key(&mut self, entry: &Entry<'_>) -> &mut Key {
         let key = self.keys.entry(entry.key).or_default();
         key.table = entry.table;
+        key.is_old = entry.encoding == OLD_KEY;
         key
     }
 
@@ -98,12 +102,14 @@ impl Fold {
         has_every_row: impl Fn(u32) -> bool,
         width: impl Fn(u32) -> usize,
     ) -> impl Iterator<Item = Finding> {
-        self.keys.drain().filter_map(move |(hash, key)| {
+        self.keys.drain().filter_map(move |(hash, mut key)| {
+            key.forget_deleted_encodings();
             let (state, columns) = key.judge(has_every_row(key.table));
             let is_deleted = state == State::Equal && key.row.is_none();
             (!is_deleted).then(|| Finding {
                 table: key.table,
                 key: hash,
+                is_old: key.is_old,
                 state,
                 risk: key.risk(width(key.table)),
                 columns,
@@ -114,6 +120,19 @@ impl Fold {
 }
 
 impl Key {
+    /// The tombstone of an old key says nothing of the row's record under its new key, unless it follows that.
+    fn forget_deleted_encodings(&mut self) {
+        let Some(live) = self.logs.iter().find(|it| it.kind != Kind::Deleted) else {
+            return;
+        };
+        let encoding = live.encoding;
+        let (partition, offset) = live.position;
+        self.logs.retain(|log| {
+            let follows = log.position.0 == partition && log.position.1 > offset;
+            log.kind != Kind::Deleted || log.encoding == encoding || follows
+        });
+    }
+
     fn risk(&self, width: usize) -> Risk {
         let has = |kind: Kind| self.logs.iter().any(|log| log.kind == kind);
         let mut risk = Risk {
@@ -310,6 +329,10 @@ mod tests {
             ("ab", "0xy 1ab", "", "unordered"),
             ("", "0ab 1-", "", "unordered"),
             ("", "ab 2-", "", "unordered"),
+            ("ab", "2ab ab 2-", "", "unordered"),
+            ("ab", "2ab 2- ab", "", "equal"),
+            ("ab", "2ab 2- 1ab", "", "equal"),
+            ("", "2ab 2- 1ab", "", "orphaned"),
             ("", "0ab 1xy", "", "orphaned"),
             ("ab", "0xb 1-", "", "stale0"),
             ("ab", "", "ab", "changed"),

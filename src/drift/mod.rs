@@ -18,6 +18,8 @@ mod evidence;
 mod fold;
 mod format;
 mod json;
+mod key_shape;
+mod old_keys;
 mod owner;
 mod repair;
 mod report;
@@ -38,6 +40,7 @@ use std::sync::Arc;
 #[cfg(feature = "fuzzing")]
 pub use decoder::check_change_keys;
 use evidence::ComparedRoot;
+use key_shape::RegistryAccess;
 pub(crate) use report::{Report, State, TableKey, TableReport};
 use round::{Round, blocking};
 use sizes::SizeLimits;
@@ -54,7 +57,9 @@ pub(crate) use crate::observability::ComparisonVerdict as Verdict;
 use crate::observability::MarkedTable;
 use crate::offset::{Mode, Policy, SnapshotState};
 use crate::postgres::Session;
-use crate::publish::{has_same_lists, listing_in, marked_in, published_in, queued_tables};
+use crate::publish::{
+    changed_keys_in, has_same_lists, listing_in, marked_in, published_in, queued_tables,
+};
 use crate::records::route_table;
 use crate::source::incremental::captured_tables;
 
@@ -70,6 +75,7 @@ pub(crate) struct Comparison<'w> {
     /// For one server.
     connector: SourceConnector,
     reader: Arc<TopicReader>,
+    registry_access: RegistryAccess,
     /// The running connector has the same table lists, as far as its offset shows.
     pub(crate) has_same_tables: bool,
     /// The id of the warning that a `verified` result clears, if the offset has one.
@@ -95,6 +101,7 @@ impl<'w> Comparison<'w> {
             worker,
             connector,
             reader: Arc::new(reader),
+            registry_access: RegistryAccess::ReadOnly,
             has_same_tables,
             marked: marked_in(&facts),
             mark: facts.drift.map(|mark| mark.id),
@@ -187,7 +194,14 @@ impl<'w> Comparison<'w> {
                     .push(ComparedRoot::new(root, &scope.units, began));
             }
         }
-        let inspection = Inspection::new(connector, &captured, &listing);
+        let changed_keys = changed_keys_in(&facts, connector, &captured);
+        let inspection = Inspection::new(
+            connector,
+            &captured,
+            &listing,
+            changed_keys,
+            self.registry_access,
+        );
         let mut candidates = Vec::new();
         for unit in &scope.units {
             match inspection.topic_of_unit(unit) {

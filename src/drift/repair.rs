@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::cells::Hashes;
 use super::decoder::key_parts;
 use super::encoder::Image;
-use super::report::{Repair, State, TableKey, TableReport};
+use super::report::{State, TableKey, TableReport};
 use super::tables::ComparedTable;
 use super::tally::MAX_SUSPECTS;
 use crate::common::error::{Class, Failure};
@@ -19,13 +19,16 @@ use crate::records::RecordBuilder;
 use crate::registry::Resolver;
 use crate::source::incremental::{Key, KeySpeller, Plan, Spelling};
 
-const FOREIGN: &str = "the topic has records of another producer, whose rows a delete could hit";
+pub(super) const FOREIGN: &str =
+    "the topic has records of another producer, whose rows a delete could hit";
 const OTHER_BYTES: &str =
     "the connector would encode the key differently, so its delete would not replace the record";
 const CREATE_PARTITION: &str = "if its partition was dropped, create the partition again with the same name, \
     and repeat the repair";
 const OTHER_PARTITION: &str =
     "a delete would go to another partition than its record, or replace only one of several";
+const OLD_KEYS: &str =
+    "the table's key has changed, and only --delete-old-keys deletes the old ones";
 const LOSES_NULL: &str = "its row would be published with a column's default in place of NULL";
 pub(super) const POISON: &str = "its row cannot be published";
 
@@ -36,6 +39,13 @@ pub(super) struct Orphan {
     pub(super) key_hash: u128,
     /// `None` if the key has live records elsewhere too.
     pub(super) partition: Option<i32>,
+    pub(super) offset: i64,
+}
+
+impl Orphan {
+    fn position(&self) -> Option<(i32, i64)> {
+        Some((self.partition?, self.offset))
+    }
 }
 
 pub(super) struct Planner<'a> {
@@ -53,8 +63,32 @@ impl Planner<'_> {
         orphans: &[Orphan],
         report: &mut TableReport,
     ) -> Result<(), Failure> {
+        let mut possible = Vec::from_iter(orphans);
+        if let Some(old) = &report.old_keys {
+            possible.retain(|it| it.position().is_none_or(|at| !old.contains(at)));
+        }
+        self.plan_named_keys(table, partitions, &possible, report)
+            .await?;
+        if let Some(old) = &mut report.old_keys {
+            let unmarked = report.risks.unmarked_orphans + report.risks.unmarked_rows;
+            old.may_be_shared = unmarked > 0 || self.has_several_row_filters(table).await?;
+            old.has_several_partitions = partitions > 1;
+            report.repair.refuse(OLD_KEYS, old.count);
+        }
+        Ok(())
+    }
+
+    /// The `orphans` have the shape of today's keys.
+    async fn plan_named_keys(
+        &self,
+        table: &ComparedTable<'_>,
+        partitions: usize,
+        orphans: &[&Orphan],
+        report: &mut TableReport,
+    ) -> Result<(), Failure> {
         let [orphaned, poison, foreign] = [State::Orphaned, State::Poison, State::Foreign]
             .map(|state| report.count(|it| it == state));
+        let orphaned = orphaned.saturating_sub(report.old_key_count());
         let risks = &report.risks;
         let rows = report.count(State::needs_row) - risks.withheld_nulls;
         let repair = &mut report.repair;
@@ -102,7 +136,7 @@ impl Planner<'_> {
         repair.is_cut |= orphaned > orphans.len() as u64;
         repair.may_be_shared =
             risks.unmarked_orphans > 0 || self.has_several_row_filters(table).await?;
-        self.plan_deletes(table, &mut speller, partitions, orphans, repair)
+        self.plan_deletes(table, &mut speller, partitions, orphans, report)
             .await
     }
 
@@ -112,9 +146,10 @@ impl Planner<'_> {
         table: &ComparedTable<'_>,
         speller: &mut KeySpeller,
         partitions: usize,
-        orphans: &[Orphan],
-        repair: &mut Repair,
+        orphans: &[&Orphan],
+        report: &mut TableReport,
     ) -> Result<(), Failure> {
+        let repair = &mut report.repair;
         let other_bytes = match table.unit.merged {
             Some(_) => format!("{OTHER_BYTES}; {CREATE_PARTITION}"),
             None => OTHER_BYTES.to_owned(),
@@ -158,6 +193,18 @@ impl Planner<'_> {
                     }
                     Some(_) => repair.refuse(OTHER_PARTITION, 1),
                     None => {}
+                }
+            }
+            // The key's new type has no such value, as after an enum's label was renamed.
+            if let Some(old) = &mut report.old_keys
+                && table.key_shapes.iter().all(|it| it.is_plain)
+            {
+                for orphan in orphans {
+                    if let Some(position) = orphan.position()
+                        && by_bytes.remove(&orphan.key_hash).is_some()
+                    {
+                        old.add(position);
+                    }
                 }
             }
             repair.refuse(&other_bytes, by_bytes.len() as u64);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::evidence::ComparedRoot;
+use super::old_keys::OldKeys;
 use super::risks::{Risk, Risks};
 use crate::observability::{ComparisonVerdict as Verdict, TableVersion};
 use crate::source::incremental::Key;
@@ -115,6 +116,8 @@ pub(crate) struct TableReport {
     /// Some keys, as their records have them.
     pub(crate) keys: BTreeMap<State, Vec<String>>,
     pub(crate) risks: Risks,
+    /// `None` unless the table's key has changed.
+    pub(super) old_keys: Option<OldKeys>,
     pub(crate) repair: Repair,
 }
 

@@ -63,6 +63,7 @@ impl<'a, 'c> Round<'a, 'c> {
             reader: Arc::clone(&comparison.reader),
             names: tables.iter().map(|it| it.topic.clone()).collect(),
             formats: formats.collect(),
+            key_shapes: tables.iter().map(|it| Arc::clone(&it.key_shapes)).collect(),
             ends,
             converters: comparison.connector.routing.converters.clone(),
             hashes: Default::default(),
@@ -212,7 +213,7 @@ impl<'a, 'c> Round<'a, 'c> {
         for (number, found) in tally.tables.into_iter().enumerate() {
             let label = self.tables[number].unit.label().to_owned();
             let mut report = None;
-            if extents[number].is_read && !regrouped.contains(&label) {
+            if extents[number].is_read && !regrouped.contains(&label) && !found.has_late_old_keys {
                 report = self.name_rows(number, found).await?;
             }
             reports.push((label, report));
@@ -259,6 +260,7 @@ impl<'a, 'c> Round<'a, 'c> {
             without_snapshot: table.without_snapshot.clone(),
             counts: found.counts,
             risks: found.risks,
+            old_keys: (!table.key_shapes.is_empty()).then_some(found.old_keys),
             columns: columns.collect(),
             ..TableReport::default()
         };
@@ -291,12 +293,13 @@ fn confirm_orphans(
     }
     let positions = Vec::from_iter(suspected.iter().map(|it| it.0));
     let partitions = topics.read_again(&positions, |position, key| {
-        let (table, (partition, _)) = position;
+        let (table, (partition, offset)) = position;
         let is_in_one = suspected.binary_search(&(position, false)).is_ok();
         orphans[table as usize].push(Orphan {
             decoded_key: key.decoded.into(),
             key_hash: topics.hashes.key(0, key.bytes),
             partition: is_in_one.then_some(partition),
+            offset,
         });
     })?;
     Ok((orphans, partitions))

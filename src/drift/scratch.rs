@@ -13,6 +13,9 @@ pub(super) const BUCKETS: usize = 256;
 /// A bucket's entries are written in blocks of about this size.
 const BLOCK_BYTES: usize = 16 << 10;
 
+/// The [`Entry::encoding`] of a key that its table can no longer have, and of no other.
+pub(super) const OLD_KEY: u32 = u32::MAX;
+
 /// The bytes of an entry before its cells.
 const HEADER_BYTES: usize = 41;
 

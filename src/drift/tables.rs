@@ -1,10 +1,12 @@
 //! Prepares the units of a comparison, and refuses those that cannot be compared.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::encoder::Encoder;
 use super::format::Format;
+use super::key_shape::{KeyShape, RegistryAccess};
 use super::units::{Merged, Unit};
 use crate::common::error::{Class, Failure};
 use crate::config::Converter;
@@ -24,6 +26,8 @@ pub(super) struct ComparedTable<'c> {
     pub(super) plan: Plan,
     pub(super) encoder: Encoder,
     pub(super) format: Arc<Format>,
+    /// One for each of the unit's tables; none unless its key has changed.
+    pub(super) key_shapes: Arc<[KeyShape]>,
     /// Why its topic need not have its older rows.
     pub(super) without_snapshot: Option<String>,
 }
@@ -61,6 +65,9 @@ pub(super) struct Inspection<'c> {
     captured: &'c CapturedTables,
     listing: &'c LastListing,
     losses: Vec<Loss>,
+    /// The OIDs of the tables whose key has changed.
+    changed_keys: BTreeSet<u32>,
+    registry_access: RegistryAccess,
 }
 
 impl<'c> Inspection<'c> {
@@ -68,6 +75,8 @@ impl<'c> Inspection<'c> {
         connector: &'c SourceConnector,
         captured: &'c CapturedTables,
         listing: &'c LastListing,
+        changed_keys: BTreeSet<u32>,
+        registry_access: RegistryAccess,
     ) -> Self {
         Self {
             losses: captured
@@ -76,6 +85,8 @@ impl<'c> Inspection<'c> {
             connector,
             captured,
             listing,
+            changed_keys,
+            registry_access,
         }
     }
 
@@ -154,6 +165,13 @@ impl<'c> Inspection<'c> {
         let mut first = tables.remove(0);
         if let Some(merged) = &unit.merged {
             self.merge(&mut first, tables, merged).await?;
+        }
+        if unit
+            .tables()
+            .any(|it| self.changed_keys.contains(&it.origin.oid))
+        {
+            let shapes = KeyShape::of_unit(self.connector, &first, self.registry_access).await?;
+            first.key_shapes = shapes.into();
         }
         Ok(Prepared::Table(Box::new(first)))
     }
@@ -236,6 +254,7 @@ impl<'c> Inspection<'c> {
             captured,
             unit,
             siblings: Vec::new(),
+            key_shapes: Arc::default(),
             topic,
             plan,
             encoder,

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::fold::{Finding, Fold};
+use super::old_keys::OldKeys;
 use super::report::{LISTED_KEYS, State, Suspect};
 use super::risks::Risks;
-use super::scratch::{BUCKETS, Entry, Scratch};
+use super::scratch::{BUCKETS, Entry, Kind, Scratch};
 use super::topics::RecordPosition;
 use crate::common::error::Failure;
 use crate::common::record::FastMap;
@@ -42,6 +43,9 @@ pub(super) struct TableTally {
     /// The keys whose rows must be found again.
     pub(super) suspects: FastMap<u128, Suspect>,
     pub(super) risks: Risks,
+    pub(super) old_keys: OldKeys,
+    /// Changes from before the key's migration have arrived during the comparison.
+    pub(super) has_late_old_keys: bool,
 }
 
 pub(super) struct Tally {
@@ -70,7 +74,12 @@ impl Evidence {
         };
         let mut fold = Fold::default();
         for bucket in 0..BUCKETS {
-            self.rows.read(bucket, |entry| fold.add_row(entry))?;
+            self.rows.read(bucket, |entry| {
+                let old_keys = &mut tally.tables[entry.table as usize].old_keys;
+                old_keys.unpublishable_rows +=
+                    u64::from(matches!(entry.kind, Kind::Unusable | Kind::Oversized));
+                fold.add_row(entry);
+            })?;
             self.history.read(bucket, |entry| {
                 if is_retained(entry) {
                     fold.add_record(entry);
@@ -104,6 +113,14 @@ impl Tally {
         *table.counts.entry(state).or_default() += 1;
         for column in &finding.columns {
             *table.columns.entry((state, *column)).or_default() += 1;
+        }
+        table.has_late_old_keys |= finding.is_old && state == State::Changed;
+        if finding.is_old && state == State::Orphaned {
+            table.old_keys.add(finding.positions[0]);
+            // An old key is read again only to be listed.
+            if table.old_keys.count > LISTED_KEYS as u64 {
+                return;
+            }
         }
         // Withheld rows are only listed, and must leave room for those that can be repaired.
         if risk.protects_null(state) && table.counts[&state] > LISTED_KEYS as u64 {

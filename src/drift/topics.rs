@@ -13,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 use super::cells::Hashes;
 use super::decoder::Decoder;
 use super::format::{CONNECTOR_HEADER, Format};
-use super::scratch::{Entry, Kind, Scratch, ScratchWriter};
+use super::key_shape::KeyShape;
+use super::scratch::{Entry, Kind, OLD_KEY, Scratch, ScratchWriter};
 use crate::avro::Side;
 use crate::common::error::Failure;
 use crate::common::record::FastMap;
@@ -32,6 +33,8 @@ pub(super) struct Topics {
     /// By the number of their table.
     pub(super) names: Vec<String>,
     pub(super) formats: FastMap<String, (u32, Arc<Format>)>,
+    /// By the number of their table; none unless its key has changed.
+    pub(super) key_shapes: Vec<Arc<[KeyShape]>>,
     /// The end offsets before the first row was read.
     pub(super) ends: Offsets,
     pub(super) converters: Converters,
@@ -112,6 +115,20 @@ impl Topics {
         })
     }
 
+    /// An old key belongs to no row, even if it is decoded like a row's. Each partition needs its own tombstone.
+    fn set_apart_if_old(&self, entry: &mut Entry<'_>, key: &RecordKey<'_>) {
+        let shapes = &self.key_shapes[entry.table as usize];
+        if shapes.is_empty() || shapes.iter().any(|it| it.admits(key.bytes, key.decoded)) {
+            return;
+        }
+        let (partition, _) = entry.position;
+        entry.key = self.hashes.old_key(entry.table, partition, key.bytes);
+        entry.encoding = OLD_KEY;
+        if entry.kind != Kind::Deleted && shapes.iter().all(|it| it.has_other_owner(key.decoded)) {
+            entry.kind = Kind::Unusable;
+        }
+    }
+
     /// Records without a key, such as truncates, are left out.
     fn scan(
         &self,
@@ -148,15 +165,17 @@ impl Topics {
                 kind => kind,
             };
             let decoded = key.as_deref().unwrap_or(bytes);
-            let entry = Entry {
+            let mut entry = Entry {
                 key: self.hashes.key(*table, decoded),
                 table: *table,
                 kind,
                 position,
-                encoding: self.hashes.encoding(bytes),
+                encoding: self.hashes.encoding(bytes).min(OLD_KEY - 1),
                 cells: &cells,
             };
-            on_entry(&entry, &RecordKey { bytes, decoded })
+            let key = RecordKey { bytes, decoded };
+            self.set_apart_if_old(&mut entry, &key);
+            on_entry(&entry, &key)
         };
         let stop = self.cancel.child_token();
         let mut failure = None;

@@ -6,7 +6,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::board::Board;
 use super::status::Role;
 use super::telemetry::Reporter;
-use super::{ComparisonResult, MarkStatus, MarkedTable, Observability, Telemetry};
+use super::{ComparisonResult, MarkStatus, MarkedTable, Observability, TableVersion, Telemetry};
+use crate::common::record::Record;
 use crate::config::SnapshotRequest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +76,17 @@ pub(crate) enum StreamRequest {
     /// Clears the marks of the tables that match.
     DismissMarks(SnapshotRequest),
     Comparison(ComparisonResult),
+    DeleteOldKeys(OldKeyDeletion),
+}
+
+/// The old keys of one topic, as a comparison in the connector's own process has found them.
+#[derive(Debug)]
+pub(crate) struct OldKeyDeletion {
+    /// The table, or its merged partitions.
+    pub(crate) tables: Vec<TableVersion>,
+    pub(crate) has_several_partitions: bool,
+    /// The snapshot starts once this channel is closed.
+    pub(crate) tombstones: mpsc::Receiver<Record<'static>>,
 }
 
 pub(crate) type StreamCall = (StreamRequest, oneshot::Sender<SnapshotReceipt>);

@@ -18,6 +18,8 @@ pub(crate) enum MarkCause {
     Returned = 9,
     OrphansFound = 10,
     KeyChanged = 11,
+    OldKeysDeleted = 12,
+    SecondSnapshotDue = 13,
 }
 
 /// What a cause does to the topic, and thus what clears it.
@@ -26,10 +28,12 @@ pub(crate) enum MarkKind {
     StaleValues,
     LeftoverRows,
     OldKeys,
+    /// A consumer may have applied the tombstone of an old key to a live row. No topic shows that.
+    DeletedRows,
 }
 
 impl MarkCause {
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::ColumnAdded,
         Self::ColumnRenamed,
         Self::ColumnRetyped,
@@ -42,6 +46,8 @@ impl MarkCause {
         Self::Returned,
         Self::OrphansFound,
         Self::KeyChanged,
+        Self::OldKeysDeleted,
+        Self::SecondSnapshotDue,
     ];
 
     pub(crate) fn kind(self) -> MarkKind {
@@ -58,6 +64,7 @@ impl MarkCause {
             | Self::Returned
             | Self::OrphansFound => MarkKind::LeftoverRows,
             Self::KeyChanged => MarkKind::OldKeys,
+            Self::OldKeysDeleted | Self::SecondSnapshotDue => MarkKind::DeletedRows,
         }
     }
 
@@ -75,6 +82,10 @@ impl MarkCause {
             Self::Returned => "it has returned to the publication or the lists",
             Self::OrphansFound => "a comparison has found orphaned keys",
             Self::KeyChanged => "its key has changed",
+            Self::OldKeysDeleted => "the deletion of its old keys awaits a whole snapshot",
+            Self::SecondSnapshotDue => {
+                "its changed key needs a second snapshot once consumers have caught up"
+            }
         }
     }
 }
@@ -171,6 +182,7 @@ impl TableResult {
             MarkKind::StaleValues => self.stale_values,
             MarkKind::LeftoverRows => self.leftover_rows,
             MarkKind::OldKeys => self.old_keys,
+            MarkKind::DeletedRows => Evidence::Unknown,
         }
     }
 }

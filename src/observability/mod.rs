@@ -47,7 +47,7 @@ pub(crate) use familiar::Standing;
 pub(crate) use health::{Health, summary};
 // Public only for the binary.
 pub(crate) use incremental::{
-    SnapshotPhase, SnapshotReceipt, StreamCall, StreamRequest, TableSnapshot,
+    OldKeyDeletion, SnapshotPhase, SnapshotReceipt, StreamCall, StreamRequest, TableSnapshot,
 };
 pub(crate) use log_codes::log_fatal;
 #[doc(hidden)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::status::{request_to, text};
 use crate::common::error::Failure;
@@ -58,6 +58,17 @@ impl ConnectorApi {
             tokio::time::sleep(interval).await;
             interval = POLL_INTERVAL.min(interval * 2);
         }
+    }
+
+    /// Returns once the connector has taken all tombstones, or has refused.
+    pub(super) async fn delete_old_keys(&self, request: &Value) -> Result<Answer, Failure> {
+        let mut answer = self.post("drift/old-keys", request).await?;
+        while answer.status == StatusCode::ACCEPTED {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let poll = json!({ "id": answer.body["id"] });
+            answer = self.post("drift/old-keys", &poll).await?;
+        }
+        Ok(answer)
     }
 
     /// `route` is relative to the connector's.

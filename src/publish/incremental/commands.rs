@@ -42,7 +42,7 @@ impl IncrementalSnapshots {
     }
 
     fn job_command(&mut self) -> Option<Command> {
-        if self.paused_until.is_some() {
+        if self.paused_until.is_some() || self.deletions.is_running() {
             return None;
         }
         let job = self.queue.work.jobs.front()?;

@@ -37,7 +37,7 @@ pub(super) struct Outgoing {
 impl IncrementalSnapshots {
     /// Whether a chunk is partly passed to the producer.
     pub(in crate::publish) fn is_publishing(&self) -> bool {
-        self.outgoing.is_some()
+        self.outgoing.is_some() || self.deletions.is_publishing
     }
 
     /// Whether [`IncrementalSnapshots::read`] has work without further bytes from the server.
@@ -52,7 +52,8 @@ impl IncrementalSnapshots {
             .active
             .as_ref()
             .and_then(|active| active.window.as_ref()?.closes_at());
-        closes_at.is_some_and(|lsn| !source.in_transaction() && source.has_passed(lsn))
+        (self.deletions.has_batch() || closes_at.is_some_and(|lsn| source.has_passed(lsn)))
+            && !source.in_transaction()
             && !self.is_stopping
             && !self.has_requests()
             && self.stored >= self.queued_in
@@ -70,8 +71,16 @@ impl IncrementalSnapshots {
             && !pipeline.is_holding_record()
             && self.may_publish(&reader.source)
         {
-            self.prepare_chunk();
-            self.begin_chunk(pipeline);
+            if self.deletions.has_batch() {
+                self.begin_tombstones(pipeline);
+            } else {
+                self.prepare_chunk();
+                self.begin_chunk(pipeline);
+            }
+        }
+        if self.deletions.is_publishing {
+            // Boxed, so that the stream's future stays small.
+            return Box::pin(self.publish_tombstones(pipeline, reader, session)).await;
         }
         let Some(chunk) = &mut self.outgoing else {
             let mut events = Observed {

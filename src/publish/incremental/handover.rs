@@ -44,6 +44,11 @@ impl Handover {
         self.state().job = Some((job.table.clone(), job.wanted.clone()));
     }
 
+    /// A rejected tombstone must not fail the snapshot that makes up for the others.
+    pub(super) fn begin_tombstones(&self) {
+        self.state().job = None;
+    }
+
     /// Takes the failure that has ended an attempt. If a row of a chunk has caused it, the result does not
     /// stop the connector.
     pub(in crate::publish) fn on_failure(&self, failure: Failure) -> Failure {

@@ -4,6 +4,7 @@
 //! thread, `queue` has what is stored with the offset, `known` finds new tables, `events` joins chunks and
 //! the stream, `published` records the tables for `verify`, and `handover` outlasts an attempt.
 //! `migrations` marks the tables whose topics may be outdated, and `remedies` acts on those marks.
+//! `old_keys` publishes the tombstones that precede the snapshot of a table whose key has changed.
 //!
 //! A request without a signal table goes through the process. A logical message would be a write, and any role
 //! could send a condition.
@@ -14,6 +15,7 @@ mod handover;
 mod known;
 mod migrations;
 mod obsolete;
+mod old_keys;
 mod outcome;
 mod published;
 mod queue;
@@ -36,6 +38,7 @@ use super::timer::Timer;
 use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::record::Record;
 use crate::comparison::recovery::Facts;
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, SnapshotRequest};
@@ -52,6 +55,7 @@ pub(super) use handover::Handover;
 pub(crate) use known::exclusion as snapshot_exclusion;
 use known::{Known, exclusion};
 use migrations::Listing;
+use old_keys::Deletions;
 pub(crate) use published::{PublishedTable, PublishedTables};
 use queue::{Queue, Work, decode, encode};
 use remedies::Remedies;
@@ -208,6 +212,29 @@ pub(crate) fn marked_in(facts: &Facts) -> Vec<MarkedTable> {
     known.migrations.marked(&published).into_values().collect()
 }
 
+/// The OIDs of the tables that are marked for a changed key, or will be once the connector has listed them.
+pub(crate) fn changed_keys_in(
+    facts: &Facts,
+    connector: &SourceConnector,
+    captured: &CapturedTables,
+) -> BTreeSet<u32> {
+    let Some(before) = decode::<Known>(facts.known_tables()) else {
+        return BTreeSet::new();
+    };
+    let now = Known::new(connector, captured, &before.listing(), &[]);
+    let listing = Listing {
+        connector,
+        captured,
+        before: Some(&before),
+        now: &now,
+    };
+    let published = before.published.clone().unwrap_or_default();
+    before
+        .migrations
+        .clone()
+        .into_changed_keys(&listing, published)
+}
+
 /// Whether an offset's known tables, if it has any, were selected by the lists of `connector`.
 pub(crate) fn has_same_lists(known: Option<&str>, connector: &SourceConnector) -> bool {
     decode::<Known>(known).is_none_or(|it| it.has_lists_of(connector))
@@ -225,6 +252,8 @@ pub(super) enum Input {
     Call(StreamCall),
     CatalogChange,
     Retry,
+    /// The next tombstones of old keys; none after the last.
+    Tombstones(Vec<Record<'static>>),
 }
 
 /// The command that the reader is working on.
@@ -264,6 +293,7 @@ pub(super) struct IncrementalSnapshots {
     store: Arc<OffsetStore>,
     queue: Queue,
     remedies: Remedies,
+    deletions: Deletions,
     streamed: StreamedXids,
     /// The OIDs of the tables that have had no change since the stream described them. With
     /// `publish_via_partition_root`, it also describes partitions whose names no record has.
@@ -333,6 +363,7 @@ impl IncrementalSnapshots {
             store: Arc::clone(store),
             queue: Queue::new(store.snapshots().current(), ended, at),
             remedies: Remedies::default(),
+            deletions: Deletions::new(max_rows),
             streamed: StreamedXids::default(),
             described: BTreeSet::new(),
             active: None,
@@ -378,7 +409,7 @@ impl IncrementalSnapshots {
 
     /// Cancel-safe. The queue does not change while a chunk is being published.
     pub(super) async fn next_input(snapshots: &mut Option<Box<Self>>) -> Input {
-        let Some(this) = snapshots.as_deref_mut().filter(|it| it.outgoing.is_none()) else {
+        let Some(this) = snapshots.as_deref_mut().filter(|it| !it.is_publishing()) else {
             return std::future::pending().await;
         };
         let calls = this.calls.len() + this.remedies.comparisons.len();
@@ -390,6 +421,7 @@ impl IncrementalSnapshots {
             Some(call) = this.incoming.recv(), if calls < MAX_CALLS => Input::Call(call),
             () = this.catalog_change.notified() => Input::CatalogChange,
             () = this.timer.until(deadline) => Input::Retry,
+            batch = this.deletions.next_batch() => Input::Tombstones(batch),
         }
     }
 
@@ -418,6 +450,11 @@ impl IncrementalSnapshots {
                 self.remedies.comparisons.push((result, reply));
                 self.must_list = true;
             }
+            Input::Call((StreamRequest::DeleteOldKeys(request), reply)) => {
+                self.deletions.add_request(request, reply);
+                self.must_list = true;
+            }
+            Input::Tombstones(batch) => self.on_tombstones(batch),
             Input::CatalogChange => self.must_list = true,
             Input::Retry => {
                 self.retry_at = None;

@@ -51,6 +51,7 @@ impl IncrementalSnapshots {
     pub(super) fn begin_listing(&mut self) {
         self.remedies.listed_comparisons = self.remedies.comparisons.len();
         self.queue.migrations.begin_listing();
+        self.deletions.begin_listing();
     }
 
     pub(super) fn record_layout(&mut self, change: &Change<'_>) {
@@ -71,6 +72,7 @@ impl IncrementalSnapshots {
         // A chunk that waits to be published may be older than the migration.
         self.active.take_if(|it| changed.contains(&it.plan.oid));
         self.apply_comparisons(captured);
+        self.review_deletions(captured);
         self.find_obstacles(captured);
         let now = Instant::now();
         let remedies = &mut self.remedies;
@@ -161,7 +163,7 @@ impl IncrementalSnapshots {
         }
     }
 
-    fn has_whole_job(&self, oid: u32) -> bool {
+    pub(super) fn has_whole_job(&self, oid: u32) -> bool {
         let mut jobs = self.queue.work.jobs.iter();
         jobs.any(|it| it.oid == oid && it.wanted == Wanted::All)
     }

@@ -50,7 +50,7 @@ impl Pipeline {
             warn!(
                 LogCode::KeyChanged,
                 "the key columns of {}.{} have changed from ({}) to ({}); records with the old key stay in \
-                 the topic, and no later delete removes them",
+                 the topic, and only \"walpost verify --repair --delete-old-keys\" removes them",
                 relation.schema,
                 relation.table,
                 before.join(", "),

@@ -7,7 +7,7 @@ use super::sender::{PreparedTopic, Sender};
 use super::{EventSource, Pipeline, resume_point_after, wall_clock_ms};
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
-use crate::common::record::{Now, Origin, Record};
+use crate::common::record::{Now, Origin, Record, TableIndex};
 use crate::deadletter::Letter;
 use crate::publish::dead_letters::Unpublishable;
 use crate::records::{Conversion, Item, Op, Pending, Poison};
@@ -29,12 +29,12 @@ pub(super) type HeldPart = (Record<'static>, Option<Box<Pending>>);
 
 /// An event with a record whose topic or schema id is not known yet.
 pub(super) struct HeldRecord {
-    /// Only a change event has more than one.
+    /// Only a change event and the tombstones of old keys have more than one.
     parts: Vec<HeldPart>,
     /// The operations of a change event's records.
     pub(super) ops: Vec<Op>,
     origin: Origin,
-    /// `false` for transaction metadata.
+    /// `false` for transaction metadata, and for the tombstones of old keys.
     is_event: bool,
     /// Its dead letter and unsanitized topic, in case it is rejected: the row is no longer
     /// available by then.
@@ -91,6 +91,21 @@ impl Pipeline {
             Err(failure) => return Err(failure),
         }
         Ok(self.held.is_some())
+    }
+
+    /// Makes the next read publish these tombstones, as a chunk. No other record may be held.
+    pub(in crate::publish) fn hold_tombstones(&mut self, tombstones: Vec<Record<'static>>) {
+        self.held = Some(HeldRecord {
+            ops: vec![Op::Tombstone; tombstones.len()],
+            parts: tombstones.into_iter().map(|it| (it, None)).collect(),
+            origin: Origin {
+                table: TableIndex::CHUNK,
+                ..self.internal_origin()
+            },
+            is_event: false,
+            letter: None,
+            end: None,
+        });
     }
 
     pub(in crate::publish) fn is_holding_record(&self) -> bool {

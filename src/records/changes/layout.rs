@@ -123,6 +123,8 @@ pub(crate) struct ColumnTraits {
     pub(crate) zoned_timestamps: Vec<usize>,
     /// A snapshot encodes infinite and very old ones differently from the stream.
     pub(crate) dates: Vec<usize>,
+    /// The key columns whose records have the very text that Postgres sends.
+    pub(crate) plain_keys: Vec<usize>,
 }
 
 /// The value of one key column in a record.
@@ -149,6 +151,10 @@ impl RecordBuilder {
                 _ => {}
             }
         }
+        let key = bound.iter().flat_map(|it| &it.table.key);
+        traits
+            .plain_keys
+            .extend(key.filter(|it| it.codec.is_plain()).map(|it| it.index));
         traits
     }
 

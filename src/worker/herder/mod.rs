@@ -9,6 +9,7 @@ mod claim;
 mod letters;
 mod locate;
 mod offsets;
+mod old_keys;
 mod repair;
 mod slots;
 mod snapshots;
@@ -68,6 +69,7 @@ pub struct Herder {
     cluster_id: Arc<OnceCell<String>>,
     brokers: Brokers,
     searches: locate::Searches,
+    deletions: old_keys::Deletions,
     kept: Kept,
 }
 
@@ -124,6 +126,7 @@ impl Herder {
             cluster_id: Arc::default(),
             brokers: Brokers::default(),
             searches: Arc::default(),
+            deletions: Arc::default(),
             kept,
         }
     }

@@ -25,7 +25,10 @@ impl Herder {
         Ok((!is_here).then(|| worker.clone()))
     }
 
-    async fn snapshot_calls(&self, name: &str) -> Result<mpsc::Sender<StreamCall>, Refusal> {
+    pub(super) async fn snapshot_calls(
+        &self,
+        name: &str,
+    ) -> Result<mpsc::Sender<StreamCall>, Refusal> {
         let Some(calls) = self.observability().snapshot_calls(name) else {
             return Err(match self.connector(name).await?.1 {
                 Connector::Source(source) if source.change_events.is_some() => Refusal::Exists(
@@ -135,7 +138,7 @@ impl Herder {
     }
 }
 
-async fn call(
+pub(super) async fn call(
     calls: &mpsc::Sender<StreamCall>,
     request: StreamRequest,
 ) -> Result<SnapshotReceipt, Refusal> {

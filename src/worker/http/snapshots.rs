@@ -33,6 +33,7 @@ pub(super) fn routes() -> Router<Herder> {
         .route("/connectors/{name}/snapshots/stop", post(change::<true>))
         .route("/connectors/{name}/drift/clear", post(clear_drift))
         .route("/connectors/{name}/drift/comparison", post(comparison))
+        .route("/connectors/{name}/drift/old-keys", post(old_keys))
 }
 
 #[derive(Default, Deserialize)]
@@ -228,6 +229,53 @@ async fn comparison(
         .apply_comparison(&name, result, requester(user))
         .await?;
     Ok(Json(json!({ "marked_tables": marked })).into_response())
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+enum OldKeysRequest {
+    Start {
+        table: String,
+        max_deletes: Option<u64>,
+    },
+    Poll {
+        id: String,
+    },
+}
+
+async fn old_keys(
+    State(herder): State<Herder>,
+    Extension(peers): Extension<Peers>,
+    Of(name): Of<String>,
+    (query, headers): (Query, HeaderMap),
+    user: Option<Extension<LoggedIn>>,
+    body: Body,
+) -> Result<Response, Refusal> {
+    let request: OldKeysRequest = serde_json::from_slice(&body.0).map_err(|_| {
+        invalid(r#"the body must have "table" and optionally "max_deletes", or "id""#)
+    })?;
+    let forwarding = forward(
+        &herder,
+        &peers,
+        (&name, "drift/old-keys"),
+        (&query, &headers),
+        body,
+    );
+    if let Some(response) = forwarding.await? {
+        return Ok(response);
+    }
+    let id = match request {
+        OldKeysRequest::Start { table, max_deletes } => {
+            herder
+                .delete_old_keys(&name, table, max_deletes, requester(user))
+                .await?
+        }
+        OldKeysRequest::Poll { id } => match herder.deleted_old_keys(&name, &id)? {
+            Some(deleted) => return Ok(Json(deleted).into_response()),
+            None => id,
+        },
+    };
+    Ok((StatusCode::ACCEPTED, Json(json!({ "id": id }))).into_response())
 }
 
 /// The response of the connector's worker, if that is another one.

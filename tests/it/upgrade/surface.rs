@@ -20,6 +20,7 @@ const ROUTES: &str = "/ /health /health/live /health/ready /livez /readyz /statu
     /connectors/{}/dead-letters /connectors/{}/dead-letters/replay /connectors/{}/dead-letters/discard
     /connectors/{}/missing-events /connectors/{}/missing-events/repair
     /connectors/{}/snapshots /connectors/{}/snapshots/stop /connectors/{}/drift/clear /connectors/{}/drift/comparison
+    /connectors/{}/drift/old-keys
     /connector-plugins /connector-plugins/PostgresConnector/config
     /connector-plugins/PostgresConnector/config/validate /admin/loggers /admin/loggers/root";
 

@@ -10,6 +10,7 @@ use crate::cli::delivery::VerifyChanges;
 use crate::common::shell::quoted;
 use crate::common::text::counted;
 use crate::config::internal::{Config, SourceConnector};
+use crate::config::key_list::DEFAULT_MAX_DELETES;
 use crate::config::{printable, table_expression};
 use crate::drift::{State, TableReport, Verdict};
 use crate::observability::{MarkKind, MarkedTable};
@@ -24,6 +25,8 @@ const OLDER_RECORDS: &str = "extended.headers.enabled is set, but older records 
 const ROW_FILTERS: &str = "several publications have a row filter for their table";
 const UNMARKED_ROWS: &str =
     "a snapshot of the table would replace records that could be another connector's";
+const LIVE_ROWS: &str = "a consumer that treats an old and a new key as one row sees live rows deleted until \
+    the snapshot arrives";
 
 pub(super) struct Advice<'a> {
     pub(super) outcome: &'a Outcome,
@@ -63,9 +66,10 @@ impl Advice<'_> {
         [
             self.nulls(),
             self.shared_topics(),
-            self.repair(),
+            self.old_keys().unwrap_or_else(|| self.repair()),
             self.refused_keys(),
             self.snapshots(),
+            self.second_snapshots(),
             self.marks(),
             self.warning(),
         ]
@@ -83,6 +87,71 @@ impl Advice<'_> {
 
     fn shared_topics(&self) -> String {
         shared_topic_risk(self.outcome, self.connector).map_or_else(String::new, |risk| risk + "\n")
+    }
+
+    /// Its command also repairs everything else.
+    fn old_keys(&self) -> Option<String> {
+        let report = &self.outcome.report;
+        let mut text = String::new();
+        let mut may_be_shared = false;
+        for (name, table) in &report.tables {
+            may_be_shared |= table.repair.may_be_shared || table.risks.unmarked_rows > 0;
+            if let Ok(old) = table.deletable_old_keys() {
+                may_be_shared |= old.may_be_shared;
+                let keys = counted(table.old_key_count(), "old key", "old keys");
+                text += &format!("{}: its topic has {keys}", printable(name));
+                if let Some(cause) = &table.without_snapshot {
+                    text += &format!("; its snapshot will have all rows, although {cause}");
+                }
+                text.push('\n');
+            }
+        }
+        if text.is_empty() {
+            return None;
+        }
+        let deletes = report.count(|it| it == State::Orphaned);
+        let limit = deletes.to_string();
+        let mut words = vec!["--repair", "--delete-old-keys"];
+        if may_be_shared || deletes > DEFAULT_MAX_DELETES {
+            words.extend(["--max-deletes", limit.as_str()]);
+        }
+        let mut purpose = format!(
+            "{LIVE_ROWS}; to delete the old keys, and then take a snapshot of their tables"
+        );
+        let old: u64 = report.tables.values().map(TableReport::old_key_count).sum();
+        if deletes > old {
+            let others = counted(deletes - old, "other key", "other keys");
+            purpose += &format!(
+                ", and to delete {others} without a row, unless consumers are meant to keep them"
+            );
+        }
+        if may_be_shared {
+            purpose += ", provided that no other connector writes to these topics";
+        }
+        Some(text + &advice(&purpose, &self.verify(&self.options.tables, &words)))
+    }
+
+    /// For the tables whose old keys were deleted. No comparison shows whether consumers have lost rows by that.
+    fn second_snapshots(&self) -> String {
+        let marked = self.outcome.marks.tables.iter();
+        let marked = marked.filter(|it| it.has(MarkKind::DeletedRows));
+        let mut tables = Vec::from_iter(marked.map(|it| &it.table));
+        // With `migration.strategy=log`, the connector reports no marks.
+        if tables.is_empty() {
+            tables.extend(
+                self.outcome
+                    .repaired
+                    .iter()
+                    .flat_map(|it| &it.second_snapshots),
+            );
+        }
+        let commands = Vec::from_iter(tables.iter().map(|it| self.snapshot(it, &["--wait"])));
+        if commands.is_empty() {
+            return String::new();
+        }
+        let purpose = "a consumer that reads an old key's tombstone after the row's new record may delete a live row; \
+                       once all consumers have caught up, to take a second snapshot and clear the mark";
+        advice(purpose, &commands.join("\n  "))
     }
 
     fn repair(&self) -> String {
@@ -131,14 +200,26 @@ impl Advice<'_> {
     }
 
     fn refused_keys(&self) -> String {
-        let mut tables = self.outcome.report.tables.values();
-        if tables
-            .any(|it| it.counts.contains_key(&State::Orphaned) && !it.repair.refused.is_empty())
-        {
-            "for refused keys, see docs/verify-changes-reference.md#limits-of-a-repair\n".to_owned()
-        } else {
-            String::new()
+        let mut text = String::new();
+        let mut has_refused = false;
+        for (name, table) in &self.outcome.report.tables {
+            if !table.counts.contains_key(&State::Orphaned) || table.repair.refused.is_empty() {
+                continue;
+            }
+            if let Err(cause) = table.deletable_old_keys() {
+                has_refused = true;
+                if self.options.delete_old_keys && table.old_key_count() == 0 {
+                    text += &format!(
+                        "{}: --delete-old-keys does not apply: {cause}\n",
+                        printable(name)
+                    );
+                }
+            }
         }
+        if has_refused {
+            text += "for refused keys, see docs/verify-changes-reference.md#limits-of-a-repair\n";
+        }
+        text
     }
 
     /// For topics that lack records, where no comparison can tell what consumers have.
@@ -202,6 +283,7 @@ impl Advice<'_> {
                 && table.count(State::is_difference) == 0
                 && table.repair.is_empty()
                 && !marked.awaits_snapshot
+                && !marked.has(MarkKind::DeletedRows)
             {
                 text += &self.mark(marked, table);
             }

@@ -87,8 +87,7 @@ pub(crate) async fn verify(
     }
     let mut repaired = None;
     if repairs {
-        let max_deletes = options.max_deletes;
-        repaired = Some(repair::repair(&api()?, &comparison, &mut report, max_deletes).await?);
+        repaired = Some(repair::repair(&api()?, &comparison, &mut report, options).await?);
     }
     let result = marks::result(&report, options, repairs);
     let sent = match api() {

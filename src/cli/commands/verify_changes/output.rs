@@ -123,6 +123,7 @@ fn table_json(name: &str, table: &TableReport) -> Value {
         ("topic".to_owned(), json!(table.topic)),
         ("refused".to_owned(), json!(table.refusal)),
         ("lost_start".to_owned(), json!(table.has_lost_start)),
+        ("old_keys".to_owned(), json!(table.old_key_count())),
     ]);
     json.extend(counts(|state| table.count(|it| it == state)));
     for state in [State::Stale, State::Incomplete] {
@@ -206,6 +207,11 @@ impl Outcome {
                     format!("{} refused: {cause}", counted(count, "key is", "keys are")),
                 )
             }));
+            if table.old_key_count() > 0
+                && let Err(cause) = table.deletable_old_keys()
+            {
+                causes.push((name, format!("its old keys cannot be deleted: {cause}")));
+            }
         }
         let failures = self.repaired.iter().flat_map(|it| &it.failures);
         causes.extend(

@@ -6,9 +6,10 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use tracing::info;
 
-use crate::cli::commands::connector_api::ConnectorApi;
+use crate::cli::commands::connector_api::{Answer, ConnectorApi};
 use crate::cli::commands::snapshot_keys::{batches, count};
 use crate::cli::commands::status::text;
+use crate::cli::delivery::VerifyChanges;
 use crate::common::error::Failure;
 use crate::config::key_list::{DEFAULT_MAX_DELETES, ListedKey};
 use crate::config::table_expression;
@@ -29,6 +30,8 @@ pub(super) struct Repaired {
     pub(super) may_be_shared: bool,
     /// How many rows were not asked for, because the records that they replace could be another connector's.
     pub(super) withheld_rows: u64,
+    /// The tables whose old keys were deleted from a topic with several partitions.
+    pub(super) second_snapshots: BTreeSet<String>,
     /// Why requests have failed, each with its table.
     pub(super) failures: BTreeSet<(String, String)>,
 }
@@ -38,20 +41,36 @@ pub(super) async fn repair(
     api: &ConnectorApi,
     comparison: &Comparison<'_>,
     report: &mut Report,
-    max_deletes: Option<u64>,
+    options: &VerifyChanges,
 ) -> Result<Repaired, Failure> {
+    let max_deletes = options.max_deletes;
     let mut repairer = Repairer {
         api,
         max_deletes: max_deletes.unwrap_or(DEFAULT_MAX_DELETES),
         owns_topics: max_deletes.is_some(),
         done: Repaired::default(),
     };
-    let needed: u64 = report.tables.values().map(needed_deletes).sum();
+    let mut needed: u64 = report.tables.values().map(needed_deletes).sum();
     let mut found = report.tables.values();
-    let may_be_shared = found.any(|it| it.repair.may_be_shared && needed_deletes(it) > 0);
+    let mut may_be_shared = found.any(|it| it.repair.may_be_shared && needed_deletes(it) > 0);
+    for table in report.tables.values() {
+        if options.delete_old_keys
+            && let Ok(old) = table.deletable_old_keys()
+        {
+            needed += table.old_key_count();
+            may_be_shared |= old.may_be_shared;
+        }
+    }
     let is_allowed = needed <= repairer.max_deletes && (repairer.owns_topics || !may_be_shared);
     repairer.done.needed_deletes = (!is_allowed).then_some(needed);
     repairer.done.may_be_shared = may_be_shared;
+    if options.delete_old_keys && is_allowed {
+        let tables = repairer.delete_old_keys(report).await?;
+        if !tables.is_empty() {
+            let again = comparison.compare(&Selection::Named(tables)).await?;
+            report.tables.extend(again.tables);
+        }
+    }
     let suspects = |report: &Report| report.count(|it| it.is_difference() || it.needs_row());
     let mut follow_ups = 0;
     loop {
@@ -85,7 +104,9 @@ pub(super) async fn repair(
 /// Also counts the orphaned keys that only a later comparison will list.
 fn needed_deletes(table: &TableReport) -> u64 {
     if table.repair.is_cut {
-        table.count(|it| it == State::Orphaned)
+        table
+            .count(|it| it == State::Orphaned)
+            .saturating_sub(table.old_key_count())
     } else {
         table.repair.deletes.len() as u64
     }
@@ -110,6 +131,32 @@ impl Repairer<'_> {
             }
         }
         rows
+    }
+
+    /// Returns the tables that have got their tombstones and a snapshot.
+    async fn delete_old_keys(&mut self, report: &Report) -> Result<BTreeSet<String>, Failure> {
+        let mut tables = BTreeSet::new();
+        for (table, found) in &report.tables {
+            let Ok(old) = found.deletable_old_keys() else {
+                continue;
+            };
+            info!(table, keys = found.old_key_count(), "deleting old keys");
+            let allowed = self.max_deletes.saturating_sub(self.done.deletes);
+            let body =
+                json!({ "table": table, "max_deletes": self.owns_topics.then_some(allowed) });
+            let answer = self.api.delete_old_keys(&body).await?;
+            if answer.status.is_success() {
+                self.done.deletes += count(&answer.body, "deletes");
+                tables.insert(table.clone());
+                if old.has_several_partitions {
+                    self.done
+                        .second_snapshots
+                        .extend(found.snapshot_names.iter().cloned());
+                }
+            }
+            self.wait_for_snapshots(table, answer).await?;
+        }
+        Ok(tables)
     }
 
     /// Returns the tables that must be compared again.
@@ -176,9 +223,13 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// A refusal or a failure concerns only this request, so the others go on.
     async fn snapshot(&mut self, table: &str, body: Value) -> Result<(), Failure> {
         let answer = self.api.post("snapshots", &body).await?;
+        self.wait_for_snapshots(table, answer).await
+    }
+
+    /// A refusal or a failure concerns only this request, so the others go on.
+    async fn wait_for_snapshots(&mut self, table: &str, answer: Answer) -> Result<(), Failure> {
         if answer.status == StatusCode::BAD_REQUEST {
             self.done
                 .failures

@@ -29,6 +29,36 @@ impl Migrations {
         listing: &Listing<'_>,
         published: &mut PublishedTables,
     ) -> BTreeSet<u32> {
+        let mut warnings = Warnings::new();
+        let changed = self.apply(listing, published, &mut warnings);
+        for (table, findings) in warnings {
+            for finding in findings {
+                log(table, &finding);
+            }
+        }
+        changed
+    }
+
+    /// The tables that would be marked for a changed key after this listing. It logs nothing.
+    pub(in crate::publish::incremental) fn into_changed_keys(
+        mut self,
+        listing: &Listing<'_>,
+        mut published: PublishedTables,
+    ) -> BTreeSet<u32> {
+        self.begin_listing();
+        self.apply(listing, &mut published, &mut Warnings::new());
+        let marked = self.marks.keys().copied();
+        marked
+            .filter(|oid| self.has(*oid, MarkKind::OldKeys))
+            .collect()
+    }
+
+    fn apply<'a>(
+        &mut self,
+        listing: &Listing<'a>,
+        published: &mut PublishedTables,
+        warnings: &mut Warnings<'a>,
+    ) -> BTreeSet<u32> {
         let Listing {
             connector,
             captured,
@@ -38,7 +68,6 @@ impl Migrations {
         let layouts = Vec::from_iter(self.layouts.extract_if(.., |it| it.precedes_listing));
         let holders = published.holders();
         let earlier = self.clone();
-        let mut warnings = Warnings::new();
         let mut changed = BTreeSet::new();
         for table in &captured.tables {
             if !publishes_changes(connector, &table.name.0, &table.name.1) {
@@ -76,15 +105,10 @@ impl Migrations {
                     .extend(findings);
             }
         }
-        self.update_roots(captured, &mut warnings);
+        self.update_roots(captured, warnings);
         self.publication.clone_from(&connector.publication.name);
         published.update(captured);
         self.forget_former(captured, published);
-        for (table, findings) in warnings {
-            for finding in findings {
-                log(table, &finding);
-            }
-        }
         changed
     }
 
@@ -249,7 +273,7 @@ fn log(table: &str, finding: &Finding) {
             LogCode::RowsChangedWithoutEvents,
             "{what}, so Kafka may keep rows that the table lacks; to delete them, run \"walpost verify --repair\""
         ),
-        MarkKind::OldKeys => warn!(
+        MarkKind::OldKeys | MarkKind::DeletedRows => warn!(
             LogCode::KeyChanged,
             "{what}, so records with the old key may stay in the topic; run \"walpost verify --repair\""
         ),

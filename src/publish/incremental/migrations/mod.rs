@@ -69,7 +69,7 @@ impl Migrations {
         if is_stale_by_migration(cause) {
             mark.was_snapshot_queued = false;
         }
-        if cause.kind() == MarkKind::StaleValues {
+        if matches!(cause.kind(), MarkKind::StaleValues | MarkKind::DeletedRows) {
             mark.has_snapshot_begun = false;
         }
         mark.causes.insert(cause)
@@ -149,8 +149,22 @@ impl Migrations {
     }
 
     pub(super) fn complete_snapshot(&mut self, oid: u32) {
-        if self.marks.get(&oid).is_some_and(|it| it.has_snapshot_begun) {
-            self.clear(oid, |kind| kind == MarkKind::StaleValues);
+        let Some(mark) = self.marks.get_mut(&oid).filter(|it| it.has_snapshot_begun) else {
+            return;
+        };
+        mark.has_snapshot_begun = false;
+        let is_first = mark.causes.remove(&MarkCause::OldKeysDeleted);
+        if !is_first {
+            mark.causes.remove(&MarkCause::SecondSnapshotDue);
+        }
+        self.clear(oid, |kind| kind == MarkKind::StaleValues);
+    }
+
+    /// With several partitions, a consumer can read a row of the first snapshot before its old key's tombstone.
+    pub(super) fn begin_deletion(&mut self, oid: u32, has_several_partitions: bool) {
+        self.raise(oid, MarkCause::OldKeysDeleted, 0);
+        if has_several_partitions {
+            self.raise(oid, MarkCause::SecondSnapshotDue, 0);
         }
     }
 
@@ -182,6 +196,8 @@ impl Migrations {
             "it hides a column, so check first that the migration exposes no hidden value"
         } else if self.has(oid, MarkKind::OldKeys) {
             "consumers would have each row under two keys"
+        } else if self.has(oid, MarkKind::DeletedRows) {
+            "consumers must first have read the tombstones of its old keys"
         } else if let Some(property) = exclusion(connector, table) {
             return Some(format!("{property} rules it out"));
         } else if table.refusal.is_some() {

@@ -153,3 +153,24 @@ fn a_thousand_marked_tables_without_a_common_column_stay_small() {
     assert!(text.len() < 90_000, "{}", text.len());
     assert_eq!(serde_json::from_str::<Migrations>(&text).unwrap(), state);
 }
+
+#[test]
+fn only_later_snapshots_make_up_for_the_deletion_of_old_keys() {
+    for (has_several_partitions, snapshots) in [(false, 1), (true, 2)] {
+        let mut state = Migrations::default();
+        state.raise(OID, MarkCause::KeyChanged, 0);
+        state.begin_snapshot(OID);
+        state.begin_deletion(OID, has_several_partitions);
+        state.complete_snapshot(OID);
+        for _ in 0..snapshots {
+            state.apply_comparison(
+                &comparison(1, 50, Evidence::Absent),
+                &BTreeMap::from([(OID, 1)]),
+            );
+            assert!(state.has(OID, MarkKind::DeletedRows));
+            state.begin_snapshot(OID);
+            state.complete_snapshot(OID);
+        }
+        assert!(state.marks.is_empty());
+    }
+}

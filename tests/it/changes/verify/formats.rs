@@ -19,7 +19,7 @@ const ITEMS: &str = "
             array_fill(true, array[3000]), 'a' from generate_series(first, last) n $$;
     select fill(1, 10)";
 
-fn unwrapped(connector: Connector, deletes: &str) -> Connector {
+pub(super) fn unwrapped(connector: Connector, deletes: &str) -> Connector {
     (connector.set("transforms", "unwrap"))
         .set("transforms.unwrap.type", UNWRAP)
         .set("transforms.unwrap.delete.tombstone.handling.mode", deletes)

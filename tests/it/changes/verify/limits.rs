@@ -1,6 +1,7 @@
 //! What cannot be compared or repaired is named, and never counts as verified.
 
 use super::coverage::start;
+use super::marks::marks;
 use super::{Site, counts, every_table, table};
 use crate::changes::{json, scene, tail};
 use crate::support::command::{run_files, run_with};
@@ -330,6 +331,10 @@ fn rows_that_stay_in_another_topic_or_under_an_older_key_schema_are_not_verified
     });
     site.result(&[], "verified");
     site.deliver("drop table parts_1; alter table orders alter id type bigint; delete from orders where id = 2");
+    // Without the mark, old keys are compared by their decoded values.
+    assert!(marks(&mut site).concat().contains("key_changed"));
+    site.verify(&["--dismiss", "--table", "public.orders"])
+        .expect(0);
     let result = site.result(&[], "partly_verified");
     assert_eq!(counts(&result), "2 equal, 1 unordered");
     let refusal = table(&result, "parts")["refused"].to_string();

@@ -11,7 +11,7 @@ use crate::support::command::{binary, run};
 use crate::support::pause::Pauses;
 use crate::support::{Connector, Scene, http, wait};
 
-const WARNINGS: &[&str] = &["rows_changed_without_events", "key_changed"];
+pub(super) const WARNINGS: &[&str] = &["rows_changed_without_events", "key_changed"];
 
 /// A database with one row in `orders` and in each of the `tables`, and a publication of all tables.
 fn database(stem: &str, tables: &[&str]) -> Scene {
@@ -48,7 +48,7 @@ fn start(scene: Scene, connector: Connector, pauses: &Pauses) -> Site {
     }
 }
 
-fn post(site: &mut Site, route: &str, body: &Value) -> u16 {
+pub(super) fn post(site: &mut Site, route: &str, body: &Value) -> u16 {
     let path = format!("/connectors/{}/{route}", site.scene.name);
     let headers = [("content-type", "application/json")];
     let answer = wait::value("the request is answered", wait::SOON, || {
@@ -78,7 +78,7 @@ fn marked(site: &mut Site) -> Vec<Value> {
 }
 
 /// Each as `table cause,cause`.
-fn marks(site: &mut Site) -> Vec<String> {
+pub(super) fn marks(site: &mut Site) -> Vec<String> {
     let marked = marked(site).into_iter();
     let texts = marked.map(|it| format!("{} {}", it["table"], it["causes"]));
     texts
@@ -86,7 +86,7 @@ fn marks(site: &mut Site) -> Vec<String> {
         .collect()
 }
 
-fn wait_snapshots(site: &mut Site) {
+pub(super) fn wait_snapshots(site: &mut Site) {
     let path = format!("/connectors/{}/snapshots", site.scene.name);
     wait::until("all snapshots are complete", wait::SOON, || {
         let answer = site.walpost.get(&path).json();

@@ -6,6 +6,7 @@ mod formats;
 mod harmless;
 mod limits;
 mod marks;
+mod old_keys;
 mod partitions;
 mod procedure;
 

@@ -1,0 +1,232 @@
+//! Publishes the tombstones of a table's old keys, between the request for its snapshot and the first chunk.
+//!
+//! A consumer may apply such a tombstone to a live row. So the offset has the snapshot before the first tombstone
+//! is sent. The tombstones are not stored: after a restart the snapshot runs at once, and the table stays marked
+//! for the old keys that are left.
+
+use tokio::sync::oneshot;
+
+use super::IncrementalSnapshots;
+use crate::common::error::Failure;
+use crate::common::record::Record;
+use crate::observability::{MarkKind, OldKeyDeletion, SnapshotReceipt, TableVersion};
+use crate::postgres::Session;
+use crate::publish::pipeline::{EventSource, Exclusion, Pipeline};
+use crate::publish::slot_reader::SlotReader;
+use crate::source::Unfinished;
+use crate::source::incremental::{CapturedTable, CapturedTables, Wanted};
+use crate::source::row::{Details, Event};
+
+struct Call {
+    request: OldKeyDeletion,
+    reply: oneshot::Sender<SnapshotReceipt>,
+    /// A listing has begun since, which notices the migrations that have preceded it.
+    precedes_listing: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Deletions {
+    calls: Vec<Call>,
+    /// No snapshot is read while there is one.
+    running: Option<OldKeyDeletion>,
+    batch: Vec<Record<'static>>,
+    max_batch: usize,
+    /// The pipeline holds a batch.
+    pub(super) is_publishing: bool,
+}
+
+impl Deletions {
+    pub(super) fn new(max_batch: usize) -> Self {
+        Self {
+            max_batch,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn add_request(
+        &mut self,
+        request: OldKeyDeletion,
+        reply: oneshot::Sender<SnapshotReceipt>,
+    ) {
+        self.calls.push(Call {
+            request,
+            reply,
+            precedes_listing: false,
+        });
+    }
+
+    pub(super) fn begin_listing(&mut self) {
+        self.calls.retain(|call| !call.reply.is_closed());
+        for call in &mut self.calls {
+            call.precedes_listing = true;
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    pub(super) fn has_batch(&self) -> bool {
+        !self.batch.is_empty()
+    }
+
+    /// Empty after the last one. Cancel-safe.
+    pub(super) async fn next_batch(&mut self) -> Vec<Record<'static>> {
+        match &mut self.running {
+            Some(running) if self.batch.is_empty() => {
+                let mut batch = Vec::new();
+                running
+                    .tombstones
+                    .recv_many(&mut batch, self.max_batch)
+                    .await;
+                batch
+            }
+            _ => std::future::pending().await,
+        }
+    }
+}
+
+impl IncrementalSnapshots {
+    /// After a listing: ends a deletion whose table has changed or has lost its snapshot, and answers requests.
+    pub(super) fn review_deletions(&mut self, captured: &CapturedTables) {
+        let is_safe = |it: &TableVersion| {
+            self.has_whole_job(it.oid) && self.unchanged_table(captured, it).is_some()
+        };
+        let running = self.deletions.running.as_ref();
+        if running.is_some_and(|it| !it.tables.iter().all(is_safe)) {
+            self.end_deletion();
+        }
+        let calls = Vec::from_iter(
+            self.deletions
+                .calls
+                .extract_if(.., |it| it.precedes_listing),
+        );
+        for Call { request, reply, .. } in calls {
+            let mut receipt = SnapshotReceipt::default();
+            match self.begin_deletion(request, captured) {
+                Ok(tables) => receipt.tables = tables,
+                Err(cause) => receipt.refused.push(cause),
+            }
+            self.receipts.push((u64::MAX, reply, receipt));
+            self.queued_in = u64::MAX;
+            self.store_marks();
+        }
+    }
+
+    /// The table, if it is as the comparison has found it, and may get a snapshot.
+    fn unchanged_table<'t>(
+        &self,
+        captured: &'t CapturedTables,
+        version: &TableVersion,
+    ) -> Option<&'t CapturedTable> {
+        let table = captured
+            .tables
+            .iter()
+            .find(|it| it.origin.oid == version.oid)?;
+        let is_readable = table.refusal.is_none() && !self.queue.withheld.contains(&version.oid);
+        (is_readable && captured.version_of(table) == version.checksum).then_some(table)
+    }
+
+    /// Returns the tables whose snapshots it has queued.
+    fn begin_deletion(
+        &mut self,
+        request: OldKeyDeletion,
+        captured: &CapturedTables,
+    ) -> Result<Vec<String>, String> {
+        let mut tables = Vec::new();
+        for version in &request.tables {
+            let table = self.unchanged_table(captured, version);
+            tables.push(table.ok_or("the table has changed since the comparison; try again")?);
+        }
+        let migrations = &self.queue.migrations;
+        if !tables
+            .iter()
+            .any(|it| migrations.has(it.origin.oid, MarkKind::OldKeys))
+        {
+            return Err("no change of its key is recorded".to_owned());
+        }
+        // Consumers would lack live rows for as long as that snapshot takes.
+        if let Some(job) = self.queue.work.jobs.front() {
+            return Err(format!(
+                "the connector is taking a snapshot of {}; try again once it is complete",
+                job.table
+            ));
+        }
+        for table in &tables {
+            self.queue.add(table, Wanted::All)?;
+            self.queue
+                .migrations
+                .begin_deletion(table.origin.oid, request.has_several_partitions);
+        }
+        self.deletions.running = Some(request);
+        Ok(tables.iter().map(|it| it.label.clone()).collect())
+    }
+
+    pub(super) fn on_tombstones(&mut self, batch: Vec<Record<'static>>) {
+        if batch.is_empty() {
+            self.end_deletion();
+        } else {
+            self.deletions.batch = batch;
+        }
+    }
+
+    /// The first chunk waits for the next state, which is stored only after Kafka has all tombstones.
+    fn end_deletion(&mut self) {
+        self.deletions.running = None;
+        self.deletions.batch.clear();
+        self.queued_in = u64::MAX;
+        self.is_dirty = true;
+    }
+
+    pub(super) fn begin_tombstones(&mut self, pipeline: &mut Pipeline) {
+        self.handover.begin_tombstones();
+        pipeline.hold_tombstones(std::mem::take(&mut self.deletions.batch));
+        self.deletions.is_publishing = true;
+    }
+
+    pub(super) async fn publish_tombstones(
+        &mut self,
+        pipeline: &mut Pipeline,
+        reader: &mut SlotReader<'_>,
+        session: &Session,
+    ) -> Result<(), Failure> {
+        pipeline
+            .read(&mut NoEvents { reader }, session, false)
+            .await?;
+        if !pipeline.is_holding_record() {
+            self.deletions.is_publishing = false;
+            let at = pipeline.end_chunk()?;
+            self.checkpoint(at, self.connector.delivery.exactly_once.is_none());
+        }
+        Ok(())
+    }
+}
+
+/// Keeps the stream alive while the held tombstones are enqueued, which count as one transaction.
+struct NoEvents<'a, 'c> {
+    reader: &'a mut SlotReader<'c>,
+}
+
+impl EventSource for NoEvents<'_, '_> {
+    fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        Ok(None)
+    }
+
+    fn unfinished(&self) -> Unfinished {
+        Unfinished {
+            is_open: true,
+            ..self.reader.unfinished()
+        }
+    }
+
+    fn exclusion(&self) -> Exclusion {
+        self.reader.exclusion()
+    }
+
+    async fn with_keepalive<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        self.reader.with_keepalive(work).await
+    }
+}
