@@ -52,6 +52,7 @@ pub(crate) mod sentinel;
 pub(crate) mod services;
 pub(crate) mod sources;
 pub(crate) mod surroundings;
+pub(crate) mod table_oracle;
 pub(crate) mod terminal;
 pub(crate) mod timing;
 pub(crate) mod tls;

@@ -21,6 +21,11 @@ impl Tail {
     /// As [`Tail::drain_to_end`], after waiting for the markers of the Kafka transactions that have records.
     pub(crate) fn drain_to_high_watermark(&mut self) -> Vec<Record> {
         self.wait_for_topics();
+        self.drain_existing()
+    }
+
+    /// As [`Tail::drain_to_high_watermark`]. A topic that does not exist has no records.
+    pub(crate) fn drain_existing(&mut self) -> Vec<Record> {
         self.take_to_end(Isolation::Committed, Isolation::Uncommitted);
         std::mem::take(&mut self.records)
     }

@@ -1,0 +1,81 @@
+//! Pastes advised commands into a shell.
+
+use serde_json::Value;
+
+use super::super::command::{binary, no_secret};
+use super::super::plain::plain;
+use super::super::{Scene, Walpost};
+use super::settle;
+
+/// Defines `walpost` as the binary under test, with a time limit.
+const PRELUDE: &str = r#"walpost() { timeout --foreground 180 "$BINARY" "$@"; }"#;
+
+/// The commands that the remedy of a problem in `/status` quotes.
+pub(super) fn commands(problem: &Value) -> Vec<String> {
+    let remedy = problem["remedy"].as_str().unwrap_or_default();
+    let quoted = remedy.split(['“', '”']).skip(1).step_by(2);
+    quoted.filter_map(command).collect()
+}
+
+/// `text`, if it is a command other than a dismissal, which clears the status and repairs nothing.
+fn command(text: &str) -> Option<String> {
+    let (program, arguments) = text.trim().split_once(' ')?;
+    let is_walpost = program == "walpost" || Some(program) == binary().to_str();
+    (is_walpost && !arguments.contains("--dismiss")).then(|| format!("walpost {arguments}"))
+}
+
+#[derive(Default)]
+pub(super) struct Shell {
+    transcript: String,
+}
+
+impl Shell {
+    /// Runs `commands`, and those that they print on a line of their own, each once.
+    pub(super) fn follow(
+        &mut self,
+        scene: &Scene,
+        walpost: &mut Walpost,
+        mut commands: Vec<String>,
+    ) -> Result<(), String> {
+        let mut next = 0;
+        while next < commands.len() {
+            // A table cannot be compared during its snapshot.
+            settle(scene, walpost)?;
+            let output = self.paste(&commands[next], walpost.port())?;
+            for printed in output.lines().filter_map(command) {
+                if !commands.contains(&printed) {
+                    commands.push(printed);
+                }
+            }
+            next += 1;
+        }
+        Ok(())
+    }
+
+    /// Returns the standard output.
+    fn paste(&mut self, line: &str, port: u16) -> Result<String, String> {
+        let output = plain("sh")
+            .args(["-c", &format!("{PRELUDE}\n{line}")])
+            .env("BINARY", binary())
+            // The worker's file has port 0.
+            .env("WALPOST_URL", format!("127.0.0.1:{port}"))
+            .output()
+            .unwrap();
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        self.transcript += &format!("$ {line}\n{stderr}{stdout}");
+        no_secret(&self.transcript);
+        match output.status.code() {
+            // With 3, differences remain for the next command.
+            Some(0 | 3) => Ok(stdout),
+            _ => Err(format!(
+                "an advised command has failed with {}",
+                output.status
+            )),
+        }
+    }
+
+    pub(super) fn with_transcript(&self, failure: &str) -> String {
+        format!("{failure}\n{}", self.transcript)
+    }
+}
