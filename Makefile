@@ -21,7 +21,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(nproc))))
 export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 
 INSTALL = @tests/services/install.sh
-FOR_TESTS = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus debian drivers collector watermill browser image helm patroni pg_upgrade postgis pgvector kafka-3.4.1 13 14 17 18 19
+FOR_TESTS = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus debian drivers collector watermill wagtail browser image helm patroni pg_upgrade postgis pgvector kafka-3.4.1 13 14 17 18 19
 
 # A test's #[ignore] attribute moves it from `make test` to `make test-extended`. These four have
 # it too, but are tools: two record fixtures, one takes screenshots, and one is the child process of another test.

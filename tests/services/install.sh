@@ -22,6 +22,7 @@
 #       drivers              for Postgres, Kafka and Connect, in Python, Go, Node and Java
 #       collector            what the OpenTelemetry Collector receives spans with; needs Go
 #       watermill            an application with Watermill's outbox, relay and consumer; needs Go
+#       wagtail              a Django application with a long history of migrations; needs Python
 #       browser              Chromium with its WebDriver, and an accessibility checker
 #       pngquant             shrinks the screenshots
 #       image                buildah, and the packages that the container image's base consists of
@@ -439,6 +440,12 @@ watermill() {
         github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka@v3.0.6
 }
 
+wagtail() {
+    driver wagtail pip3 wagtail==8.1.1 Django==5.2.20 'psycopg[binary]==3.3.10'
+}
+
+drivers_for_wagtail() { drivers_for_python "$@"; }
+
 # See tests/image/stand-ins. What checks the compose file comes with it.
 image() {
     local folder=$cache/image-base base=(libc6 libgcc-s1 libssl3 ca-certificates tzdata)
@@ -524,9 +531,9 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | pgvector) "$part" ;;
-        book | pngquant | registry | semver | watermill | torture_kafka) "$part" ;;
+        book | pngquant | registry | semver | watermill | wagtail | torture_kafka) "$part" ;;
         kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
         [0-9]*) postgres "$part"; dump_tools "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, wagtail, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
     esac
 done

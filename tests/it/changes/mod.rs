@@ -2,6 +2,7 @@
 
 mod advice;
 mod delivery;
+mod deployments;
 mod dry_run;
 mod hidden;
 mod hidden_by_transforms;
