@@ -4,7 +4,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::broker_faults::BrokerFault;
-use crate::changes::{Changes, Hazards, Repairs};
+use crate::changes::{Changes, Deployments, Hazards, Repairs};
 use crate::layout::Layout;
 use crate::plan::{Plan, Side};
 use crate::recovery::Recovering;
@@ -108,7 +108,12 @@ pub(crate) fn open<'a>(
             if matches!(settings.recovery, Recovery::Alternating) && number.is_multiple_of(4) {
                 return Box::new(Hazards::open(servers, seed, number / 4, settings.delivery));
             }
+            // It replaces the second or the third of eight acts, which differ in their promise.
+            let replaced = 1 + seed.wrapping_add(number / 8) % 2;
             let promise = settings.delivery.unwrap_or(source::in_turn(number));
+            if matches!(settings.recovery, Recovery::Alternating) && number % 8 == replaced {
+                return Box::new(Deployments::open(servers, seed, number, promise));
+            }
             return Box::new(Changes::open(servers, (seed, number), promise, &[]));
         }
         Mode::Source(promise) => promise,

@@ -1,5 +1,6 @@
 //! `MODE=changes`: the change events of tables whose rows and schemas change.
 
+mod deployments;
 mod event;
 mod fold;
 mod harm;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+pub(crate) use deployments::Deployments;
 use event::{Columns, Event, Key, Op};
 use fold::Fold;
 pub(crate) use hazards::Hazards;

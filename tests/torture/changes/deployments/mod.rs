@@ -1,0 +1,256 @@
+//! Migrations for which Postgres sends no change, judged by [`TableOracle`].
+//!
+//! The other acts need each key's exact history, which a changed key or a repair would break.
+
+mod statements;
+
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use statements::{HIDING, ITEMS, Migration, PARTITIONED, RETURNING};
+
+use super::load::{self, Statement, Transaction};
+use super::mixed;
+use crate::act::Act;
+use crate::plan::{Fault, Plan, Side, Store};
+use crate::source;
+use crate::stage::{Servers, Stage};
+use crate::support::checker::{Breach, Findings, Promise};
+use crate::support::table_oracle::{self, HIDDEN_COLUMN, TableOracle};
+use crate::support::{Connector, Worker, cleanup, wait};
+
+/// Where each round begins in the shuffled migrations. Each half of the act has all, and no table has one twice.
+const FIRST_MIGRATIONS: [usize; 4] = [0, 8, 4, 12];
+
+/// One round. The four of an act have each strategy with and without a backlog.
+#[derive(Debug, Default)]
+struct Deployment {
+    /// Of the round in its act.
+    index: usize,
+    strategy: &'static str,
+    has_backlog: bool,
+    /// In the order of [`ITEMS`].
+    migrations: Vec<Migration>,
+}
+
+impl Deployment {
+    fn draw(seed: u64, round: u64) -> Self {
+        // All rounds of an act draw the same numbers.
+        let mut rng = mixed(seed ^ 0xDE91, round / 4);
+        let index = usize::try_from(round % 4).unwrap();
+        let mut all = Migration::ALL;
+        rng.shuffle(&mut all);
+        all.rotate_left(FIRST_MIGRATIONS[index]);
+        let mut strategies = ["report", "snapshot"];
+        rng.shuffle(&mut strategies);
+        Self {
+            index,
+            strategy: strategies[index / 2],
+            has_backlog: index % 2 == rng.usize(..2),
+            migrations: all[..ITEMS.len()].to_vec(),
+        }
+    }
+
+    fn selected_tables(&self) -> Vec<String> {
+        let tables = all_tables().filter(|it| *it != RETURNING || self.index % 2 == 1);
+        tables.map(str::to_owned).collect()
+    }
+
+    /// Half of the migrations have no change before them, and half none after them, for the stream to describe.
+    fn transactions(&self, rng: &mut fastrand::Rng, publication: &str) -> Vec<Transaction> {
+        let mut migrations = vec![(PARTITIONED, statements::remove_partition(rng, self.index))];
+        for (table, migration) in ITEMS.into_iter().zip(&self.migrations) {
+            migrations.push((table, migration.sql(table, publication)));
+        }
+        rng.shuffle(&mut migrations);
+        let mut all = vec![statements::change_rows(rng, RETURNING)];
+        for (table, migration) in migrations {
+            if rng.bool() {
+                all.push(statements::change_rows(rng, table));
+            }
+            all.push(migration);
+            if rng.bool() {
+                all.push(statements::change_rows(rng, table));
+            }
+            if !self.has_backlog {
+                // Spreads the migrations over the faults.
+                all.push("select pg_sleep(0.08)".to_owned());
+            }
+        }
+        all.into_iter()
+            .map(|sql| vec![Statement::Sql(sql)])
+            .collect()
+    }
+}
+
+fn all_tables() -> impl Iterator<Item = &'static str> {
+    ITEMS.into_iter().chain([PARTITIONED, RETURNING])
+}
+
+fn selecting(connector: &Connector, tables: &[String]) -> Connector {
+    let labels = Vec::from_iter(tables.iter().map(|table| format!("public.{table}")));
+    connector
+        .clone()
+        .set("table.include.list", &labels.join(","))
+}
+
+pub(crate) struct Deployments {
+    stage: Stage,
+    seed: u64,
+    store: Store,
+    promise: Promise,
+    worker: Worker,
+    connector: Connector,
+    deployment: Deployment,
+    /// The round ends when the connector has confirmed this LSN.
+    goal: i64,
+    oracle: TableOracle,
+    findings: Findings,
+}
+
+impl Deployments {
+    pub(crate) fn open(servers: &Servers, seed: u64, number: u64, promise: Promise) -> Self {
+        let mut stage = Stage::new(servers, "true");
+        let name = stage.scene.name.clone();
+        stage.scene.sql(&statements::schema(&name));
+        servers.gateways.clear_faults();
+        // A changed key needs a second snapshot only with several partitions.
+        let topics = all_tables().map(|table| format!("{name}.public.{table}"));
+        let topics = Vec::from_iter(topics.zip([1, 3].into_iter().cycle()));
+        servers.kafka.create_topics(&topics, &[]);
+        let store = source::store(seed, number, promise);
+        let offset_file = cleanup::folder("offsets").join("offsets");
+        let (worker, connector) =
+            source::common_files(servers, &stage, (promise, store), &offset_file);
+        let connector = table_oracle::configure(connector)
+            .set("publish.via.partition.root", "true")
+            .set(
+                "column.exclude.list",
+                &format!("public.{HIDING}.{HIDDEN_COLUMN}"),
+            );
+        let tables = Vec::from_iter(all_tables().map(str::to_owned));
+        stage.start(1, &worker, &selecting(&connector, &tables), &[]);
+        table_oracle::settle(&stage.scene, &mut stage.walposts[0]).unwrap();
+        Self {
+            oracle: TableOracle::new(&stage.scene),
+            stage,
+            seed,
+            store,
+            promise,
+            worker,
+            connector,
+            deployment: Deployment::default(),
+            goal: 0,
+            findings: Findings::default(),
+        }
+    }
+}
+
+impl Act for Deployments {
+    fn name(&self) -> String {
+        format!(
+            "{:?}, {:?}, {:?}",
+            self.deployment, self.promise, self.store
+        )
+    }
+
+    fn side(&self) -> Side {
+        Side::Source(self.store, self.promise)
+    }
+
+    fn stage(&mut self) -> &mut Stage {
+        &mut self.stage
+    }
+
+    fn findings(&mut self) -> &mut Findings {
+        &mut self.findings
+    }
+
+    /// Keeps the faults that end at once, which leaves time for the repairs.
+    fn adapt(&self, plan: &mut Plan) {
+        plan.faults.retain(|(_, fault)| {
+            matches!(
+                fault,
+                Fault::Kill | Fault::Terminate | Fault::Cut(_) | Fault::EndSessions
+            )
+        });
+    }
+
+    fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
+        self.deployment = Deployment::draw(self.seed, plan.round);
+        let connector = selecting(&self.connector, &self.deployment.selected_tables())
+            .set("migration.strategy", self.deployment.strategy);
+        self.stage.stop();
+        self.stage.rewrite_files(&self.worker, &connector);
+        let server = Arc::clone(&self.stage.scene.postgres);
+        let name = self.stage.scene.name.clone();
+        let mut rng = mixed(self.seed ^ 0x10AD, plan.round);
+        let transactions = self.deployment.transactions(&mut rng, &name);
+        let migrate = move || load::write(&server, &name, &transactions);
+        if self.deployment.has_backlog {
+            migrate();
+            self.stage.start_again(0).unwrap();
+            Vec::new()
+        } else {
+            self.stage.start_again(0).unwrap();
+            self.stage.walposts[0].wait_streaming();
+            vec![thread::spawn(migrate)]
+        }
+    }
+
+    fn look(&mut self, _patience: Duration) {
+        thread::sleep(wait::POLL);
+    }
+
+    fn probe(&mut self, _when: &str) {}
+
+    fn finish(&mut self) {
+        // The offset of a change is stored at once, and that of an idle stream after an interval.
+        self.stage.scene.sql(&statements::insert(PARTITIONED, 1));
+        self.goal = self.stage.scene.position();
+    }
+
+    fn arrived(&mut self) -> Result<(), String> {
+        match self.stage.scene.confirmed() {
+            Some(confirmed) if confirmed >= self.goal => Ok(()),
+            confirmed => Err(format!(
+                "the slot is at {confirmed:?}, not at {}",
+                self.goal
+            )),
+        }
+    }
+
+    fn conclude(&mut self) {
+        let tables = self.deployment.selected_tables();
+        let stage = &mut self.stage;
+        match self
+            .oracle
+            .check(&mut stage.scene, &mut stage.walposts[0], &tables)
+        {
+            Ok(repaired) => println!(
+                "torture: passed {}; commands have repaired {repaired} tables",
+                self.name()
+            ),
+            Err(text) => self.findings.breach(Breach::Misreported, text),
+        }
+    }
+
+    fn sums(&self) -> (u64, u64) {
+        (self.oracle.records_read(), 0)
+    }
+
+    fn close(mut self: Box<Self>) {
+        self.stage.stop();
+        let scene = &mut self.stage.scene;
+        let name = scene.name.clone();
+        scene.drop_slot();
+        scene.reconnect_to("postgres");
+        scene.sql(&format!("drop database {name} with (force)"));
+        for topic in scene.kafka.topics().into_keys() {
+            if topic.starts_with(&name) {
+                scene.kafka.delete_topic(&topic);
+            }
+        }
+    }
+}
