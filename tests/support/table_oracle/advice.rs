@@ -12,7 +12,7 @@ const PRELUDE: &str = r#"walpost() { timeout --foreground 180 "$BINARY" "$@"; }"
 
 /// The commands that the remedy of a problem in `/status` quotes.
 pub(super) fn commands(problem: &Value) -> Vec<String> {
-    let remedy = problem["remedy"].as_str().unwrap_or_default();
+    let remedy = problem["next_step"].as_str().unwrap_or_default();
     let quoted = remedy.split(['“', '”']).skip(1).step_by(2);
     quoted.filter_map(command).collect()
 }
