@@ -20,6 +20,7 @@ pub(crate) enum MarkCause {
     KeyChanged = 11,
     OldKeysDeleted = 12,
     SecondSnapshotDue = 13,
+    RowsUnsent = 14,
 }
 
 /// What a cause does to the topic, and thus what clears it.
@@ -33,7 +34,7 @@ pub(crate) enum MarkKind {
 }
 
 impl MarkCause {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::ColumnAdded,
         Self::ColumnRenamed,
         Self::ColumnRetyped,
@@ -48,6 +49,7 @@ impl MarkCause {
         Self::KeyChanged,
         Self::OldKeysDeleted,
         Self::SecondSnapshotDue,
+        Self::RowsUnsent,
     ];
 
     pub(crate) fn kind(self) -> MarkKind {
@@ -57,7 +59,8 @@ impl MarkCause {
             | Self::ColumnRetyped
             | Self::ColumnReplaced
             | Self::LabelRenamed
-            | Self::RowsDiffer => MarkKind::StaleValues,
+            | Self::RowsDiffer
+            | Self::RowsUnsent => MarkKind::StaleValues,
             Self::Truncated
             | Self::Recreated
             | Self::PartitionRemoved
@@ -76,6 +79,7 @@ impl MarkCause {
             Self::ColumnReplaced => "a column was replaced or newly published",
             Self::LabelRenamed => "an enum's label was renamed",
             Self::RowsDiffer => "a comparison has found missing or stale rows",
+            Self::RowsUnsent => "the stream may have lacked some of its rows",
             Self::Truncated => "it was truncated without an event",
             Self::Recreated => "it was dropped or renamed, and created again",
             Self::PartitionRemoved => "a partition was dropped or detached",

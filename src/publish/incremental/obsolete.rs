@@ -4,6 +4,7 @@
 use tracing::info;
 
 use super::queue::Queue;
+use crate::config::internal::SourceConnector;
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::source::incremental::{CapturedTable, Wanted};
 
@@ -15,15 +16,18 @@ struct Successor<'t> {
 
 impl Queue {
     /// Applies a listing to the unfinished and the failed snapshots. Returns whether any was obsolete.
-    pub(super) fn stop_obsolete(&mut self, tables: &[CapturedTable]) -> bool {
+    pub(super) fn stop_obsolete(
+        &mut self,
+        connector: &SourceConnector,
+        tables: &[CapturedTable],
+    ) -> bool {
         // They are added last, because two tables may have swapped their names.
         let mut successors = Vec::new();
         let had_jobs = self.stop_obsolete_jobs(tables, &mut successors);
         let had_failures = self.stop_obsolete_failures(tables, &mut successors);
         for Successor { table, wanted } in successors {
             if !self.withheld.contains(&table.origin.oid) {
-                // A failure is logged, and shows in the status.
-                drop(self.add(table, wanted));
+                self.add_unrequested(connector, table, wanted);
             }
         }
         had_jobs || had_failures

@@ -223,7 +223,7 @@ impl Queue {
         let mut discovery = Discovery {
             must_be_stored: stored != self.known,
             has_other_tables: before.as_ref().is_none_or(|it| !it.has_same_tables(&now)),
-            has_obsolete_snapshots: self.stop_obsolete(&captured.tables),
+            has_obsolete_snapshots: self.stop_obsolete(connector, &captured.tables),
             unsent_partitions: now.unsent_partitions(captured),
             migrated,
             ..Discovery::default()
@@ -273,8 +273,7 @@ impl Queue {
                 continue;
             }
             for wanted in unsent {
-                // A failure is logged, and shows in the status.
-                drop(self.add(table, wanted));
+                self.add_unrequested(connector, table, wanted);
             }
         }
         discovery
@@ -480,6 +479,32 @@ impl Queue {
         }
         info!(table = table.label, "queued an incremental snapshot");
         Ok(())
+    }
+
+    /// Queues a snapshot of rows that the stream has not sent, or marks the table if that could do harm.
+    pub(super) fn add_unrequested(
+        &mut self,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+        wanted: Wanted,
+    ) {
+        // Without a usable key, the snapshot publishes nothing, and only its failure reports the table.
+        if table.refusal.is_none()
+            && let Some(harm) = self.migrations.harm_to_earlier_records(connector, table)
+        {
+            if self.migrations.mark_unsent_rows(table.origin.oid) {
+                warn!(
+                    LogCode::RowsChangedWithoutEvents,
+                    "{} gets no automatic snapshot, because {harm}, so rows may be missing from Kafka; \
+                     run \"walpost verify --repair\"",
+                    table.label
+                );
+            }
+            self.is_known_outdated = true;
+            return;
+        }
+        // A failure is logged, and shows in the status.
+        drop(self.add(table, wanted));
     }
 
     pub(super) fn add_after_migration(&mut self, table: &CapturedTable) {

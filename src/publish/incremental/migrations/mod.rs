@@ -37,6 +37,9 @@ pub(super) use listing::Listing;
 /// How many layouts the offset has room for.
 const MAX_LAYOUTS: usize = 50;
 
+const TWO_KEYS: &str = "consumers would have each row under two keys";
+const LOSES_NULL: &str = "a NULL would be published as its column's default";
+
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Mark {
     causes: BTreeSet<MarkCause>,
@@ -195,7 +198,7 @@ impl Migrations {
         let reason = if self.tables.get(&oid).is_some_and(|it| it.hides_columns) {
             "it hides a column, so check first that the migration exposes no hidden value"
         } else if self.has(oid, MarkKind::OldKeys) {
-            "consumers would have each row under two keys"
+            TWO_KEYS
         } else if self.has(oid, MarkKind::DeletedRows) {
             "consumers must first have read the tombstones of its old keys"
         } else if let Some(property) = exclusion(connector, table) {
@@ -203,7 +206,7 @@ impl Migrations {
         } else if table.refusal.is_some() {
             "it has no usable key"
         } else if ListedTable::new(connector, definition).replaces_null() {
-            "a NULL would be published as its column's default"
+            LOSES_NULL
         } else if definition.live_rows.max(table.estimated_rows.unwrap_or(0)) > max_rows {
             "it has more rows than migration.snapshot.max.rows"
         } else if self.causes(oid).any(|it| it == MarkCause::RowsDiffer) {
@@ -212,6 +215,32 @@ impl Migrations {
             return None;
         };
         Some(reason.to_owned())
+    }
+
+    /// What a snapshot could do to the earlier records in the topic of a table that was replaced or has returned.
+    pub(super) fn harm_to_earlier_records(
+        &self,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+    ) -> Option<&'static str> {
+        let oid = table.origin.oid;
+        let continues_topic = self
+            .causes(oid)
+            .any(|it| matches!(it, MarkCause::Recreated | MarkCause::Returned));
+        if !continues_topic {
+            None
+        } else if self.has(oid, MarkKind::OldKeys) {
+            Some(TWO_KEYS)
+        } else {
+            ListedTable::new(connector, &table.definition)
+                .replaces_null()
+                .then_some(LOSES_NULL)
+        }
+    }
+
+    /// Returns whether the table did not have this cause.
+    pub(super) fn mark_unsent_rows(&mut self, oid: u32) -> bool {
+        self.raise(oid, MarkCause::RowsUnsent, 0)
     }
 
     /// `checksums` has each table of a listing that has followed the comparison.

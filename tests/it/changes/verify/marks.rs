@@ -282,3 +282,31 @@ fn a_burst_gets_one_snapshot_unless_that_could_do_harm() {
         1
     );
 }
+
+#[test]
+fn a_replaced_table_gets_no_snapshot_that_could_harm_its_earlier_records() {
+    let scene = database("successors", &["nullable", "rekeyed"]);
+    let connector = file(&scene);
+    let mut site = start(scene, connector, &Pauses::new());
+    site.deliver("update nullable set note = null");
+    site.walpost.allow_codes(&["table_renamed"]);
+    site.deliver(
+        "create table copy (id int primary key, note text default 'x'); insert into copy table nullable;
+         drop table nullable; alter table copy rename to nullable;
+         create table copy (id int, note text primary key); insert into copy table rekeyed;
+         drop table rekeyed; alter table copy rename to rekeyed",
+    );
+    assert_eq!(
+        marks(&mut site),
+        [
+            "nullable recreated,rows_unsent",
+            "rekeyed recreated,key_changed,rows_unsent"
+        ]
+    );
+    wait_snapshots(&mut site);
+    for (table, expected) in [("nullable", "r1 u1"), ("rekeyed", "r1")] {
+        assert_eq!(summary(tail(&site.scene, table).complete()), expected);
+    }
+    site.result(&["--repair", "--delete-old-keys"], "repaired");
+    assert!(marks(&mut site).is_empty());
+}
