@@ -28,6 +28,7 @@ mod round;
 mod rows;
 mod scratch;
 mod sizes;
+mod subjects;
 mod tables;
 mod tally;
 mod topics;
@@ -44,6 +45,7 @@ use key_shape::RegistryAccess;
 pub(crate) use report::{Report, State, TableKey, TableReport};
 use round::{Round, blocking};
 use sizes::SizeLimits;
+pub(crate) use subjects::SnapshotEffect;
 use tables::{Inspection, Prepared};
 pub(crate) use units::Selection;
 use units::{ConnectorTables, LeftBehind};
@@ -176,6 +178,15 @@ impl<'w> Comparison<'w> {
                 )));
             }
         }
+        let changed_keys = changed_keys_in(&facts, connector, &captured);
+        let inspection = Inspection::new(
+            connector,
+            &captured,
+            &listing,
+            changed_keys,
+            self.registry_access,
+        );
+        report.add_subjects(&scope, &captured, &inspection);
         let mut refuse = |label: &str, cause: &str| {
             report
                 .tables
@@ -194,14 +205,6 @@ impl<'w> Comparison<'w> {
                     .push(ComparedRoot::new(root, &scope.units, began));
             }
         }
-        let changed_keys = changed_keys_in(&facts, connector, &captured);
-        let inspection = Inspection::new(
-            connector,
-            &captured,
-            &listing,
-            changed_keys,
-            self.registry_access,
-        );
         let mut candidates = Vec::new();
         for unit in &scope.units {
             match inspection.topic_of_unit(unit) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::evidence::ComparedRoot;
 use super::old_keys::OldKeys;
 use super::risks::{Risk, Risks};
+use super::subjects::Subject;
 use crate::observability::{ComparisonVerdict as Verdict, TableVersion};
 use crate::source::incremental::Key;
 
@@ -239,6 +240,7 @@ impl TableReport {
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub(crate) tables: BTreeMap<String, TableReport>,
+    pub(crate) subjects: BTreeMap<String, Subject>,
     pub(super) roots: Vec<ComparedRoot>,
 }
 

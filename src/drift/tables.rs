@@ -7,13 +7,14 @@ use std::sync::Arc;
 use super::encoder::Encoder;
 use super::format::Format;
 use super::key_shape::{KeyShape, RegistryAccess};
+use super::subjects::SnapshotEffect;
 use super::units::{Merged, Unit};
 use crate::common::error::{Class, Failure};
 use crate::config::Converter;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::publish::snapshot_exclusion;
-use crate::records::{ValueLayout, delete_refusal, fixed_change_topic};
+use crate::records::{RecordShape, ValueLayout, delete_refusal, fixed_change_topic};
 use crate::source::incremental::{CapturedTable, CapturedTables, Plan, Wanted};
 use crate::source::{LastListing, Loss};
 
@@ -102,8 +103,6 @@ impl<'c> Inspection<'c> {
     fn topic(&self, table: &CapturedTable) -> Result<String, String> {
         let connector = self.connector;
         let converters = &connector.routing.converters;
-        let overrides = &connector.snapshot.select_overrides;
-        let has_loss = self.losses.iter().any(|it| it.sender == table.origin.oid);
         let cause = if table.is_outbox {
             "an Event Router takes its rows"
         } else if let Some(refusal) = &table.refusal {
@@ -111,10 +110,9 @@ impl<'c> Inspection<'c> {
             refusal.split("; ").next().unwrap_or_default()
         } else if !self.captured.has_all_changes {
             "the publication does not have all of insert, update and delete"
-        } else if has_loss {
+        } else if self.has_loss(table) {
             "it has lost what hid its values; the connector's status has the remedy"
-        } else if overrides.contains_key(&table.selected_as) || overrides.contains_key(&table.label)
-        {
+        } else if self.has_override(table) {
             "snapshot.select.statement.overrides decides which of its rows are published"
         } else if !matches!(converters.value, Converter::Json(_) | Converter::Avro(_)) {
             "value.converter is neither JsonConverter nor AvroConverter"
@@ -126,6 +124,37 @@ impl<'c> Inspection<'c> {
             return topic.ok_or_else(|| cause.to_owned());
         };
         Err(cause.to_owned())
+    }
+
+    fn has_loss(&self, table: &CapturedTable) -> bool {
+        self.losses.iter().any(|it| it.sender == table.origin.oid)
+    }
+
+    fn has_override(&self, table: &CapturedTable) -> bool {
+        let overrides = &self.connector.snapshot.select_overrides;
+        overrides.contains_key(&table.selected_as) || overrides.contains_key(&table.label)
+    }
+
+    pub(super) fn snapshot_effect(&self, table: &CapturedTable) -> SnapshotEffect {
+        if table.is_outbox
+            || table.refusal.is_some()
+            || self.has_loss(table)
+            || self.has_override(table)
+        {
+            return SnapshotEffect::Unsuitable;
+        }
+        let definition = &table.definition;
+        let shape = RecordShape::of(
+            self.connector,
+            &definition.relation,
+            &definition.facts,
+            &definition.rules,
+        );
+        if shape.replaces_null {
+            SnapshotEffect::ReplacesNull
+        } else {
+            SnapshotEffect::Harmless
+        }
     }
 
     pub(super) async fn prepare(

@@ -43,8 +43,9 @@ pub(super) fn note(seen: &Seen, marked: &[MarkedTable]) -> Option<Note> {
         lasting: None,
         cause: Some(causes.join("; ")),
         remedy: format!(
-            "{start} “{command}”, and follow its output. It also deletes from Kafka the rows that a table no \
-             longer has; to keep them, use --dismiss instead of --repair."
+            "{start} “{command}”, and follow its output. It publishes new columns, so hide any secret one first. \
+             It also deletes from Kafka the rows that a table no longer has; to keep them, use --dismiss \
+             instead of --repair."
         ),
         runbook: "docs/alerts.md#walposttopicsmaydiffer".to_owned(),
     })

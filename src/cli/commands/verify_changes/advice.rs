@@ -12,7 +12,7 @@ use crate::common::text::counted;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::key_list::DEFAULT_MAX_DELETES;
 use crate::config::{printable, table_expression};
-use crate::drift::{State, TableReport, Verdict};
+use crate::drift::{SnapshotEffect, State, TableReport, Verdict};
 use crate::observability::{MarkKind, MarkedTable};
 use crate::records::null_defaults;
 
@@ -279,50 +279,60 @@ impl Advice<'_> {
         }
         let mut text = String::new();
         for marked in &marks.tables {
-            if let Some(table) = report.tables.get(&marked.table)
-                && table.count(State::is_difference) == 0
-                && table.repair.is_empty()
-                && !marked.awaits_snapshot
-                && !marked.has(MarkKind::DeletedRows)
-            {
-                text += &self.mark(marked, table);
+            let Some(subject) = report.subjects.get(&marked.table) else {
+                continue;
+            };
+            let found = Vec::from_iter(
+                subject
+                    .entries
+                    .iter()
+                    .filter_map(|it| report.tables.get(it)),
+            );
+            let needs_repair = found
+                .iter()
+                .any(|it| it.count(State::is_difference) > 0 || !it.repair.is_empty());
+            if !needs_repair && !marked.awaits_snapshot && !marked.has(MarkKind::DeletedRows) {
+                text += &self.mark(marked, &found, subject.snapshot);
             }
         }
         text
     }
 
-    fn mark(&self, marked: &MarkedTable, table: &TableReport) -> String {
+    fn mark(
+        &self,
+        marked: &MarkedTable,
+        found: &[&TableReport],
+        snapshot: SnapshotEffect,
+    ) -> String {
         let mut text = format!(
             "{} stays marked: {}\n",
             printable(&marked.table),
             marked.explanation()
         );
         let selection = [table_expression(&marked.table)];
-        if table.limits().is_empty() {
+        if found.iter().all(|it| it.limits().is_empty()) {
             return text
                 + &advice(
                     "a later change has marked it; to compare it again",
                     &self.verify(&selection, &[]),
                 );
         }
-        // Without a comparison, only the file shows that a snapshot does no harm.
-        let remedies = null_defaults::remedies(self.connector);
-        if table.refusal.is_some()
-            && marked.has(MarkKind::StaleValues)
+        if marked.has(MarkKind::StaleValues)
             && !marked.has(MarkKind::OldKeys)
-            && self.connector.snapshot.select_overrides.is_empty()
+            && found.iter().copied().any(cannot_prove_values)
         {
-            if remedies.is_empty() {
-                text += &advice(
+            text += &match snapshot {
+                SnapshotEffect::Harmless => advice(
                     "to publish its rows again",
                     &self.snapshot(&marked.table, &["--wait"]),
-                );
-            } else {
-                text += &format!(
-                    "a snapshot clears its stale values; to keep NULL in it, first {}\n",
-                    remedies.join(", and ")
-                );
-            }
+                ),
+                SnapshotEffect::ReplacesNull => format!(
+                    "a snapshot clears its stale values; to keep NULL in it, first {}, restart the connector, \
+                     and verify again\n",
+                    null_defaults::remedies(self.connector).join(", and ")
+                ),
+                SnapshotEffect::Unsuitable => String::new(),
+            };
         }
         text + &advice(
             "finally, to accept what remains, and clear its mark",
@@ -371,6 +381,14 @@ impl Advice<'_> {
         let words = Vec::from_iter(words.into_iter().map(quoted));
         format!("{} {}", program(), words.join(" "))
     }
+}
+
+/// Whether only a snapshot can clear stale values, and the topic shows no other producer. Expired keys have
+/// their own advice.
+fn cannot_prove_values(table: &TableReport) -> bool {
+    let has = |state: State| table.counts.contains_key(&state);
+    table.refusal.is_some()
+        || (has(State::Unordered) && !has(State::Foreign) && !has(State::Expired))
 }
 
 fn without_password(url: &str) -> String {

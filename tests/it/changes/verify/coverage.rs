@@ -115,6 +115,12 @@ fn partitions_that_share_a_topic_are_compared_and_repaired_as_their_root() {
     let result = site.result(&[], "partly_verified");
     let refusal = table(&result, "parts")["refused"].to_string();
     assert!(refusal.contains("other columns"), "{refusal}");
+
+    site.scene
+        .sql("alter table parts add rank int not null default 1");
+    site.verify(&[])
+        .expect(0)
+        .says(&["public.parts_2 stays marked", "--wait"]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{Site, every_table};
 use crate::changes::incremental::assert_fold_is_table;
 use crate::changes::{scene, summary, tail};
-use crate::support::command::{binary, run};
+use crate::support::command::{binary, run, run_files};
 use crate::support::pause::Pauses;
 use crate::support::{Connector, Scene, http, wait};
 
@@ -210,6 +210,11 @@ fn a_remedy_clears_what_preceded_it_whether_or_not_that_was_noticed() {
     chunk.release();
     wait_snapshots(&mut site);
     assert_eq!(marks(&mut site), ["orders column_added"]);
+    // This file rules out a comparison. Its converter replaces NULL, but no nullable column has a default.
+    let without_deletes = site.connector.clone().set("skipped.operations", "d,t");
+    run_files(&["verify"], &site.worker, &[&without_deletes])
+        .expect(2)
+        .says(&["to publish its rows again", "--wait"]);
 
     site.scene.sql("alter table orders rename b to c");
     assert_eq!(post(&mut site, "snapshots", &all_rows), 202);

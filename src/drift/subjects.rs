@@ -1,0 +1,59 @@
+//! Which entries of a report decide on a table's mark. The connector marks single tables and roots, whereas a
+//! report merges partitions, and has a root only for some causes. Pure.
+
+use super::report::Report;
+use super::tables::Inspection;
+use super::units::Scope;
+use crate::source::incremental::CapturedTables;
+
+/// A selected table or root, which the connector may have marked.
+#[derive(Debug)]
+pub(crate) struct Subject {
+    /// Names in [`Report::tables`], which need not have all of them.
+    pub(crate) entries: Vec<String>,
+    pub(crate) snapshot: SnapshotEffect,
+}
+
+/// What the catalog and the file alone show of a whole snapshot.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SnapshotEffect {
+    Harmless,
+    ReplacesNull,
+    /// It would be refused, or publish rows that are not wanted.
+    Unsuitable,
+}
+
+impl Report {
+    pub(super) fn add_subjects(
+        &mut self,
+        scope: &Scope<'_>,
+        captured: &CapturedTables,
+        inspection: &Inspection<'_>,
+    ) {
+        for unit in &scope.units {
+            for table in unit.tables() {
+                let subject = Subject {
+                    entries: vec![unit.label().to_owned()],
+                    snapshot: inspection.snapshot_effect(table),
+                };
+                self.subjects.insert(table.label.clone(), subject);
+            }
+        }
+        for root in &captured.partitioned {
+            let Some(left) = scope.left_behind.iter().find(|it| it.root == root.oid) else {
+                continue;
+            };
+            let mut entries = vec![left.label.clone()];
+            for unit in &scope.units {
+                if root.leaves.contains_key(&unit.first.origin.oid) {
+                    entries.push(unit.label().to_owned());
+                }
+            }
+            let subject = Subject {
+                entries,
+                snapshot: SnapshotEffect::Unsuitable,
+            };
+            self.subjects.insert(root.label.clone(), subject);
+        }
+    }
+}
