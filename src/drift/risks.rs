@@ -8,7 +8,7 @@ use super::report::State;
 pub(super) struct Risk {
     /// Its row would be published with a default for a NULL, where consumers may have null.
     pub(super) loses_null: bool,
-    /// Its last record has that null, so the column is right even if another one is stale.
+    /// Its last record has that null, or may have it under an old key, so the column is right even if another one is stale.
     pub(super) has_right_null: bool,
     /// Its last record is live, and could be another connector's.
     pub(super) is_unmarked: bool,

@@ -134,6 +134,7 @@ impl<'a, 'c> Round<'a, 'c> {
         let extents = self.tables.iter().zip(&lsns).map(|(table, lsn)| Extent {
             is_read: lsn.is_some(),
             has_every_row: table.without_snapshot.is_none(),
+            has_changed_key: !table.key_shapes.is_empty(),
             width: table.format.fields.len(),
             ..Extent::default()
         });

@@ -31,6 +31,8 @@ pub(super) struct Extent {
     pub(super) starts: BTreeMap<i32, i64>,
     /// The topic should have a record for each row.
     pub(super) has_every_row: bool,
+    /// A row's last record may have an old key.
+    pub(super) has_changed_key: bool,
     /// How many columns its records have.
     pub(super) width: usize,
 }
@@ -92,10 +94,13 @@ impl Evidence {
                 |table| extent(table).has_every_row,
                 |table| extent(table).width,
             );
-            for finding in findings.filter(|it| extent(it.table).is_read) {
+            for mut finding in findings.filter(|it| extent(it.table).is_read) {
                 if later.is_none() && finding.state != State::Equal {
                     return Ok(None);
                 }
+                // Nothing links a row to the record of its old key, which may have the null.
+                finding.risk.has_right_null |=
+                    finding.state == State::Missing && extent(finding.table).has_changed_key;
                 tally.add(&finding);
             }
         }

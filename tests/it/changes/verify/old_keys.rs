@@ -160,6 +160,9 @@ fn the_connector_itself_refuses_a_deletion_that_could_do_harm() {
     );
     let started = request(&mut site, &orders);
     assert_refused(&mut site, &started, "cannot be published");
+    site.deliver("alter table orders alter note type text using null, alter note set default 'x'");
+    let started = request(&mut site, &orders);
+    assert_refused(&mut site, &started, "in place of NULL");
     site.deliver("alter table orders alter note type text using 'a'");
     let started = request(
         &mut site,
