@@ -256,16 +256,13 @@ impl Migrations {
                 continue;
             };
             let mark = self.marks.get(&oid);
-            let was_marked = mark.is_some();
             if *checksum == version.checksum && mark.is_some_and(|it| it.lsn <= version.lsn) {
                 self.clear(oid, |kind| result.evidence(kind) == Evidence::Absent);
             }
-            // A table must not lose its last mark while it is known to differ.
+            // A table must have a mark while it is known to differ.
             for cause in [MarkCause::RowsDiffer, MarkCause::OrphansFound] {
                 let is_found = result.evidence(cause.kind()) == Evidence::Found;
-                if is_found
-                    && (comparison.is_repair || (was_marked && !self.has(oid, cause.kind())))
-                {
+                if is_found && (comparison.is_repair || !self.has(oid, cause.kind())) {
                     self.raise(oid, cause, version.lsn);
                 }
             }

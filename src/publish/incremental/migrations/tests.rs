@@ -85,7 +85,7 @@ fn a_comparison_clears_only_what_preceded_it_and_keeps_what_it_has_found() {
 }
 
 #[test]
-fn only_a_repair_marks_a_table_that_had_no_mark() {
+fn any_comparison_marks_a_table_that_differs() {
     for is_repair in [false, true] {
         let mut state = Migrations::default();
         let result = ComparisonResult {
@@ -93,7 +93,7 @@ fn only_a_repair_marks_a_table_that_had_no_mark() {
             ..comparison(1, 50, Evidence::Found)
         };
         state.apply_comparison(&result, &BTreeMap::from([(OID, 1)]));
-        assert_eq!(state.has(OID, MarkKind::StaleValues), is_repair);
+        assert!(state.has(OID, MarkKind::StaleValues));
         assert!(!state.needs_snapshot(OID));
     }
 }
