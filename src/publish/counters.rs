@@ -249,7 +249,7 @@ impl DropReporter {
             self.truncates.insert(change.relation.oid, change.lsn);
             let text = format!(
                 "a TRUNCATE of {}.{} is not published, because of skipped.operations or a transform, so \
-                 consumers keep its rows; to delete them, run \"walpost verify --repair\"",
+                 consumers keep its rows; if it has a key, delete them with \"walpost verify --repair\"",
                 change.relation.schema, change.relation.table
             );
             self.table_log

@@ -45,7 +45,7 @@ pub(super) fn note(seen: &Seen, marked: &[MarkedTable]) -> Option<Note> {
         remedy: format!(
             "{start} “{command}”, and follow its output. It publishes new columns, so hide any secret one first. \
              It also deletes from Kafka the rows that a table no longer has; to keep them, use --dismiss \
-             instead of --repair."
+             instead of --repair. If a table has lost its key or a column rule, restore that first."
         ),
         runbook: "docs/alerts.md#walposttopicsmaydiffer".to_owned(),
     })

@@ -135,11 +135,11 @@ fn concern(concern: &Concern) -> Note {
         ConcernKind::WithheldTable => (
             "A table is not published, because hidden values would be exposed",
             "Hide the values again, or leave the table out. To publish them, add the table to the \
-             publication, and run “walpost snapshot”.",
+             publication, and request a snapshot with its exact name.",
         ),
         ConcernKind::WithheldSnapshot => (
             "A table gets no snapshot, because hidden values would be exposed",
-            "Hide the values again, or leave the table out. To publish them, run “walpost snapshot”.",
+            "Hide the values again, or leave the table out. To publish them, request a snapshot with its exact name.",
         ),
         ConcernKind::UnsentPartition => {
             return Note::new(
