@@ -4,7 +4,7 @@ use super::Seen;
 use super::notes::{Level, Note};
 use super::words::{many, timestamp};
 use crate::config::table_expression;
-use crate::observability::{ComparisonVerdict, LastComparison, MarkedTable};
+use crate::observability::{ComparisonVerdict, LastComparison, MarkKind, MarkedTable};
 
 /// With more tables, the note counts the others, and its command compares all.
 const NAMED_TABLES: usize = 20;
@@ -37,15 +37,21 @@ pub(super) fn note(seen: &Seen, marked: &[MarkedTable]) -> Option<Note> {
     } else {
         "Run"
     };
+    let old_keys = if marked.iter().any(|it| it.has(MarkKind::OldKeys)) {
+        " After a change of the key, the topic has each row under two keys until you run the second command \
+         that it prints, with --delete-old-keys."
+    } else {
+        ""
+    };
     Some(Note {
         level: Level::Attention,
         title,
         lasting: None,
         cause: Some(causes.join("; ")),
         remedy: format!(
-            "{start} “{command}”, and follow its output. It publishes new columns, so hide any secret one first. \
-             It also deletes from Kafka the rows that a table no longer has; to keep them, use --dismiss \
-             instead of --repair. If a table has lost its key or a column rule, restore that first."
+            "{start} “{command}”, and follow its output.{old_keys} The repair publishes new columns, so hide any \
+             secret one first. It also deletes from Kafka the rows that a table no longer has; to keep them, \
+             use --dismiss instead of --repair. If a table has lost its key or a column rule, restore that first."
         ),
         runbook: "docs/alerts.md#walposttopicsmaydiffer".to_owned(),
     })

@@ -152,6 +152,14 @@ fn each_cause_marks_its_table_until_the_advised_command_has_repaired_it() {
             .contains("<dt>public.rekeyed</dt><dd>its key has changed")
     );
 
+    let status = site.walpost.get("/status").json().to_string();
+    for text in [
+        "each row under two keys",
+        "--delete-old-keys",
+        "restore that first",
+    ] {
+        assert!(status.contains(text), "{status}");
+    }
     site.verify(&["--dismiss", "--table", "public.absent"])
         .expect(2)
         .says(&["no published table matches"]);
