@@ -65,6 +65,10 @@ fn verdict(walpost: &mut Walpost) -> Value {
 #[track_caller]
 fn wait_attention(walpost: &mut Walpost, text: &str) {
     walpost.wait_complaint(&[text]);
+    wait_attention_in_status(walpost, text);
+}
+
+fn wait_attention_in_status(walpost: &mut Walpost, text: &str) {
     wait::until("the verdict asks for attention", wait::SOON, || {
         let verdict = verdict(walpost);
         verdict["level"] == "attention" && verdict.to_string().contains(text)
@@ -272,8 +276,8 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
     assert_eq!(verdict(&mut walpost)["level"], "attention");
     snapshot(&scene, &mut walpost, "public.old");
     assert_eq!(summary(tail(&scene, "old").complete()), "r1");
-    // The partition was out of the publication for a while.
-    wait_attention(
+    // The partition was out of the publication for a while. Only the first start after that logs it.
+    wait_attention_in_status(
         &mut walpost,
         "public.item: a partition was dropped or detached",
     );
