@@ -30,7 +30,11 @@ impl IncrementalSnapshots {
             let signals = self.queue.work.signals.len();
             let calls = self.calls.len();
             self.begin_listing();
-            (Some(Command::List), Asked::Tables { signals, calls })
+            let known = self.queue.known_tables.clone();
+            (
+                Some(Command::List { known }),
+                Asked::Tables { signals, calls },
+            )
         } else {
             (self.job_command(), Asked::ForJob(self.streamed.end()))
         };

@@ -21,7 +21,9 @@ use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Own, OwnTables, TableWait};
-use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed, Wanted};
+use crate::source::incremental::{
+    CapturedTable, CapturedTables, KeylessRows, Origin, Renamed, Wanted,
+};
 use crate::source::{LastListing, Loss, Restriction, UnprobedTables};
 
 /// The tables whose rows are in Kafka, will be, or are not wanted.
@@ -177,6 +179,10 @@ impl Known {
         labels.map(warning).collect()
     }
 
+    pub(super) fn oids(&self) -> BTreeSet<u32> {
+        self.tables.keys().copied().collect()
+    }
+
     pub(super) fn has(&self, table: &CapturedTable) -> bool {
         self.tables.contains_key(&table.origin.oid)
     }
@@ -231,23 +237,36 @@ impl Known {
         attached.map(|it| Wanted::Partition(it.oid)).collect()
     }
 
-    /// For a new table that would need no snapshot if no file of it had been replaced: an LSN after that.
+    /// Whether the rows of a new table without a key show that it needs no snapshot.
+    pub(super) fn has_only_streamed_rows(&self, now: &Self, table: &CapturedTable) -> bool {
+        match table.keyless_rows {
+            KeylessRows::Empty => self.lists == now.lists,
+            KeylessRows::AfterPublication => self.is_created_selected(now, &table.origin),
+            KeylessRows::Unknown => false,
+        }
+    }
+
+    /// For a new table that needs no snapshot if a streamed truncate has replaced its file: an LSN after that.
     pub(super) fn only_rewritten_before(&self, now: &Self, table: &CapturedTable) -> Option<u64> {
         let parts = || table.partitions.iter().chain([&table.origin]);
-        if self.has(table) || !parts().all(|it| self.is_created_published(now, it)) {
+        if self.has(table) || !parts().all(|it| self.is_created_selected(now, it)) {
             return None;
         }
         parts().filter_map(|it| it.rewritten_before).max()
     }
 
-    /// Whether it was created since this list, and was selected and published from then on.
-    fn is_created_published(&self, now: &Self, it: &Origin) -> bool {
-        self.lists == now.lists && it.oid > self.newest_oid && it.is_published_from_start
+    /// Whether it was created since this list, and was selected from then on.
+    fn is_created_selected(&self, now: &Self, it: &Origin) -> bool {
+        self.lists == now.lists && it.oid > self.newest_oid && it.is_as_created
     }
 
     fn is_streamed(&self, now: &Self, it: &Origin) -> bool {
         match self.tables.get(&it.oid).zip(now.tables.get(&it.oid)) {
-            None => self.is_created_published(now, it) && it.rewritten_before.is_none(),
+            None => {
+                self.is_created_selected(now, it)
+                    && it.is_published_from_start
+                    && it.rewritten_before.is_none()
+            }
             // Unless its owner has changed, the table has had another name meanwhile.
             Some(((before, (xid, owner)), (after, renamed))) => {
                 before == after && (*xid == renamed.0 || *owner != renamed.1)

@@ -118,6 +118,8 @@ pub(super) struct Discovery {
 pub(super) struct Queue {
     pub(super) work: Work,
     known: Option<Arc<str>>,
+    /// The OIDs that `known` had after the last listing.
+    pub(super) known_tables: Option<BTreeSet<u32>>,
     /// The parts of `known` that also change between listings.
     pub(super) published: PublishedTables,
     pub(super) migrations: Migrations,
@@ -154,6 +156,7 @@ impl Queue {
             work,
             migrations,
             is_known_outdated: false,
+            known_tables: known.as_ref().map(Known::oids),
             published: known.and_then(|it| it.published).unwrap_or_default(),
             known: stored.known,
             ended,
@@ -219,6 +222,7 @@ impl Queue {
         }
         now.migrations = self.migrations.clone();
         now.published = Some(self.published.clone());
+        self.known_tables = Some(now.oids());
         let stored = self.known.replace(encode(&now));
         let mut discovery = Discovery {
             must_be_stored: stored != self.known,
@@ -247,7 +251,7 @@ impl Queue {
                 continue;
             }
             let unsent = before.unsent(&now, table);
-            if unsent.is_empty() {
+            if unsent.is_empty() || before.has_only_streamed_rows(&now, table) {
                 continue;
             }
             if table.refusal.is_some()

@@ -21,6 +21,7 @@ mod ambiguity;
 mod attached;
 mod connection;
 mod cursor;
+mod keyless;
 #[cfg(test)]
 mod model;
 mod order;
@@ -37,6 +38,7 @@ mod window;
 
 pub(crate) use connection::is_transient;
 pub(crate) use cursor::{Step, TableCursor};
+pub(crate) use keyless::KeylessRows;
 pub(crate) use partition_tree::LocatedKey;
 pub(crate) use partitioned::PartitionedTable;
 pub(crate) use plan::Plan;

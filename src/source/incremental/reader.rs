@@ -1,5 +1,6 @@
 //! Runs the queries of incremental snapshots, one command at a time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::connection::ChunkConnection;
+use super::keyless::KeylessRows;
 use super::plan::Plan;
 use super::tables::{CapturedTables, captured_tables};
 use super::{Chunk, LatestKeys, Range, Wanted};
@@ -24,12 +26,10 @@ const NEXT_XID: &str = "SELECT (x + age((x % 4294967296)::text::xid)) % 42949672
     FROM txid_snapshot_xmax(txid_current_snapshot()) x";
 
 pub(crate) enum Command {
-    List,
+    /// `known` has the OIDs that the offset lists, if it has a list.
+    List { known: Option<BTreeSet<u32>> },
     /// For a table of the last list.
-    Plan {
-        table: String,
-        wanted: Wanted,
-    },
+    Plan { table: String, wanted: Wanted },
     /// The chunk must see the transactions `must_see`.
     Read {
         plan: Arc<Plan>,
@@ -109,13 +109,22 @@ impl ChunkReader {
 
     async fn run(&mut self, command: Command) -> Result<Answer, Failure> {
         match command {
-            Command::List => {
+            Command::List { known } => {
                 let (session, connector) = self.session().await?;
-                let captured = captured_tables(&session, &connector, self.routing).await?;
-                self.listed = Arc::new(captured);
+                let mut captured = captured_tables(&session, &connector, self.routing).await?;
                 let next_xid = session
                     .number("read the next transaction id", NEXT_XID)
                     .await?;
+                let publication = &connector.publication.name;
+                for table in &mut captured.tables {
+                    let is_new = known
+                        .as_ref()
+                        .is_some_and(|it| !it.contains(&table.origin.oid));
+                    if is_new && table.refusal.is_some() && !table.is_outbox {
+                        table.keyless_rows = KeylessRows::read(&session, table, publication).await;
+                    }
+                }
+                self.listed = Arc::new(captured);
                 Ok(Answer::Tables(Arc::clone(&self.listed), next_xid))
             }
             Command::Plan { table, wanted } => {

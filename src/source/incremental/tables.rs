@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 
 use super::attached::AttachedPartitions;
+use super::keyless::KeylessRows;
 use super::partitioned::PartitionedTable;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
@@ -34,6 +35,8 @@ pub(crate) struct CapturedTable {
     pub(crate) estimated_rows: Option<u64>,
     /// Why it has no usable key.
     pub(crate) refusal: Option<String>,
+    /// Read only for a table with a `refusal` that the offset does not list.
+    pub(crate) keyless_rows: KeylessRows,
     pub(super) exposure: Exposure,
 }
 
@@ -75,6 +78,8 @@ pub(crate) struct Origin {
     /// Changes whenever it is added or attached again.
     pub(crate) entry: u32,
     pub(crate) renamed: Renamed,
+    /// The catalog shows no time without its name, and no later change of the publication's options.
+    pub(crate) is_as_created: bool,
     /// The catalog shows no time without its name or its publication. Deleted catalog rows do not show.
     pub(crate) is_published_from_start: bool,
     /// If its file was replaced, as by `TRUNCATE` or `SET LOGGED`: an LSN after that. `None` on a standby.
@@ -157,6 +162,7 @@ pub(crate) async fn captured_tables(
             entry: history
                 .attachments
                 .wrapping_add(member.map_or(0, |it| it.oid)),
+            is_as_created: history.is_as_created,
             is_published_from_start: history.is_as_created
                 && member.is_none_or(|it| it.oid < table.oid),
         })
@@ -180,6 +186,7 @@ pub(crate) async fn captured_tables(
             definition: Arc::clone(definitions.get(&table.oid)?),
             estimated_rows: rows.map(|it| (it >= fewest).then_some(it as u64)).sum(),
             refusal: usable_key(table, &publication).err(),
+            keyless_rows: KeylessRows::Unknown,
             exposure: Exposure::of(table, &publication),
             name,
         })
