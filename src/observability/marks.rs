@@ -102,6 +102,16 @@ pub(crate) struct MarkedTable {
     pub(crate) no_snapshot: Option<String>,
     /// A snapshot is due or running that clears its stale values.
     pub(crate) awaits_snapshot: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) no_repair: Option<RepairObstacle>,
+}
+
+/// Why a marked table cannot be compared until an operator has changed it or the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RepairObstacle {
+    NoKey,
+    LostRule,
 }
 
 impl MarkedTable {

@@ -57,7 +57,7 @@ pub use logging::{LogFormat, init_logging};
 pub(crate) use marking::MarkProgress;
 pub(crate) use marks::{
     ComparisonResult, ComparisonVerdict, Evidence, LastComparison, MarkCause, MarkKind, MarkStatus,
-    MarkedTable, TableResult, TableVersion,
+    MarkedTable, RepairObstacle, TableResult, TableVersion,
 };
 pub(crate) use metrics::render;
 pub(crate) use obstacles::UNCOVERED_TABLES;

@@ -11,7 +11,7 @@ use super::IncrementalSnapshots;
 use super::migrations::strategy;
 use crate::config::{MigrationStrategy, SnapshotRequest};
 use crate::observability::{
-    ComparisonResult, MarkKind, MarkStatus, SnapshotPhase, SnapshotReceipt,
+    ComparisonResult, MarkKind, MarkStatus, RepairObstacle, SnapshotPhase, SnapshotReceipt,
 };
 use crate::records::RecordShape;
 use crate::source::incremental::{CapturedTables, Range, Wanted};
@@ -45,6 +45,8 @@ pub(super) struct Remedies {
     obstacles: BTreeMap<u32, String>,
     /// The tables with stale values that may get one.
     eligible: BTreeSet<u32>,
+    /// The tables whose rows or records have no usable key.
+    keyless: BTreeSet<u32>,
 }
 
 impl IncrementalSnapshots {
@@ -113,10 +115,14 @@ impl IncrementalSnapshots {
     fn find_obstacles(&mut self, captured: &CapturedTables) {
         self.remedies.obstacles.clear();
         self.remedies.eligible.clear();
+        self.remedies.keyless.clear();
         let migrations = &self.queue.migrations;
         let is_automatic = strategy(&self.connector) == MigrationStrategy::Snapshot;
         for table in &captured.tables {
             let oid = table.origin.oid;
+            if table.refusal.is_some() || migrations.lacks_record_key(oid) {
+                self.remedies.keyless.insert(oid);
+            }
             if !is_automatic || !migrations.has(oid, MarkKind::StaleValues) {
                 continue;
             }
@@ -239,6 +245,11 @@ impl IncrementalSnapshots {
                     table.no_snapshot = self.remedies.obstacles.get(&oid).cloned();
                     table.awaits_snapshot = self.remedies.eligible.contains(&oid)
                         && (migrations.needs_snapshot(oid) || self.has_whole_job(oid));
+                }
+                if self.queue.withheld.contains(&oid) {
+                    table.no_repair = Some(RepairObstacle::LostRule);
+                } else if self.remedies.keyless.contains(&oid) {
+                    table.no_repair = Some(RepairObstacle::NoKey);
                 }
                 marked_tables.push(table);
             }

@@ -120,7 +120,7 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
     notes.extend(causes.map(|cause| loss_cause(cause, figures)));
     notes.extend(figures.marking.as_ref().and_then(marking));
     notes.extend(figures.incremental_snapshots.iter().filter_map(snapshot));
-    notes.extend(marks::note(seen, &figures.marked_tables));
+    notes.extend(marks::notes(seen, &figures.marked_tables));
     notes.extend(delays(figures));
     notes.extend(paused);
     notes

@@ -120,6 +120,32 @@ fn an_unpublished_table_needs_attention_and_hides_no_other_problem() {
 }
 
 #[test]
+fn the_repair_command_omits_tables_that_cannot_be_compared() {
+    let mut figures = working(Direction::Source);
+    for (table, no_repair) in [
+        ("plain", None),
+        ("keyless", Some("no_key")),
+        ("unmasked", Some("lost_rule")),
+    ] {
+        let mark = serde_json::json!({
+            "table": table, "causes": ["column_renamed"], "awaits_snapshot": false, "no_repair": no_repair
+        });
+        figures
+            .marked_tables
+            .push(serde_json::from_value(mark).unwrap());
+    }
+    let verdict = ConnectorVerdict::new(&seen("orders", State::Running, figures));
+    let problems = &verdict.problems;
+    assert!(problems[0].remedy.starts_with("Hide the values again"));
+    assert!(problems[1].remedy.starts_with("Add a primary key"));
+    assert!(
+        problems[2]
+            .remedy
+            .contains("--repair --table '(?-i)plain' orders”")
+    );
+}
+
+#[test]
 fn late_events_differences_and_blocked_aggregates_are_worth_a_look() {
     let mut late = working(Direction::Source);
     let lag = late.lag.as_mut().unwrap().get_mut("delivered").unwrap();

@@ -81,5 +81,14 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
     wait::until("it clears", wait::SOON, || {
         rejection(&mut walpost).is_none()
     });
+    let verdict = |walpost: &mut Walpost| walpost.get("/status").json()["verdict"].to_string();
+    wait::until("the status asks for a key", wait::SOON, || {
+        verdict(&mut walpost).contains("Add a primary key")
+    });
+    assert!(!verdict(&mut walpost).contains("--repair"));
+    scene.sql("alter table orders add primary key (id)");
+    wait::until("the status advises the repair", wait::SOON, || {
+        verdict(&mut walpost).contains("walpost verify --repair")
+    });
     walpost.stop();
 }

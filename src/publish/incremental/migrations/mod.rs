@@ -289,11 +289,16 @@ impl Migrations {
                     causes,
                     no_snapshot: None,
                     awaits_snapshot: false,
+                    no_repair: None,
                 };
                 marked.insert(oid, table);
             }
         }
         marked
+    }
+
+    pub(super) fn lacks_record_key(&self, oid: u32) -> bool {
+        self.tables.get(&oid).is_some_and(|it| it.key.is_empty())
     }
 
     /// No record can replace one without a key, so the migrations of such a table are only logged.

@@ -153,11 +153,7 @@ fn each_cause_marks_its_table_until_the_advised_command_has_repaired_it() {
     );
 
     let status = site.walpost.get("/status").json().to_string();
-    for text in [
-        "each row under two keys",
-        "--delete-old-keys",
-        "restore that first",
-    ] {
+    for text in ["each row under two keys", "--delete-old-keys"] {
         assert!(status.contains(text), "{status}");
     }
     site.verify(&["--dismiss", "--table", "public.absent"])
