@@ -77,15 +77,15 @@ impl State {
         matches!(self, Self::Missing | Self::Stale | Self::Incomplete)
     }
 
-    /// Why such keys are not proven either way.
+    /// What such keys have that keeps them from being proven either way.
     fn doubt(self) -> Option<&'static str> {
         Some(match self {
-            Self::Incomplete => "have only a placeholder or null for a TOAST value",
-            Self::Expired => "have no record, which may have expired or never have been published",
+            Self::Incomplete => "only a placeholder or null for a TOAST value",
+            Self::Expired => "no record, which may have expired or never have been published",
             Self::Unordered => {
-                "have different records in several partitions, or with several key schemas"
+                "different records in several partitions, or with several key schemas"
             }
-            Self::Foreign => "have a last record of another producer, or in another format",
+            Self::Foreign => "a last record of another producer, or in another format",
             _ => return None,
         })
     }
@@ -224,10 +224,11 @@ impl TableReport {
             limits.push(text.to_owned());
         }
         for (state, count) in &self.counts {
+            let verb = if *count == 1 { "has" } else { "have" };
             limits.extend(
                 state
                     .doubt()
-                    .map(|doubt| format!("{count} of its keys {doubt}")),
+                    .map(|doubt| format!("{count} of its keys {verb} {doubt}")),
             );
         }
         let has_expired = self.counts.contains_key(&State::Expired);
