@@ -219,12 +219,14 @@ impl Check<'_> {
 
     fn unseen_truncates(&mut self, publication: &Publication) {
         if !publication.truncates {
-            self.advice.push(format!(
+            self.truncate_advice = Some(format!(
                 "publication \"{}\" does not publish truncates, so walpost cannot notice that a TRUNCATE \
                  leaves rows in a topic; run: ALTER PUBLICATION {} SET ({})",
                 publication.name,
                 identifier(&publication.name),
-                Operations::of(publication).with(Operations::TRUNCATES).option()
+                Operations::of(publication)
+                    .with(Operations::TRUNCATES)
+                    .option()
             ));
         }
     }

@@ -9,6 +9,8 @@ mod unpublishable;
 
 use std::collections::{BTreeSet, HashSet};
 
+use tracing::info;
+
 use super::catalog::{Catalog, Publication, Table};
 use super::change_publication::members;
 use super::coverage::{Coverage, PublicationChange};
@@ -194,6 +196,10 @@ pub(super) async fn coverage_at_start(
         .await?
         .is_some();
     check.tables().await?;
+    // Not a warning, because earlier releases have created such publications by default.
+    if let Some(advice) = &check.truncate_advice {
+        info!("{advice}");
+    }
     Ok(check.into_coverage())
 }
 
@@ -226,6 +232,8 @@ struct Check<'a> {
     warnings: Vec<String>,
     /// Warnings that only the preflight check reports; a running connector does not log them.
     advice: Vec<String>,
+    /// The advice for a publication without truncates, which a start logs too.
+    truncate_advice: Option<String>,
     notes: Vec<String>,
     /// Rows that were written under older names may wait in the slot.
     has_backlog: bool,
@@ -274,6 +282,7 @@ impl<'a> Check<'a> {
             rejected_writes: BTreeSet::new(),
             warnings: Vec::new(),
             advice: Vec::new(),
+            truncate_advice: None,
             notes: Vec::new(),
             has_backlog: false,
             streaming: false,
@@ -402,6 +411,7 @@ impl<'a> Check<'a> {
                 self.problem(LogCode::PostgresPrivilegeMissing, text);
             }
         }
+        self.advice.extend(self.truncate_advice.take());
         self.advice.append(&mut self.warnings);
         self.advice.extend(self.rejected_writes.iter().cloned());
         if self.has_backlog {

@@ -54,12 +54,13 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
     // As the identity, the index of `code` would lack the column of the row filter.
     scene.sql(&format!(
         "create table orders (id int primary key, code int not null unique);
-         create publication {name} for table orders where (id > 0)"
+         create publication {name} for table orders where (id > 0) with (publish = 'insert, update, delete')"
     ));
     let connector = connector(&scene);
     let mut walpost = Walpost::start(&scene.worker(), &[&connector])
         .allowing_codes(&["key_changed", "publication_mismatch"]);
     walpost.wait_streaming();
+    walpost.wait_log("does not publish truncates");
     let rejection = |walpost: &mut Walpost| {
         let status = walpost.get("/status").json();
         let problems = status["verdict"]["connectors"][0]["problems"].as_array()?;
