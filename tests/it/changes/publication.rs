@@ -366,7 +366,7 @@ fn autoset_changes_only_what_differs_and_yields_to_the_application() {
     assert_eq!(identities(&mut scene), "dddd");
     let mut walpost = start(&scene, &connector).allowing(LATE);
     assert_eq!(identities(&mut scene), "dfii");
-    scene.sql("update log set line = 'b'; create table log_2 (id int)");
+    scene.sql("update log set line = 'b'; create table log_2 as select 1 as id");
     assert_eq!(
         json(&tail(&scene, "log").at_least(2)[1].value)["before"]["line"],
         "a"
