@@ -21,9 +21,7 @@ use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Own, OwnTables, TableWait};
-use crate::source::incremental::{
-    CapturedTable, CapturedTables, KeylessRows, Origin, Renamed, Wanted,
-};
+use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed, Wanted};
 use crate::source::{LastListing, Loss, Restriction, UnprobedTables};
 
 /// The tables whose rows are in Kafka, will be, or are not wanted.
@@ -237,13 +235,9 @@ impl Known {
         attached.map(|it| Wanted::Partition(it.oid)).collect()
     }
 
-    /// Whether the rows of a new table without a key show that it needs no snapshot.
+    /// Whether a new table needs no snapshot, because it is empty and the table lists have not changed.
     pub(super) fn has_only_streamed_rows(&self, now: &Self, table: &CapturedTable) -> bool {
-        match table.keyless_rows {
-            KeylessRows::Empty => self.lists == now.lists,
-            KeylessRows::AfterPublication => self.is_created_selected(now, &table.origin),
-            KeylessRows::Unknown => false,
-        }
+        table.is_known_empty && self.lists == now.lists
     }
 
     /// For a new table that needs no snapshot if a streamed truncate has replaced its file: an LSN after that.

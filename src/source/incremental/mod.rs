@@ -38,7 +38,6 @@ mod window;
 
 pub(crate) use connection::is_transient;
 pub(crate) use cursor::{Step, TableCursor};
-pub(crate) use keyless::KeylessRows;
 pub(crate) use partition_tree::LocatedKey;
 pub(crate) use partitioned::PartitionedTable;
 pub(crate) use plan::Plan;

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::connection::ChunkConnection;
-use super::keyless::KeylessRows;
+use super::keyless::has_empty_file;
 use super::plan::Plan;
 use super::tables::{CapturedTables, captured_tables};
 use super::{Chunk, LatestKeys, Range, Wanted};
@@ -115,13 +115,12 @@ impl ChunkReader {
                 let next_xid = session
                     .number("read the next transaction id", NEXT_XID)
                     .await?;
-                let publication = &connector.publication.name;
                 for table in &mut captured.tables {
                     let is_new = known
                         .as_ref()
                         .is_some_and(|it| !it.contains(&table.origin.oid));
                     if is_new && table.refusal.is_some() && !table.is_outbox {
-                        table.keyless_rows = KeylessRows::read(&session, table, publication).await;
+                        table.is_known_empty = has_empty_file(&session, table).await;
                     }
                 }
                 self.listed = Arc::new(captured);

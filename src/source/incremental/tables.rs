@@ -6,7 +6,6 @@ use std::sync::Arc;
 use serde::Deserialize;
 
 use super::attached::AttachedPartitions;
-use super::keyless::KeylessRows;
 use super::partitioned::PartitionedTable;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
@@ -35,8 +34,8 @@ pub(crate) struct CapturedTable {
     pub(crate) estimated_rows: Option<u64>,
     /// Why it has no usable key.
     pub(crate) refusal: Option<String>,
-    /// Read only for a table with a `refusal` that the offset does not list.
-    pub(crate) keyless_rows: KeylessRows,
+    /// Whether the table has no rows. This is checked only for a new table without a usable key.
+    pub(crate) is_known_empty: bool,
     pub(super) exposure: Exposure,
 }
 
@@ -186,7 +185,7 @@ pub(crate) async fn captured_tables(
             definition: Arc::clone(definitions.get(&table.oid)?),
             estimated_rows: rows.map(|it| (it >= fewest).then_some(it as u64)).sum(),
             refusal: usable_key(table, &publication).err(),
-            keyless_rows: KeylessRows::Unknown,
+            is_known_empty: false,
             exposure: Exposure::of(table, &publication),
             name,
         })

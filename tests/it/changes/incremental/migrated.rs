@@ -89,10 +89,10 @@ fn a_new_table_without_a_key_lacks_rows_after_set_logged_but_not_after_a_truncat
 }
 
 #[test]
-fn an_added_table_without_a_key_fails_only_for_rows_that_precede_its_publication() {
+fn an_added_table_without_a_key_needs_no_snapshot_if_it_is_empty_or_truncated() {
     let mut scene = scene("added_keyless");
     let name = scene.name.clone();
-    create_topics(&scene, &["streamed", "truncated"]);
+    create_topics(&scene, &["truncated"]);
     scene.sql(&format!("create publication {name} for table orders"));
     let connector = connector(&scene)
         .without("publication.autocreate.mode")
@@ -100,7 +100,6 @@ fn an_added_table_without_a_key_fails_only_for_rows_that_precede_its_publication
     start(&scene, &connector).stop();
     for (table, before_publication) in [
         ("unused", "commit; begin"),
-        ("streamed", ""),
         ("truncated", "insert into truncated values (1)"),
         (
             "early",
@@ -112,15 +111,12 @@ fn an_added_table_without_a_key_fails_only_for_rows_that_precede_its_publication
              {before_publication}; alter publication {name} add table {table}; commit"
         ));
     }
-    scene.sql("insert into streamed values (1)");
     scene.sql("truncate truncated; insert into truncated values (2)");
 
     let mut walpost = start(&scene, &connector)
         .allowing_codes(&["incremental_snapshot_failed", "rows_changed_without_events"]);
     wait_cause(&scene, &mut walpost, "early", ("failed", "no primary key"));
-    for table in ["streamed", "truncated"] {
-        assert_eq!(summary(tail(&scene, table).complete()), "c");
-    }
+    assert_eq!(summary(tail(&scene, "truncated").complete()), "c");
     let failed = post(&scene, &mut walpost, "/stop", &json!({})).json();
     assert_eq!(failed["tables"], json!(["public.early"]));
     walpost.stop();
