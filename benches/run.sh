@@ -13,6 +13,12 @@ parts=(registry valgrind)
 [[ ${BENCH_PARTS:-} != *shadow* ]] || parts+=(debezium)
 tests/services/install.sh "${parts[@]}"
 
-"$cargo" bench --locked --quiet --bench route
+# As in the install command of README: the profile `bench` equals `release`, and the system provides OpenSSL.
+flags=(--locked --quiet)
+if pkg-config --atleast-version=3 openssl; then
+    flags+=(--no-default-features)
+fi
 
-"$cargo" bench --locked --quiet --bench e2e
+"$cargo" bench "${flags[@]}" --bench route
+
+"$cargo" bench "${flags[@]}" --bench e2e

@@ -49,6 +49,8 @@ pub(crate) struct Setup {
     pub(crate) secure: bool,
     /// `BENCH_BASELINE` in place of this build.
     pub(crate) baseline: bool,
+    /// The batching transport in place of the default one.
+    pub(crate) batching: bool,
 }
 
 impl From<Delivery> for Setup {
@@ -301,12 +303,15 @@ impl Stage {
             Delivery::AtLeastOnce => worker,
             Delivery::ExactlyOnce => worker.set("exactly.once.source.support", "enabled"),
         };
-        let connector = self
+        let mut connector = self
             .properties
             .iter()
             .fold(connector, |connector, (name, value)| {
                 connector.set(name, value)
             });
+        if setup.batching {
+            connector = connector.set("producer.override.transport", "batching");
+        }
         let baseline = self.baseline.clone().filter(|_| setup.baseline);
         let binary = baseline.unwrap_or_else(command::binary);
         let mut words = tool.iter().map(PathBuf::from).chain([binary]);

@@ -18,6 +18,7 @@ mod avro;
 mod backlog;
 mod bare;
 mod bulk;
+mod catalog;
 mod ceiling;
 mod cluster;
 mod contender;
@@ -40,7 +41,7 @@ mod throughput;
 mod verify;
 mod workload;
 
-use options::Options;
+use options::{Options, Step};
 
 fn main() {
     let options = Options::from_environment();
@@ -66,9 +67,11 @@ fn main() {
         "memory",
         "drift",
         "tables",
+        "catalog",
         "changes",
         "incremental",
     ]) && !cluster::has_own_brokers(&options)
+        && options.runs(Step::BrokerWarmUp)
     {
         bare::warm_up(&stage, options.warm_up);
     }
@@ -90,11 +93,8 @@ fn main() {
     if options.part("bulk") {
         bulk::measure(&stage, &options);
     }
-    if options.part("cluster") {
+    if options.part("cluster") || options.part("changes") {
         cluster::measure(&stage, &options);
-    }
-    if options.part("changes") {
-        cluster::measure_changes(&stage, &options);
     }
     if options.part("incremental") {
         cluster::measure_incremental(&stage, &options);
@@ -113,6 +113,9 @@ fn main() {
     }
     if options.part("tables") {
         tables::measure(&stage);
+    }
+    if options.part("catalog") {
+        catalog::measure(&stage, &options);
     }
     if options.part("recovery") {
         recovery::compare(&stage, &options);

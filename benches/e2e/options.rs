@@ -20,6 +20,7 @@ const PARTS: &[&str] = &[
     "memory",
     "drift",
     "tables",
+    "catalog",
     "recovery",
     "read-back",
     "reconcile",
@@ -29,9 +30,34 @@ const PARTS: &[&str] = &[
     "shadow",
 ];
 
+/// Work that `BENCH_SKIP` can leave out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// The runs of a row that are not a contender's: bare clients, ceilings, and walpost with another load.
+    References,
+    /// The load on the shared broker before the first part.
+    BrokerWarmUp,
+    /// walpost's unmeasured run in each row. It only warms up the brokers, as Debezium's does too.
+    WalpostWarmUp,
+}
+
+impl Step {
+    fn named(name: &str) -> Self {
+        match name {
+            "references" => Self::References,
+            "broker-warm-up" => Self::BrokerWarmUp,
+            "walpost-warm-up" => Self::WalpostWarmUp,
+            _ => panic!(
+                "BENCH_SKIP: {name:?} is none of references, broker-warm-up, walpost-warm-up"
+            ),
+        }
+    }
+}
+
 /// `BENCH_*`.
 pub(crate) struct Options {
     parts: Vec<String>,
+    skipped: Vec<Step>,
     rows: Option<u64>,
     pub(crate) rounds: usize,
     pub(crate) debezium: bool,
@@ -64,7 +90,7 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn from_environment() -> Self {
         let parts = text("BENCH_PARTS").unwrap_or_else(|| {
-            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory,drift,tables"
+            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory,drift,tables,catalog"
                 .to_owned()
         });
         let parts: Vec<String> = parts
@@ -80,6 +106,7 @@ impl Options {
         }
         Self {
             parts,
+            skipped: Vec::from_iter(list("BENCH_SKIP").iter().map(|name| Step::named(name))),
             rows: number("BENCH_ROWS"),
             rounds: usize::try_from(number("BENCH_ROUNDS").unwrap_or(3).max(1)).unwrap(),
             debezium: text("BENCH_DEBEZIUM").is_some_and(|value| value != "0"),
@@ -106,6 +133,10 @@ impl Options {
     /// Whether this part of the benchmark runs.
     pub(crate) fn part(&self, name: &str) -> bool {
         self.parts.iter().any(|part| part == name)
+    }
+
+    pub(crate) fn runs(&self, step: Step) -> bool {
+        !self.skipped.contains(&step)
     }
 
     /// Whether nothing but these runs.

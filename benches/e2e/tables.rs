@@ -12,10 +12,10 @@ use crate::support::command::binary;
 use crate::support::connector::write_files;
 use crate::support::kafka::{self, client_config};
 use crate::support::plain::plain;
-use crate::support::{Connector, Kafka, Scene, Walpost, wait};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 use crate::{contender, report};
 
-const TABLES: usize = 1_000;
+pub(crate) const TABLES: usize = 1_000;
 const FEW_TABLES: usize = 100;
 const CHECK_TARGET: f64 = 12.0;
 const CREATION_TARGET: f64 = 2.0;
@@ -53,13 +53,14 @@ pub(crate) fn measure(stage: &Stage) {
     }
 }
 
-/// Each has a new broker, which gets slower with every thousand topics.
-struct Tables {
-    scene: Scene,
+/// A database with the tables `t0`, `t1` and so on.
+pub(crate) struct Tables {
+    pub(crate) scene: Scene,
     count: usize,
 }
 
 impl Tables {
+    /// With a new broker, because one gets slower with every thousand topics.
     fn create(stage: &Stage, count: usize) -> Self {
         let kafka = Kafka::start(&kafka::Options {
             properties: &[
@@ -68,7 +69,11 @@ impl Tables {
             ],
             ..kafka::Options::default()
         });
-        let mut scene = Scene::bare("tables", Arc::clone(&stage.scene.postgres), kafka);
+        Self::on(Arc::clone(&stage.scene.postgres), kafka, count)
+    }
+
+    pub(crate) fn on(postgres: Arc<Postgres>, kafka: Arc<Kafka>, count: usize) -> Self {
+        let mut scene = Scene::bare("tables", postgres, kafka);
         for number in 0..count {
             scene.sql(&format!(
                 "create table t{number} (id int primary key, note text, total numeric(8,2));
@@ -78,7 +83,7 @@ impl Tables {
         Self { scene, count }
     }
 
-    fn connector(&self) -> Connector {
+    pub(crate) fn connector(&self) -> Connector {
         let json = "org.apache.kafka.connect.json.JsonConverter";
         self.scene
             .connector()

@@ -1,14 +1,14 @@
 //! Change events: backlogs and initial snapshots, and what the mode costs the outbox path.
 
 use super::debezium::Debezium;
-use super::results::{OUTBOX, Results, WALPOST, build_name};
+use super::results::{OUTBOX, Results, build_name};
 use super::throughput::{PER_TRANSACTION, Route, drain, figures};
-use super::turns::turns;
+use super::turns::{Turn, round, turns, walposts};
 use crate::audit::Lookup;
 use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
 use crate::contender;
 use crate::counts;
-use crate::options::Options;
+use crate::options::{Options, Step};
 use crate::support::random;
 use crate::workload::{CHANGE_SNAPSHOT, CHANGES, PLAIN, Workload};
 
@@ -23,6 +23,9 @@ pub(super) fn backlog(
 ) {
     let events = options.rows(EVENTS);
     drain_changes(stage, options, debezium, (&CHANGES, Route::LOCAL), results);
+    if !options.runs(Step::References) {
+        return;
+    }
     let outbox = Backlog::write(
         stage,
         &PLAIN,
@@ -31,8 +34,8 @@ pub(super) fn backlog(
         PARTITIONS,
         options.rounds,
     );
-    for round in 0..options.rounds {
-        let run = contender::walpost(&outbox, outbox.slot(round), Setup::default());
+    for index in 0..options.rounds {
+        let run = contender::walpost(&outbox, outbox.slot(index), Setup::default());
         results.add(OUTBOX, &figures(run));
     }
 }
@@ -100,10 +103,19 @@ pub(super) fn snapshot(
 /// Ten times the rows, as a backlog and as a snapshot. The records are only counted.
 pub(super) fn memory(stage: &Stage, options: &Options, results: &mut Results) {
     let rows = 10 * options.rows(EVENTS);
-    let backlog = Backlog::write(stage, &CHANGES, rows, PER_TRANSACTION, PARTITIONS, 1);
+    let turns = round(&walposts(options), 0);
+    let slots = turns.len();
+    let backlog = Backlog::write(stage, &CHANGES, rows, PER_TRANSACTION, PARTITIONS, slots);
+    for (index, turn) in turns.into_iter().enumerate() {
+        stream_and_snapshot(&backlog, backlog.slot(index), turn, results);
+    }
+}
+
+fn stream_and_snapshot(backlog: &Backlog<'_>, slot: &str, turn: Turn, results: &mut Results) {
+    let stage = backlog.stage;
     let (kafka, new_slot) = (&stage.scene.kafka, random::name("slot"));
     for (workload, slot, [rate, peak]) in [
-        (&CHANGES, backlog.slot(0), ["events_per_s", "peak_mb"]),
+        (&CHANGES, slot, ["events_per_s", "peak_mb"]),
         (
             &CHANGE_SNAPSHOT,
             new_slot.as_str(),
@@ -111,15 +123,18 @@ pub(super) fn memory(stage: &Stage, options: &Options, results: &mut Results) {
         ),
     ] {
         let (prefix, topic) = backlog.topic("memory");
-        let start = || stage.walpost(workload, slot, &prefix, Setup::default());
-        let run = contender::drain(&backlog, slot, &topic, start);
+        let start = || stage.walpost(workload, slot, &prefix, turn.setup(Setup::default()));
+        let run = contender::drain(backlog, slot, &topic, start);
         let ends = Lookup::new(&kafka.bootstrap()).end_offsets(&topic, PARTITIONS);
         assert_eq!(
             ends.iter().sum::<i64>(),
-            rows.cast_signed(),
+            backlog.rows.cast_signed(),
             "records of {topic}"
         );
-        results.add(WALPOST, &[(rate, run.rate), (peak, run.peak as f64 / 1e6)]);
+        results.add(
+            &turn.name(),
+            &[(rate, run.rate), (peak, run.peak as f64 / 1e6)],
+        );
         kafka.delete_topic(&topic);
     }
     stage.drop_slot(&new_slot);

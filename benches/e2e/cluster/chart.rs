@@ -3,12 +3,16 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::results::{DEBEZIUM, Results, WALPOST};
+use super::results::{BATCHING, DEBEZIUM, Results, WALPOST};
 
-const CONTENDERS: [(&str, &str); 2] = [(WALPOST, "#0072b2"), (DEBEZIUM, "#d55e00")];
+const CONTENDERS: [(&str, &str); 3] = [
+    (WALPOST, "#0072b2"),
+    (BATCHING, "#009e73"),
+    (DEBEZIUM, "#d55e00"),
+];
 
 /// Length of the longest bar, in pixels.
-const WIDTH: f64 = 500.0;
+const WIDTH: f64 = 450.0;
 
 /// Draws the results in `file` into an SVG file beside it.
 pub(crate) fn draw(file: &Path) {
@@ -43,7 +47,7 @@ pub(crate) fn draw(file: &Path) {
             let (median, tail) = (p50 / longest * WIDTH, p99 / longest * WIDTH);
             writeln!(
                 body,
-                r#"<g transform="translate(100 {y})"><text x="-84">{name}</text>
+                r#"<g transform="translate(140 {y})"><text x="-124">{name}</text>
 <rect y="-12" height="15" width="{tail:.1}" fill="{color}" opacity="0.25"/>
 <rect y="-12" height="15" width="{median:.1}" fill="{color}"/>
 <text x="{tail:.1}" dx="6">{p50:.0} / {p99:.0} ms</text></g>"#

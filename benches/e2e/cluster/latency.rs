@@ -10,7 +10,7 @@ use super::turns::{Contender, Turn, turns};
 use crate::audit;
 use crate::backlog::{Delivery, Setup, Stage};
 use crate::latency::{self, Latency, Pace};
-use crate::options::Options;
+use crate::options::{Options, Step};
 use crate::support::{random, usage};
 use crate::workload::{self, CHANGES, PLAIN, Workload};
 
@@ -90,7 +90,9 @@ pub(super) fn compare(
         for turn in turns(options, has_debezium) {
             match turn.contender {
                 Contender::Debezium => row.debezium(debezium, turn, results),
-                Contender::Walpost | Contender::Baseline => row.walpost(turn, results),
+                Contender::Walpost | Contender::Batching | Contender::Baseline => {
+                    row.walpost(turn, results)
+                }
             }
         }
     };
@@ -98,7 +100,7 @@ pub(super) fn compare(
         Some(shared_worker) => run_all(shared_worker, results),
         None => run_all(&mut own_worker, results),
     }
-    if !load.setup.secure && !load.has_change_events {
+    if options.runs(Step::References) && !load.setup.secure && !load.has_change_events {
         let measure = |send: &mut dyn FnMut(u64)| row.measure(SETTLE, send);
         let latency = bound::with(&stage.bootstrap(load.setup), load, &row.topics, measure);
         results.add_latency(BARE, &latency, &[]);
@@ -169,7 +171,8 @@ impl<'a> Row<'a> {
         // A name of its own, so that it finds no stored offset.
         let mut walpost = self.stage.start((worker, connector.named(&slot)), setup);
         if self.load.has_change_events {
-            walpost.allow("a TRUNCATE of");
+            // Each turn begins with a truncate.
+            walpost.allow_codes(&["rows_changed_without_events"]);
         }
         walpost.wait_streaming();
         self.commit(turn, self.unmeasured(turn), walpost.pid(), results);

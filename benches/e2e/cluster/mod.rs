@@ -1,5 +1,5 @@
-//! Network latency, many partitions and replication: walpost beside Debezium, an older walpost and bare
-//! librdkafka clients, with the ratios that are targets.
+//! Network latency, many partitions and replication: both transports beside Debezium, an older walpost
+//! and bare librdkafka clients, with the ratios that are targets.
 
 mod bound;
 mod changes;
@@ -44,6 +44,9 @@ enum Kind {
     IncrementalMemory,
 }
 
+/// The names of rows, and what they measure.
+type Rows = Vec<(&'static str, Kind)>;
+
 fn load(round_trip_ms: u64, partitions: usize, rate: u64) -> Load {
     Load {
         setup: Setup {
@@ -57,7 +60,7 @@ fn load(round_trip_ms: u64, partitions: usize, rate: u64) -> Load {
     }
 }
 
-fn rows() -> Vec<(&'static str, Kind)> {
+fn cluster_rows() -> Rows {
     use Kind::{Backlog, Idle, Latency, Loopback};
     let (mut exactly_once, mut secure, mut replicated) =
         (load(5, 96, 500), load(5, 96, 500), load(2, 96, 200));
@@ -89,7 +92,7 @@ fn rows() -> Vec<(&'static str, Kind)> {
 /// Whether all that is selected starts its own brokers, so that the shared one needs no warm-up.
 pub(crate) fn has_own_brokers(options: &Options) -> bool {
     let is_replicated = |wanted: &String| {
-        (rows().iter()).any(|(name, kind)| {
+        (cluster_rows().iter()).any(|(name, kind)| {
             name == wanted && matches!(kind, Kind::Latency(load) if load.brokers > 1)
         })
     };
@@ -97,18 +100,24 @@ pub(crate) fn has_own_brokers(options: &Options) -> bool {
     options.only(&["cluster"]) && !wanted.is_empty() && wanted.iter().all(is_replicated)
 }
 
-/// The part `cluster`.
+/// The parts `cluster` and `changes`, which share Debezium's workers.
 pub(crate) fn measure(stage: &Stage, options: &Options) {
-    measure_rows(stage, options, rows(), &options.cluster_rows);
+    let mut rows = Vec::new();
+    if options.part("cluster") {
+        rows.extend(select(cluster_rows(), &options.cluster_rows));
+    }
+    if options.part("changes") {
+        rows.extend(select(change_rows(), &options.change_rows));
+    }
+    measure_rows(stage, options, rows);
 }
 
-/// The part `changes`.
-pub(crate) fn measure_changes(stage: &Stage, options: &Options) {
+fn change_rows() -> Rows {
     let latency = Load {
         has_change_events: true,
         ..load(5, 96, 500)
     };
-    let rows = vec![
+    vec![
         ("changes-backlog", Kind::ChangeBacklog),
         ("changes-snapshot", Kind::ChangeSnapshot),
         ("changes-5ms", Kind::Latency(latency)),
@@ -127,8 +136,7 @@ pub(crate) fn measure_changes(stage: &Stage, options: &Options) {
         ("outbox-counts", Kind::OutboxCounts),
         // Last, because the kernel is still writing its gigabytes afterwards.
         ("changes-memory", Kind::ChangeMemory),
-    ];
-    measure_rows(stage, options, rows, &options.change_rows);
+    ]
 }
 
 /// The part `incremental`.
@@ -145,16 +153,11 @@ pub(crate) fn measure_incremental(stage: &Stage, options: &Options) {
         ("incremental-latency", Kind::IncrementalLatency),
         ("incremental-memory", Kind::IncrementalMemory),
     ];
-    measure_rows(stage, options, rows, &[]);
+    measure_rows(stage, options, rows);
 }
 
-/// Measures the `wanted` rows, or else all. One that fails does not cost the results of the others.
-fn measure_rows(
-    stage: &Stage,
-    options: &Options,
-    mut rows: Vec<(&'static str, Kind)>,
-    wanted: &[String],
-) {
+/// The `wanted` rows in that order, or else all.
+fn select(mut rows: Rows, wanted: &[String]) -> Rows {
     let names: Vec<&str> = rows
         .iter()
         .map(|(name, _)| *name)
@@ -171,6 +174,12 @@ fn measure_rows(
             |word: &String| word == name || (word == "targets" && results::has_target(name));
         wanted.is_empty() || wanted.iter().any(selects)
     });
+    rows.sort_by_key(|(name, _)| wanted.iter().position(|word| word == name));
+    rows
+}
+
+/// A row that fails does not cost the results of the others.
+fn measure_rows(stage: &Stage, options: &Options, rows: Rows) {
     let mut debezium = Debezium::new(stage);
     let mut failed = Vec::new();
     for (name, kind) in rows {

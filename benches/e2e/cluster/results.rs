@@ -9,6 +9,7 @@ use crate::latency::Latency;
 use crate::report::{median, median_and_range};
 
 pub(super) const WALPOST: &str = "walpost";
+pub(super) const BATCHING: &str = "walpost, batching";
 pub(super) const DEBEZIUM: &str = "Debezium";
 pub(super) const BASELINE: &str = "baseline";
 pub(super) const BARE: &str = "bare librdkafka";
@@ -45,7 +46,7 @@ const CHANGES: &[&str] = &[
 ];
 const INCREMENTAL: &[&str] = &["incremental-default", "incremental-tuned"];
 
-/// Rows, walpost's figure, the contender whose figure divides it, and the bound.
+/// Rows, the default transport's figure, the contender whose figure divides it, and the bound.
 const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     (&["5ms", "5ms-3000"], "p50_ms", Some(DEBEZIUM), AtMost(1.0)),
     (&["5ms", "5ms-3000"], "p99_ms", Some(DEBEZIUM), AtMost(1.0)),
@@ -127,8 +128,34 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     ),
 ];
 
+/// The row, the batching transport's figure, and the bound of its ratio to Debezium's.
+const BATCHING_TO_DEBEZIUM: &[(&str, &str, Bound)] = &[
+    ("5ms-3000", "p50_ms", AtMost(0.75)),
+    ("5ms-3000", "p99_ms", AtMost(1.0)),
+    ("3-brokers-exactly-once", "p50_ms", AtMost(0.75)),
+    ("exactly-once", "p50_ms", AtMost(1.5)),
+];
+
+/// In every other row, the bounds of its ratios to the default transport's figures.
+const BATCHING_TO_DEFAULT: &[(&str, Bound)] = &[
+    ("p50_ms", AtMost(1.15)),
+    ("p99_ms", AtMost(1.15)),
+    ("events_per_s", AtLeast(0.85)),
+    ("snapshot_rows_per_s", AtLeast(0.85)),
+    ("cpu_percent", AtMost(1.15)),
+    ("cpu_us_per_event", AtMost(1.15)),
+    ("peak_mb", AtMost(1.15)),
+    ("snapshot_peak_mb", AtMost(1.15)),
+    ("resident_mb", AtMost(1.15)),
+];
+
+/// Whether a target names this row.
 pub(super) fn has_target(row: &str) -> bool {
-    TARGETS.iter().any(|(rows, ..)| rows.contains(&row))
+    TARGETS.iter().any(|(rows, ..)| rows.contains(&row)) || has_batching_target(row)
+}
+
+fn has_batching_target(row: &str) -> bool {
+    BATCHING_TO_DEBEZIUM.iter().any(|(name, ..)| *name == row)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -211,9 +238,9 @@ impl Results {
         Some(median(self.rounds(contender, figure)?.to_vec()))
     }
 
-    /// walpost's figure in each round, divided by that of `other` in the same round.
-    fn ratios(&self, figure: &str, other: Option<&str>) -> Option<Vec<f64>> {
-        let ours = self.rounds(WALPOST, figure)?;
+    /// The figure of `contender` in each round, divided by that of `other` in the same round.
+    fn ratios(&self, contender: &str, figure: &str, other: Option<&str>) -> Option<Vec<f64>> {
+        let ours = self.rounds(contender, figure)?;
         let Some(other) = other else {
             return Some(ours.to_vec());
         };
@@ -234,30 +261,52 @@ impl Results {
         }
     }
 
+    /// Prints and records whether the median of the rounds' ratios is within `bound`.
+    fn judge(&mut self, contender: &str, figure: &str, other: Option<&str>, bound: &Bound) {
+        let ratio = match other {
+            Some(other) => format!("{figure} of {contender} / {other}"),
+            None => format!("{figure} of {contender}"),
+        };
+        let Some(ratios) = self.ratios(contender, figure, other) else {
+            return println!("target {ratio}: not measured");
+        };
+        let range = median_and_range(&ratios);
+        let value = rounded(median(ratios));
+        let (target, met) = match bound {
+            AtMost(most) => (format!("{ratio} <= {most}"), value <= *most),
+            AtLeast(least) => (format!("{ratio} >= {least}"), value >= *least),
+        };
+        println!(
+            "target {target}: {range}, {}",
+            if met { "met" } else { "MISSED" }
+        );
+        self.targets.push(Verdict { target, value, met });
+    }
+
+    fn judge_targets(&mut self) {
+        for (rows, figure, other, bound) in TARGETS {
+            if rows.contains(&self.name.as_str()) {
+                self.judge(WALPOST, figure, *other, bound);
+            }
+        }
+        for (row, figure, bound) in BATCHING_TO_DEBEZIUM {
+            if self.name == *row {
+                self.judge(BATCHING, figure, Some(DEBEZIUM), bound);
+            }
+        }
+        if !has_batching_target(&self.name) {
+            for (figure, bound) in BATCHING_TO_DEFAULT {
+                if self.rounds(BATCHING, figure).is_some() {
+                    self.judge(BATCHING, figure, Some(WALPOST), bound);
+                }
+            }
+        }
+    }
+
     /// Prints the medians and targets, and replaces this row in `file`.
     pub(super) fn finish(mut self, file: &Path) {
         self.print_medians();
-        for (rows, figure, other, bound) in TARGETS {
-            if !rows.contains(&self.name.as_str()) {
-                continue;
-            }
-            let ratio = other.map_or((*figure).to_owned(), |other| format!("{figure} / {other}"));
-            let Some(ratios) = self.ratios(figure, *other) else {
-                println!("target {ratio}: not measured");
-                continue;
-            };
-            let range = median_and_range(&ratios);
-            let value = rounded(median(ratios));
-            let (target, met) = match bound {
-                AtMost(most) => (format!("{ratio} <= {most}"), value <= *most),
-                AtLeast(least) => (format!("{ratio} >= {least}"), value >= *least),
-            };
-            println!(
-                "target {target}: {range}, {}",
-                if met { "met" } else { "MISSED" }
-            );
-            self.targets.push(Verdict { target, value, met });
-        }
+        self.judge_targets();
         for warning in &self.warnings {
             println!("WARNING: {warning}");
         }

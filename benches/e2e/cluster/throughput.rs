@@ -4,14 +4,14 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use super::debezium::Debezium;
-use super::results::{BASELINE, CEILING, LOADED_CEILING, LOOPBACK, Results, WALPOST, build_name};
-use super::turns::{Contender, Turn, turns};
+use super::results::{CEILING, LOADED_CEILING, LOOPBACK, Results, WALPOST};
+use super::turns::{Contender, Turn, round, turns, walposts};
 use crate::audit;
 use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
 use crate::bare::Bare;
 use crate::ceiling::Gear;
 use crate::contender::{self, Run, Watch};
-use crate::options::Options;
+use crate::options::{Options, Step};
 use crate::support::usage;
 use crate::throughput::discard;
 use crate::workload::PLAIN;
@@ -70,7 +70,8 @@ pub(super) fn figures(run: Run) -> [(&'static str, f64); 4] {
 }
 
 pub(super) fn loopback(stage: &Stage, options: &Options, partitions: i32, results: &mut Results) {
-    let (rows, slots) = (options.rows(ROWS), 1 + 2 * options.rounds);
+    let contenders = walposts(options);
+    let (rows, slots) = (options.rows(ROWS), 1 + contenders.len() * options.rounds);
     let backlog = Backlog::write(stage, &PLAIN, rows, PER_TRANSACTION, partitions, slots);
     // The CPU time covers the bare reader and, if it runs, the bare producer.
     let ceiling = || {
@@ -84,20 +85,21 @@ pub(super) fn loopback(stage: &Stage, options: &Options, partitions: i32, result
         Bare::at(&stage.scene.kafka.bootstrap(), None),
         backlog.topic("bare"),
     );
-    for round in 0..options.rounds {
-        results.add(CEILING, &ceiling());
-        let (run, _) = options.paired(round, |baseline| {
-            // The ceiling reads the first slot.
-            let slot = backlog.slot(1 + 2 * round + usize::from(baseline));
-            let setup = Setup {
-                baseline,
-                ..Setup::default()
-            };
-            let run = contender::walpost(&backlog, slot, setup);
-            results.add(build_name(baseline), &figures(run));
-            run
-        });
-        results.add(LOADED_CEILING, &bare.loading(&topic, run.rate, ceiling));
+    // The ceiling reads the first slot.
+    let mut slots = (1..slots).map(|index| backlog.slot(index));
+    let has_references = options.runs(Step::References);
+    for number in 0..options.rounds {
+        if has_references {
+            results.add(CEILING, &ceiling());
+        }
+        for turn in round(&contenders, number) {
+            let setup = turn.setup(Setup::default());
+            let run = contender::walpost(&backlog, slots.next().unwrap(), setup);
+            results.add(&turn.name(), &figures(run));
+            if has_references && turn.contender == Contender::Walpost {
+                results.add(LOADED_CEILING, &bare.loading(&topic, run.rate, ceiling));
+            }
+        }
     }
 }
 
@@ -159,7 +161,7 @@ pub(super) fn delayed(
     for turn in turns {
         let slot = slots.next().unwrap();
         drain(&backlog, slot, route.setup(), turn, &mut debezium, results);
-        if turn.name() == WALPOST {
+        if options.runs(Step::References) && turn.name() == WALPOST {
             let run = contender::walpost(&backlog, slots.next().unwrap(), Setup::default());
             results.add(LOOPBACK, &figures(run));
         }
@@ -167,17 +169,17 @@ pub(super) fn delayed(
 }
 
 pub(super) fn idle(stage: &Stage, options: &Options, results: &mut Results) {
-    let backlog = Backlog::write(stage, &PLAIN, options.rows(100_000), PER_TRANSACTION, 96, 2);
+    let turns = round(&walposts(options), 0);
+    let rows = options.rows(100_000);
+    let backlog = Backlog::write(stage, &PLAIN, rows, PER_TRANSACTION, 96, turns.len());
     let mut processes = Vec::new();
-    let contenders = 1 + usize::from(options.baseline.is_some());
-    for (index, name) in [WALPOST, BASELINE].into_iter().take(contenders).enumerate() {
-        let setup = Setup {
+    for (index, turn) in turns.into_iter().enumerate() {
+        let setup = turn.setup(Setup {
             round_trip_ms: 5,
-            baseline: name == BASELINE,
             ..Setup::default()
-        };
+        });
         let (slot, (prefix, _)) = (backlog.slot(index), backlog.topic("idle"));
-        processes.push((name, stage.walpost(&PLAIN, slot, &prefix, setup)));
+        processes.push((turn.name(), stage.walpost(&PLAIN, slot, &prefix, setup)));
         backlog.wait_confirmed(slot);
     }
     std::thread::sleep(IDLE);
@@ -187,7 +189,7 @@ pub(super) fn idle(stage: &Stage, options: &Options, results: &mut Results) {
             ("sockets", usage::sockets(walpost.pid()) as f64),
             ("resident_mb", walpost.memory() as f64 / 1e6),
         ];
-        results.add(name, &figures);
+        results.add(&name, &figures);
         walpost.stop();
     }
 }

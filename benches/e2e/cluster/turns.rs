@@ -3,13 +3,15 @@
 //! The JVMs keep getting faster, and a shared machine drifts. So every contender gets the same number of
 //! rounds, and each round reverses the order of the previous one.
 
-use super::results::{BASELINE, DEBEZIUM, WALPOST};
+use super::results::{BASELINE, BATCHING, DEBEZIUM, WALPOST};
 use crate::backlog::Setup;
-use crate::options::Options;
+use crate::options::{Options, Step};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Contender {
     Walpost,
+    /// The same binary with the batching transport.
+    Batching,
     Baseline,
     Debezium,
 }
@@ -27,6 +29,7 @@ impl Turn {
     pub(super) fn name(self) -> String {
         let name = match self.contender {
             Contender::Walpost => WALPOST,
+            Contender::Batching => BATCHING,
             Contender::Baseline => BASELINE,
             Contender::Debezium => DEBEZIUM,
         };
@@ -37,32 +40,51 @@ impl Turn {
         }
     }
 
-    /// `setup` with the binary of this turn.
+    /// `setup` with the binary and transport of this turn.
     pub(super) fn setup(self, setup: Setup) -> Setup {
         Setup {
             baseline: self.contender == Contender::Baseline,
+            batching: self.contender == Contender::Batching,
             ..setup
         }
     }
 }
 
-/// A warm-up of each kind of client, and then all rounds.
+/// The warm-ups, and then all rounds.
 pub(super) fn turns(options: &Options, has_debezium: bool) -> Vec<Turn> {
-    let mut contenders = Vec::from_iter(has_debezium.then_some(Contender::Debezium));
-    contenders.push(Contender::Walpost);
-    let mut turns = Vec::from_iter(contenders.iter().map(|&contender| Turn {
+    let debezium = has_debezium.then_some(Contender::Debezium);
+    let walpost = options
+        .runs(Step::WalpostWarmUp)
+        .then_some(Contender::Walpost);
+    let mut turns = Vec::from_iter(debezium.into_iter().chain(walpost).map(|contender| Turn {
         contender,
         is_warm_up: true,
     }));
+    let contenders = Vec::from_iter(debezium.into_iter().chain(walposts(options)));
+    for number in 0..options.rounds {
+        turns.extend(round(&contenders, number));
+    }
+    turns
+}
+
+/// All contenders but Debezium.
+pub(super) fn walposts(options: &Options) -> Vec<Contender> {
+    // The batching transport runs between the two that it is compared with.
+    let mut contenders = vec![Contender::Batching, Contender::Walpost];
     if options.baseline.is_some() {
         contenders.push(Contender::Baseline);
     }
-    for _ in 0..options.rounds {
-        turns.extend(contenders.iter().map(|&contender| Turn {
-            contender,
-            is_warm_up: false,
-        }));
-        contenders.reverse();
+    contenders
+}
+
+/// One measured turn of each contender.
+pub(super) fn round(contenders: &[Contender], number: usize) -> Vec<Turn> {
+    let mut turns = Vec::from_iter(contenders.iter().map(|&contender| Turn {
+        contender,
+        is_warm_up: false,
+    }));
+    if number % 2 == 1 {
+        turns.reverse();
     }
     turns
 }
