@@ -97,3 +97,7 @@ pub fn parse_streamed(bytes: &[u8], in_block: bool) -> Option<Streamed> {
         _ => return None,
     })
 }
+
+pub fn check_kafka_responses(bytes: &[u8]) {
+    crate::producer::check_responses(bytes);
+}
