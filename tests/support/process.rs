@@ -68,11 +68,12 @@ impl Walpost {
 
     /// Starts once more with the files of a former process.
     pub(crate) fn again(&self) -> Self {
-        let mut next = Self::launch(
-            self.files.clone(),
-            self.environment.clone(),
-            self.surroundings.clone(),
-        );
+        self.again_with(self.files.clone())
+    }
+
+    /// As [`Walpost::again`], with other files.
+    pub(crate) fn again_with(&self, files: Vec<String>) -> Self {
+        let mut next = Self::launch(files, self.environment.clone(), self.surroundings.clone());
         next.allowed.clone_from(&self.allowed);
         next.allowed_codes.clone_from(&self.allowed_codes);
         next

@@ -9,7 +9,7 @@ use super::connector::{Connector, Worker};
 use super::consumer::{self, Record, Tail};
 use super::process::Walpost;
 use super::sentinel::Origin;
-use super::{Kafka, Postgres, postgres as server, random, wait};
+use super::{Kafka, Postgres, Transport, postgres as server, random, wait};
 
 /// The table that Debezium's router expects by default.
 pub(crate) const OUTBOX: &str = "
@@ -106,6 +106,7 @@ impl Scene {
             ("offset.storage.partitions", "1"),
             ("offset.storage.replication.factor", "1"),
         ])
+        .transport(Transport::of_run())
     }
 
     /// [`Scene::worker`], delivering exactly once or at least once.

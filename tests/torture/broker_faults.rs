@@ -16,7 +16,7 @@ const HALF_A_REQUEST: u32 = 600_000;
 /// delay. `topic` is an index into the act's two topics.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum BrokerFault {
-    /// A percentage of all Produce requests fails, also those for the offsets topic.
+    /// A percentage of all batches fails, also those for the offsets topic.
     FailProduce {
         outcome: Outcome,
         percent: u8,

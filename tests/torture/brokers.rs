@@ -3,7 +3,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::gateway::produce::{NOT_LEADER_OR_FOLLOWER, Outcome, ProduceFault, Selection};
+use crate::plan::{Fault, Plan, milliseconds, mixed};
+use crate::settings::{Mode, Settings};
+use crate::support::gateway::produce::{
+    self, NOT_LEADER_OR_FOLLOWER, Outcome, ProduceFault, Selection,
+};
 use crate::support::gateway::{Action, Gateway};
 use crate::support::kafka::{Options, VERSION_OVERRIDE};
 use crate::support::{Kafka, Relay, ports};
@@ -30,6 +34,42 @@ const PROPERTIES: &[(&str, &str)] = &[
     ("replica.fetch.wait.max.ms", "100"),
 ];
 
+/// The number of brokers, and the replication factor, with `BROKERS=3`.
+const REPLICAS: usize = 3;
+
+/// With `BROKERS=3`, these follow and override [`PROPERTIES`].
+const REPLICATED_PROPERTIES: &[(&str, &str)] = &[
+    // Leaders must not move only because the machine is busy.
+    ("broker.session.timeout.ms", "3000"),
+    // Each broker is the transaction coordinator of some acts.
+    ("transaction.state.log.num.partitions", "3"),
+];
+
+/// With `BROKERS=3`, so many of the rounds lose one broker.
+const FAILOVER_PERCENT: u64 = 16;
+
+/// Adds the loss of one broker to some rounds, without changing their other draws.
+pub(crate) fn add_failover(plan: &mut Plan, settings: &Settings) {
+    let mut rng = mixed(settings.seed ^ 0xFA11, plan.round);
+    if !settings.is_replicated || rng.u64(..100) >= FAILOVER_PERCENT * settings.broker_faults {
+        return;
+    }
+    // The first node is the only controller, so no leader is elected while it is down.
+    let node = rng.usize(1..REPLICAS);
+    let fault = if rng.bool() {
+        Fault::RestartKafka {
+            node,
+            crash: rng.bool(),
+        }
+    } else {
+        // Longer than its session, so that it resumes as a deposed leader.
+        let time = milliseconds(&mut rng, 4000..6000);
+        Fault::FreezeBroker { node, time }
+    };
+    plan.faults.push((milliseconds(&mut rng, 0..300), fault));
+    plan.faults.sort_by_key(|(at, _)| *at);
+}
+
 /// One gateway per broker. All have the same faults.
 pub(crate) struct Gateways {
     gateways: Vec<Gateway>,
@@ -42,8 +82,14 @@ struct Faults {
     random: Option<ProduceFault>,
 }
 
-/// Starts `count` brokers, each behind a port of the returned relay and then behind its gateway.
-pub(crate) fn start(count: usize) -> (Arc<Kafka>, Relay, Gateways) {
+/// Starts the brokers, each behind a port of the returned relay and then behind its gateway.
+pub(crate) fn start(settings: &Settings) -> (Arc<Kafka>, Relay, Gateways) {
+    let count = match settings.mode {
+        _ if settings.is_replicated => REPLICAS,
+        // These modes move topics.
+        Mode::Both | Mode::Source(_) => 2,
+        Mode::Sink | Mode::Changes => 1,
+    };
     VERSION_OVERRIDE.get_or_init(|| KAFKA_VERSION);
     let ports: Vec<u16> = (0..count).map(|_| ports::free()).collect();
     let gateways: Vec<Gateway> = ports.iter().copied().map(Gateway::to_port).collect();
@@ -55,19 +101,23 @@ pub(crate) fn start(count: usize) -> (Arc<Kafka>, Relay, Gateways) {
                 first_requests,
                 random,
             } = &mut *faults.lock().unwrap();
-            let mut all = first_requests.iter_mut().chain(random);
-            all.find_map(|fault| fault.action(request))
-                .unwrap_or(Action::Forward)
+            let mut all = Vec::from_iter(first_requests.iter_mut().chain(random));
+            produce::action(&mut all, request).unwrap_or(Action::Forward)
         });
     }
     let relay = Relay::to(gateways[0].front.port());
     let more_brokers: Vec<(u16, u16)> = (1..count)
         .map(|index| (ports[index], relay.also_to(gateways[index].front.port())))
         .collect();
+    let mut properties = PROPERTIES.to_vec();
+    if settings.is_replicated {
+        properties.extend_from_slice(REPLICATED_PROPERTIES);
+    }
     let kafka = Kafka::start(&Options {
         behind: Some((ports[0], relay.port())),
         more_brokers: &more_brokers,
-        properties: PROPERTIES,
+        replicas: settings.is_replicated.then_some(REPLICAS),
+        properties: &properties,
         ..Options::default()
     });
     (kafka, relay, Gateways { gateways, faults })

@@ -154,7 +154,7 @@ pub(crate) fn every_breach_is_found(settings: &Settings) -> ExitCode {
         eprintln!("torture-check: this walpost was built without --features sabotage");
         return ExitCode::FAILURE;
     }
-    let servers = Servers::start(settings.mode);
+    let servers = Servers::start(settings);
     let mut code = ExitCode::SUCCESS;
     let mut failed = |text: String| {
         eprintln!("{text}");

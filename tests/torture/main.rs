@@ -39,6 +39,7 @@ mod stage;
 mod streaming;
 mod tally;
 mod topics;
+mod transports;
 mod verification;
 
 use std::ops::Range;
@@ -50,10 +51,10 @@ use std::time::{Duration, Instant};
 use act::Act;
 use plan::Plan;
 use rustix::process::set_parent_process_death_signal;
-use settings::Settings;
+use settings::{Mode, Settings};
 use stage::Servers;
 use support::checker::{Breach, Violation};
-use support::cleanup;
+use support::{Transport, cleanup};
 use tally::Tally;
 
 /// A longer recovery passes, but is shown with the logs: it may not be reproducible.
@@ -83,10 +84,14 @@ fn main() -> ExitCode {
     }
     set_parent_process_death_signal(Some(cleanup::Signal::KILL)).unwrap();
     let command = std::env::args().nth(1);
-    let settings = Settings::from_environment(match command.as_deref() {
+    let mut settings = Settings::from_environment(match command.as_deref() {
         Some("check") => check::HONEST,
         _ => 100,
     });
+    // Some injected bugs exist only with librdkafka, and a soak never restarts its process.
+    if matches!(command.as_deref(), Some("check" | "soak")) {
+        settings.transport = settings.transport.or(Some(Transport::Librdkafka));
+    }
     let code = match command.as_deref() {
         Some("check") => check::every_breach_is_found(&settings),
         Some("soak") => soak::stays_flat(&settings),
@@ -108,6 +113,9 @@ fn tortured(settings: &Settings) -> ExitCode {
         Ok(tally) => {
             println!("{tally}");
             println!("{}", tally.recoveries());
+            if settings.mode != Mode::Sink {
+                transports::print_usage();
+            }
             println!(
                 "torture: nothing lost, nothing out of order; seed {}",
                 settings.seed
@@ -127,7 +135,7 @@ fn torture(settings: &Settings) -> Result<Tally, String> {
     let jobs = settings.jobs.clamp(1, acts.len().max(1) as u64);
     let (acts, tally) = (Mutex::new(acts.into_iter()), Mutex::default());
     let job = || {
-        let servers = Servers::start(settings.mode);
+        let servers = Servers::start(settings);
         std::iter::from_fn(|| acts.lock().unwrap().next())
             .take_while(|_| !settings::STOP.load(Ordering::Relaxed))
             .try_for_each(|rounds| play(&servers, settings, rounds, &tally))
@@ -158,6 +166,7 @@ fn play(
     for number in rounds.clone() {
         settings::ROUND.set(Some(number));
         let mut plan = Plan::draw(settings.seed, number, act.side(), settings.broker_faults);
+        brokers::add_failover(&mut plan, settings);
         act.adapt(&mut plan);
         let before = act.sums();
         let begun = Instant::now();
@@ -173,6 +182,7 @@ fn play(
         if recovery > SLOW {
             println!("torture: slow recovery in {plan}\n{}", logs(act));
         }
+        act.stage().transports.count_round();
         let after = act.sums();
         let came = (after.0 - before.0, after.1 - before.1);
         let mut tally = tally.lock().unwrap();
@@ -209,10 +219,12 @@ fn report(settings: &Settings, act: &mut dyn Act, plan: &Plan, found: &[Violatio
 
 fn logs(act: &mut dyn Act) -> String {
     let mut text = String::new();
-    for walpost in &act.stage().walposts {
+    let stage = act.stage();
+    for (index, walpost) in stage.walposts.iter().enumerate() {
         let log = walpost.log();
         let lines: Vec<&str> = log.lines().collect();
-        text.push_str("the end of walpost's log:\n");
+        let transport = stage.transports.of(index).name();
+        text.push_str(&format!("the end of walpost's log, with {transport}:\n"));
         for line in &lines[lines.len().saturating_sub(60)..] {
             text.push_str(&format!("  {line}\n"));
         }

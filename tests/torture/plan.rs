@@ -81,7 +81,13 @@ pub(crate) enum Fault {
         crash: bool,
     },
     FreezeKafka(Duration),
+    /// The other brokers take over its partitions.
+    FreezeBroker {
+        node: usize,
+        time: Duration,
+    },
     RestartKafka {
+        node: usize,
         crash: bool,
     },
     Broker(BrokerFault),
@@ -132,8 +138,9 @@ impl Fault {
             Fault::RestartPostgres { crash: false } => "restart postgres",
             Fault::RestartPostgres { crash: true } => "crash postgres",
             Fault::FreezeKafka(_) => "freeze kafka",
-            Fault::RestartKafka { crash: false } => "restart kafka",
-            Fault::RestartKafka { crash: true } => "crash kafka",
+            Fault::FreezeBroker { .. } => "freeze one broker",
+            Fault::RestartKafka { crash: false, .. } => "restart kafka",
+            Fault::RestartKafka { crash: true, .. } => "crash kafka",
             Fault::Broker(fault) => fault.kind(),
             Fault::LoseSlot(loss, kill) => loss.kind(kill.is_some()),
         }
@@ -149,6 +156,7 @@ impl Fault {
             | Fault::Storm(_, _, time)
             | Fault::Silence(_, time)
             | Fault::FreezePostgres(time)
+            | Fault::FreezeBroker { time, .. }
             | Fault::FreezeKafka(time) => Some(time),
             Fault::Broker(fault) => fault.lasts(),
             _ => None,
@@ -297,6 +305,11 @@ pub(crate) fn generator(seed: u64, number: u64) -> fastrand::Rng {
     fastrand::Rng::with_seed(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ number)
 }
 
+/// Neighbouring seeds of [`generator`] begin with similar numbers.
+pub(crate) fn mixed(seed: u64, number: u64) -> fastrand::Rng {
+    generator(generator(seed, number).u64(..), number)
+}
+
 const TRUNCATE: &str = "truncate outbox";
 const REPLACE_PARTITION: &str = "select replace_one()";
 pub(crate) const DDL_THAT_REMOVES_ROWS: [&str; 2] = [TRUNCATE, REPLACE_PARTITION];
@@ -402,8 +415,14 @@ fn fault(rng: &mut fastrand::Rng, side: Side) -> Fault {
         925..970 => Fault::FreezeKafka(milliseconds(rng, 50..1600)),
         970..980 => Fault::RestartPostgres { crash: false },
         980..992 => Fault::RestartPostgres { crash: true },
-        992..996 => Fault::RestartKafka { crash: false },
-        _ => Fault::RestartKafka { crash: true },
+        992..996 => Fault::RestartKafka {
+            node: 0,
+            crash: false,
+        },
+        _ => Fault::RestartKafka {
+            node: 0,
+            crash: true,
+        },
     }
 }
 

@@ -178,6 +178,10 @@ impl Playing<'_> {
                 servers.kafka.freeze();
                 stage.kafka_away = true;
             }
+            Fault::FreezeBroker { node, .. } => {
+                servers.kafka.freeze_node(node);
+                stage.kafka_away = true;
+            }
             // An orderly stop waits for walpost, so nothing else may be in its way.
             Fault::RestartPostgres { crash } => {
                 stage.heal(servers);
@@ -187,14 +191,15 @@ impl Playing<'_> {
                     Shutdown::Fast
                 });
             }
-            Fault::RestartKafka { crash } => {
+            Fault::RestartKafka { node, crash } => {
                 stage.heal(servers);
                 if crash {
-                    servers.kafka.kill_node(0);
+                    servers.kafka.kill_node(node);
                 } else {
-                    servers.kafka.stop_node(0);
+                    servers.kafka.stop_node(node);
                 }
-                servers.kafka.start_node(0);
+                servers.kafka.start_node(node);
+                servers.kafka.restore_leaders();
             }
         }
     }
@@ -267,6 +272,10 @@ impl Playing<'_> {
                 act.stage().postgres_away = false;
             }
             Fault::FreezeKafka(_) => act.stage().thaw_kafka(),
+            Fault::FreezeBroker { .. } => {
+                act.stage().thaw_kafka();
+                servers.kafka.restore_leaders();
+            }
             Fault::Broker(fault) => act.broker_fault(fault, true),
             _ => {}
         }

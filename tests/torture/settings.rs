@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::support::Transport;
 use crate::support::checker::Promise;
 
 /// Set by a failure, and by the first Ctrl-C; the second ends the process at once.
@@ -86,6 +87,10 @@ pub(crate) struct Settings {
     pub(crate) jobs: u64,
     /// `BROKER_FAULTS`: multiplies the frequency of a source's broker faults, 1.
     pub(crate) broker_faults: u64,
+    /// `BROKERS=3`: a source's topics are replicated on three brokers, which also fail one at a time.
+    pub(crate) is_replicated: bool,
+    /// `TRANSPORT`; otherwise each process of a source draws one.
+    pub(crate) transport: Option<Transport>,
     /// `RECOVERY`: `always` or `never`; otherwise half of the acts.
     pub(crate) recovery: Recovery,
     /// `SOAK_SECONDS`: how long a soak lasts.
@@ -111,6 +116,12 @@ impl Settings {
             }),
             jobs: number("JOBS").unwrap_or(if mode == Mode::Changes { 4 } else { 1 }),
             broker_faults: number("BROKER_FAULTS").unwrap_or(1),
+            is_replicated: match number("BROKERS") {
+                None => false,
+                Some(3) if mode != Mode::Sink => true,
+                Some(_) => panic!("BROKERS can only be 3, and only for a source"),
+            },
+            transport: Transport::from_variable("TRANSPORT"),
             recovery: match text("RECOVERY").as_deref() {
                 None => Recovery::Alternating,
                 Some("always") => Recovery::Always,
@@ -154,6 +165,15 @@ impl Settings {
         }
         if self.broker_faults != 1 {
             mode += &format!(" BROKER_FAULTS={}", self.broker_faults);
+        }
+        if self.is_replicated {
+            mode += " BROKERS=3";
+        }
+        if let Some(transport) = self.transport {
+            mode += &format!(" TRANSPORT={}", transport.name());
+        }
+        if let Some(version) = text("WALPOST_TEST_KAFKA") {
+            mode += &format!(" WALPOST_TEST_KAFKA={version}");
         }
         mode += match self.recovery {
             Recovery::Alternating => "",

@@ -49,7 +49,7 @@ pub(crate) fn stays_flat(settings: &Settings) -> ExitCode {
         length.as_secs(),
         crate::support::command::binary().display()
     );
-    let servers = Servers::start(settings.mode);
+    let servers = Servers::start(settings);
     let without_recovery = Settings {
         recovery: settings::Recovery::Never,
         ..settings.clone()

@@ -528,7 +528,10 @@ pub(crate) fn common_files(
     (promise, store): (Promise, Store),
     offset_file: &Path,
 ) -> (Worker, Connector) {
-    let mut worker = stage.worker(servers);
+    let replicas = servers.kafka.replicas().to_string();
+    let mut worker = stage
+        .worker(servers)
+        .set("offset.storage.replication.factor", &replicas);
     if store == Store::File {
         worker = worker.positions_in(offset_file);
     }
@@ -544,7 +547,7 @@ pub(crate) fn common_files(
         .set("connection.validation.timeout.ms", "5000")
         .set("database.query.timeout.ms", "10000")
         .set("topic.creation.default.partitions", "3")
-        .set("topic.creation.default.replication.factor", "1")
+        .set("topic.creation.default.replication.factor", &replicas)
         .set("producer.override.request.timeout.ms", "3000");
     if promise == Promise::ExactlyOnce {
         worker = worker.set("exactly.once.source.support", "enabled");

@@ -11,13 +11,14 @@ use crate::brokers::{self, Gateways};
 use crate::changes::marker;
 use crate::plan::Link;
 use crate::recovery::Recoveries;
-use crate::settings::Mode;
+use crate::settings::{Mode, Settings};
 use crate::support::cleanup::Signal;
 use crate::support::clock::Clock;
 use crate::support::command::{self, Finished};
 use crate::support::relay::Weather;
 use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, Worker};
 use crate::support::{cleanup, connector, random};
+use crate::transports::Transports;
 use crate::verification;
 
 /// Settings that let faults pass quickly.
@@ -37,18 +38,18 @@ pub(crate) struct Servers {
     to_kafka: Relay,
     /// Between that relay and the brokers.
     pub(crate) gateways: Arc<Gateways>,
+    settings: Settings,
 }
 
 impl Servers {
-    pub(crate) fn start(mode: Mode) -> Self {
-        let moves_topics = matches!(mode, Mode::Both | Mode::Source(_));
-        let (kafka, to_kafka, gateways) = brokers::start(if moves_topics { 2 } else { 1 });
+    pub(crate) fn start(settings: &Settings) -> Self {
+        let (kafka, to_kafka, gateways) = brokers::start(settings);
         // Only a transaction that asks for it waits for the standby, which never answers.
         let delays = [
             ("synchronous_standby_names", "absent"),
             ("synchronous_commit", "local"),
         ];
-        let postgres = if mode == Mode::Changes {
+        let postgres = if settings.mode == Mode::Changes {
             // For row filters and column lists.
             Postgres::at_least(15, &[SETTINGS, &delays].concat())
         } else {
@@ -58,6 +59,7 @@ impl Servers {
             to_postgres: Relay::to(postgres.port()),
             to_kafka,
             gateways: Arc::new(gateways),
+            settings: settings.clone(),
             postgres,
             kafka,
         }
@@ -75,6 +77,7 @@ impl Servers {
 pub(crate) struct Stage {
     pub(crate) scene: Scene,
     pub(crate) walposts: Vec<Walpost>,
+    pub(crate) transports: Transports,
     /// Which of walpost's sessions a fault ends.
     sessions: &'static str,
     /// Neither can be asked while it is away.
@@ -83,7 +86,9 @@ pub(crate) struct Stage {
     admin: Option<Client>,
     password_file: PathBuf,
     clock: Option<Clock>,
-    /// The arguments that name walpost's files.
+    /// The content of the files, for processes that start from now on.
+    configuration: Option<(Worker, Connector)>,
+    /// The arguments that name the files of the newest process.
     files: Vec<String>,
     /// Those of processes that have been replaced.
     past_recoveries: Recoveries,
@@ -109,12 +114,14 @@ impl Stage {
         Self {
             scene,
             walposts: Vec::new(),
+            transports: Transports::new(&servers.settings),
             sessions,
             kafka_away: false,
             postgres_away: false,
             admin: None,
             password_file,
             clock: None,
+            configuration: None,
             files: Vec::new(),
             past_recoveries: Recoveries::default(),
             past_alarms: Vec::new(),
@@ -142,7 +149,7 @@ impl Stage {
         self.clock = Some(Clock::new());
     }
 
-    /// Starts so many walposts with the same files, and waits until they stream.
+    /// Starts so many walposts with the same configuration, and waits until they stream.
     pub(crate) fn start(
         &mut self,
         count: usize,
@@ -162,10 +169,11 @@ impl Stage {
         connector: &Connector,
         environment: &[(&str, &str)],
     ) {
-        let mut environment = environment.to_vec();
-        environment.extend(self.clock.iter().flat_map(Clock::environment));
-        self.files = connector::write_files(worker, &[connector]);
+        self.rewrite_files(worker, connector);
         for _ in 0..count {
+            self.write_files_for(self.walposts.len());
+            let mut environment = environment.to_vec();
+            environment.extend(self.clock.iter().flat_map(Clock::environment));
             let walpost =
                 Walpost::start_files(self.files.clone(), &environment).allowing_any_warning();
             self.walposts.push(walpost);
@@ -173,15 +181,16 @@ impl Stage {
     }
 
     /// Replaces the content of the files, for processes that start from now on.
-    pub(crate) fn rewrite_files(&self, worker: &Worker, connector: &Connector) {
-        for (new, old) in connector::write_files(worker, &[connector])
-            .iter()
-            .zip(&self.files)
-        {
-            if new.starts_with('/') {
-                std::fs::copy(new, old).unwrap();
-            }
-        }
+    pub(crate) fn rewrite_files(&mut self, worker: &Worker, connector: &Connector) {
+        self.configuration = Some((worker.clone(), connector.clone()));
+        self.files = connector::write_files(worker, &[connector]);
+    }
+
+    /// Draws a transport. Each process gets its own files, since another may still be reading the last ones.
+    fn write_files_for(&mut self, process: usize) {
+        let (worker, connector) = self.configuration.as_ref().expect("the stage has started");
+        let worker = worker.clone().transport(self.transports.draw(process));
+        self.files = connector::write_files(&worker, &[connector]);
     }
 
     /// Runs a command with the files of the stage's walposts, but not their environment.
@@ -277,16 +286,18 @@ impl Stage {
         }
     }
 
-    /// Starts a walpost that has ended again, with the same files.
+    /// Starts a walpost that has ended again, with a newly drawn transport.
     pub(crate) fn start_again(&mut self, which: usize) -> Result<(), String> {
-        let walpost = &mut self.walposts[which];
+        let walpost = &self.walposts[which];
         if walpost.log().contains("panicked at") {
             return Err("walpost panicked, see its log".to_owned());
         }
         self.past_recoveries = self.past_recoveries.with_those_of(walpost);
         self.past_alarms.extend(verification::alarms(walpost));
         self.past_markers.extend(marker::excerpt(&walpost.log()));
-        let next = walpost.again();
+        self.write_files_for(which);
+        let walpost = &mut self.walposts[which];
+        let next = walpost.again_with(self.files.clone());
         let former = std::mem::replace(walpost, next);
         let log = former.log_file().to_owned();
         drop(former);

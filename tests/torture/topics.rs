@@ -246,7 +246,7 @@ impl Topics {
                 let nodes: Vec<usize> = (0..self.partition_count(name))
                     .map(|_| self.rng.usize(..self.gateways.brokers()))
                     .collect();
-                self.kafka.reassign(name, &nodes);
+                self.kafka.move_leaders(name, &nodes);
             }
             BrokerFault::ExpireBusyProducers(_) => {
                 stage.thaw_kafka();

@@ -204,7 +204,7 @@ fn a_stalled_attempt_starts_over_with_new_clients() {
     scene.kafka.create_topic(&topic, 1, &[]);
     let (gateway, mut first) = (Gateway::to(&scene.kafka), None);
     gateway.set(move |request| match request.producer_to(&topic) {
-        Some(id) if first.get_or_insert_with(|| id.to_vec()).as_slice() == id => {
+        Some(id) if *first.get_or_insert(id) == id => {
             Action::Reject(topic.clone(), NOT_LEADER_OR_FOLLOWER)
         }
         _ => Action::Forward,

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
 use crate::support::consumer::numbers;
-use crate::support::gateway::{Action, DESCRIBE_CONFIGS, Gateway, Request};
+use crate::support::gateway::{Action, DESCRIBE_CONFIGS, Gateway, PRODUCE, Request};
 use crate::support::kafka::client_config;
 use crate::support::outbox::{Outbox, counts};
 use crate::support::wait;
@@ -59,7 +59,7 @@ fn a_record_that_arrives_before_the_repair_is_not_overwritten() {
 
 #[test]
 fn a_record_that_slips_in_during_the_repair_is_reported() {
-    let (outbox, _gateway, id) = lose_and_overtake("compact", |it| it.produces_to().is_some());
+    let (outbox, _gateway, id) = lose_and_overtake("compact", |it| it.api() == PRODUCE);
     let result = outbox.json(&["verify", "--repair"], 3);
     assert_eq!(result["overwriting_ids"], serde_json::json!([id]));
     assert_eq!(result["verdict"], "overwritten");

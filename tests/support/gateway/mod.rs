@@ -1,9 +1,9 @@
 //! A relay that understands Kafka's framing. It imitates a managed service, which rejects requests that
-//! a stock broker accepts, and fails single Produce requests (see [`produce`]).
+//! a stock broker accepts, and fails single partitions of Produce requests (see [`produce`]).
 //!
-//! It writes its own port into metadata responses, so it works in front of the shared broker. Responses
-//! are built for the versions that librdkafka uses.
+//! It writes its own port into metadata responses, so it works in front of the shared broker.
 
+mod codec;
 pub(crate) mod produce;
 
 use std::io;
@@ -12,10 +12,12 @@ use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard, Weak};
 use std::thread;
 use std::time::Duration;
 
+use kafka_protocol::messages::{ApiVersionsResponse, MetadataResponse};
+
 use super::delay::first_readable;
 use super::wire::{read_frame, write_frame};
 use super::{DelayRelay, Kafka, ports};
-use produce::Outcome;
+use produce::{Outcome, Outcomes};
 
 pub(crate) const PRODUCE: i16 = 0;
 pub(crate) const METADATA: i16 = 3;
@@ -37,8 +39,13 @@ pub(crate) enum Action {
     OmitTopic(String),
     /// Leaves this API out of an ApiVersions response.
     HideApi(i16),
-    /// Fails a Produce request after a delay, during which later requests wait behind it.
-    FailProduce(Outcome, Duration),
+    /// Lowers the highest version of an API in an ApiVersions response.
+    LimitVersion {
+        api: i16,
+        max: i16,
+    },
+    /// Fails partitions of a Produce request after a delay, during which later requests wait behind it.
+    FailProduce(Outcomes, Duration),
 }
 
 /// The message of a rejected CreateTopics request.
@@ -133,33 +140,31 @@ fn serve(
             None => continue,
         }
         let request = Request(read_frame(client)?);
-        let forward = || {
+        let exchange = |frame: &[u8]| {
             let writes = matches!(request.api(), PRODUCE | CREATE_TOPICS);
             let _writing = writes.then(|| writing.read().unwrap());
-            write_frame(&broker, &request.0).and_then(|()| read_frame(&broker))
+            write_frame(&broker, frame).and_then(|()| read_frame(&broker))
         };
+        let forward = || exchange(&request.0);
         let action = rule.upgrade().map(|rule| rule.lock().unwrap()(&request));
         let mut response = match action.unwrap_or(Action::Disconnect) {
             Action::Forward => forward()?,
             Action::Disconnect => return client.shutdown(Shutdown::Both),
-            Action::Reject(topic, code) if request.api() == METADATA => {
-                without_partitions(&request, &forward()?, &topic, code)
-            }
-            Action::Reject(topic, code) => rejection(&request, &topic, code),
-            Action::OmitTopic(topic) => {
-                write_frame(&broker, &without_topic(&request, &topic))?;
-                read_frame(&broker)?
-            }
-            Action::HideApi(api) => without_api(&request, forward()?, api),
-            Action::FailProduce(outcome, delay) => {
+            Action::Reject(topic, code) => match request.api() {
+                METADATA => without_partitions(&request, &forward()?, &topic, code),
+                PRODUCE => produce::fail(&request, &request.rejecting(&topic, code), exchange)?,
+                _ => rejected_creation(&request, &topic, code),
+            },
+            Action::OmitTopic(topic) => exchange(&without_topic(&request, &topic))?,
+            Action::HideApi(api) => without_api(&request, &forward()?, api),
+            Action::LimitVersion { api, max } => with_max_version(&request, &forward()?, api, max),
+            Action::FailProduce(outcomes, delay) => {
                 thread::sleep(delay);
-                if !matches!(outcome, Outcome::Reject(_)) {
-                    forward()?;
-                }
-                let (Outcome::Reject(code) | Outcome::FailAfterAppend(code)) = outcome else {
+                let response = produce::fail(&request, &outcomes, exchange)?;
+                if outcomes.values().any(|it| *it == Outcome::DropResponse) {
                     continue;
-                };
-                rejection(&request, request.produces_to().unwrap().0, code)
+                }
+                response
             }
         };
         // A broker that rejects Produce or Fetch as a non-leader appends the leader's address
@@ -175,62 +180,44 @@ fn serve(
     }
 }
 
-fn rejection(request: &Request, topic: &str, code: i16) -> Vec<u8> {
+fn rejected_creation(request: &Request, topic: &str, code: i16) -> Vec<u8> {
+    let (api, version) = (request.api(), request.version());
+    assert!(
+        matches!((api, version), (CREATE_TOPICS, 2..=4)),
+        "the gateway cannot reject version {version} of API {api}"
+    );
     let (correlation, code, name) = (&request.0[4..8], code.to_be_bytes(), topic.as_bytes());
-    let length = u8::try_from(name.len()).unwrap();
-    match (request.api(), request.0[3]) {
-        (PRODUCE, 9..=12) => {
-            let at = find(&request.0, name).unwrap() + name.len() + 1;
-            let (partition, no_offsets) = (&request.0[at..at + 4], [0xff; 24]);
-            // No record errors, no message, no tags, no throttle time.
-            let rest = [1, 0, 0, 0, 0, 0, 0, 0, 0];
-            [
-                correlation,
-                &[0, 2, length + 1],
-                name,
-                &[2],
-                partition,
-                &code,
-                &no_offsets,
-                &rest,
-            ]
-            .concat()
-        }
-        (CREATE_TOPICS, 2..=4) => {
-            let one_topic = [0, 0, 0, 0, 0, 0, 0, 1, 0, length];
-            let message = POLICY_MESSAGE.as_bytes();
-            [
-                correlation,
-                &one_topic,
-                name,
-                &code,
-                &[0, message.len() as u8],
-                message,
-            ]
-            .concat()
-        }
-        (api, version) => panic!("the gateway cannot reject version {version} of API {api}"),
-    }
+    let one_topic = [0, 0, 0, 0, 0, 0, 0, 1, 0, u8::try_from(name.len()).unwrap()];
+    let message = POLICY_MESSAGE.as_bytes();
+    [
+        correlation,
+        &one_topic,
+        name,
+        &code,
+        &[0, message.len() as u8],
+        message,
+    ]
+    .concat()
 }
 
-/// Turns the metadata of a single topic into a topic-level error.
+/// Turns the metadata of a topic into a topic-level error.
 fn without_partitions(request: &Request, response: &[u8], topic: &str, code: i16) -> Vec<u8> {
-    let version = request.0[3];
-    assert!(matches!(version, 12 | 13), "the Metadata version");
-    let at = find(response, topic.as_bytes()).unwrap();
-    // Length and name, topic id, is_internal.
-    let identity = &response[at - 1..at + topic.len() + 17];
-    // No partitions, no authorized operations, no tags, and from version 13 on no top-level error.
-    let mut rest = vec![1, 0x80, 0, 0, 0, 0, 0];
-    if version == 13 {
-        rest.extend([0, 0]);
+    let mut response: MetadataResponse = request.decode_response(response);
+    for entry in &mut response.topics {
+        if entry.name.as_ref().is_some_and(|it| it.as_str() == topic) {
+            entry.error_code = code;
+            entry.partitions.clear();
+        }
     }
-    [&response[..at - 3], &code.to_be_bytes(), identity, &rest].concat()
+    request.encode_response(&response)
 }
 
 /// Removes a topic from a Metadata request that names fewer than 127.
 fn without_topic(request: &Request, topic: &str) -> Vec<u8> {
-    assert!(matches!((request.api(), request.0[3]), (METADATA, 12 | 13)));
+    assert!(matches!(
+        (request.api(), request.version()),
+        (METADATA, 11..=13)
+    ));
     let mut bytes = request.0.clone();
     // Topic id, length and name, tags.
     let at = find(&bytes, topic.as_bytes()).unwrap();
@@ -241,17 +228,17 @@ fn without_topic(request: &Request, topic: &str) -> Vec<u8> {
     bytes
 }
 
-/// Removes an API from an ApiVersions response that lists fewer than 127.
-fn without_api(request: &Request, mut response: Vec<u8>, api: i16) -> Vec<u8> {
-    assert_eq!((request.api(), request.0[3]), (API_VERSIONS, 3));
-    // The number of entries follows the correlation id and the error. An entry has the key, two
-    // versions and tags.
-    let mut entries = response[7..].chunks(7).take(usize::from(response[6] - 1));
-    let index = entries.position(|entry| entry[..2] == api.to_be_bytes());
-    let at = 7 + 7 * index.unwrap();
-    response.drain(at..at + 7);
-    response[6] -= 1;
-    response
+fn without_api(request: &Request, response: &[u8], api: i16) -> Vec<u8> {
+    let mut response: ApiVersionsResponse = request.decode_response(response);
+    response.api_keys.retain(|entry| entry.api_key != api);
+    request.encode_response(&response)
+}
+
+fn with_max_version(request: &Request, response: &[u8], api: i16, max: i16) -> Vec<u8> {
+    let mut response: ApiVersionsResponse = request.decode_response(response);
+    let entry = response.api_keys.iter_mut().find(|it| it.api_key == api);
+    entry.unwrap().max_version = max;
+    request.encode_response(&response)
 }
 
 fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {

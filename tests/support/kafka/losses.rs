@@ -59,9 +59,13 @@ impl Kafka {
         });
     }
 
-    /// Creates `topic` with one replica unless it exists, also if the brokers are fenced at first.
+    /// Creates `topic` unless it exists, also if the brokers are fenced at first.
     pub(crate) fn ensure_topic(&self, topic: &str, partitions: i32) {
-        let wanted = [NewTopic::new(topic, partitions, TopicReplication::Fixed(1))];
+        let wanted = [NewTopic::new(
+            topic,
+            partitions,
+            TopicReplication::Fixed(self.replicas()),
+        )];
         wait::until("all brokers have the topic", wait::SOON, || {
             let created = block_on(self.admin().create_topics(&wanted, &AdminOptions::new()));
             matches!(

@@ -5,6 +5,7 @@ mod class_archive;
 mod delayed;
 mod losses;
 mod placement;
+mod replication;
 mod requests;
 mod settings;
 
@@ -72,9 +73,10 @@ pub(crate) struct Options<'a> {
     /// run already. Single node only, and no secure listener: its port is for
     /// [`Kafka::direct_bootstrap`].
     pub(crate) behind: Option<(u16, u16)>,
-    /// With `behind`: the same two ports for each further broker. These are no controllers, and topics
-    /// keep a single replica.
+    /// With `behind`: the same two ports for each further broker. These are no controllers.
     pub(crate) more_brokers: &'a [(u16, u16)],
+    /// The replication factor of topics, in place of the number of `nodes`.
+    pub(crate) replicas: Option<usize>,
     /// For each node, the secure listener's port and the one that its clients are sent to.
     pub(crate) secure_behind: &'a [(u16, u16)],
     /// The name that clients of the plain listener are sent to, in place of 127.0.0.1.
@@ -82,6 +84,12 @@ pub(crate) struct Options<'a> {
     /// Adds a listener with this latency, see [`Kafka::delayed_bootstrap`]. The secure listener and
     /// the replication between nodes get it too; the plain listener stays direct.
     pub(crate) round_trip: Option<Duration>,
+}
+
+impl Options<'_> {
+    fn replicas(&self) -> usize {
+        self.replicas.unwrap_or(self.nodes.max(1))
+    }
 }
 
 /// How the second listener is secured.
@@ -98,6 +106,7 @@ pub(crate) struct Secure<'a> {
 /// A running cluster, or one whose nodes were stopped.
 pub(crate) struct Kafka {
     nodes: Vec<Node>,
+    replicas: usize,
     admin: AdminClient<DefaultClientContext>,
 }
 
@@ -186,7 +195,11 @@ impl Kafka {
         settings::write(&nodes, options);
         let bootstrap: Vec<String> = nodes.iter().map(Node::direct).collect();
         let admin = client_config(&bootstrap.join(",")).create().unwrap();
-        let kafka = Self { nodes, admin };
+        let kafka = Self {
+            nodes,
+            replicas: options.replicas(),
+            admin,
+        };
         for node in &kafka.nodes {
             node.start();
         }
@@ -330,6 +343,13 @@ impl Kafka {
         })
     }
 
+    /// The compression of the first batch in partition 0, from the log directory of a single node.
+    pub(crate) fn first_codec_id(&self, topic: &str) -> u8 {
+        const ATTRIBUTES_LOW_BYTE: usize = 22;
+        let segment = format!("data/{topic}-0/00000000000000000000.log");
+        std::fs::read(self.nodes[0].folder.join(segment)).unwrap()[ATTRIBUTES_LOW_BYTE] & 0b111
+    }
+
     /// The broker that leads partition 0 of `topic`, as an index for [`Kafka::kill_node`].
     pub(crate) fn leader(&self, topic: &str) -> usize {
         let metadata = wait::value("Kafka lists its topics", wait::SOON, || self.metadata());
@@ -357,8 +377,7 @@ impl Kafka {
 
     /// Returns when the controller has answered, which may be before the brokers have the topics.
     pub(crate) fn request_topics(&self, topics: &[(String, i32)], settings: &[(&str, &str)]) {
-        let controllers = self.nodes.iter().filter(|node| node.is_controller);
-        let replicas = i32::try_from(controllers.count()).unwrap();
+        let replicas = self.replicas();
         let wanted: Vec<NewTopic<'_>> = topics
             .iter()
             .map(|(name, partitions)| {

@@ -9,6 +9,7 @@ use super::{Kafka, wait};
 /// API key and version.
 type Api = (i16, i16);
 
+const ELECT_LEADERS: Api = (43, 2);
 const INCREMENTAL_ALTER_CONFIGS: Api = (44, 1);
 const ALTER_PARTITION_REASSIGNMENTS: Api = (45, 0);
 const ALTER_CLIENT_QUOTAS: Api = (49, 1);
@@ -17,6 +18,7 @@ const DESCRIBE_PRODUCERS: Api = (61, 0);
 const BROKER_RESOURCE: u8 = 4;
 const SET: u8 = 0;
 const DELETE: u8 = 1;
+const PREFERRED_ELECTION: u8 = 0;
 
 impl Kafka {
     /// Sets a dynamic property of all brokers, or removes it. They apply it asynchronously.
@@ -43,11 +45,35 @@ impl Kafka {
 
     /// Starts to move each partition of `topic` to the node with the index at its position.
     pub(crate) fn reassign(&self, topic: &str, nodes: &[usize]) {
+        self.assign_replicas(topic, nodes, 1);
+    }
+
+    /// As [`Kafka::reassign`], but keeps the cluster's replication factor.
+    pub(crate) fn move_leaders(&self, topic: &str, nodes: &[usize]) {
+        self.assign_replicas(topic, nodes, self.replicas);
+        if self.replicas > 1 {
+            self.elect_preferred_leaders();
+        }
+    }
+
+    /// Makes the first replica of each partition its leader, if that replica is in sync.
+    pub(super) fn elect_preferred_leaders(&self) {
+        let all_partitions = Writer::default().bytes(&[PREFERRED_ELECTION]).null();
+        let response = self.request(0, ELECT_LEADERS, all_partitions.i32(30_000));
+        assert_eq!(Reader(&response).i16(), 0, "the error of ElectLeaders");
+    }
+
+    /// Gives each partition `count` replicas on consecutive nodes, from its entry in `nodes` on.
+    fn assign_replicas(&self, topic: &str, nodes: &[usize], count: usize) {
         let topics = Writer::default().i32(30_000).length(1).string(topic);
         let mut body = topics.length(nodes.len());
         for (partition, node) in (0..).zip(nodes) {
-            let id = i32::try_from(node + 1).unwrap();
-            body = body.i32(partition).length(1).i32(id).tags();
+            body = body.i32(partition).length(count);
+            for replica in 0..count {
+                let id = (node + replica) % self.nodes.len() + 1;
+                body = body.i32(i32::try_from(id).unwrap());
+            }
+            body = body.tags();
         }
         let response = self.request(0, ALTER_PARTITION_REASSIGNMENTS, body.tags());
         let mut reader = Reader(&response);

@@ -108,7 +108,7 @@ fn properties(
             inner = "inter.broker.listener.name=DELAYED\n";
         }
     }
-    let copies = voters.len().min(3);
+    let copies = options.replicas().min(3);
     let in_sync = copies.div_ceil(2);
     let mut text = format!(
         "process.roles={roles}

@@ -33,7 +33,7 @@ use tables::TABLES;
 
 use crate::act::Act;
 use crate::broker_faults::BrokerFault;
-use crate::plan::{Fault, Link, Plan, Side, Store, generator};
+use crate::plan::{Fault, Link, Plan, Side, Store, generator, mixed};
 use crate::source;
 use crate::stage::{Servers, Stage};
 use crate::support::checker::{Breach, Findings, Promise};
@@ -509,14 +509,10 @@ fn can_delay_records(fault: Fault) -> bool {
             | Fault::Storm(Link::Kafka, ..)
             | Fault::Silence(Link::Kafka, _)
             | Fault::FreezeKafka(_)
+            | Fault::FreezeBroker { .. }
             | Fault::RestartKafka { .. }
             | Fault::Broker(_)
     )
-}
-
-/// Neighbouring seeds of [`generator`] begin with similar numbers.
-fn mixed(seed: u64, number: u64) -> fastrand::Rng {
-    generator(generator(seed, number).u64(..), number)
 }
 
 fn files(
