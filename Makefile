@@ -28,6 +28,10 @@ FOR_TESTS = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer
 NO_TESTS = $(addprefix --skip ,upgrade::record_a_release avro::golden::record_new_cases \
     manual::screenshots::take observability::logging::panics_behind_a_long_line)
 
+# The producer, security, poison and exactly-once tests, which `make test-batching` repeats.
+TRANSPORT_TESTS = producer:: kafka:: tls:: credentials:: deadletter:: publish::outage:: postgres::oldest:: exactly_once \
+    $(addprefix --skip ,::postgres_ credentials::kube::)
+
 # Demo, tests and torture share one build; PROFILE=release optimises it.
 PROFILE ?= dev
 # Development builds link the system's OpenSSL 3 if there is one; `make test FEATURES=` compiles the
@@ -37,11 +41,11 @@ TEST = $(CARGO) test --profile $(PROFILE) --locked $(FEATURES)
 SABOTAGED = $(TEST) --features sabotage
 TORTURE = $(TEST) --test torture --
 UNIT_AND_INTEGRATION = @tests/run $(TEST) --
-export ROUNDS SEED FROM MODE DELIVERY JOBS BROKER_FAULTS RECOVERY EVERY SOAK_SECONDS
+export ROUNDS SEED FROM MODE DELIVERY JOBS TRANSPORT BROKERS BROKER_FAULTS RECOVERY EVERY SOAK_SECONDS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-all test-long test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check sbom release services clean
+.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-all test-long test-batching test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check sbom release services clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -96,8 +100,12 @@ mutants-check: ## verify that every module of `make mutants` exists and has unit
 
 ##@ Long tests and measurements
 
-test-long: ## hours: 200 torture rounds per mode, the injected bugs, fuzzing and mutants
+test-long: ## hours: test-batching, 200 torture rounds per mode, the injected bugs, fuzzing and mutants
+	$(MAKE) test-batching
+	WALPOST_SIMULATION_SEEDS=0..20000 $(TEST) --lib batching::simulation
 	$(MAKE) torture ROUNDS=200
+	$(MAKE) torture ROUNDS=200 BROKERS=3 TAKEOVERS=0
+	$(MAKE) torture FROM=35 ROUNDS=30 WALPOST_TEST_KAFKA=3.9.1
 	$(MAKE) torture ROUNDS=200 MODE=sink
 	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=at-least-once
 	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=exactly-once
@@ -107,8 +115,12 @@ test-long: ## hours: 200 torture rounds per mode, the injected bugs, fuzzing and
 	$(MAKE) torture-check MODE=changes
 	$(MAKE) fuzz FUZZ_SECONDS=60 mutants
 
+test-batching: ## the producer, security, poison and exactly-once tests on the batching transport
+	$(INSTALL) $(FOR_TESTS)
+	@WALPOST_TEST_TRANSPORT=batching $(TEST) --test it -- --include-ignored $(TRANSPORT_TESTS)
+
 torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, changes or reconcile
-	$(INSTALL) torture_kafka faketime debezium pgbouncer
+	$(INSTALL) torture_kafka faketime debezium pgbouncer $(WALPOST_TEST_KAFKA:%=kafka-%)
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    --include-ignored reconcile::read_model::what_only_moves,$(TORTURE))
 	@# The takeovers from Debezium concern only a full run of a source.

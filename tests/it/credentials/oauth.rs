@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use openssl::ssl::{SslAcceptor, SslFiletype, SslMethod};
 
 use crate::support::tls::{Authority, Identity};
-use crate::support::{Scene, Walpost, Worker, cleanup, wait};
+use crate::support::{Scene, Transport, Walpost, Worker, cleanup, wait};
 
 /// The first request that walpost sends to an HTTPS endpoint with this certificate.
 fn token_request(scene: &Scene, server: &Identity, worker: Worker) -> String {
@@ -36,6 +36,7 @@ fn token_request(scene: &Scene, server: &Identity, worker: Worker) -> String {
         sender.send(request).unwrap();
     });
     let worker = worker
+        .transport(Transport::Librdkafka)
         .set("security.protocol", "SASL_PLAINTEXT")
         .set("sasl.mechanism", "OAUTHBEARER")
         .set("sasl.oauthbearer.token.endpoint.url", &url);

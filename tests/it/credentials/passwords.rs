@@ -15,7 +15,7 @@ use crate::tls::sasl_cluster;
 fn a_kafka_password_that_changes_is_an_outage_and_no_end() {
     const OTHER: &str = "planted-rotated";
     let authority = Authority::new();
-    let cluster = sasl_cluster(&authority, &[]);
+    let cluster = sasl_cluster(&authority);
     let mut scene = Scene::on("tls", Postgres::shared(), Arc::clone(&cluster));
     scene.sql(&sql::file("inbox.sql"));
     scene.sql(sink::VIEW);
@@ -73,7 +73,7 @@ fn a_kafka_password_that_changes_is_an_outage_and_no_end() {
 #[ignore = "extended"]
 fn a_kafka_password_rejected_in_the_first_snapshot_is_retried() {
     let authority = Authority::new();
-    let cluster = sasl_cluster(&authority, &[]);
+    let cluster = sasl_cluster(&authority);
     let mut scene = Scene::on("tls", Postgres::private(&[]), Arc::clone(&cluster));
     scene.event("k", 1);
     let worker = scene

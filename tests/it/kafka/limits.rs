@@ -13,7 +13,9 @@ use crate::support::relay::Weather;
 use crate::support::sources::{start, variant};
 use crate::support::surroundings::Hosts;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Relay, Scene, Tail, Walpost, ports, wait, weight};
+use crate::support::{
+    Kafka, Postgres, Relay, Scene, Tail, Transport, Walpost, ports, wait, weight,
+};
 
 fn wait_for(time: Duration) {
     let end = Instant::now() + time;
@@ -260,6 +262,7 @@ fn a_token_is_renewed_while_nothing_is_sent() {
     let worker = scene
         .worker()
         .over_tls("SASL_SSL", &scene.kafka.secure_bootstrap(), &authority)
+        .transport(Transport::Librdkafka)
         .set("sasl.mechanism", "OAUTHBEARER")
         .set(
             "sasl.oauthbearer.token.endpoint.url",

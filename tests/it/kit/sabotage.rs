@@ -116,6 +116,8 @@ fn run(kind: &str, test: &str) -> String {
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["--include-ignored", "--exact", test])
         .env("WALPOST_BIN", broken)
+        // Some injected bugs exist only with librdkafka.
+        .env_remove("WALPOST_TEST_TRANSPORT")
         .output()
         .unwrap();
     let said = [&output.stdout, &output.stderr].map(|out| String::from_utf8_lossy(out));

@@ -16,7 +16,7 @@ use crate::support::connector::{Connector, Worker};
 use crate::support::consumer::{self, Isolation, Record, numbers};
 use crate::support::process::Walpost;
 use crate::support::relay::Weather;
-use crate::support::{Kafka, Postgres, Relay, Scene, kafka, random, wait};
+use crate::support::{Kafka, Postgres, Relay, Scene, Transport, kafka, random, wait};
 
 fn worker(scene: &Scene) -> Worker {
     scene.worker_for(true)
@@ -100,6 +100,44 @@ fn events_come_once_over_stops_and_the_position_is_never_behind_them() {
     let mut tail = scene.tail("order");
     let records = tail.exactly(750);
     assert_eq!(numbers(records), (1..=750).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_restart_switches_the_transport_either_way() {
+    use Transport::{Batching, Librdkafka};
+    let mut scene = Scene::new("once");
+    let (servers, topic) = (scene.kafka.bootstrap(), scene.topic("order"));
+    scene.kafka.create_topic(&topic, 1, &[]);
+    let produced = || consumer::read_as(&servers, &[&topic], Isolation::Uncommitted).len();
+    let (mut tail, mut written) = (scene.tail("order"), 0_i64);
+    for (first, second) in [(Librdkafka, Batching), (Batching, Librdkafka)] {
+        // The kill leaves a transaction open, which the other transport has to abort.
+        let slow = connector(&scene)
+            .transport(first)
+            .set("transaction.boundary", "interval")
+            .set("transaction.boundary.interval.ms", "20000");
+        let mut walpost = start_with(&scene, &slow).allowing_codes(&["slot_in_use"]);
+        let before = produced();
+        scene.events("order", "k", written + 1, written + 50);
+        written += 50;
+        wait::until("the events are produced", wait::SOON, || {
+            produced() >= before + 50
+        });
+        walpost.kill();
+        // The switch back follows a clean stop.
+        for transport in [second, first] {
+            let mut walpost = start_with(&scene, &connector(&scene).transport(transport))
+                .allowing_codes(&["slot_in_use"]);
+            written += 1;
+            scene.event("k", written);
+            tail.at_least(written as usize);
+            walpost.stop();
+        }
+    }
+    assert_eq!(
+        numbers(tail.exactly(written as usize)),
+        Vec::from_iter(1..=written)
+    );
 }
 
 #[test]

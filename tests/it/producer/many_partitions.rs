@@ -5,8 +5,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use crate::support::connector::write_files;
+use crate::support::gateway::produce::{
+    NOT_LEADER_OR_FOLLOWER, Outcome, Outcomes, REQUEST_TIMED_OUT,
+};
 use crate::support::gateway::{self, Action, Gateway};
-use crate::support::{Connector, Record, Scene, Tail, Walpost, usage, wait};
+use crate::support::{Connector, Record, Scene, Tail, Transport, Walpost, usage, wait};
 
 const LIST_OFFSETS: i16 = 2;
 const API_VERSIONS: i16 = 18;
@@ -79,10 +82,41 @@ impl Stage {
 }
 
 #[test]
+fn partitions_share_a_request_of_the_batching_transport_and_fail_separately() {
+    let mut stage = Stage::start(6, |connector| connector.transport(Transport::Batching));
+    let (sender, injected) = mpsc::channel();
+    let mut once = Some(sender);
+    stage.gateway.set(move |request| {
+        let partitions = request.produces_to();
+        let Some(sender) = once.take_if(|_| partitions.len() > 2) else {
+            return Action::Forward;
+        };
+        let _ = sender.send(());
+        let faults = [
+            Outcome::Reject(NOT_LEADER_OR_FOLLOWER),
+            Outcome::FailAfterAppend(REQUEST_TIMED_OUT),
+        ];
+        let outcomes: Outcomes = partitions.into_iter().zip(faults).collect();
+        Action::FailProduce(outcomes, Duration::ZERO)
+    });
+    wait::until("a request has three partitions", wait::SOON, || {
+        stage.write();
+        injected.try_recv().is_ok()
+    });
+    stage.write();
+    stage.assert_each_event_once_and_in_order();
+}
+
+/// Only librdkafka has a pool of clients.
+fn with_pool(connector: Connector) -> Connector {
+    connector.transport(Transport::Librdkafka)
+}
+
+#[test]
 #[ignore = "extended"]
 fn the_pool_grows_under_load_and_shrinks_when_idle() {
     let mut stage = Stage::start(24, |connector| {
-        connector.set("producer.override.pool.max.clients", "3")
+        with_pool(connector).set("producer.override.pool.max.clients", "3")
     });
     stage.write_until_logged(r#""clients":3"#);
     for _ in 0..5 {
@@ -102,7 +136,7 @@ fn the_pool_grows_under_load_and_shrinks_when_idle() {
 #[test]
 #[ignore = "extended"]
 fn nothing_overtakes_a_rejected_record_on_another_client() {
-    let mut stage = Stage::start(24, |connector| connector);
+    let mut stage = Stage::start(24, with_pool);
     stage.write_until_logged(r#""clients":3"#);
     let before = stage.written;
     stage.scene.sql(
@@ -122,7 +156,7 @@ fn nothing_overtakes_a_rejected_record_on_another_client() {
 #[test]
 #[ignore = "extended"]
 fn a_connection_limit_only_keeps_the_pool_small() {
-    let mut stage = Stage::start(24, |connector| connector);
+    let mut stage = Stage::start(24, with_pool);
     stage.scene.events("other", "k", 1, 1);
     stage.records();
     stage.walpost.allow("kafka:");

@@ -1,6 +1,7 @@
 //! Acknowledgements, partitions, topics and exactly-once delivery.
 
 mod acknowledgements;
+pub(crate) mod batching;
 mod exactly_once;
 mod many_partitions;
 mod partitioners;

@@ -10,7 +10,9 @@ use crate::dry_run::shadow::{counts, expect_remedy, shadow};
 use crate::support::command::run_files;
 use crate::support::outbox::{self, Outbox};
 use crate::support::plain::plain;
-use crate::support::{Connector, Scene, Walpost, Worker, cleanup, consumer, kafka, services, wait};
+use crate::support::{
+    Connector, Scene, Transport, Walpost, Worker, cleanup, consumer, kafka, services, wait,
+};
 
 const PROPERTY: &str = "producer.override.partitioner";
 const MURMUR2: &str = "murmur2_random";
@@ -257,13 +259,14 @@ fn check_names_the_partitioner_only_with_evidence() {
 #[test]
 fn check_mentions_many_partitions_per_broker_with_exactly_once_delivery() {
     let scene = Scene::new("partitioners");
-    let notices = |exactly_once| {
+    let notices_with = |transport, exactly_once| {
         findings(
             &scene.worker_for(exactly_once),
-            &scene.connector(),
+            &scene.connector().transport(transport),
             "one broker leads",
         )
     };
+    let notices = |exactly_once| notices_with(Transport::Librdkafka, exactly_once);
     create(&scene, "order", 16);
     assert_eq!(notices(true), [""; 0]);
     create(&scene, "invoice", 1);
@@ -272,6 +275,8 @@ fn check_mentions_many_partitions_per_broker_with_exactly_once_delivery() {
         lines[0].contains("17 partitions") && lines[0].contains("inbox"),
         "{lines:?}"
     );
+    assert!(lines[0].contains("producer.override.transport=batching"));
+    assert_eq!(notices_with(Transport::Batching, true), [""; 0]);
     assert_eq!(notices(false), [""; 0]);
 
     let topics = Vec::from_iter((0..21).map(|n| (scene.topic(&n.to_string()), 2)));

@@ -5,9 +5,10 @@ pub(crate) mod trust;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::producer::batching;
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::tls::{Authority, Identity};
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost};
+use crate::support::{Connector, Kafka, Postgres, Scene, Transport, Walpost, Worker};
 
 fn text(path: &Path) -> String {
     path.display().to_string()
@@ -169,35 +170,44 @@ fn scram_with_channel_binding_works_with_every_signature() {
     }
 }
 
-/// A broker that wants a password over TLS, with further users for `PLAIN`.
-pub(crate) fn sasl_cluster(authority: &Authority, users: &[(&str, &str)]) -> Arc<Kafka> {
-    Kafka::start(&Options {
+/// A broker that wants a password over TLS.
+pub(crate) fn sasl_cluster(authority: &Authority) -> Arc<Kafka> {
+    Kafka::start(&sasl_options(authority))
+}
+
+fn sasl_options(authority: &Authority) -> Options<'_> {
+    Options {
         secure: Some(Secure {
             protocol: "SASL_SSL",
             authority,
             client_certificates: false,
         }),
-        users,
         ..Options::default()
-    })
+    }
+}
+
+fn delivers_with_each_transport(scene: &mut Scene, worker: &Worker) {
+    for (earlier, transport) in Transport::ALL.into_iter().enumerate() {
+        let mut walpost = Walpost::start(worker, &[&scene.connector().transport(transport)]);
+        walpost.wait_streaming();
+        scene.event("k", 1);
+        scene.tail("order").at_least(earlier + 1);
+        walpost.stop();
+    }
 }
 
 #[test]
 #[ignore = "extended"]
 fn kafka_sasl_over_tls_with_every_mechanism() {
     let authority = Authority::new();
-    let cluster = sasl_cluster(&authority, &[]);
+    let cluster = sasl_cluster(&authority);
     for mechanism in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] {
         let mut scene = Scene::on("tls", Postgres::shared(), Arc::clone(&cluster));
         let worker = scene
             .worker()
             .over_tls("SASL_SSL", &cluster.secure_bootstrap(), &authority)
             .sasl(mechanism, kafka::USER, kafka::PASSWORD);
-        let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
-        walpost.wait_ready();
-        scene.event("k", 1);
-        scene.tail("order").at_least(1);
-        walpost.stop();
+        delivers_with_each_transport(&mut scene, &worker);
     }
 }
 
@@ -207,7 +217,14 @@ fn kafka_sasl_over_tls_with_every_mechanism() {
 fn a_password_of_any_characters_is_sent_as_it_is() {
     let authority = Authority::new();
     let odd = r#"a "b"; c\d\\e=f,'g' #h ${i} äß→ ü\"#;
-    let cluster = sasl_cluster(&authority, &[("odd", odd)]);
+    let cluster = Kafka::start(&Options {
+        properties: &[(
+            "listener.name.secure.scram-sha-256.connections.max.reauth.ms",
+            "2000",
+        )],
+        users: &[("odd", odd)],
+        ..sasl_options(&authority)
+    });
     let mut scene = Scene::on("tls", Postgres::shared(), Arc::clone(&cluster));
     let quoted = odd.replace('\\', r"\\").replace('"', "\\\"");
     let worker = scene
@@ -223,6 +240,11 @@ fn a_password_of_any_characters_is_sent_as_it_is() {
     let wrong = quoted.replacen('d', "D", 1);
     let worker = worker.sasl("PLAIN", "odd", &wrong);
     Walpost::start(&worker, &[&scene.connector()]).expect_exit(2, &["sasl"]);
+
+    // This check shares the broker, on which only SCRAM sessions expire.
+    let worker = worker.sasl("SCRAM-SHA-256", kafka::USER, kafka::PASSWORD);
+    let scene = Scene::on("sessions", Postgres::shared(), cluster);
+    batching::assert_delivery_outlasts_sessions(scene, &worker);
 }
 
 #[test]
@@ -251,9 +273,9 @@ fn kafka_client_certificates() {
         .over_tls("SSL", &cluster.secure_bootstrap(), &authority)
         .set("ssl.keystore.type", "PEM")
         .set("ssl.keystore.location", &text(&store));
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
-    walpost.wait_ready();
-    scene.event("k", 1);
-    scene.tail("order").at_least(1);
-    walpost.stop();
+    delivers_with_each_transport(&mut scene, &worker);
+
+    // This check shares the broker, because a quota needs a private one.
+    let scene = Scene::on("quota", Postgres::shared(), cluster);
+    batching::assert_a_quota_only_delays(scene, &worker);
 }
