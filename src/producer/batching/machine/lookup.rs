@@ -13,9 +13,12 @@ use super::{Address, BackoffRange, Config, Now};
 
 /// How long to wait for a broker before trying the next. It grows, so that slow brokers still work.
 const TIMEOUT: BackoffRange = BackoffRange {
-    initial: Duration::from_secs(5),
+    initial: Duration::from_secs(2),
     max: Duration::from_secs(300),
 };
+
+/// The timeout grows after up to this many brokers, so that a few silent ones cost little time.
+const BROKERS_PER_TIMEOUT: usize = 3;
 
 /// After this many responses another broker is asked. Lookups are rare unless their results do not
 /// help, and a broker that is cut off from the controller keeps giving the same outdated ones.
@@ -72,7 +75,8 @@ impl Lookup {
 
     /// When to stop waiting for the current broker.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        Some(self.channel.waiting_since()? + TIMEOUT.delay(self.timeouts))
+        let brokers = self.bootstrap.len().clamp(1, BROKERS_PER_TIMEOUT);
+        Some(self.channel.waiting_since()? + TIMEOUT.delay(self.timeouts / brokers as u32))
     }
 
     pub(super) fn on_timeout(&mut self) {
