@@ -5,3 +5,4 @@ mod brokers;
 mod commit_markers;
 mod limits;
 mod managed;
+mod protocol_traps;
