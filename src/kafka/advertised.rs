@@ -20,7 +20,7 @@ fn unconfirmed() -> MutexGuard<'static, BTreeMap<String, Vec<String>>> {
     UNCONFIRMED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) fn hint(addresses: &str) -> String {
+pub(crate) fn hint(addresses: &str) -> String {
     format!(
         "the cluster advertises {addresses}: either the broker is down, or its {SETTING} is not \
          reachable from this host"

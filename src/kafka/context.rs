@@ -60,11 +60,11 @@ impl ClientErrors {
     }
 
     /// Stores an error, and logs a warning unless it has the same code as the previous one.
-    fn record(&self, code: RDKafkaErrorCode, text: &str) {
+    pub(crate) fn record(&self, code: RDKafkaErrorCode, text: &str) {
         self.record_as(log_code(code), code, text);
     }
 
-    fn record_as(&self, logged_as: LogCode, code: RDKafkaErrorCode, text: &str) {
+    pub(crate) fn record_as(&self, logged_as: LogCode, code: RDKafkaErrorCode, text: &str) {
         if code == RDKafkaErrorCode::PartitionEOF {
             // Not an error: consumers that read a topic to its end enable EOF events.
             return;

@@ -16,8 +16,8 @@ use crate::common::tls;
 use crate::outbound::credentials::{self, MskIam, Token};
 
 /// Prefixes of walpost's own token errors, which pass through librdkafka as text.
-pub(super) const IAM_UNAVAILABLE: &str = "no MSK IAM token, retrying";
-pub(super) const IAM_INVALID: &str = "cannot create an MSK IAM token";
+pub(crate) const IAM_UNAVAILABLE: &str = "no MSK IAM token, retrying";
+pub(crate) const IAM_INVALID: &str = "cannot create an MSK IAM token";
 
 /// Signing is local, and a session lasts only as long as the token that it began with.
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);

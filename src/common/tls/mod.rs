@@ -20,7 +20,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_openssl::SslStream;
 
-pub(crate) use roots::{extended_roots, system_roots};
+pub(crate) use roots::{distribution_roots, extended_roots, system_roots};
 
 use crate::common::error::Failure;
 use crate::common::keystore::Identity;
@@ -112,6 +112,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
 
     pub(crate) fn ssl(&self) -> &SslRef {
         self.0.ssl()
+    }
+
+    pub(crate) fn get_ref(&self) -> &S {
+        self.0.get_ref()
     }
 
     /// Performs a client's handshake.

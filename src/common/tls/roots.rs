@@ -37,7 +37,7 @@ fn environment_roots() -> Option<Roots> {
     (file.is_some() || !directories.is_empty()).then(|| load(file, &directories))
 }
 
-fn distribution_roots() -> Roots {
+pub(crate) fn distribution_roots() -> Roots {
     let found = openssl_probe::probe();
     load(found.cert_file, &found.cert_dir)
 }

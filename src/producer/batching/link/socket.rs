@@ -1,0 +1,154 @@
+//! TCP connections whose writes another thread can stop.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
+
+use super::super::machine::Address;
+use super::{Cause, LinkError};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AddressFamily {
+    Any,
+    V4,
+    V6,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SocketOptions {
+    pub(crate) family: AddressFamily,
+    pub(crate) no_delay: bool,
+    pub(crate) keepalive: bool,
+    /// With 0, the system sizes a buffer.
+    pub(crate) send_buffer_bytes: u32,
+    pub(crate) receive_buffer_bytes: u32,
+}
+
+/// Stops the writes of all sockets that share it. Every write holds its lock.
+#[derive(Clone, Default)]
+pub(crate) struct WriteGate {
+    closures: Arc<Mutex<usize>>,
+}
+
+impl WriteGate {
+    /// Once this returns, no write is in progress and none begins.
+    pub(crate) fn close(&self) {
+        *self.closures() += 1;
+    }
+
+    /// Undoes one [`WriteGate::close`]. This wakes no task, so the caller must poll the sockets.
+    pub(crate) fn reopen(&self) {
+        *self.closures() -= 1;
+    }
+
+    fn closures(&self) -> MutexGuard<'_, usize> {
+        self.closures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) struct Socket {
+    tcp: TcpStream,
+    gate: WriteGate,
+}
+
+impl Socket {
+    /// Tries each of the host's IP addresses in turn.
+    pub(super) async fn connect(
+        address: &Address,
+        options: &SocketOptions,
+        timeout: Duration,
+        gate: WriteGate,
+    ) -> Result<Self, LinkError> {
+        let candidates: Vec<SocketAddr> = lookup_host((address.host.as_str(), address.port))
+            .await
+            .map_err(|error| {
+                LinkError::new(
+                    Cause::Unreachable,
+                    format!("resolve the host name: {error}"),
+                )
+            })?
+            .filter(|candidate| match options.family {
+                AddressFamily::Any => true,
+                AddressFamily::V4 => candidate.is_ipv4(),
+                AddressFamily::V6 => candidate.is_ipv6(),
+            })
+            .collect();
+        if candidates.is_empty() {
+            let message = "the host has no address of broker.address.family";
+            return Err(LinkError::new(Cause::Unreachable, message));
+        }
+        // An address that drops packets must leave time for the others, and for the handshakes.
+        let share = timeout / (candidates.len() as u32 + 1);
+        let mut failures = Vec::new();
+        for candidate in candidates {
+            let connected = tokio::time::timeout(share, connect_to(candidate, options)).await;
+            match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(tcp) => return Ok(Self { tcp, gate }),
+                Err(error) => failures.push(format!("connect to {candidate}: {error}")),
+            }
+        }
+        Err(LinkError::new(Cause::Unreachable, failures.join(", ")))
+    }
+
+    /// Otherwise the kernel keeps sending after the socket is closed, for minutes if the network is down.
+    pub(super) fn discard_unsent_on_close(&self) {
+        // If the option cannot be set, the connection has already ended.
+        let _ = SockRef::from(&self.tcp).set_linger(Some(Duration::ZERO));
+    }
+}
+
+async fn connect_to(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpStream> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_nodelay(options.no_delay)?;
+    socket.set_keepalive(options.keepalive)?;
+    if options.send_buffer_bytes > 0 {
+        socket.set_send_buffer_size(options.send_buffer_bytes)?;
+    }
+    if options.receive_buffer_bytes > 0 {
+        socket.set_recv_buffer_size(options.receive_buffer_bytes)?;
+    }
+    socket.connect(address).await
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().tcp).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let Self { tcp, gate } = self.get_mut();
+        let closures = gate.closures();
+        if *closures > 0 {
+            return Poll::Pending;
+        }
+        Pin::new(tcp).poll_write(context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().tcp).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().tcp).poll_shutdown(context)
+    }
+}
