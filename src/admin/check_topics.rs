@@ -9,7 +9,9 @@ use crate::comparison::may_publish_to;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{ChangeTransform, OffsetStorage, Place, Worker};
 use crate::kafka::sample::{Evidence, KeySample, Samples, sample_keys};
-use crate::kafka::{Inspector, KeyPartitioner, Leaders, RequestError, spawn_detached};
+use crate::kafka::{
+    Inspector, KeyPartitioner, Leaders, RequestError, TransportKind, spawn_detached,
+};
 use crate::postgres::Session;
 use crate::publish::check::broker::{check_creation_allowed, settings, topic_creation_warning};
 use crate::records::{routed_topic, router_of};
@@ -261,6 +263,9 @@ impl Topics {
 
     fn transaction_latency(&self, connector: &SourceConnector) -> Option<String> {
         connector.delivery.exactly_once.as_ref()?;
+        if TransportKind::of(&connector.delivery.producer) == TransportKind::Batching {
+            return None;
+        }
         let mut by_broker = BTreeMap::<i32, usize>::new();
         for leader in self.leaders.values().flatten() {
             *by_broker.entry(*leader).or_default() += 1;
@@ -273,7 +278,8 @@ impl Topics {
         (most > MANY_PARTITIONS_PER_BROKER).then(|| {
             format!(
                 "one broker leads {most} partitions of the topics, and exactly-once latency grows \
-                 with each partition that a transaction writes; for lower latency, {remedy}{}",
+                 with each partition that a transaction writes; for lower latency, set \
+                 producer.override.transport=batching, or {remedy}{}",
                 self.caveat()
             )
         })

@@ -90,11 +90,12 @@ pub(super) fn client(worker: &Settings, findings: &mut Findings) -> KafkaPropert
     prefer_inline_stores(&mut found, findings);
     check_stores(&found, findings);
     require_credentials(&found, findings);
-    // Durability settings make no sense for these clients; Connect warns and ignores them too.
+    // Delivery settings make no sense for these clients; Connect warns and ignores them too.
     for name in [
         "acks",
         "enable.idempotence",
         "max.in.flight.requests.per.connection",
+        "transport",
     ] {
         if let Some(setting) = found.remove(name) {
             findings.notice(

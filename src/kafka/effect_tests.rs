@@ -52,6 +52,7 @@ fn settings(
         values.collect::<std::collections::BTreeMap<_, _>>(),
         settings.credentials,
         settings.key_partitioner,
+        settings.transport,
     ))
 }
 

@@ -18,9 +18,11 @@ mod partitioner;
 mod polled;
 mod properties;
 mod rebootstrap;
+mod resolved;
 pub(crate) mod sample;
 mod security;
 mod storage;
+mod transport;
 mod unreachable;
 mod written_ends;
 
@@ -29,6 +31,7 @@ use std::sync::Arc;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::error::KafkaError;
 
+pub(crate) use advertised::hint as advertised_hint;
 pub(crate) use compacted_topic::{
     CompactedTopic, Materialized, Record, SharedCredentials, TopicContent,
 };
@@ -42,6 +45,7 @@ pub(crate) use context::{
 };
 pub(crate) use creation::{Creation, TopicSpec};
 use credentials::{ClientCredentials, KafkaClient};
+pub(crate) use credentials::{IAM_INVALID, IAM_UNAVAILABLE};
 pub(crate) use errors::missing_key_advice;
 pub(crate) use errors::{
     UNCONFIRMED, classify, code_of, describe, failed, failed_with, failure_for_code,
@@ -61,7 +65,9 @@ pub(crate) use properties::{BATCH_BYTES, RECORD_BYTES, REQUEST_OVERHEAD};
 pub(crate) use rebootstrap::{
     REBOOTSTRAP_CHECK_INTERVAL, Rebootstrap, RebootstrapContext, rebootstrap_if_lost,
 };
+pub(crate) use resolved::ResolvedSettings;
 pub(crate) use storage::{StorageKind, storage_producer};
+pub(crate) use transport::TransportKind;
 pub(crate) use unreachable::fail_fast_if_unreachable;
 pub(crate) use written_ends::{TopicEnds, WrittenEnds, short_topic_id};
 
@@ -135,6 +141,7 @@ pub(crate) struct Settings {
     /// Log messages about properties that behave differently than in Java.
     notices: Vec<String>,
     key_partitioner: KeyPartitioner,
+    transport: TransportKind,
 }
 
 impl Settings {
@@ -178,6 +185,11 @@ impl Settings {
         self.config.set(name, value);
     }
 
+    /// Leaves a librdkafka property at its default.
+    pub(crate) fn unset(&mut self, name: &str) {
+        self.config.remove(name);
+    }
+
     /// Sets a librdkafka property unless the user did.
     pub(crate) fn default(&mut self, name: &str, value: &str) {
         if self.config.get(name).is_none() {
@@ -199,6 +211,11 @@ impl Settings {
     /// records too.
     pub(crate) fn key_partitioner(&self) -> KeyPartitioner {
         self.key_partitioner
+    }
+
+    /// The client that sends a source's records.
+    pub(crate) fn transport(&self) -> TransportKind {
+        self.transport
     }
 
     /// Enables librdkafka's debug lines about connections: at other levels it suppresses repeats.
@@ -281,6 +298,7 @@ struct Translation {
     notices: Vec<String>,
     problems: Vec<String>,
     key_partitioner: KeyPartitioner,
+    transport: TransportKind,
     credentials: ClientCredentials,
 }
 
@@ -322,6 +340,7 @@ impl Translation {
             names,
             notices: self.notices,
             key_partitioner: self.key_partitioner,
+            transport: self.transport,
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use rdkafka::config::ClientConfig;
 
-use super::{KeyPartitioner, Role, Translation};
+use super::{KeyPartitioner, Role, Translation, TransportKind};
 
 /// The largest batch, in bytes before compression: below what brokers accept by default
 /// (`message.max.bytes` 1,048,588), which they compare with whole batches.
@@ -121,6 +121,7 @@ const RULES: &[(&str, Option<Role>, Rule)] = &[
         NoEffect("walpost names its transactions itself, <group.id>-<name>-0 as Connect does"),
     ),
     ("transaction.timeout.ms", Some(Producer), Skip),
+    ("transport", Some(Producer), Convert(transport)),
     ("key.serializer", Some(Producer), Skip),
     ("value.serializer", Some(Producer), Skip),
     ("key.deserializer", None, Skip),
@@ -390,6 +391,13 @@ fn partitioner(name: &str, value: &str, out: &mut Translation) {
     match KeyPartitioner::named(value) {
         Some(partitioner) => out.key_partitioner = partitioner,
         None => out.problem(format!("{name}={value} is not supported")),
+    }
+}
+
+fn transport(name: &str, value: &str, out: &mut Translation) {
+    match TransportKind::named(value) {
+        Some(transport) => out.transport = transport,
+        None => out.problem(format!("{name} must be librdkafka or batching")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! One librdkafka producer, with the settings that the delivery guarantees depend on.
+//! One librdkafka handle and its transport, with the settings that the delivery guarantees depend on.
 //!
 //! librdkafka queues records, sends them in order per partition, retries by itself, and gives
 //! exactly one delivery report per record when polled. A rejected record fails its batch and the
@@ -10,17 +10,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::message::{Header, OwnedHeaders, OwnedMessage, Timestamp};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
 
 use super::Anomalies;
 use super::ack::{Acks, LAST};
 use super::batch_size::BatchSize;
-use super::queued::QueuedRecord;
+use super::batching::Batching;
+use super::queued::{NO_OFFSET, QueuedRecord};
 use super::rejection::Rejection;
 use super::reports::Reports;
 use super::spans::Spans;
 use super::transaction::PositionRecord;
+use super::transport::{Transport, batching_settings, lookup_settings};
 use crate::common::error::{Failure, Restart};
 use crate::common::foreign::TopicHandle;
 use crate::common::log::LogCode;
@@ -80,6 +81,7 @@ pub(super) fn apply_settings(
 
 /// One client of the pool.
 pub(super) struct Client {
+    pub(super) transport: Transport,
     polled: PolledProducer<Reports>,
     /// `batch.size`: librdkafka splits more than this into several requests.
     pub(super) batch_bytes: usize,
@@ -94,17 +96,34 @@ impl Client {
         batch_size: BatchSize,
     ) -> Result<Self, Failure> {
         let spans = Spans::new(settings.get("client.id").unwrap_or_default());
+        let reports = Reports::new(acks, spans.map(Arc::new));
+        let (transport, polled) = match batching_settings(settings)? {
+            None => (
+                Transport::Librdkafka,
+                PolledProducer::start(settings, reports)?,
+            ),
+            Some(batching) => {
+                let polled = PolledProducer::start(&lookup_settings(settings), reports)?;
+                let reports = Arc::clone(polled.client().client().context());
+                (
+                    Transport::Batching(Batching::start(batching, reports)?),
+                    polled,
+                )
+            }
+        };
         Ok(Self {
-            polled: PolledProducer::start(settings, Reports::new(acks, spans.map(Arc::new)))?,
+            transport,
+            polled,
             batch_bytes: settings.number("batch.size").unwrap_or(kafka::BATCH_BYTES),
             batch_size,
         })
     }
 
-    /// Starts another client that shares this one's acknowledgement tracker and spans.
+    /// Starts another librdkafka client that shares this one's acknowledgement tracker and spans.
     pub(super) fn start_sibling(&self, settings: &Settings) -> Result<Self, Failure> {
         let Reports { acks, spans, .. } = self.reports();
         Ok(Self {
+            transport: Transport::Librdkafka,
             polled: PolledProducer::start(settings, Reports::new(Arc::clone(acks), spans.clone()))?,
             batch_bytes: self.batch_bytes,
             batch_size: self.batch_size.clone(),
@@ -130,7 +149,7 @@ impl Client {
             let opaque = record.tracking.opaque | if is_last { LAST } else { 0 };
             let produced = handle.produce(partition, record.content(), opaque);
             if let Err(code) = produced {
-                let message = unsent_message(topic, partition, record);
+                let message = record.to_message(topic, partition, NO_OFFSET);
                 self.reports().record_rejection(code, &message, opaque);
             }
             produced.is_ok()
@@ -139,11 +158,21 @@ impl Client {
 
     /// How many established connections it has lost.
     pub(super) fn disconnects(&self) -> u64 {
-        self.reports().disconnects.load(Ordering::Relaxed)
+        match &self.transport {
+            Transport::Librdkafka => self.reports().disconnects.load(Ordering::Relaxed),
+            Transport::Batching(batching) => batching.driver.disconnects(),
+        }
     }
 
-    /// Passes an offset record to librdkafka; never blocks.
+    /// Passes an offset record to the transport; never blocks.
     pub(super) fn send_position(&self, record: &PositionRecord, opaque: usize) -> Result<(), Code> {
+        if let Transport::Batching(batching) = &self.transport {
+            // The commit of a failed client reports the cause.
+            if !self.has_failed() {
+                batching.send_position(record, opaque);
+            }
+            return Ok(());
+        }
         let ours = BaseRecord::<[u8], [u8], usize>::with_opaque_to(&record.topic, opaque)
             .key(&record.key)
             .payload(&record.value);
@@ -153,7 +182,7 @@ impl Client {
         }
     }
 
-    /// The librdkafka client, for metadata and transactions.
+    /// The librdkafka client, for metadata, and for transactions if it is the transport.
     pub(super) fn client(&self) -> &Arc<BaseProducer<Reports>> {
         self.polled.client()
     }
@@ -189,20 +218,31 @@ impl Client {
         (rejection.code == Code::InvalidTimestamp).then_some(rejection.topic)
     }
 
-    /// The client's fatal error and librdkafka's message for it.
+    /// The client's fatal error and the transport's message for it.
     pub(super) fn fatal(&self) -> Option<(Code, String)> {
-        self.client().client().fatal_error()
+        match &self.transport {
+            Transport::Librdkafka => self.client().client().fatal_error(),
+            Transport::Batching(batching) => batching.driver.fatal(),
+        }
     }
 
     /// Discards all records that are queued or in flight.
     pub(super) fn purge(&self) {
-        self.client()
-            .purge(PurgeConfig::default().queue().inflight());
+        match &self.transport {
+            Transport::Librdkafka => {
+                let all = PurgeConfig::default().queue().inflight();
+                self.client().purge(all);
+            }
+            Transport::Batching(batching) => batching.driver.purge(),
+        }
     }
 
     /// The number of records whose delivery report has not been handled yet.
-    pub(super) fn pending_reports(&self) -> i32 {
-        self.client().in_flight_count()
+    pub(super) fn pending_reports(&self) -> usize {
+        match &self.transport {
+            Transport::Librdkafka => self.client().in_flight_count().max(0) as usize,
+            Transport::Batching(batching) => batching.driver.pending(),
+        }
     }
 
     /// Moves this client's anomalies into `all`.
@@ -310,19 +350,4 @@ impl Client {
         ))
         .restarting(Restart::SmallerBatches)
     }
-}
-
-/// A record as its delivery report would have shown it.
-fn unsent_message(topic: &str, partition: i32, record: &QueuedRecord) -> OwnedMessage {
-    let content = record.content();
-    let mut headers = OwnedHeaders::new();
-    for (name, value) in content.headers {
-        let key = &String::from_utf8_lossy(name);
-        headers = headers.insert(Header { key, value });
-    }
-    let value = content.value.map(Vec::from);
-    let key = content.key.map(Vec::from);
-    let topic = topic.to_owned();
-    let time = Timestamp::NotAvailable;
-    OwnedMessage::new(value, key, topic, time, partition, 0, Some(headers))
 }

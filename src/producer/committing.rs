@@ -125,7 +125,7 @@ impl Producer {
     /// Waits until Kafka has accepted or rejected the records of the open transaction, and aborts it.
     /// After `Ok` the producer can be used again, which it could not after purging records.
     pub(crate) async fn abort_when_acknowledged(&mut self) -> Result<(), Failure> {
-        self.seal(None);
+        self.flush();
         let mut outcome = Ok(());
         while outcome.is_ok() && self.in_flight().records > 0 {
             outcome = self.progressed().await.map(drop);

@@ -3,6 +3,7 @@
 use super::ProducerOptions;
 use super::preparing::{missing_partition, violation};
 use super::rules::Rules;
+use super::transport::batching_settings;
 use crate::common::error::Failure;
 use crate::common::record::Record;
 use crate::kafka::{Inspector, RECORD_BYTES};
@@ -16,6 +17,7 @@ impl RecordLimits {
     /// Fails if the Kafka client does not accept the producer's settings.
     pub(crate) fn new(options: &ProducerOptions) -> Result<Self, Failure> {
         let settings = super::client_settings(options)?;
+        batching_settings(&settings)?;
         settings.validate()?;
         Ok(Self {
             rules: Rules::new(&settings),

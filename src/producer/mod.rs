@@ -12,6 +12,7 @@
 //! - The producer is idempotent, with `acks=all` and no delivery timeout. The offsets topic reveals whether a
 //!   commit with a lost response succeeded.
 //! - Nothing overtakes a rejected record. Gapless mode stops the producer, and `queue` has the other rules.
+//!   The `batching` transport applies the same rules itself.
 //! - Only an error that the record itself causes is poison. After a broker rejection, the next attempt stops
 //!   right before that event and stores its offset there. The first event of an attempt is acknowledged before
 //!   any other is sent, so a later start repeats nothing.
@@ -19,6 +20,7 @@
 mod ack;
 mod backlog;
 mod batch_size;
+mod batching;
 mod bulk_creation;
 mod client;
 mod committing;
@@ -40,6 +42,7 @@ mod spans;
 mod stall;
 mod topics;
 mod transaction;
+mod transport;
 mod watch;
 mod window;
 
@@ -54,6 +57,8 @@ pub use ack::InFlight;
 use ack::Tracker;
 pub use batch_size::BatchSize;
 use batch_size::Suspects;
+#[cfg(feature = "fuzzing")]
+pub(crate) use batching::check_responses;
 use client::Client;
 use dispatcher::{Dispatcher, Urgency};
 pub(crate) use limits::RecordLimits;
@@ -64,6 +69,7 @@ use topics::Topics;
 pub(crate) use topics::creation_group;
 use transaction::{CommitError, Transactions};
 pub use transaction::{Committed, PositionRecord};
+pub(crate) use transport::{probe_transport, reject_unsupported_transport, validate_transport};
 use window::Window;
 
 use crate::common::error::Failure;
@@ -147,6 +153,7 @@ impl Producer {
     /// `Config`, naming the invalid property.
     pub fn open(options: &ProducerOptions) -> Result<Self, Failure> {
         let settings = client_settings(options)?;
+        let transport = settings.transport().name();
         let record_limit = settings.number("message.max.bytes");
         let tracker = Tracker::new(options.delivery.limits);
         let topics = Topics::new(
@@ -162,6 +169,7 @@ impl Producer {
             tracker.acks().clone(),
             options.batch_size.clone(),
         )?;
+        tracing::info!(transport, "started the Kafka producer");
         let learned = &options.batch_size;
         Ok(Self {
             client: Arc::clone(dispatcher.pool.client(0)),
@@ -450,8 +458,12 @@ impl Producer {
     }
 }
 
-/// The librdkafka properties of the producer's clients.
+/// The librdkafka properties of the producer's clients. Logs those that differ from Java's.
 fn client_settings(options: &ProducerOptions) -> Result<Settings, Failure> {
+    translate_settings(options).inspect(Settings::log_notices)
+}
+
+fn translate_settings(options: &ProducerOptions) -> Result<Settings, Failure> {
     let mut settings = Settings::translate(
         &options.delivery.producer,
         Role::Producer,
@@ -465,7 +477,6 @@ fn client_settings(options: &ProducerOptions) -> Result<Settings, Failure> {
     if let Some(options) = &options.delivery.exactly_once {
         transaction::apply_settings(&mut settings, options);
     }
-    settings.log_notices();
     Ok(settings)
 }
 

@@ -6,6 +6,8 @@
 //! from the same client, and a partition changes client only while nothing is in flight.
 //!
 //! Recently means within the last second. Only order depends on these rules, not delivery.
+//!
+//! The batching transport forms its own batches and applies these rules to them, so it gets records at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,9 +15,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::batching::Batching;
 use super::client::Client;
 use super::queued::{QueuedRecord, RecordArena, Tracking};
+use super::transport::Transport;
 use crate::common::record::{Record, wall_clock_ms};
+use crate::kafka::TransportKind;
 
 /// With this many records of a partition in flight, librdkafka sends no more of it, and busy-polls
 /// for as long as it holds any.
@@ -23,6 +28,13 @@ const PIPELINED_RECORDS: usize = 5;
 
 /// The maximum size of a batch. librdkafka splits it into requests of `batch.size`.
 const BATCH_BYTES: usize = 3 << 20;
+
+/// The size at which a handover to the batching transport ends. Its records count as sent until the last
+/// one is acknowledged, so it is small relative to a request.
+const HANDOVER_BYTES: usize = 256 << 10;
+
+/// The capacity that an empty queue keeps. Otherwise it would keep that of its largest backlog.
+const IDLE_CAPACITY: usize = 16;
 
 /// librdkafka builds a request 1 ms after its first record, and busy-polls for any record that misses it.
 /// A batch therefore ends after this time. Pausing the partition instead would leak: each pause adds to a
@@ -119,6 +131,7 @@ pub(super) struct PartitionQueue {
     pub(super) is_scheduled: bool,
     /// Since when it has had waiting records.
     pub(super) since: Instant,
+    transport: TransportKind,
     waiting: VecDeque<QueuedRecord>,
     arena: RecordArena,
     in_flight: VecDeque<Batch>,
@@ -133,7 +146,12 @@ pub(super) struct PartitionQueue {
 }
 
 impl PartitionQueue {
-    pub(super) fn new(topic: Arc<str>, partition: i32, leader: usize) -> Self {
+    pub(super) fn new(
+        topic: Arc<str>,
+        partition: i32,
+        leader: usize,
+        transport: TransportKind,
+    ) -> Self {
         Self {
             topic,
             partition,
@@ -141,6 +159,7 @@ impl PartitionQueue {
             broker: leader,
             is_scheduled: false,
             since: Instant::now(),
+            transport,
             waiting: VecDeque::new(),
             arena: RecordArena::default(),
             in_flight: VecDeque::new(),
@@ -186,11 +205,14 @@ impl PartitionQueue {
         match (self.waiting.front(), self.in_flight.back()) {
             (None, _) => false,
             (Some(_), None) => true,
-            (Some(next), Some(last)) => {
-                !next.tracking.alone
-                    && !last.alone
-                    && (flush || self.records_in_flight() < PIPELINED_RECORDS)
-            }
+            (Some(next), Some(last)) => match self.transport {
+                TransportKind::Librdkafka => {
+                    !next.tracking.alone
+                        && !last.alone
+                        && (flush || self.records_in_flight() < PIPELINED_RECORDS)
+                }
+                TransportKind::Batching => true,
+            },
         }
     }
 
@@ -221,14 +243,11 @@ impl PartitionQueue {
 
     /// Passes the next batch to a client and returns its size.
     pub(super) fn send(&mut self, index: usize, client: &Client, transactional: bool) -> usize {
-        // A transaction keeps its order anyway, because it is aborted if a record overtakes another.
-        // That is worth avoiding only for the first request, which a new topic often rejects.
-        let avoids_overtaking = !transactional || self.last_offset.is_none();
         let mut batch = Batch {
             client: index,
             bytes: 0,
             records: 0,
-            alone: avoids_overtaking && self.may_be_unknown_producer(index),
+            alone: false,
             largest: (0, 0),
             disconnects: client.disconnects(),
             queued_at: self
@@ -237,6 +256,34 @@ impl PartitionQueue {
                 .map_or(self.since, |first| first.tracking.queued_at),
             sent_at: Instant::now(),
         };
+        match &client.transport {
+            Transport::Librdkafka => self.send_to_librdkafka(&mut batch, client, transactional),
+            Transport::Batching(batching) => self.send_to_batching(&mut batch, batching),
+        }
+        if self.waiting.is_empty() {
+            self.waiting.shrink_to(IDLE_CAPACITY);
+            self.arena = RecordArena::default();
+        }
+        self.in_flight.push_back(batch);
+        batch.bytes
+    }
+
+    fn send_to_batching(&mut self, batch: &mut Batch, batching: &Batching) {
+        for record in &self.waiting {
+            batch.add(&record.tracking);
+            if batch.bytes >= HANDOVER_BYTES {
+                break;
+            }
+        }
+        let records = self.waiting.drain(..batch.records).collect();
+        batching.send(&self.topic, self.partition, records);
+    }
+
+    fn send_to_librdkafka(&mut self, batch: &mut Batch, client: &Client, transactional: bool) {
+        // A transaction keeps its order anyway, because it is aborted if a record overtakes another.
+        // That is worth avoiding only for the first request, which a new topic often rejects.
+        let avoids_overtaking = !transactional || self.last_offset.is_none();
+        batch.alone = avoids_overtaking && self.may_be_unknown_producer(batch.client);
         let limits = BatchLimits {
             request_bytes: client.batch_bytes,
             is_behind: self.since.elapsed() > BEHIND_AFTER,
@@ -250,19 +297,12 @@ impl PartitionQueue {
             let is_last = self
                 .waiting
                 .front()
-                .is_none_or(|next| !limits.admit(&batch, &next.tracking));
+                .is_none_or(|next| !limits.admit(batch, &next.tracking));
             if !send(&record, is_last) || is_last {
                 break;
             }
         }
-        if self.waiting.is_empty() {
-            // Otherwise every partition would keep the capacity of its largest backlog.
-            self.waiting.shrink_to(16);
-            self.arena = RecordArena::default();
-        }
         batch.alone |= limits.is_one_request;
-        self.in_flight.push_back(batch);
-        batch.bytes
     }
 
     /// Counts the marker that follows the records of a committed transaction. Returns whether it is new.
@@ -276,6 +316,9 @@ impl PartitionQueue {
     /// not in a recreated topic.
     pub(super) fn acknowledged(&mut self, offset: i64) -> Option<(Batch, bool)> {
         let batch = self.in_flight.pop_front()?;
+        if self.in_flight.is_empty() {
+            self.in_flight.shrink_to(IDLE_CAPACITY);
+        }
         self.end = offset + 1;
         let previous = self.last_offset.replace(offset);
         let follows = previous.is_some_and(|previous| offset - previous >= batch.records as i64);

@@ -4,10 +4,14 @@
 //! so that sending them reads memory sequentially.
 
 use bytes::BytesMut;
+use rdkafka::message::{Header, OwnedHeaders, OwnedMessage, Timestamp};
 use tokio::time::Instant;
 
 use crate::common::foreign::{RawHeader, RawRecord};
 use crate::common::record::Record;
+
+/// The offset of a record that Kafka has not acknowledged.
+pub(super) const NO_OFFSET: i64 = -1;
 
 /// The length of a null field.
 const NULL: u32 = u32::MAX;
@@ -89,6 +93,21 @@ impl QueuedRecord {
             headers: (0..self.headers).map(move |_| (take().unwrap_or_default(), take())),
             timestamp_ms: self.timestamp_ms,
         }
+    }
+
+    /// The record as a delivery report of librdkafka would show it.
+    pub(super) fn to_message(&self, topic: &str, partition: i32, offset: i64) -> OwnedMessage {
+        let content = self.content();
+        let mut headers = OwnedHeaders::new();
+        for (name, value) in content.headers {
+            let key = &String::from_utf8_lossy(name);
+            headers = headers.insert(Header { key, value });
+        }
+        let value = content.value.map(Vec::from);
+        let key = content.key.map(Vec::from);
+        let topic = topic.to_owned();
+        let time = Timestamp::NotAvailable;
+        OwnedMessage::new(value, key, topic, time, partition, offset, Some(headers))
     }
 }
 

@@ -5,7 +5,7 @@
 //! producer does not continue after a failure. The next producer fences it, and reads the outcome
 //! from the offsets topic.
 //!
-//! Transaction commits block, so they run on a separate thread while producing pauses. They first
+//! librdkafka's commits block, so they run on a separate thread while producing pauses. They first
 //! await all delivery reports, since librdkafka's flush waits in 100 ms steps.
 
 use std::sync::Arc;
@@ -18,8 +18,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::batch_size::BatchSize;
+use super::batching::{Batching, TransactionError};
 use super::client::Client;
 use super::reports::Reports;
+use super::transport::Transport;
 use super::window::Window;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
@@ -136,6 +138,45 @@ impl Transactions {
     /// Fences every earlier producer with this transactional id, and ends its open transaction.
     pub(super) async fn fence(&self, producer: &Client) -> Result<(), Failure> {
         let attempt = format!("initialize transactional id {:?}", self.id);
+        match &producer.transport {
+            Transport::Librdkafka => self.fence_librdkafka(producer, attempt).await,
+            Transport::Batching(batching) => {
+                self.fence_batching(producer, batching, &attempt).await
+            }
+        }
+    }
+
+    /// The transport retries by itself, also after errors that only an operator can fix.
+    async fn fence_batching(
+        &self,
+        producer: &Client,
+        batching: &Batching,
+        attempt: &str,
+    ) -> Result<(), Failure> {
+        let began = Instant::now();
+        let mut initialized = std::pin::pin!(batching.driver.init_transactions());
+        loop {
+            match tokio::time::timeout(RETRY_DELAY, &mut initialized).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(TransactionError::Undelivered)) => return Err(producer.failure()),
+                Ok(Err(
+                    TransactionError::Rejected { code, message }
+                    | TransactionError::Unknown { code, message },
+                )) => return Err(self.failure_for(attempt, code, &message)),
+                Err(_still_waiting) => {}
+            }
+            if let Some((cause, text)) = producer.errors().config_error() {
+                return Err(failed_with(&format!("{attempt}: {text}"), cause));
+            }
+            if began.elapsed() >= FENCE_TIMEOUT {
+                let aside = producer.errors().message_suffix();
+                let words = format!("wait for the transaction coordinator{aside}");
+                return Err(self.failure_for(attempt, Code::OperationTimedOut, &words));
+            }
+        }
+    }
+
+    async fn fence_librdkafka(&self, producer: &Client, attempt: String) -> Result<(), Failure> {
         let began = Instant::now();
         loop {
             let client = Arc::clone(producer.client());
@@ -164,7 +205,7 @@ impl Transactions {
         if self.is_open {
             return Ok(());
         }
-        producer.client().begin_transaction().map_err(|error| {
+        begin_transaction(producer).map_err(|error| {
             self.failure_for(
                 "begin a Kafka transaction",
                 code_of(&error),
@@ -224,8 +265,37 @@ impl Transactions {
         });
     }
 
+    /// Commits in a task, unless the client has failed.
+    fn spawn_batching_commit(
+        producer: &Client,
+        batching: &Batching,
+        id: String,
+        timeout: Duration,
+    ) -> JoinHandle<Result<(), CommitError>> {
+        // The transport does not know of the records that a failed dispatcher has kept.
+        if producer.has_failed() {
+            return tokio::spawn(async { Err(CommitError::Undelivered) });
+        }
+        let committed = batching.driver.commit_transaction();
+        tokio::spawn(async move {
+            let outcome = committed.await;
+            let failure = |code, words: &str| {
+                failure_for(&id, timeout, "commit a Kafka transaction", code, words)
+            };
+            outcome.map_err(|error| match error {
+                TransactionError::Undelivered => CommitError::Undelivered,
+                TransactionError::Rejected { code, message } => {
+                    CommitError::Rejected(failure(code, &message))
+                }
+                TransactionError::Unknown { code, message } => {
+                    CommitError::Unknown(failure(code, &message))
+                }
+            })
+        })
+    }
+
     /// Commits on a blocking thread, and classifies a failure as rejected or of unknown outcome.
-    fn spawn_commit(
+    fn spawn_librdkafka_commit(
         producer: &Client,
         id: String,
         timeout: Duration,
@@ -258,7 +328,14 @@ impl Transactions {
         let Some(commit) = &mut self.commit else {
             return std::future::pending().await;
         };
-        let spawn = || Self::spawn_commit(producer, self.id.clone(), self.timeout);
+        let spawn = || match &producer.transport {
+            Transport::Librdkafka => {
+                Self::spawn_librdkafka_commit(producer, self.id.clone(), self.timeout)
+            }
+            Transport::Batching(batching) => {
+                Self::spawn_batching_commit(producer, batching, self.id.clone(), self.timeout)
+            }
+        };
         let response = commit.outcome.get_or_insert_with(spawn).await;
         let at = commit.at;
         let waited = commit.requested_at.elapsed();
@@ -289,24 +366,24 @@ impl Transactions {
     /// Aborts the open transaction, best effort, so that consumers need not wait for it. A commit
     /// in progress is left running; the next producer finds out its outcome.
     pub(super) async fn abort(&mut self, producer: &Client) {
-        let client = Arc::clone(producer.client());
         if let Some(began) = self.began.take() {
             self.window.on_failure(began.elapsed());
         }
         self.commit.take_if(|commit| commit.outcome.is_none());
-        if !std::mem::take(&mut self.is_open)
-            || self.is_committing()
-            || client.client().fatal_error().is_some()
-        {
+        let can_abort = match producer.transport {
+            Transport::Librdkafka => producer.fatal().is_none(),
+            // Its fatal errors include a missing ACL, which leaves the transaction open.
+            Transport::Batching(_) => true,
+        };
+        if !std::mem::take(&mut self.is_open) || self.is_committing() || !can_abort {
             return;
         }
         self.records = 0;
         self.complete_records = 0;
-        producer.purge();
-        let abort = tokio::task::spawn_blocking(move || client.abort_transaction(ABORT_TIMEOUT));
-        match tokio::time::timeout(ABORT_TIMEOUT * 2, abort).await {
-            Ok(Ok(Ok(()))) => tracing::debug!("aborted the open Kafka transaction"),
-            _ => tracing::debug!("left the open Kafka transaction to time out"),
+        if abort_transaction(producer).await {
+            tracing::debug!("aborted the open Kafka transaction");
+        } else {
+            tracing::debug!("left the open Kafka transaction to time out");
         }
     }
 
@@ -316,15 +393,51 @@ impl Transactions {
     pub(super) fn pending_error(&self, producer: &Client) -> Option<Failure> {
         // This is not allowed while a transaction is open, failed or not, so it only returns the
         // error.
-        let error = producer.client().begin_transaction().err()?;
+        let error = begin_transaction(producer).err()?;
         let code = code_of(&error);
         (code != Code::State)
             .then(|| self.failure_for("produce to Kafka", code, &error_text(&error)))
     }
 
-    /// A failure with the class and the remedy for `code`. `words` is librdkafka's message.
+    /// A failure with the class and the remedy for `code`. `words` is the transport's message.
     pub(super) fn failure_for(&self, attempt: &str, code: Code, words: &str) -> Failure {
         failure_for(&self.id, self.timeout, attempt, code, words)
+    }
+}
+
+fn begin_transaction(producer: &Client) -> Result<(), KafkaError> {
+    match producer.transport {
+        Transport::Librdkafka => producer.client().begin_transaction(),
+        // The first record begins it.
+        Transport::Batching(_) => Ok(()),
+    }
+}
+
+/// Discards the unacknowledged records. Returns whether Kafka has aborted the transaction.
+async fn abort_transaction(producer: &Client) -> bool {
+    match &producer.transport {
+        Transport::Librdkafka => {
+            producer.purge();
+            let client = Arc::clone(producer.client());
+            let abort =
+                tokio::task::spawn_blocking(move || client.abort_transaction(ABORT_TIMEOUT));
+            let outcome = tokio::time::timeout(ABORT_TIMEOUT * 2, abort).await;
+            matches!(outcome, Ok(Ok(Ok(()))))
+        }
+        Transport::Batching(batching) => {
+            // A purge is final, and a sound client has no unacknowledged records.
+            if producer.has_failed() {
+                producer.purge();
+            }
+            let abort = batching.driver.abort_transaction();
+            let outcome = tokio::time::timeout(ABORT_TIMEOUT, abort).await;
+            let is_aborted = matches!(outcome, Ok(Ok(())));
+            if !is_aborted {
+                // A later commit must not include this transaction's records.
+                producer.fail();
+            }
+            is_aborted
+        }
     }
 }
 

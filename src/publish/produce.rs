@@ -62,7 +62,7 @@ pub(super) async fn flush_within(
     timeout: Duration,
 ) -> Result<(), Failure> {
     let deadline = Instant::now() + timeout;
-    producer.seal(None);
+    producer.flush();
     while producer.in_flight().records > 0 {
         if let Ok(progressed) = timeout_at(deadline, producer.progressed()).await {
             progressed?;

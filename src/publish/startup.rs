@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::attempt::open_producer;
+use super::attempt::{open_producer, producer_options};
 use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
 use super::context::{Context, Learned};
 use super::drift;
@@ -28,6 +28,7 @@ use crate::offset::{
     StoredOffset, decide_in_mode,
 };
 use crate::postgres::{ServerIdentity, Session};
+use crate::producer::{BatchSize, reject_unsupported_transport};
 use crate::source::{
     Catalog, Foreign, Preflight, ProbedSlot, Replication, ReplicationSlot, Server, SetupLock,
     SlotState, has_waited_for_tables,
@@ -89,6 +90,8 @@ pub(super) async fn prepare(
     }
     if !learned.has_streamed {
         crate::registry::verify_access(&context.configured.routing.converters).await?;
+        let options = producer_options(&context.worker, &context.configured, BatchSize::default());
+        Box::pin(reject_unsupported_transport(&options)).await?;
     }
     let session = Session::open(&context.configured.database, "setup").await?;
     // Pin all further connections of the attempt to this server.

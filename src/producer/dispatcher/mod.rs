@@ -4,9 +4,10 @@
 //! their partitions would be served in no fair order, and its broker thread would busy-poll.
 //!
 //! The oldest partition is sent first. `backlog` and `pacing` decide how long partitions wait for more
-//! records, and `queue` where a batch ends.
+//! records, and `queue` where a batch ends. `policy` has what differs between the transports.
 
 mod metadata;
+mod policy;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,16 +26,14 @@ use super::pool::{MAX_CLIENTS, Pool};
 use super::queue::PartitionQueue;
 use super::queued::{QueuedRecord, RecordArena, Tracking};
 use super::stall::StallDetector;
+use super::transport::Transport;
 use super::watch::TopicWatch;
 use crate::common::error::Failure;
 use crate::common::record::Record;
 use crate::kafka::{Settings, WrittenEnds};
+use policy::SendPolicy;
 
-/// librdkafka's share of `linger.ms`: the time to hand over a batch before its first request is built.
-/// The rest is spent here, where a waiting partition does not occupy a connection.
-const CLIENT_LINGER: Duration = Duration::from_millis(1);
-
-/// Bytes in the clients at which no further batch is sent. librdkafka keeps two copies of them.
+/// Bytes in the clients at which no further batch is sent. A transport keeps two copies of them.
 const MAX_SENT_BYTES: usize = 6 << 20;
 
 /// The load is averaged over at least this interval to size the pool.
@@ -112,9 +111,7 @@ pub(super) struct Dispatcher {
     queues: Vec<PartitionQueue>,
     brokers: Vec<Broker>,
     transactional: bool,
-    /// The maximum number of batches per connection.
-    max_batches_per_connection: usize,
-    linger: Duration,
+    policy: SendPolicy,
     sent_bytes: usize,
     dispatched_at: Instant,
     sampled_at: Instant,
@@ -129,27 +126,14 @@ impl Dispatcher {
         acks: Arc<Acks>,
         batch_size: BatchSize,
     ) -> Result<Self, Failure> {
-        let linger = Duration::from_millis(settings.number("linger.ms").unwrap_or(0));
-        if linger > CLIENT_LINGER {
-            settings.force("linger.ms", &CLIENT_LINGER.as_millis().to_string());
-        }
+        let policy = SendPolicy::apply(&mut settings, max_clients);
         let stall = StallDetector::new(batch_size.clone());
         let transactional = settings.get("transactional.id").is_some();
         let client = Arc::new(Client::start(&settings, Arc::clone(&acks), batch_size)?);
-        let (max_batches_per_connection, max_clients) = if transactional {
-            // All partitions at once, so that they share one AddPartitionsToTxn request.
-            (usize::MAX, 1)
-        } else {
-            // One more than the in-flight limit, because one batch is being passed to librdkafka.
-            (
-                settings.number("max.in.flight").unwrap_or(1) + 1,
-                max_clients,
-            )
-        };
         let now = Instant::now();
         Ok(Self {
             partitioner: Partitioner::new(&settings),
-            pool: Pool::new(client, settings, max_clients),
+            pool: Pool::new(client, settings, policy.max_clients),
             diagnosis: DisconnectDiagnosis::default(),
             backlog: BacklogDetector::new(),
             failure: None,
@@ -164,8 +148,7 @@ impl Dispatcher {
             queues: Vec::new(),
             brokers: Vec::new(),
             transactional,
-            max_batches_per_connection,
-            linger: linger.saturating_sub(CLIENT_LINGER),
+            policy,
             sent_bytes: 0,
             dispatched_at: now,
             sampled_at: now,
@@ -197,7 +180,12 @@ impl Dispatcher {
                 self.queues[queue].leader = leader;
             } else {
                 topic.queues.push(self.queues.len());
-                let queue = PartitionQueue::new(Arc::clone(&name), partition as i32, leader);
+                let queue = PartitionQueue::new(
+                    Arc::clone(&name),
+                    partition as i32,
+                    leader,
+                    self.policy.transport,
+                );
                 self.queues.push(queue);
             }
         }
@@ -267,6 +255,7 @@ impl Dispatcher {
             broker.busy_time += elapsed * broker.was_busy;
             broker.was_busy = broker.busy.saturating_sub(lingering);
         }
+        self.end_round(urgency);
         self.resize_pool(now);
         // More connections do not help while no broker responds.
         if !acknowledged.is_empty() {
@@ -274,6 +263,24 @@ impl Dispatcher {
             self.pool.grow(self.queues.len(), topics);
         }
         self.diagnosis.update(&self.pool, &self.queues, &self.acks);
+    }
+
+    /// Lets the batching transport send what it got in this dispatch, in shared requests.
+    fn end_round(&self, urgency: Urgency) {
+        let Transport::Batching(batching) = &self.pool.client(0).transport else {
+            return;
+        };
+        let is_due = match urgency {
+            Urgency::Normal => false,
+            Urgency::Full => true,
+            // Records that wait for a lookup would need a second round of requests.
+            Urgency::Flush => self.watch.waiting().next().is_none(),
+        };
+        if is_due {
+            batching.flush();
+        } else {
+            batching.driver.wake();
+        }
     }
 
     /// Removes a partition's oldest in-flight batch from the load, and schedules its next one.
@@ -354,9 +361,10 @@ impl Dispatcher {
     fn due_at(&mut self, index: usize, now: Instant) -> Instant {
         let queue = &self.queues[index];
         let broker = &mut self.brokers[queue.broker];
-        let lingers_until = queue.since + self.linger.max(self.backlog.linger(broker.busy, now));
-        // Transactions and backlogs already send in bursts, whose acknowledgements are slow anyway.
-        if lingers_until > now || self.transactional || self.backlog.is_backlog(now) {
+        let backlog_linger = self.backlog.linger(broker.busy, now);
+        let lingers_until = queue.since + self.policy.linger.max(backlog_linger);
+        // Backlogs are already sent in bursts, whose acknowledgements are slow anyway.
+        if lingers_until > now || !self.policy.is_paced || self.backlog.is_backlog(now) {
             return lingers_until;
         }
         broker.pacing.due_at(queue.since, broker.busy, now)
@@ -372,7 +380,7 @@ impl Dispatcher {
         };
         candidates
             .filter(|&client| {
-                load[client] < self.max_batches_per_connection
+                load[client] < self.policy.max_batches_per_connection
                     && self.pool.can_send_queue(client, index)
             })
             .min_by_key(|&client| (queue.is_delayed_by(client), load[client]))

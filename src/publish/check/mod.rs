@@ -21,7 +21,7 @@ use crate::deadletter::Log;
 use crate::kafka::Inspector;
 use crate::offset::{Decision, OffsetStore, Policy};
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
-use crate::producer::{BatchSize, RecordLimits};
+use crate::producer::{BatchSize, RecordLimits, probe_transport};
 use crate::records::route_table;
 use crate::source::{
     Deselected, Inventory, LastListing, Preflight, ProbedSlot, Replication, ReplicationSlot,
@@ -272,6 +272,7 @@ pub(crate) async fn probe(worker: &Worker, connector: &SourceConnector) -> Resul
     RecordLimits::new(&options)?;
     let inspector = Inspector::open(&connector.delivery.producer)?;
     inspector.check_brokers().await?;
+    probe_transport(&options).await?;
     Ok("connected to a broker".to_owned())
 }
 

@@ -1,0 +1,120 @@
+//! The choice of the client that sends records and runs transactions.
+
+use std::time::Duration;
+
+use super::batching::{self, Batching, TransportSettings};
+use super::{Producer, ProducerOptions, translate_settings};
+use crate::common::error::{Class, Failure};
+use crate::config::KafkaProperties;
+use crate::kafka::{Role, Settings, TransportKind};
+
+/// How long a start waits to learn whether the transport supports the brokers.
+const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What sends a client's records. Topics are looked up by its librdkafka handle in either case.
+pub(super) enum Transport {
+    /// That handle itself.
+    Librdkafka,
+    Batching(Batching),
+}
+
+/// The settings of the batching transport, if it is chosen. Fails if it does not support one.
+pub(super) fn batching_settings(settings: &Settings) -> Result<Option<TransportSettings>, Failure> {
+    match settings.transport() {
+        TransportKind::Librdkafka => Ok(None),
+        TransportKind::Batching => TransportSettings::new(settings).map(Some),
+    }
+}
+
+/// The settings of a librdkafka handle that sends no records, and so needs no producer id.
+pub(super) fn lookup_settings(settings: &Settings) -> Settings {
+    let mut settings = settings.clone();
+    for name in [
+        "transactional.id",
+        "enable.idempotence",
+        "enable.gapless.guarantee",
+        "message.timeout.ms",
+        "linger.ms",
+    ] {
+        settings.unset(name);
+    }
+    settings
+}
+
+/// Checks that the batching transport, if it is chosen, can use the brokers. Fences no producer.
+pub(crate) async fn probe_transport(options: &ProducerOptions) -> Result<(), Failure> {
+    match TransportKind::of(&options.delivery.producer) {
+        TransportKind::Librdkafka => Ok(()),
+        TransportKind::Batching => {
+            let settings = TransportSettings::new(&translate_settings(options)?)?;
+            batching::probe(&settings).await
+        }
+    }
+}
+
+/// Reports an unsupported setting or broker at a start, instead of at a takeover or the first event.
+/// Outages and rejected credentials are left to the producer.
+pub(crate) async fn reject_unsupported_transport(options: &ProducerOptions) -> Result<(), Failure> {
+    let probe = tokio::time::timeout(STARTUP_PROBE_TIMEOUT, probe_transport(options));
+    permanent_only(probe.await.unwrap_or(Ok(())))
+}
+
+/// Checks a source's producer properties against its transport, offline. Key stores may be missing.
+pub(crate) fn validate_transport(producer: &KafkaProperties) -> Result<(), Failure> {
+    let settings = Settings::translate(producer, Role::Producer, "walpost")?;
+    permanent_only(batching_settings(&settings).map(drop))
+}
+
+/// Ignores a failure that a retry or other credentials could resolve.
+fn permanent_only(outcome: Result<(), Failure>) -> Result<(), Failure> {
+    match outcome.map_err(Failure::once_worked) {
+        Err(failure) if failure.class() == Class::Config => Err(failure),
+        _ => Ok(()),
+    }
+}
+
+impl Producer {
+    /// Closes the current batch, for a caller that will wait until every record is acknowledged.
+    pub(crate) fn flush(&mut self) {
+        if let Transport::Batching(_) = self.client.transport {
+            // A producer without room flushes, also the records that still wait for a lookup.
+            self.pause_until_acknowledged();
+        }
+        self.seal(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn properties(transport: &str, others: &[(&str, &str)]) -> KafkaProperties {
+        let common = [
+            ("bootstrap.servers", "localhost:1"),
+            ("transport", transport),
+        ];
+        let pairs = common.into_iter().chain(others.iter().copied());
+        KafkaProperties(
+            pairs
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+        )
+    }
+
+    #[test]
+    fn validation_names_a_setting_that_only_librdkafka_supports() {
+        let level = [("compression.type", "lz4"), ("compression.lz4.level", "3")];
+        validate_transport(&properties("librdkafka", &level)).unwrap();
+        let failure = validate_transport(&properties("batching", &level)).unwrap_err();
+        assert!(failure.to_string().contains("compression.lz4.level"));
+    }
+
+    #[test]
+    fn validation_needs_no_key_store() {
+        let tls = [
+            ("security.protocol", "SSL"),
+            ("ssl.truststore.location", "/nonexistent/trust.pem"),
+        ];
+        validate_transport(&properties("batching", &tls)).unwrap();
+    }
+}
