@@ -3,132 +3,153 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
+use tokio_util::sync::DropGuard;
 use tracing::info;
 
+use super::IncrementalSnapshots;
+use super::cycle::{JobState, PlannedJob, ReaderState, WaitingRequests};
 use super::queue::wholly_requested;
-use super::{Active, Asked, IncrementalSnapshots};
+use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::log::warn;
 use crate::observability::{ConcernKind, SnapshotPhase};
 use crate::records::{delete_refusal, shares_keys};
 use crate::source::incremental::{
-    Answer, CapturedTables, Command, Plan, Wanted, Window, is_transient,
+    Answer, CapturedTables, ChunkReader, Command, Plan, Wanted, Window, is_transient,
 };
 
 /// The pause after a query that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The thread that runs the snapshot queries, and answers each command once. Dropping this value ends the thread.
+pub(super) struct ReaderThread {
+    commands: mpsc::UnboundedSender<Command>,
+    pub(super) answers: mpsc::UnboundedReceiver<Result<Answer, Failure>>,
+    _guard: DropGuard,
+}
+
+impl ReaderThread {
+    pub(super) fn spawn(reader: ChunkReader) -> Result<Self, Failure> {
+        let (commands, received) = mpsc::unbounded_channel();
+        let (sent, answers) = mpsc::unbounded_channel();
+        Ok(Self {
+            commands,
+            answers,
+            _guard: background::spawn("snapshot", async move || {
+                reader.serve(received, sent).await
+            })?,
+        })
+    }
+}
+
 impl IncrementalSnapshots {
     /// Sends the next command, if there is one and the reader is free.
-    pub(super) fn ask(&mut self) {
-        if self.asked.is_some() || self.retry_at.is_some() {
+    pub(super) fn send_next_command(&mut self) {
+        if self.cycle.reader != ReaderState::Idle {
             return;
         }
-        let (command, asked) = if std::mem::take(&mut self.must_list) || self.has_requests() {
+        let (command, busy) = if std::mem::take(&mut self.cycle.must_list) || self.has_requests() {
             let signals = self.queue.work.signals.len();
-            let calls = self.calls.len();
+            let calls = self.calls.waiting.len();
             self.begin_listing();
             let known = self.queue.known_tables.clone();
             (
                 Some(Command::List { known }),
-                Asked::Tables { signals, calls },
+                ReaderState::Listing(WaitingRequests { signals, calls }),
             )
         } else {
-            (self.job_command(), Asked::ForJob(self.streamed.end()))
+            let streamed = self.stream.xids.end();
+            (self.job_command(), ReaderState::WorkingOnJob { streamed })
         };
         if let Some(command) = command {
             // The end of the thread shows in the answers.
-            drop(self.commands.send(command));
-            self.asked = Some(asked);
+            drop(self.thread.commands.send(command));
+            self.cycle.reader = busy;
         }
     }
 
     fn job_command(&mut self) -> Option<Command> {
-        if self.paused_until.is_some() || self.deletions.is_running() {
+        if self.cycle.job.is_paused() || self.deletions.is_running() {
             return None;
         }
         let job = self.queue.work.jobs.front()?;
-        if let Some(active) = &mut self.active {
-            let range = job.scan.next_range().filter(|_| active.window.is_none())?;
-            if let Some(mut must_see) = self.streamed.since(active.unproven) {
+        if let Some(planned) = self.cycle.job.planned_mut() {
+            let range = job.scan.next_range().filter(|_| planned.window.is_none())?;
+            if let Some(mut must_see) = self.stream.xids.since(planned.unproven) {
                 // A standby streams only what it has replayed.
-                must_see.retain(|_| !active.plan.is_standby);
-                must_see.extend(&active.writers);
-                active.window = Some(Window::open(active.plan.key_positions.clone()));
-                active.latest_keys = job.scan.has_reached_end.then(watch::Sender::default);
-                let plan = Arc::clone(&active.plan);
+                must_see.retain(|_| !planned.plan.is_standby);
+                must_see.extend(&planned.writers);
+                planned.window = Some(Window::open(planned.plan.key_positions.clone()));
+                planned.latest_keys = job.scan.has_reached_end.then(watch::Sender::default);
+                let plan = Arc::clone(&planned.plan);
                 return Some(Command::Read {
                     plan,
                     range,
                     must_see,
-                    latest_keys: active.latest_keys.as_ref().map(watch::Sender::subscribe),
+                    latest_keys: planned.latest_keys.as_ref().map(watch::Sender::subscribe),
                 });
             }
         }
-        self.active = None;
-        let tables = self.listed.as_ref().map_or(&[][..], |it| &it.tables);
+        self.cycle.job.discard_plan();
+        let tables = self.catalog.tables();
         Some(Command::Plan {
             table: job.current_table(tables),
             wanted: job.wanted.clone(),
         })
     }
 
-    /// Forgets the plan and the window of the first job.
-    pub(super) fn deactivate(&mut self) {
-        self.active = None;
-        if matches!(self.asked, Some(Asked::ForJob(_))) {
-            self.asked = Some(Asked::Nothing);
-        }
-    }
-
     /// Ends the first job.
     pub(super) fn end_job(&mut self, state: SnapshotPhase, cause: Option<&str>) {
         self.queue.end(0, state, cause);
-        self.deactivate();
-        self.uncommitted.scan = None;
-        self.is_dirty = true;
-        if let Some(captured) = self.listed.clone() {
+        self.cycle.abandon_job();
+        self.stream.uncommitted.scan = None;
+        self.checkpoints.is_dirty = true;
+        if let Some(captured) = self.catalog.listed.clone() {
             self.queue_automatic(&captured);
         }
     }
 
     pub(super) fn on_answer(&mut self, answer: Result<Answer, Failure>) {
-        match (self.asked.take(), answer) {
-            (Some(Asked::Tables { signals, calls }), Ok(Answer::Tables(tables, next_xid))) => {
-                self.listing_warning.log_if_new(Ok(()));
-                self.on_tables(&tables, next_xid, (signals, calls));
-                self.listed = Some(tables);
+        match (self.cycle.end_command(), answer) {
+            (ReaderState::Listing(requests), Ok(Answer::Tables(tables, next_xid))) => {
+                self.catalog.listing_warning.log_if_new(Ok(()));
+                self.on_tables(&tables, next_xid, requests);
+                self.catalog.listed = Some(tables);
             }
-            (Some(Asked::Tables { .. }), Err(failure)) => {
+            (ReaderState::Listing(_), Err(failure)) => {
                 // A lost server is the stream's to report.
                 if self.has_requests() || !is_transient(&failure) {
-                    self.listing_warning
+                    self.catalog
+                        .listing_warning
                         .log_if_new(Err(failure.within("list the tables for snapshots")));
                 }
-                self.must_list = true;
-                self.retry_at = Some(Instant::now() + RETRY_DELAY);
+                self.cycle.must_list = true;
+                self.cycle.back_off(RETRY_DELAY);
             }
-            (Some(Asked::ForJob(unproven)), Ok(Answer::Plan(plan))) => self.on_plan(plan, unproven),
-            (Some(Asked::ForJob(unproven)), Ok(Answer::Chunk(chunk))) => {
-                if let Some(active) = &mut self.active
-                    && let Some(window) = &mut active.window
+            (ReaderState::WorkingOnJob { streamed }, Ok(Answer::Plan(plan))) => {
+                self.on_plan(plan, streamed)
+            }
+            (ReaderState::WorkingOnJob { streamed }, Ok(Answer::Chunk(chunk))) => {
+                if let Some(planned) = self.cycle.job.planned_mut()
+                    && let Some(window) = &mut planned.window
                 {
                     window.on_chunk(chunk);
-                    active.writers = Vec::new();
-                    active.unproven = unproven;
+                    planned.writers = Vec::new();
+                    planned.unproven = streamed;
                 }
             }
-            (Some(Asked::ForJob(_)), Ok(_)) => {
-                self.active = None;
-                self.must_list = true;
-                self.retry_at = Some(Instant::now() + RETRY_DELAY / 10);
+            (ReaderState::WorkingOnJob { .. }, Ok(_)) => {
+                self.cycle.job.discard_plan();
+                self.cycle.must_list = true;
+                self.cycle.back_off(RETRY_DELAY / 10);
             }
-            (Some(Asked::ForJob(_)), Err(failure)) if is_transient(&failure) => {
-                self.postpone(&failure)
+            (ReaderState::WorkingOnJob { .. }, Err(failure)) if is_transient(&failure) => {
+                self.cycle.back_off(RETRY_DELAY);
+                self.postpone(&failure);
             }
-            (Some(Asked::ForJob(_)), Err(failure)) => {
+            (ReaderState::WorkingOnJob { .. }, Err(failure)) => {
                 self.end_job(SnapshotPhase::Failed, Some(&failure.to_string()));
             }
             _ => {}
@@ -139,10 +160,12 @@ impl IncrementalSnapshots {
         &mut self,
         captured: &CapturedTables,
         next_xid: u32,
-        (signals, calls): (usize, usize),
+        WaitingRequests { signals, calls }: WaitingRequests,
     ) {
         let tables = &captured.tables;
-        let requests = self.calls[..calls].iter().map(|(request, _)| request);
+        let requests = self.calls.waiting[..calls]
+            .iter()
+            .map(|(request, _)| request);
         let requests = requests.chain(&self.queue.work.signals[..signals]);
         let requested = wholly_requested(requests, tables);
         let discovery = self.queue.discover(&self.connector, captured, &requested);
@@ -150,8 +173,8 @@ impl IncrementalSnapshots {
             .set_concerns(ConcernKind::WithheldSnapshot, discovery.withheld);
         self.telemetry
             .set_concerns(ConcernKind::UnsentPartition, discovery.unsent_partitions);
-        if discovery.has_other_tables || self.listed.is_none() {
-            self.streamed.distrust_before(next_xid);
+        if discovery.has_other_tables || self.catalog.listed.is_none() {
+            self.stream.xids.distrust_before(next_xid);
         }
         self.queue.work.rewrites.end_listing(captured.newest_oid);
         for _ in 0..discovery.late_tables {
@@ -160,9 +183,9 @@ impl IncrementalSnapshots {
         for signal in Vec::from_iter(self.queue.work.signals.drain(..signals)) {
             self.queue.apply(&signal, tables).log_for_signal();
         }
-        for (request, reply) in Vec::from_iter(self.calls.drain(..calls)) {
+        for (request, reply) in Vec::from_iter(self.calls.waiting.drain(..calls)) {
             let receipt = self.queue.apply(&request, tables).into_receipt();
-            self.receipts.push((u64::MAX, reply, receipt));
+            self.checkpoints.reply_once_stored(reply, receipt);
         }
         self.follow_marks(captured, &discovery.migrated);
         // Only the first job ever has a key, so this one is new or has started over.
@@ -173,15 +196,14 @@ impl IncrementalSnapshots {
             .front()
             .is_none_or(|job| job.scan.key.is_empty())
         {
-            self.active = None;
-            self.uncommitted.scan = None;
+            self.cycle.job.discard_plan();
+            self.stream.uncommitted.scan = None;
         }
         if discovery.late_tables > 0 || discovery.has_obsolete_snapshots || signals > 0 || calls > 0
         {
-            self.queued_in = u64::MAX;
-            self.is_dirty = true;
+            self.checkpoints.store_before_publishing();
         }
-        self.is_dirty |= discovery.must_be_stored;
+        self.checkpoints.is_dirty |= discovery.must_be_stored;
     }
 
     /// Why the first job may no longer delete its named keys. The configuration may have changed, too.
@@ -201,7 +223,7 @@ impl IncrementalSnapshots {
                     .to_owned(),
             );
         }
-        let tables = self.listed.as_ref().map_or(&[][..], |it| &it.tables);
+        let tables = self.catalog.tables();
         if terms.ignores_siblings && shares_keys(&self.connector, plan, tables) {
             return Some(
                 "another table now shares its topic and its keys; name the keys again".to_owned(),
@@ -219,33 +241,32 @@ impl IncrementalSnapshots {
         };
         job.oid = plan.oid;
         if !job.scan.use_key(&plan.key, &plan.order) {
-            self.uncommitted.scan = None;
-            self.is_dirty = true;
+            self.stream.uncommitted.scan = None;
+            self.checkpoints.is_dirty = true;
         }
         // A standby does not know who writes to the table, only which transactions have ended.
         let writers = if plan.is_standby {
-            Vec::from_iter(self.streamed.floor().map(|floor| floor.wrapping_sub(1)))
+            Vec::from_iter(self.stream.xids.floor().map(|floor| floor.wrapping_sub(1)))
         } else {
             plan.writers
                 .iter()
                 .copied()
-                .filter(|xid| !self.streamed.is_ahead(*xid))
+                .filter(|xid| !self.stream.xids.is_ahead(*xid))
                 .collect()
         };
-        self.active = Some(Active {
+        self.cycle.job = JobState::Planned(Box::new(PlannedJob {
             plan,
             writers,
             unproven,
             window: None,
             latest_keys: None,
             is_bound: false,
-        });
+        }));
     }
 
     /// Tries again later. A job that has published nothing lets the others go first.
     pub(super) fn postpone(&mut self, failure: &Failure) {
-        self.active = None;
-        self.retry_at = Some(Instant::now() + RETRY_DELAY);
+        self.cycle.job.discard_plan();
         let jobs = &mut self.queue.work.jobs;
         let has_others = jobs.len() > 1;
         let Some(job) = jobs.front_mut() else { return };
@@ -268,8 +289,8 @@ impl IncrementalSnapshots {
         if has_others && job.scan.rows == 0 {
             job.scan.suspend();
             jobs.rotate_left(1);
-            self.uncommitted.scan = None;
-            self.is_dirty = true;
+            self.stream.uncommitted.scan = None;
+            self.checkpoints.is_dirty = true;
         }
         self.report();
     }

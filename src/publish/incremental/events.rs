@@ -1,21 +1,22 @@
 //! Shows the stream's events to the snapshots, and puts each chunk between two of its transactions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tracing::info;
 
-use super::{IncrementalSnapshots, Uncommitted};
+use super::IncrementalSnapshots;
+use super::cycle::{OutgoingChunk, Publishing};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotRequest;
 use crate::observability::SnapshotPhase;
 use crate::postgres::Session;
-use crate::postgres::row::OwnedTuple;
 use crate::publish::pipeline::{BatchEnd, EventSource, Exclusion, Pipeline};
 use crate::publish::slot_reader::SlotReader;
 use crate::records::{fixed_change_topic, publishes_changes, route_table};
-use crate::source::incremental::{Key, Plan, Publishable, RowChange, Wanted};
+use crate::source::incremental::{Key, Publishable, RowChange, Scan, StreamedXids, Wanted};
 use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
 use crate::source::{Source, Unfinished, is_change_table};
 
@@ -23,21 +24,39 @@ use crate::source::{Source, Unfinished, is_change_table};
 const MAX_SIGNALS: usize = 1_000;
 const MAX_SIGNAL_BYTES: usize = 256 << 10;
 
-/// The chunk that is being passed to the producer.
-pub(super) struct Outgoing {
-    plan: Arc<Plan>,
-    rows: Vec<OwnedTuple>,
-    /// The rows from this index on are the old rows of deletes.
-    first_delete: usize,
-    taken: usize,
-    lsn: Lsn,
+/// What incremental snapshots remember of the replication stream's events.
+pub(super) struct StreamHistory {
+    pub(super) xids: StreamedXids,
+    /// The OIDs of the tables that have had no change since their last Relation message. With
+    /// `publish_via_partition_root`, Postgres also sends that message for partitions whose names no record has.
+    described: BTreeSet<u32>,
+    pub(super) uncommitted: Uncommitted,
     last_commit: Lsn,
+}
+
+/// What the stream's open transaction changes in the snapshot queue once it commits.
+#[derive(Default)]
+pub(super) struct Uncommitted {
+    signals: Vec<SnapshotRequest>,
+    /// The running snapshot's progress, if the stream's open transaction has changed that progress.
+    pub(super) scan: Option<Scan>,
+}
+
+impl StreamHistory {
+    pub(super) fn new(start: Lsn) -> Self {
+        Self {
+            xids: StreamedXids::default(),
+            described: BTreeSet::new(),
+            uncommitted: Uncommitted::default(),
+            last_commit: start,
+        }
+    }
 }
 
 impl IncrementalSnapshots {
     /// Whether a chunk is partly passed to the producer.
     pub(in crate::publish) fn is_publishing(&self) -> bool {
-        self.outgoing.is_some() || self.deletions.is_publishing
+        !matches!(self.cycle.publishing, Publishing::Stream)
     }
 
     /// Whether [`IncrementalSnapshots::read`] has work without further bytes from the server.
@@ -48,15 +67,13 @@ impl IncrementalSnapshots {
     /// Only one chunk is in flight, so that changes wait behind few rows. A request may stop the job.
     /// The offset must have the job, or the next attempt could not fail it for a rejected row.
     fn may_publish(&self, source: &Source) -> bool {
-        let closes_at = self
-            .active
-            .as_ref()
-            .and_then(|active| active.window.as_ref()?.closes_at());
+        let planned = self.cycle.job.planned();
+        let closes_at = planned.and_then(|it| it.window.as_ref()?.closes_at());
         (self.deletions.has_batch() || closes_at.is_some_and(|lsn| source.has_passed(lsn)))
             && !source.in_transaction()
-            && !self.is_stopping
+            && !self.cycle.is_stopping
             && !self.has_requests()
-            && self.stored >= self.queued_in
+            && self.checkpoints.allow_publishing()
             && !self.store.snapshots().awaits_rows()
     }
 
@@ -78,11 +95,11 @@ impl IncrementalSnapshots {
                 self.begin_chunk(pipeline);
             }
         }
-        if self.deletions.is_publishing {
+        if matches!(self.cycle.publishing, Publishing::Tombstones) {
             // Boxed, so that the stream's future stays small.
             return Box::pin(self.publish_tombstones(pipeline, reader, session)).await;
         }
-        let Some(chunk) = &mut self.outgoing else {
+        let Publishing::Chunk(chunk) = &mut self.cycle.publishing else {
             let mut events = Observed {
                 reader,
                 snapshots: self,
@@ -115,11 +132,11 @@ impl IncrementalSnapshots {
             }
             Ok(()) => self.end_job_if_read(),
         }
-        self.outgoing = None;
+        self.cycle.publishing = Publishing::Stream;
         let at = pipeline.end_chunk()?;
         // A Kafka transaction has the rows and the offset, or neither.
         self.checkpoint(at, self.connector.delivery.exactly_once.is_none());
-        self.ask();
+        self.send_next_command();
         Ok(())
     }
 
@@ -131,7 +148,7 @@ impl IncrementalSnapshots {
         if let Some(group) = job.later_keys.pop_front() {
             job.oid = group.oid;
             job.scan.continue_with(group.keys);
-            return self.deactivate();
+            return self.cycle.abandon_job();
         }
         match job.scan.skipped {
             0 => self.end_job(SnapshotPhase::Completed, None),
@@ -147,8 +164,10 @@ impl IncrementalSnapshots {
 
     /// Closes the window, and asks for the next chunk.
     fn begin_chunk(&mut self, pipeline: &mut Pipeline) {
-        if let (Some(active), Some(job)) = (&mut self.active, self.queue.work.jobs.front_mut())
-            && let Some(window) = active.window.take()
+        if let (Some(planned), Some(job)) = (
+            self.cycle.job.planned_mut(),
+            self.queue.work.jobs.front_mut(),
+        ) && let Some(window) = planned.window.take()
             && let Some(lsn) = window.closes_at()
             && let Some(Publishable { mut rows, deletes }) = job.scan.advance(window)
         {
@@ -162,49 +181,50 @@ impl IncrementalSnapshots {
                 return self.end_job(SnapshotPhase::Failed, Some(cause));
             }
             let first_delete = rows.len();
-            rows.extend(deletes.iter().map(|key| active.plan.deleted_row(key)));
-            if !std::mem::replace(&mut active.is_bound, true)
+            rows.extend(deletes.iter().map(|key| planned.plan.deleted_row(key)));
+            if !std::mem::replace(&mut planned.is_bound, true)
                 && let Err(failure) =
-                    pipeline.bind_chunks(&active.plan.relation, &active.plan.resolved)
+                    pipeline.bind_chunks(&planned.plan.relation, &planned.plan.resolved)
             {
                 return self.end_job(SnapshotPhase::Failed, Some(&failure.to_string()));
             }
             self.handover.begin_chunk(job);
-            self.outgoing = Some(Outgoing {
-                plan: Arc::clone(&active.plan),
+            self.cycle.publishing = Publishing::Chunk(OutgoingChunk {
+                plan: Arc::clone(&planned.plan),
                 rows,
                 first_delete,
                 taken: 0,
                 lsn,
-                last_commit: self.last_commit,
+                last_commit: self.stream.last_commit,
             });
         }
-        self.ask();
+        self.send_next_command();
     }
 
     fn on_event(&mut self, event: &Event<'_>, details: &Details<'_>) {
         match event {
             Event::Skipped(event) => self.on_event(event, details),
-            Event::Relation(relation) => _ = self.described.insert(relation.oid),
+            Event::Relation(relation) => _ = self.stream.described.insert(relation.oid),
             Event::Change(change) => {
-                if self.described.remove(&change.relation.oid) {
+                if self.stream.described.remove(&change.relation.oid) {
                     self.record_table(change);
                 }
                 let xid = change.commit.map_or(0, |commit| commit.xid);
-                self.streamed.add(xid);
+                self.stream.xids.add(xid);
                 self.on_signal(change);
                 self.on_change(xid, change, details);
                 self.on_change_of_sibling(change);
                 if matches!(change.operation, Operation::Truncate) {
-                    let newest_oid = self.listed.as_ref().map_or(0, |it| it.newest_oid);
+                    let newest_oid = self.catalog.listed.as_ref().map_or(0, |it| it.newest_oid);
                     let rewrites = &mut self.queue.work.rewrites;
-                    self.is_dirty |= rewrites.add_truncate(change.relation.oid, newest_oid);
+                    self.checkpoints.is_dirty |=
+                        rewrites.add_truncate(change.relation.oid, newest_oid);
                 }
             }
             Event::Commit(point) => {
-                self.last_commit = point.lsn();
-                let Uncommitted { signals, scan } = std::mem::take(&mut self.uncommitted);
-                self.is_dirty |= !signals.is_empty() || scan.is_some();
+                self.stream.last_commit = point.lsn();
+                let Uncommitted { signals, scan } = std::mem::take(&mut self.stream.uncommitted);
+                self.checkpoints.is_dirty |= !signals.is_empty() || scan.is_some();
                 self.queue.work.signals.extend(signals);
                 if let (Some(scan), Some(job)) = (scan, self.queue.work.jobs.front_mut()) {
                     job.scan = scan;
@@ -222,7 +242,7 @@ impl IncrementalSnapshots {
         let signals = options.and_then(|it| it.signals.as_ref());
         let is_signal = signals.is_some_and(|it| it.is(&name.0, &name.1));
         if !is_signal && is_change_table(&self.connector, route_table, &name) {
-            self.is_dirty |= self.queue.add_streamed_table(relation.oid, name);
+            self.checkpoints.is_dirty |= self.queue.add_streamed_table(relation.oid, name);
         }
         if publishes_changes(&self.connector, &relation.schema, &relation.table) {
             self.record_layout(change);
@@ -245,7 +265,7 @@ impl IncrementalSnapshots {
             .work
             .signals
             .iter()
-            .chain(&self.uncommitted.signals);
+            .chain(&self.stream.uncommitted.signals);
         let bytes: usize = waiting.clone().map(SnapshotRequest::size).sum();
         let request = match () {
             () if relation.columns.len() != 3 => {
@@ -261,7 +281,7 @@ impl IncrementalSnapshots {
             }
         };
         match request {
-            Ok(request) => self.uncommitted.signals.extend(request),
+            Ok(request) => self.stream.uncommitted.signals.extend(request),
             Err(cause) => warn!(
                 LogCode::SignalIgnored,
                 "ignoring the signal {:.100}: {cause}",
@@ -273,10 +293,12 @@ impl IncrementalSnapshots {
     /// A partition that is newer than the chunk can get a row for a key that the chunk has found absent. In a
     /// merged topic, the chunk's delete would then follow that row's record.
     fn on_change_of_sibling(&mut self, change: &Change<'_>) {
-        let (Some(active), Some(job)) = (&mut self.active, self.queue.work.jobs.front()) else {
+        let (Some(planned), Some(job)) =
+            (self.cycle.job.planned_mut(), self.queue.work.jobs.front())
+        else {
             return;
         };
-        let plan = &active.plan;
+        let plan = &planned.plan;
         let relation = change.relation;
         if plan.tree.is_none() || relation.oid == plan.oid {
             return;
@@ -289,7 +311,7 @@ impl IncrementalSnapshots {
         let topic = |it: &Relation| fixed_change_topic(&self.connector, &it.schema, &it.table);
         if key.is_some_and(|key| job.scan.awaits(&key))
             && topic(relation) == topic(&plan.relation)
-            && let Some(window) = &mut active.window
+            && let Some(window) = &mut planned.window
         {
             window.spoil();
         }
@@ -312,16 +334,12 @@ impl IncrementalSnapshots {
         let key: Option<Vec<usize>> = job.scan.key.iter().map(position).collect();
         let row = key.and_then(|key| RowChange::new(xid, &key, old, new));
         let scan = &job.scan;
-        let uncommitted = &mut self.uncommitted.scan;
+        let uncommitted = &mut self.stream.uncommitted.scan;
         let row = row.filter(|row| {
             if !uncommitted.as_ref().unwrap_or(scan).is_affected_by(row) {
                 return true;
             }
-            if let Some(latest_keys) = self
-                .active
-                .as_ref()
-                .and_then(|active| active.latest_keys.as_ref())
-            {
+            if let Some(latest_keys) = self.cycle.job.latest_keys() {
                 latest_keys.send_modify(|keys| keys.follow(row));
             }
             uncommitted
@@ -337,13 +355,13 @@ impl IncrementalSnapshots {
                 );
             }
             job.scan.restart();
-            self.uncommitted.scan = None;
-            self.is_dirty = true;
+            self.stream.uncommitted.scan = None;
+            self.checkpoints.is_dirty = true;
         }
-        if let Some(active) = &mut self.active
-            && let Some(window) = &mut active.window
+        if let Some(planned) = self.cycle.job.planned_mut()
+            && let Some(window) = &mut planned.window
         {
-            match row.filter(|_| active.plan.fits(relation)) {
+            match row.filter(|_| planned.plan.fits(relation)) {
                 Some(row) => window.on_change(row),
                 None => window.spoil(),
             }
@@ -392,7 +410,7 @@ impl EventSource for Observed<'_, '_> {
 /// The rows of a chunk, which count as one transaction.
 struct ChunkRows<'a, 'c> {
     reader: &'a mut SlotReader<'c>,
-    chunk: &'a mut Outgoing,
+    chunk: &'a mut OutgoingChunk,
 }
 
 impl EventSource for ChunkRows<'_, '_> {

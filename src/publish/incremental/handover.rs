@@ -8,8 +8,6 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::queue::Job;
 use super::{IncrementalSnapshots, SnapshotCall};
 use crate::common::error::{Class, Failure, Restart};
@@ -86,6 +84,7 @@ impl IncrementalSnapshots {
         let state = std::mem::take(&mut *self.handover.state());
         let stops = state.stops.into_iter();
         self.calls
+            .waiting
             .extend(stops.filter(|(_, reply)| !reply.is_closed()));
         let Some(((table, wanted), setback)) = state.job.zip(state.setback) else {
             return;
@@ -98,9 +97,7 @@ impl IncrementalSnapshots {
             Setback::Rejected(cause) => self.queue.end(index, SnapshotPhase::Failed, Some(&cause)),
             Setback::Delayed(cause) if index == 0 => {
                 self.postpone(&Failure::retriable(cause));
-                self.paused_until = Some(Instant::now() + PAUSE);
-                // That would delay requests, too.
-                self.retry_at = None;
+                self.cycle.pause(PAUSE);
             }
             Setback::Delayed(_) => {}
         }
@@ -109,13 +106,13 @@ impl IncrementalSnapshots {
 
 impl Drop for IncrementalSnapshots {
     fn drop(&mut self) {
-        self.incoming.close();
-        let unread = std::iter::from_fn(|| self.incoming.try_recv().ok());
+        self.calls.incoming.close();
+        let unread = std::iter::from_fn(|| self.calls.incoming.try_recv().ok());
         let unread = unread.filter_map(|call| match call {
             (StreamRequest::Snapshot(request), reply) => Some((request, reply)),
             _ => None,
         });
-        let calls = self.calls.drain(..).chain(unread);
+        let calls = self.calls.waiting.drain(..).chain(unread);
         self.handover.state().stops = calls.filter(|(request, _)| request.is_stop).collect();
     }
 }

@@ -9,7 +9,9 @@
 //! A request without a signal table goes through the process. A logical message would be a write, and any role
 //! could send a condition.
 
+mod checkpoints;
 mod commands;
+mod cycle;
 mod events;
 mod handover;
 mod known;
@@ -25,9 +27,8 @@ mod rewrites;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
-use tokio_util::sync::DropGuard;
 use tracing::info;
 
 use super::context::Context;
@@ -35,7 +36,6 @@ use super::drift;
 use super::heartbeat::LastWarning;
 use super::startup::Prepared;
 use super::timer::Timer;
-use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
@@ -47,10 +47,12 @@ use crate::offset::{OffsetStore, Ownership};
 use crate::records::route_table;
 use crate::source::LastListing;
 use crate::source::incremental::{
-    Answer, CapturedTables, ChunkReader, Command, LatestKeys, Plan, Scan, StreamedXids, Window,
-    captured_tables,
+    Answer, CapturedTable, CapturedTables, ChunkReader, captured_tables,
 };
-use events::Outgoing;
+use checkpoints::Checkpoints;
+use commands::ReaderThread;
+use cycle::SnapshotCycle;
+use events::StreamHistory;
 pub(super) use handover::Handover;
 pub(crate) use known::exclusion as snapshot_exclusion;
 use known::{Known, exclusion};
@@ -251,42 +253,33 @@ pub(super) enum Input {
     Answer(Option<Result<Answer, Failure>>),
     Call(StreamCall),
     CatalogChange,
-    Retry,
+    Timer,
     /// The next tombstones of old keys; none after the last.
     Tombstones(Vec<Record<'static>>),
 }
 
-/// The command that the reader is working on.
-enum Asked {
-    /// For this many signals and calls.
-    Tables { signals: usize, calls: usize },
-    /// A plan or a chunk, when [`StreamedXids::end`] was this.
-    ForJob(u64),
-    /// Its job has ended or started over.
-    Nothing,
+/// The captured tables as last listed from the catalog, and the notification that the catalog has changed.
+struct CatalogWatch {
+    changed: Arc<Notify>,
+    /// The captured tables as last listed from the catalog; `None` before the first listing.
+    listed: Option<Arc<CapturedTables>>,
+    listing_warning: LastWarning,
 }
 
-/// The first job, once it has a plan.
-struct Active {
-    plan: Arc<Plan>,
-    /// The next chunk must see these transactions, and the streamed ones from the number `unproven` on.
-    writers: Vec<u32>,
-    unproven: u64,
-    window: Option<Window>,
-    /// For a chunk of the last moved rows.
-    latest_keys: Option<watch::Sender<LatestKeys>>,
-    /// The pipeline knows the columns of the plan.
-    is_bound: bool,
+impl CatalogWatch {
+    fn tables(&self) -> &[CapturedTable] {
+        self.listed.as_ref().map_or(&[][..], |it| &it.tables[..])
+    }
 }
 
-/// What the open transaction adds to the queue at its commit.
-#[derive(Default)]
-struct Uncommitted {
-    signals: Vec<SnapshotRequest>,
-    /// The first job's scan, if the transaction has changed it.
-    scan: Option<Scan>,
+/// The requests that clients have sent to the running connector, and that it has not applied yet.
+struct ClientCalls {
+    incoming: mpsc::Receiver<StreamCall>,
+    /// The requests to start or stop a snapshot that wait for a listing of the catalog.
+    waiting: Vec<SnapshotCall>,
 }
 
+/// Queues a connector's incremental snapshots, and publishes their chunks between the transactions of its stream.
 pub(super) struct IncrementalSnapshots {
     connector: Arc<SourceConnector>,
     telemetry: Telemetry,
@@ -294,39 +287,14 @@ pub(super) struct IncrementalSnapshots {
     queue: Queue,
     remedies: Remedies,
     deletions: Deletions,
-    streamed: StreamedXids,
-    /// The OIDs of the tables that have had no change since the stream described them. With
-    /// `publish_via_partition_root`, it also describes partitions whose names no record has.
-    described: BTreeSet<u32>,
-    active: Option<Active>,
-    outgoing: Option<Outgoing>,
-    uncommitted: Uncommitted,
-    last_commit: Lsn,
-    /// The queue has changed since its last checkpoint.
-    is_dirty: bool,
-    /// The number of the newest state that is known to be durable.
-    stored: u64,
-    /// The number of the last state that may have added a job.
-    queued_in: u64,
+    stream: StreamHistory,
+    cycle: SnapshotCycle,
     handover: Handover,
-    /// No job is worked on before this time.
-    paused_until: Option<Instant>,
-    commands: mpsc::UnboundedSender<Command>,
-    answers: mpsc::UnboundedReceiver<Result<Answer, Failure>>,
-    _reader: DropGuard,
-    asked: Option<Asked>,
-    retry_at: Option<Instant>,
+    thread: ReaderThread,
     timer: Timer,
-    listing_warning: LastWarning,
-    catalog_change: Arc<Notify>,
-    must_list: bool,
-    /// `None` before the first listing.
-    listed: Option<Arc<CapturedTables>>,
-    incoming: mpsc::Receiver<StreamCall>,
-    calls: Vec<SnapshotCall>,
-    /// Each is sent once the state with its number is durable.
-    receipts: Vec<(u64, oneshot::Sender<SnapshotReceipt>, SnapshotReceipt)>,
-    is_stopping: bool,
+    catalog: CatalogWatch,
+    calls: ClientCalls,
+    checkpoints: Checkpoints,
 }
 
 impl IncrementalSnapshots {
@@ -353,8 +321,6 @@ impl IncrementalSnapshots {
             route_table,
             max_rows,
         );
-        let (commands, received) = mpsc::unbounded_channel();
-        let (sent, answers) = mpsc::unbounded_channel();
         let (incoming, ended) = context.telemetry.accept_snapshots();
         store.snapshots().start_at(at);
         let mut snapshots = Self {
@@ -364,33 +330,21 @@ impl IncrementalSnapshots {
             queue: Queue::new(store.snapshots().current(), ended, at),
             remedies: Remedies::default(),
             deletions: Deletions::new(max_rows),
-            streamed: StreamedXids::default(),
-            described: BTreeSet::new(),
-            active: None,
-            outgoing: None,
-            uncommitted: Uncommitted::default(),
-            last_commit: at,
-            is_dirty: true,
-            stored: 0,
-            queued_in: 0,
+            stream: StreamHistory::new(at),
+            cycle: SnapshotCycle::new(),
             handover: context.snapshot_handover.clone(),
-            paused_until: None,
-            commands,
-            answers,
-            _reader: background::spawn("snapshot", async move || {
-                reader.serve(received, sent).await
-            })?,
-            asked: None,
-            retry_at: None,
+            thread: ReaderThread::spawn(reader)?,
             timer: Timer::new(),
-            listing_warning: LastWarning::default(),
-            catalog_change: Arc::clone(&context.catalog_change),
-            must_list: true,
-            listed: None,
-            incoming,
-            calls: Vec::new(),
-            receipts: Vec::new(),
-            is_stopping: false,
+            catalog: CatalogWatch {
+                changed: Arc::clone(&context.catalog_change),
+                listed: None,
+                listing_warning: LastWarning::default(),
+            },
+            calls: ClientCalls {
+                incoming,
+                waiting: Vec::new(),
+            },
+            checkpoints: Checkpoints::new(),
         };
         let unfinished = store
             .debezium_snapshots()
@@ -412,15 +366,15 @@ impl IncrementalSnapshots {
         let Some(this) = snapshots.as_deref_mut().filter(|it| !it.is_publishing()) else {
             return std::future::pending().await;
         };
-        let calls = this.calls.len() + this.remedies.comparisons.len();
-        let deadlines = [this.retry_at.or(this.paused_until), this.remedies.list_at];
+        let calls = this.calls.waiting.len() + this.remedies.comparisons.len();
+        let deadlines = [this.cycle.deadline(), this.remedies.list_at];
         let deadline = deadlines.into_iter().flatten().min();
         tokio::select! {
             biased;
-            answer = this.answers.recv() => Input::Answer(answer),
-            Some(call) = this.incoming.recv(), if calls < MAX_CALLS => Input::Call(call),
-            () = this.catalog_change.notified() => Input::CatalogChange,
-            () = this.timer.until(deadline) => Input::Retry,
+            answer = this.thread.answers.recv() => Input::Answer(answer),
+            Some(call) = this.calls.incoming.recv(), if calls < MAX_CALLS => Input::Call(call),
+            () = this.catalog.changed.notified() => Input::CatalogChange,
+            () = this.timer.until(deadline) => Input::Timer,
             batch = this.deletions.next_batch() => Input::Tombstones(batch),
         }
     }
@@ -431,36 +385,34 @@ impl IncrementalSnapshots {
             Input::Answer(Some(answer)) => self.on_answer(answer),
             Input::Answer(None) => return Err(Failure::internal("the snapshot thread has ended")),
             Input::Call((StreamRequest::Snapshot(request), reply)) => {
-                self.calls.push((request, reply));
+                self.calls.waiting.push((request, reply));
             }
             Input::Call((StreamRequest::ClearDrift(id), reply)) => {
                 let receipt = drift::clear(&self.store, &self.telemetry, id.as_deref());
                 if id.is_none() {
                     self.queue.dismiss_all();
                 }
-                self.receipts.push((u64::MAX, reply, receipt));
-                self.is_dirty = true;
+                self.checkpoints.reply_once_stored(reply, receipt);
             }
             Input::Call((StreamRequest::DismissMarks(request), reply)) => {
                 let receipt = self.dismiss_marks(&request);
-                self.receipts.push((u64::MAX, reply, receipt));
-                self.is_dirty = true;
+                self.checkpoints.reply_once_stored(reply, receipt);
             }
             Input::Call((StreamRequest::Comparison(result), reply)) => {
                 self.remedies.comparisons.push((result, reply));
-                self.must_list = true;
+                self.cycle.must_list = true;
             }
             Input::Call((StreamRequest::DeleteOldKeys(request), reply)) => {
                 self.deletions.add_request(request, reply);
-                self.must_list = true;
+                self.cycle.must_list = true;
             }
             Input::Tombstones(batch) => self.on_tombstones(batch),
-            Input::CatalogChange => self.must_list = true,
-            Input::Retry => {
-                self.retry_at = None;
-                let due = self.remedies.list_at.take_if(|at| *at <= Instant::now());
-                self.must_list |= due.is_some();
-                self.paused_until.take_if(|until| *until <= Instant::now());
+            Input::CatalogChange => self.cycle.must_list = true,
+            Input::Timer => {
+                let now = Instant::now();
+                let due = self.remedies.list_at.take_if(|at| *at <= now);
+                self.cycle.must_list |= due.is_some();
+                self.cycle.on_timer(now);
             }
         }
         self.proceed(at);
@@ -470,45 +422,38 @@ impl IncrementalSnapshots {
     /// Reports what an offset has made durable.
     pub(super) fn on_progress(&mut self) {
         let stored = self.store.snapshots().stored();
-        if stored > self.stored {
-            self.queue
-                .log_ends(std::mem::replace(&mut self.stored, stored), stored);
+        if stored > self.checkpoints.stored {
+            self.queue.log_ends(self.checkpoints.stored, stored);
+            self.checkpoints.stored = stored;
             self.report();
-            for (_, reply, receipt) in self.receipts.extract_if(.., |it| it.0 <= stored) {
-                // The client may have gone.
-                drop(reply.send(receipt));
-            }
+            self.checkpoints.send_due_replies();
         }
     }
 
     /// No further chunk is begun.
     pub(super) fn on_shutdown(&mut self) {
-        self.is_stopping = true;
+        self.cycle.is_stopping = true;
     }
 
     fn report(&self) {
         self.telemetry.marks(self.mark_status());
         self.telemetry
-            .table_snapshots(self.queue.views(self.stored));
+            .table_snapshots(self.queue.views(self.checkpoints.stored));
     }
 
     /// Records the queue as of the resume point `at`, and keeps the reader busy.
     fn proceed(&mut self, at: Lsn) {
         if self.queue.forget_unexplained_rewrites(at) {
-            self.must_list = true;
-            self.is_dirty = true;
+            self.cycle.must_list = true;
+            self.checkpoints.is_dirty = true;
         }
-        if self.is_dirty {
+        if self.checkpoints.is_dirty {
             self.checkpoint(at, false);
         }
-        if let Some(latest_keys) = self
-            .active
-            .as_ref()
-            .and_then(|active| active.latest_keys.as_ref())
-        {
+        if let Some(latest_keys) = self.cycle.job.latest_keys() {
             latest_keys.send_modify(|keys| keys.passed = Some(at));
         }
-        self.ask();
+        self.send_next_command();
     }
 
     fn checkpoint(&mut self, at: Lsn, awaits_rows: bool) {
@@ -516,15 +461,11 @@ impl IncrementalSnapshots {
         let number = self
             .queue
             .checkpoint(|members| log.push(at, members, awaits_rows));
-        for (recorded, ..) in &mut self.receipts {
-            *recorded = number.min(*recorded);
-        }
-        self.queued_in = number.min(self.queued_in);
-        self.is_dirty = false;
+        self.checkpoints.on_taken(number);
         self.report();
     }
 
     fn has_requests(&self) -> bool {
-        !self.calls.is_empty() || !self.queue.work.signals.is_empty()
+        !self.calls.waiting.is_empty() || !self.queue.work.signals.is_empty()
     }
 }

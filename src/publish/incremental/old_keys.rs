@@ -7,6 +7,7 @@
 use tokio::sync::oneshot;
 
 use super::IncrementalSnapshots;
+use super::cycle::Publishing;
 use crate::common::error::Failure;
 use crate::common::record::Record;
 use crate::observability::{MarkKind, OldKeyDeletion, SnapshotReceipt, TableVersion};
@@ -31,8 +32,6 @@ pub(super) struct Deletions {
     running: Option<OldKeyDeletion>,
     batch: Vec<Record<'static>>,
     max_batch: usize,
-    /// The pipeline holds a batch.
-    pub(super) is_publishing: bool,
 }
 
 impl Deletions {
@@ -107,8 +106,8 @@ impl IncrementalSnapshots {
                 Ok(tables) => receipt.tables = tables,
                 Err(cause) => receipt.refused.push(cause),
             }
-            self.receipts.push((u64::MAX, reply, receipt));
-            self.queued_in = u64::MAX;
+            self.checkpoints.reply_once_stored(reply, receipt);
+            self.checkpoints.store_before_publishing();
             self.store_marks();
         }
     }
@@ -174,14 +173,13 @@ impl IncrementalSnapshots {
     fn end_deletion(&mut self) {
         self.deletions.running = None;
         self.deletions.batch.clear();
-        self.queued_in = u64::MAX;
-        self.is_dirty = true;
+        self.checkpoints.store_before_publishing();
     }
 
     pub(super) fn begin_tombstones(&mut self, pipeline: &mut Pipeline) {
         self.handover.begin_tombstones();
         pipeline.hold_tombstones(std::mem::take(&mut self.deletions.batch));
-        self.deletions.is_publishing = true;
+        self.cycle.publishing = Publishing::Tombstones;
     }
 
     pub(super) async fn publish_tombstones(
@@ -194,7 +192,7 @@ impl IncrementalSnapshots {
             .read(&mut NoEvents { reader }, session, false)
             .await?;
         if !pipeline.is_holding_record() {
-            self.deletions.is_publishing = false;
+            self.cycle.publishing = Publishing::Stream;
             let at = pipeline.end_chunk()?;
             self.checkpoint(at, self.connector.delivery.exactly_once.is_none());
         }

@@ -58,7 +58,7 @@ impl IncrementalSnapshots {
 
     pub(super) fn record_layout(&mut self, change: &Change<'_>) {
         if self.queue.migrations.add_layout(&self.connector, change) {
-            self.must_list |= self.queue.migrations.has_many_layouts();
+            self.cycle.must_list |= self.queue.migrations.has_many_layouts();
             self.remedies.list_at.get_or_insert(Instant::now() + QUIET);
             self.store_marks();
         }
@@ -66,13 +66,16 @@ impl IncrementalSnapshots {
 
     pub(super) fn store_marks(&mut self) {
         self.queue.is_known_outdated = true;
-        self.is_dirty = true;
+        self.checkpoints.is_dirty = true;
     }
 
     /// After a listing, which has marked the `changed` tables.
     pub(super) fn follow_marks(&mut self, captured: &CapturedTables, changed: &BTreeSet<u32>) {
         // A chunk that waits to be published may be older than the migration.
-        self.active.take_if(|it| changed.contains(&it.plan.oid));
+        let planned = self.cycle.job.planned();
+        if planned.is_some_and(|it| changed.contains(&it.plan.oid)) {
+            self.cycle.job.discard_plan();
+        }
         self.apply_comparisons(captured);
         self.review_deletions(captured);
         self.find_obstacles(captured);
@@ -106,7 +109,7 @@ impl IncrementalSnapshots {
                 marked: self.mark_status().marked_tables,
                 ..SnapshotReceipt::default()
             };
-            self.receipts.push((u64::MAX, reply, receipt));
+            self.checkpoints.reply_once_stored(reply, receipt);
             self.store_marks();
         }
     }
@@ -137,7 +140,7 @@ impl IncrementalSnapshots {
             let job = &self.queue.work.jobs[index];
             if job.follows_migration && !self.remedies.eligible.contains(&job.oid) {
                 self.queue.end(index, SnapshotPhase::Stopped, None);
-                self.is_dirty = true;
+                self.checkpoints.is_dirty = true;
             }
         }
     }
@@ -163,7 +166,7 @@ impl IncrementalSnapshots {
             }
             if !self.has_whole_job(oid) {
                 self.queue.add_after_migration(table);
-                self.queued_in = u64::MAX;
+                self.checkpoints.store_before_publishing();
                 self.store_marks();
             }
         }
@@ -176,13 +179,14 @@ impl IncrementalSnapshots {
 
     /// Before each chunk of the first job, which this may stop.
     pub(super) fn prepare_chunk(&mut self) {
-        let (Some(active), Some(job)) = (&self.active, self.queue.work.jobs.front()) else {
+        let (Some(planned), Some(job)) = (self.cycle.job.planned(), self.queue.work.jobs.front())
+        else {
             return;
         };
         let connector = &self.connector;
         // The statistics can be wrong, and a default can be newer than the listing.
         if job.follows_migration {
-            let plan = &active.plan;
+            let plan = &planned.plan;
             let shape = RecordShape::of(
                 connector,
                 &plan.relation,
@@ -202,7 +206,7 @@ impl IncrementalSnapshots {
         }
         if job.wanted == Wanted::All && matches!(job.scan.next_range(), Some(Range::Start)) {
             let oid = job.oid;
-            let tables = self.listed.as_ref().map_or(&[][..], |it| &it.tables[..]);
+            let tables = self.catalog.tables();
             if let Some(table) = tables.iter().find(|it| it.origin.oid == oid) {
                 self.queue.migrations.judge_layouts_of(connector, table);
             }

@@ -1,0 +1,80 @@
+//! Holds back chunks and replies to clients until the offset has the state that they depend on.
+//!
+//! A checkpoint is a numbered copy of the snapshot queue, which becomes durable with a later offset.
+
+use tokio::sync::oneshot;
+
+use crate::observability::SnapshotReceipt;
+
+/// Stands for the number of the snapshot queue's next checkpoint, until that checkpoint is taken.
+const NEXT: u64 = u64::MAX;
+
+/// Which checkpoints of the snapshot queue are durable in the offset, and what waits for the others.
+pub(super) struct Checkpoints {
+    /// Whether the snapshot queue has changed since its last checkpoint.
+    pub(super) is_dirty: bool,
+    /// The number of the snapshot queue's newest checkpoint that is known to be durable.
+    pub(super) stored: u64,
+    /// The number of the checkpoint that must be durable before a chunk or a tombstone is published.
+    required: u64,
+    replies: Vec<PendingReply>,
+}
+
+/// A reply to a client, which is sent once the checkpoint with the effect of its request is durable.
+struct PendingReply {
+    checkpoint: u64,
+    client: oneshot::Sender<SnapshotReceipt>,
+    receipt: SnapshotReceipt,
+}
+
+impl Checkpoints {
+    pub(super) fn new() -> Self {
+        Self {
+            is_dirty: true,
+            stored: 0,
+            required: 0,
+            replies: Vec::new(),
+        }
+    }
+
+    /// Asks for a new checkpoint, and holds back chunks and tombstones until it is durable.
+    pub(super) fn store_before_publishing(&mut self) {
+        self.required = NEXT;
+        self.is_dirty = true;
+    }
+
+    pub(super) fn allow_publishing(&self) -> bool {
+        self.stored >= self.required
+    }
+
+    /// Asks for a new checkpoint, and sends `receipt` to `client` once that checkpoint is durable.
+    pub(super) fn reply_once_stored(
+        &mut self,
+        client: oneshot::Sender<SnapshotReceipt>,
+        receipt: SnapshotReceipt,
+    ) {
+        self.replies.push(PendingReply {
+            checkpoint: NEXT,
+            client,
+            receipt,
+        });
+        self.is_dirty = true;
+    }
+
+    /// Assigns the `number` of a new checkpoint to everything that was waiting for the next checkpoint.
+    pub(super) fn on_taken(&mut self, number: u64) {
+        for reply in &mut self.replies {
+            reply.checkpoint = number.min(reply.checkpoint);
+        }
+        self.required = number.min(self.required);
+        self.is_dirty = false;
+    }
+
+    pub(super) fn send_due_replies(&mut self) {
+        let stored = self.stored;
+        for reply in self.replies.extract_if(.., |it| it.checkpoint <= stored) {
+            // The client may have gone.
+            drop(reply.client.send(reply.receipt));
+        }
+    }
+}
