@@ -16,7 +16,7 @@ use crate::postgres::Session;
 use crate::publish::snapshot_exclusion;
 use crate::records::{RecordShape, ValueLayout, delete_refusal, fixed_change_topic};
 use crate::source::incremental::{CapturedTable, CapturedTables, Plan, Wanted};
-use crate::source::{LastListing, Loss};
+use crate::source::{LastListing, LostRestriction};
 
 /// A unit that can be compared. Of merged partitions, the first one stands for the others.
 pub(super) struct ComparedTable<'c> {
@@ -65,7 +65,7 @@ pub(super) struct Inspection<'c> {
     connector: &'c SourceConnector,
     captured: &'c CapturedTables,
     listing: &'c LastListing,
-    losses: Vec<Loss>,
+    losses: Vec<LostRestriction>,
     /// The OIDs of the tables whose key has changed.
     changed_keys: BTreeSet<u32>,
     registry_access: RegistryAccess,

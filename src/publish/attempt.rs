@@ -8,7 +8,7 @@ use tracing::info;
 use super::context::{Context, Learned};
 use super::dead_letters::ReadFrom;
 use super::forced_commits::Aborted;
-use super::incremental::{Adoption, IncrementalSnapshots, adopt_tables};
+use super::incremental::{IncrementalSnapshots, StreamStart, adopt_tables};
 use super::observers::ObserverTasks;
 use super::pipeline::EventSource as _;
 use super::retry::Reason;
@@ -211,7 +211,7 @@ impl<'c> Attempt<'c> {
         resumes: bool,
     ) -> Result<Started<'c>, Failure> {
         let connector = &self.context.connector;
-        adopt_tables(&ready, Adoption::ExistingSlot).await?;
+        adopt_tables(&ready, StreamStart::ExistingSlot).await?;
         let report = publication::prepare(self.context, &ready, false).await?;
         if resumes && report.created {
             drift::raise(&ready.store, &self.context.telemetry, DriftCause::Gap);
@@ -272,9 +272,9 @@ impl<'c> Attempt<'c> {
             Box::pin(table_wait::verify_tables(&ready.session, &connector)).await?;
         }
         let adoption = if with_snapshot {
-            Adoption::Snapshot
+            StreamStart::Snapshot
         } else {
-            Adoption::NewSlot
+            StreamStart::NewSlot
         };
         let withheld = adopt_tables(&ready, adoption).await?;
         let is_complete = with_snapshot

@@ -6,7 +6,7 @@ use std::sync::{Arc, Once, OnceLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::incremental::Handover;
+use super::incremental::SnapshotHandover;
 use super::observers::Observers;
 use super::publication::TableLog;
 use super::retry::RetryPlan;
@@ -49,7 +49,7 @@ pub(crate) struct Context {
     pub(super) table_log: TableLog,
     /// Notified when the selected or published tables may have changed.
     pub(super) catalog_change: Arc<Notify>,
-    pub(super) snapshot_handover: Handover,
+    pub(super) snapshot_handover: SnapshotHandover,
     pub(super) observers: Observers,
     /// Set for `walpost recover`, which does not stream.
     pub(super) recover_once: Option<RecoverOptions>,
@@ -116,7 +116,7 @@ impl Context {
             run_id: uuid::Uuid::new_v4().to_string(),
             ownership: Ownership::default(),
             catalog_change: Arc::default(),
-            snapshot_handover: Handover::default(),
+            snapshot_handover: SnapshotHandover::default(),
             observers,
             recover_once: None,
         };

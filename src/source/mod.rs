@@ -89,7 +89,7 @@ pub(crate) use replica_identity::{
 };
 pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames};
-pub(crate) use restrictions::{LastListing, Loss, Restriction, UnprobedTables};
+pub(crate) use restrictions::{LastListing, LostRestriction, Restriction, UnprobedTables};
 pub(crate) use selected::SelectedTables;
 pub(crate) use server::Server;
 pub(crate) use server::synchronous::SYNCHRONOUS_STANDBY;

@@ -12,7 +12,7 @@ use super::change_publication::{Operations, comment_statement, is_left_out, memb
 use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
 use super::preflight::{RouteTable, coverage_at_start};
 use super::replica_identity::set_identities;
-use super::restrictions::{LastListing, Loss};
+use super::restrictions::{LastListing, LostRestriction};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::{SourceConnector, TransformKind};
@@ -75,7 +75,7 @@ pub(crate) async fn prepare_publication(
 async fn create_publication(
     session: &Session,
     connector: &SourceConnector,
-    losses: &[Loss],
+    losses: &[LostRestriction],
 ) -> Result<Option<String>, Failure> {
     let name = &connector.publication.name;
     let catalog = Catalog::new(session);
@@ -134,7 +134,7 @@ pub(super) fn narrowing_steps(
     connector: &SourceConnector,
     state: &Publication,
     tables: &[Table],
-    losses: &[Loss],
+    losses: &[LostRestriction],
 ) -> String {
     // Several connectors may share the publication, but not a slot.
     let name = format!("{:.54}_filtered", connector.slot.name);
@@ -198,7 +198,7 @@ pub(super) fn identity_statements(
 pub(super) fn create_statement(
     connector: &SourceConnector,
     tables: &[Table],
-    losses: &[Loss],
+    losses: &[LostRestriction],
 ) -> Result<String, Failure> {
     let name = identifier(&connector.publication.name);
     if tables.is_empty() && !may_be_empty(connector) {

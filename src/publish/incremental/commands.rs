@@ -1,4 +1,4 @@
-//! Chooses the reader's next command, and applies its answers to the queue.
+//! Chooses the next command for the thread that runs the snapshot queries, and applies its answers to the queue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::source::incremental::{
     Answer, CapturedTables, ChunkReader, Command, Plan, Wanted, Window, is_transient,
 };
 
-/// The pause after a query that has failed.
+/// How long to wait before a failed snapshot query is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The thread that runs the snapshot queries, and answers each command once. Dropping this value ends the thread.
@@ -45,7 +45,8 @@ impl ReaderThread {
 }
 
 impl IncrementalSnapshots {
-    /// Sends the next command, if there is one and the reader is free.
+    /// Tells the reader thread, if it is idle, to list the tables, to plan a snapshot or to read a chunk. A listing
+    /// that is due comes first.
     pub(super) fn send_next_command(&mut self) {
         if self.cycle.reader != ReaderState::Idle {
             return;
@@ -64,7 +65,7 @@ impl IncrementalSnapshots {
             (self.job_command(), ReaderState::WorkingOnJob { streamed })
         };
         if let Some(command) = command {
-            // The end of the thread shows in the answers.
+            // If the thread has ended, its closed channel of answers reports that.
             drop(self.thread.commands.send(command));
             self.cycle.reader = busy;
         }
@@ -100,7 +101,7 @@ impl IncrementalSnapshots {
         })
     }
 
-    /// Ends the first job.
+    /// Ends the running snapshot with the result `state`, and queues any automatic snapshots that now have room.
     pub(super) fn end_job(&mut self, state: SnapshotPhase, cause: Option<&str>) {
         self.queue.end(0, state, cause);
         self.cycle.abandon_job();
@@ -119,7 +120,7 @@ impl IncrementalSnapshots {
                 self.catalog.listed = Some(tables);
             }
             (ReaderState::Listing(_), Err(failure)) => {
-                // A lost server is the stream's to report.
+                // The stream already reports an unreachable server.
                 if self.has_requests() || !is_transient(&failure) {
                     self.catalog
                         .listing_warning
@@ -206,7 +207,8 @@ impl IncrementalSnapshots {
         self.checkpoints.is_dirty |= discovery.must_be_stored;
     }
 
-    /// Why the first job may no longer delete its named keys. The configuration may have changed, too.
+    /// For a running snapshot of named keys, returns why it may no longer publish deletes for the keys without a
+    /// row. The table or the configuration may have changed since the request.
     fn key_refusal(&self, plan: &Plan) -> Option<String> {
         let job = self.queue.work.jobs.front()?;
         let Wanted::Keys(terms) = &job.wanted else {
@@ -264,7 +266,8 @@ impl IncrementalSnapshots {
         }));
     }
 
-    /// Tries again later. A job that has published nothing lets the others go first.
+    /// Shows the running snapshot as waiting because of `failure`, and discards its plan. A snapshot that has
+    /// published no rows moves to the end of the queue. The caller decides when to retry.
     pub(super) fn postpone(&mut self, failure: &Failure) {
         self.cycle.job.discard_plan();
         let jobs = &mut self.queue.work.jobs;

@@ -20,7 +20,7 @@ use crate::source::incremental::{Key, Publishable, RowChange, Scan, StreamedXids
 use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
 use crate::source::{Source, Unfinished, is_change_table};
 
-/// Signals are stored in the offset until their tables are known, so these two limit its size.
+/// How many rows of the signal table may wait for their tables to be looked up. Waiting signals enlarge the offset.
 const MAX_SIGNALS: usize = 1_000;
 const MAX_SIGNAL_BYTES: usize = 256 << 10;
 
@@ -54,7 +54,7 @@ impl StreamHistory {
 }
 
 impl IncrementalSnapshots {
-    /// Whether a chunk is partly passed to the producer.
+    /// Whether a chunk of snapshot rows, or a batch of tombstones, is only partly passed to the Kafka producer.
     pub(in crate::publish) fn is_publishing(&self) -> bool {
         !matches!(self.cycle.publishing, Publishing::Stream)
     }
@@ -64,8 +64,11 @@ impl IncrementalSnapshots {
         self.is_publishing() || self.may_publish(source)
     }
 
-    /// Only one chunk is in flight, so that changes wait behind few rows. A request may stop the job.
-    /// The offset must have the job, or the next attempt could not fail it for a rejected row.
+    /// Whether a chunk or a batch of tombstones may be published at the stream's present position.
+    ///
+    /// Only one chunk is in flight, so that changes wait behind few rows. Waiting requests go first, because they
+    /// may stop the snapshot. The stored offset must list the snapshot, so that a restart can fail it if Kafka
+    /// rejects a row.
     fn may_publish(&self, source: &Source) -> bool {
         let planned = self.cycle.job.planned();
         let closes_at = planned.and_then(|it| it.window.as_ref()?.closes_at());
@@ -77,7 +80,8 @@ impl IncrementalSnapshots {
             && !self.store.snapshots().awaits_rows()
     }
 
-    /// [`Pipeline::read`] for the rows of a chunk if one is due, and else for the stream.
+    /// Calls [`Pipeline::read`] with a snapshot chunk or a batch of tombstones if one is due, and otherwise with
+    /// the events of the replication stream.
     pub(in crate::publish) async fn read(
         &mut self,
         pipeline: &mut Pipeline,
@@ -100,7 +104,7 @@ impl IncrementalSnapshots {
             return Box::pin(self.publish_tombstones(pipeline, reader, session)).await;
         }
         let Publishing::Chunk(chunk) = &mut self.cycle.publishing else {
-            let mut events = Observed {
+            let mut events = ObservedStream {
                 reader,
                 snapshots: self,
             };
@@ -162,7 +166,8 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// Closes the window, and asks for the next chunk.
+    /// Starts to publish the chunk that was read, unless it must be read again, and asks the reader thread for the
+    /// next chunk.
     fn begin_chunk(&mut self, pipeline: &mut Pipeline) {
         if let (Some(planned), Some(job)) = (
             self.cycle.job.planned_mut(),
@@ -234,7 +239,8 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// A listing misses a partition that is created and dropped before the next one.
+    /// Records the table and the columns of a streamed change for the offset. Listing the catalog alone would miss
+    /// a partition that is created and dropped between two listings.
     fn record_table(&mut self, change: &Change<'_>) {
         let relation = change.relation;
         let name = (relation.schema.clone(), relation.table.clone());
@@ -249,7 +255,8 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// Debezium takes the columns `id`, `type` and `data` by position.
+    /// If `change` inserts into the signal table, keeps its snapshot request until the transaction commits. As in
+    /// Debezium, the columns `id`, `type` and `data` are found by position.
     fn on_signal(&mut self, change: &Change<'_>) {
         let relation = change.relation;
         let options = self.connector.change_events.as_ref();
@@ -290,8 +297,9 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// A partition that is newer than the chunk can get a row for a key that the chunk has found absent. In a
-    /// merged topic, the chunk's delete would then follow that row's record.
+    /// Makes the pending chunk be read again if `change` writes one of its keys to another table with the same
+    /// topic. A new partition can get a row for a key that the chunk has found absent, and the chunk's delete must
+    /// not follow that row's record.
     fn on_change_of_sibling(&mut self, change: &Change<'_>) {
         let (Some(planned), Some(job)) =
             (self.cycle.job.planned_mut(), self.queue.work.jobs.front())
@@ -369,13 +377,13 @@ impl IncrementalSnapshots {
     }
 }
 
-/// The stream, until a chunk is due.
-struct Observed<'a, 'c> {
+/// An event source that shows each event of the replication stream to the snapshots, and stops when a chunk is due.
+struct ObservedStream<'a, 'c> {
     reader: &'a mut SlotReader<'c>,
     snapshots: &'a mut IncrementalSnapshots,
 }
 
-impl EventSource for Observed<'_, '_> {
+impl EventSource for ObservedStream<'_, '_> {
     fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
         if self.snapshots.may_publish(&self.reader.source) {
             return Ok(None);
@@ -407,7 +415,7 @@ impl EventSource for Observed<'_, '_> {
     }
 }
 
-/// The rows of a chunk, which count as one transaction.
+/// An event source that yields the rows of a snapshot chunk as one transaction.
 struct ChunkRows<'a, 'c> {
     reader: &'a mut SlotReader<'c>,
     chunk: &'a mut OutgoingChunk,

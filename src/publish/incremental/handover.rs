@@ -1,9 +1,9 @@
-//! What the snapshots of a failed attempt pass on to the next one.
+//! What incremental snapshots carry across an automatic restart of the stream.
 //!
-//! A record that Kafka rejects fails the producer, which then cannot store that the snapshot has failed. Left
-//! at that, each attempt would publish the same chunk, and neither the stream nor a stop would get past it.
+//! A record that Kafka rejects fails the producer, which then cannot store that the snapshot has failed. Without a
+//! handover, every restart would publish the same chunk, and neither the stream nor a stop request would get past it.
 //!
-//! So the next attempt fails the snapshot, and no chunk is published before the offset has its job.
+//! So the restarted stream fails the snapshot. For that, no chunk is published before the offset lists its snapshot.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,40 +15,43 @@ use crate::common::record::TableIndex;
 use crate::observability::{SnapshotPhase, StreamRequest};
 use crate::source::incremental::Wanted;
 
-/// How long the stream runs alone after a chunk has waited in vain for its topic or schema.
+/// How long snapshots pause, while streaming continues, after a chunk's topic or schema was unavailable.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// Cheap to clone.
+/// Carries the failure of a snapshot chunk, and unapplied requests to stop a snapshot, across an automatic restart
+/// of the stream. Clones share their state.
 #[derive(Clone, Default)]
-pub(in crate::publish) struct Handover(Arc<Mutex<State>>);
+pub(in crate::publish) struct SnapshotHandover(Arc<Mutex<CarriedOver>>);
 
 #[derive(Default)]
-struct State {
-    /// The job of the last chunk, which is the only one that can be in flight.
+struct CarriedOver {
+    /// The table and the row selection of the snapshot that published the last chunk. No other chunk can be in
+    /// flight.
     job: Option<(String, Wanted)>,
     setback: Option<Setback>,
-    /// Requests to stop that were not applied.
+    /// The requests to stop a snapshot that were still waiting when the stream ended.
     stops: Vec<SnapshotCall>,
 }
 
-/// Why the last chunk has ended its attempt.
+/// How the last snapshot chunk made the stream restart: a row was rejected for good, or could not be published yet.
 enum Setback {
     Rejected(String),
     Delayed(String),
 }
 
-impl Handover {
+impl SnapshotHandover {
     pub(super) fn begin_chunk(&self, job: &Job) {
         self.state().job = Some((job.table.clone(), job.wanted.clone()));
     }
 
-    /// A rejected tombstone must not fail the snapshot that makes up for the others.
+    /// Records that the records in flight are tombstones, and belong to no snapshot. A rejected tombstone must not
+    /// fail the snapshot that restores the rows which the other tombstones have deleted.
     pub(super) fn begin_tombstones(&self) {
         self.state().job = None;
     }
 
-    /// Takes the failure that has ended an attempt. If a row of a chunk has caused it, the result does not
-    /// stop the connector.
+    /// Examines the failure that has ended the stream. If a snapshot row was rejected, returns a retriable failure
+    /// instead, so that only the snapshot fails and the connector continues.
     pub(in crate::publish) fn on_failure(&self, failure: Failure) -> Failure {
         let is_of_chunk = failure
             .origin()
@@ -73,13 +76,14 @@ impl Handover {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, CarriedOver> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl IncrementalSnapshots {
-    /// Applies what the previous attempt has left to the queue of the stored offset.
+    /// After a restart of the stream, takes over the unapplied stop requests, and fails or pauses the snapshot
+    /// whose chunk caused the restart.
     pub(super) fn take_over(&mut self) {
         let state = std::mem::take(&mut *self.handover.state());
         let stops = state.stops.into_iter();

@@ -22,44 +22,53 @@ use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Own, OwnTables, TableWait};
 use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed, Wanted};
-use crate::source::{LastListing, Loss, Restriction, UnprobedTables};
+use crate::source::{LastListing, LostRestriction, Restriction, UnprobedTables};
 
-/// The tables whose rows are in Kafka, will be, or are not wanted.
+/// The offset's list of the tables that need no automatic snapshot, because their rows are in Kafka, will be, or
+/// are not wanted.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Known {
-    /// A hash of the lists that have selected them.
+pub(super) struct KnownTables {
+    /// A hash of the include and exclude lists that selected the known tables.
     lists: u32,
-    /// By OID, a number that changes when a table or partition is published again, or gets another topic.
+    /// For each table or partition OID, a fingerprint that changes when the table is added to the publication again
+    /// or gets another topic, and the table's last rename.
     tables: BTreeMap<u32, (u32, Renamed)>,
-    /// A table up to this OID existed, so it was left out if it is not listed.
+    /// The highest table OID when the tables were listed. An unlisted table up to this OID is not new, but was left
+    /// out.
     newest_oid: u32,
-    /// With `table.wait.enabled`: a table above this OID was created after the connector had got these lists.
+    /// With `table.wait.enabled`, the highest table OID when the connector got its present include and exclude
+    /// lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     newest_oid_at_start: Option<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restrictions: Vec<Restriction>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     unprobed: UnprobedTables,
-    /// Only in a list of 0.5.0 or earlier: by OID, for the tables with change events.
+    /// The highest column number and the data file of each table with change events, by OID. Only offsets of 0.5.0
+    /// or earlier have entries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     columns: BTreeMap<u32, ColumnMark>,
-    /// The partitions whose changes Postgres 14 may omit from a stream that starts before this LSN.
+    /// For the OID of each newly attached partition, the LSN from which a new stream has its changes. Postgres 14
+    /// may omit those changes from a stream that starts earlier.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     attached: BTreeMap<u32, u64>,
-    /// Outlasts each listing, so the caller of [`Known::new`] sets it. `None` in a list of 0.5.0 or earlier.
+    /// The present and former tables with change events, which the caller of [`KnownTables::new`] carries over from the
+    /// previous list. `None` in an offset of 0.5.0 or earlier.
     pub(super) published: Option<PublishedTables>,
-    /// Also outlasts each listing.
+    /// The stored table definitions and the marks of outdated topics, which the caller of [`KnownTables::new`] carries
+    /// over from the previous list.
     #[serde(default)]
     pub(super) migrations: Migrations,
 }
 
-impl Known {
-    /// A table with one of the `losses` is left out, so that it gets its snapshot once the loss is remedied.
+impl KnownTables {
+    /// Lists the `captured` tables as needing no snapshot. A table in `losses` is left out, so that it gets a
+    /// snapshot once its mask or filter is restored.
     pub(super) fn new(
         connector: &SourceConnector,
         captured: &CapturedTables,
         earlier: &LastListing,
-        losses: &[Loss],
+        losses: &[LostRestriction],
     ) -> Self {
         let rules = &connector.routing.columns;
         let tables = captured.tables.iter();
@@ -83,7 +92,8 @@ impl Known {
         }
     }
 
-    /// Completes a list of 0.5.0 or earlier with the names and roots in `own`, the tables of the same offset.
+    /// Upgrades a table list of 0.5.0 or earlier with the table names and partition roots in `own`, which comes
+    /// from the same offset.
     pub(super) fn upgrade(&mut self, own: &OwnTables) {
         if self.published.is_some() {
             return;
@@ -117,8 +127,8 @@ impl Known {
         }
     }
 
-    /// The listing to compare `captured` with. If a table may have been renamed from a name that the offset
-    /// lacks, any predicate may have matched that name.
+    /// Returns the stored masks and filters to compare with those of `captured`. A table that may have been renamed
+    /// from an unrecorded name counts as having lost a transform, because any predicate may have matched that name.
     pub(super) fn listing_for(
         &self,
         connector: &SourceConnector,
@@ -141,14 +151,16 @@ impl Known {
         listing
     }
 
-    /// Makes these tables and partitions need a snapshot.
+    /// Removes the tables and partitions in `oids`, so that the next listing of the catalog queues snapshots of
+    /// them.
     pub(super) fn forget(&mut self, oids: &BTreeSet<u32>) {
         self.tables.retain(|oid, _| !oids.contains(oid));
         self.newest_oid = oids.iter().copied().fold(self.newest_oid, u32::max);
     }
 
-    /// Moves the attached partitions that a stream from `start` may lack to `now`, and adds the new ones. The
-    /// others need another snapshot, for the changes that an earlier stream has lacked.
+    /// Records in `now` the attached partitions that Postgres 14 may omit from a stream that began at `start`. A
+    /// partition that this stream does include is forgotten, so that a snapshot makes up for what earlier streams
+    /// omitted.
     pub(super) fn pass_attached(&mut self, now: &mut Self, captured: &CapturedTables, start: Lsn) {
         let mut attached = std::mem::take(&mut self.attached);
         let tables = captured.tables.iter();
@@ -163,7 +175,8 @@ impl Known {
         now.attached = attached;
     }
 
-    /// The warnings for the partitions whose changes may not arrive.
+    /// Returns a warning for each newly attached partition whose changes Postgres 14 may not send on this
+    /// connection.
     pub(super) fn unsent_partitions(&self, captured: &CapturedTables) -> BTreeSet<String> {
         let labels = &captured.attached.labels;
         let labels = self.attached.keys().filter_map(|oid| labels.get(oid));
@@ -190,7 +203,8 @@ impl Known {
         self.newest_oid_at_start = Some(wait.newest_oid);
     }
 
-    /// Takes over which tables are newer than the connector, unless its lists have changed.
+    /// Copies from `before` the OID above which a table counts as newer than the connector, unless the include or
+    /// exclude lists have changed.
     pub(super) fn keep_start_of(&mut self, before: &Self) {
         if let (Some(start), Some(earlier)) =
             (&mut self.newest_oid_at_start, before.newest_oid_at_start)
@@ -217,15 +231,16 @@ impl Known {
         self.columns.get(&oid).copied()
     }
 
-    /// Whether both lists have the table or partition, and the stream lacked it for some time in between.
-    /// One that was [forgotten](Self::forget) only needs a snapshot, and has not returned.
+    /// Whether `part` is both in this list and in `now`, but was not streamed for some time in between. A table
+    /// that was [forgotten](Self::forget) only needs a snapshot, and does not count.
     pub(super) fn has_returned(&self, now: &Self, part: &Origin) -> bool {
         self.tables.contains_key(&part.oid)
             && now.tables.contains_key(&part.oid)
             && !self.is_streamed(now, part)
     }
 
-    /// The rows of `table`, which is one of `now`, that need a snapshot.
+    /// Returns which rows of `table` the stream has missed between this list and the newer list `now`: all rows,
+    /// those of some partitions, or none.
     pub(super) fn unsent(&self, now: &Self, table: &CapturedTable) -> Vec<Wanted> {
         if !self.is_streamed(now, &table.origin) {
             return vec![Wanted::All];
@@ -240,7 +255,8 @@ impl Known {
         table.is_known_empty && self.lists == now.lists
     }
 
-    /// For a new table that needs no snapshot if a streamed truncate has replaced its file: an LSN after that.
+    /// If a new table needs a snapshot only because its data file was replaced, returns an LSN after the
+    /// replacement. A streamed `TRUNCATE` before that LSN makes the snapshot unnecessary.
     pub(super) fn only_rewritten_before(&self, now: &Self, table: &CapturedTable) -> Option<u64> {
         let parts = || table.partitions.iter().chain([&table.origin]);
         if self.has(table) || !parts().all(|it| self.is_created_selected(now, it)) {
@@ -249,7 +265,8 @@ impl Known {
         parts().filter_map(|it| it.rewritten_before).max()
     }
 
-    /// Whether it was created since this list, and was selected from then on.
+    /// Whether the table or partition was created after this list was made, and has been selected since its
+    /// creation.
     fn is_created_selected(&self, now: &Self, it: &Origin) -> bool {
         self.lists == now.lists && it.oid > self.newest_oid && it.is_as_created
     }
@@ -269,11 +286,15 @@ impl Known {
     }
 }
 
-pub(super) fn loss_of<'l>(table: &CapturedTable, losses: &'l [Loss]) -> Option<&'l Loss> {
+pub(super) fn loss_of<'l>(
+    table: &CapturedTable,
+    losses: &'l [LostRestriction],
+) -> Option<&'l LostRestriction> {
     losses.iter().find(|loss| loss.sender == table.origin.oid)
 }
 
-/// Changes when a table or partition is published again, or when its `sender` is renamed.
+/// Returns a hash that changes when a table or partition is added to the publication again, or when `sender`, the
+/// table whose name its records have, is renamed.
 fn fingerprint(origin: &Origin, sender: &CapturedTable) -> u32 {
     let (schema, table) = &sender.name;
     hash(origin.entry, &format!("{schema}.{table}"))
@@ -295,7 +316,7 @@ fn hash(seed: u32, text: &str) -> u32 {
     })
 }
 
-/// What rules out an automatic snapshot of the table.
+/// Returns the name of the setting that rules out an automatic snapshot of `table`, if there is one.
 pub(crate) fn exclusion(
     connector: &SourceConnector,
     table: &CapturedTable,

@@ -1,13 +1,18 @@
 //! Incremental snapshots of a running stream of change events.
 //!
-//! A thread runs the queries, so the stream never waits for one. `commands` talks to that
-//! thread, `queue` has what is stored with the offset, `known` finds new tables, `events` joins chunks and
-//! the stream, `published` records the tables for `verify`, and `handover` outlasts an attempt.
-//! `migrations` marks the tables whose topics may be outdated, and `remedies` acts on those marks.
-//! `old_keys` publishes the tombstones that precede the snapshot of a table whose key has changed.
+//! A *job* is the snapshot of one table, which is read in *chunks*. A *listing* reads the captured tables from the
+//! catalog. A *mark* says that a table's topic may be outdated. The *reader* thread runs the queries, so the stream
+//! never waits for one.
 //!
-//! A request without a signal table goes through the process. A logical message would be a write, and any role
-//! could send a condition.
+//! - Running: `cycle` is the state machine, `commands` talks to the reader, and `events` puts chunks into the
+//!   stream. `checkpoints` waits for the offset, and `handover` outlasts a restart of the stream.
+//! - Stored with the offset: `queue` has the jobs, `known` finds new tables, and `published` records the tables for
+//!   `walpost verify`.
+//! - Schema changes: `migrations` marks tables, and `remedies` acts on the marks. `old_keys` publishes the
+//!   tombstones that precede the snapshot of a table whose key has changed.
+//!
+//! Without a signal table, a client sends its request to the running process. A logical decoding message would be a
+//! write to the database, and would let any role send an SQL condition.
 
 mod checkpoints;
 mod commands;
@@ -53,49 +58,51 @@ use checkpoints::Checkpoints;
 use commands::ReaderThread;
 use cycle::SnapshotCycle;
 use events::StreamHistory;
-pub(super) use handover::Handover;
+pub(super) use handover::SnapshotHandover;
 pub(crate) use known::exclusion as snapshot_exclusion;
-use known::{Known, exclusion};
+use known::{KnownTables, exclusion};
 use migrations::Listing;
-use old_keys::Deletions;
+use old_keys::OldKeyDeletions;
 pub(crate) use published::{PublishedTable, PublishedTables};
-use queue::{Queue, Work, decode, encode};
+use queue::{Queue, StoredQueue, decode, encode};
 use remedies::Remedies;
 
-/// How many requests of clients may wait for the list of tables.
+/// How many client requests may wait for the tables to be listed from the catalog.
 const MAX_CALLS: usize = 16;
 
 type SnapshotCall = (SnapshotRequest, oneshot::Sender<SnapshotReceipt>);
 
-/// How the stream starts.
+/// Whether the stream starts from an existing slot, from a new slot, or after an initial snapshot.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Adoption {
+pub(super) enum StreamStart {
     ExistingSlot,
     NewSlot,
     Snapshot,
 }
 
-/// Before the stream starts: records the published tables as those that need no incremental snapshot.
-/// With an existing slot, an offset that names such tables stays as it is. Returns the tables that are not
-/// recorded because they have lost a restriction. No snapshot may read them.
+/// Records the published tables in the offset as needing no incremental snapshot. Call this before the stream
+/// starts. With an existing slot, an offset that already lists its tables is not changed.
+///
+/// Returns the OIDs of the tables that were left out because a mask or filter no longer applies to them. No
+/// snapshot may read those tables.
 pub(super) async fn adopt_tables(
     ready: &Prepared,
-    adoption: Adoption,
+    start: StreamStart,
 ) -> Result<Vec<u32>, Failure> {
-    let replaces = adoption != Adoption::ExistingSlot;
+    let replaces = start != StreamStart::ExistingSlot;
     let connector = &ready.connector;
     let log = ready.store.snapshots();
     if connector.change_events.is_none() || (!replaces && log.current().known.is_some()) {
         return Ok(Vec::new());
     }
     let tables = captured_tables(&ready.session, connector, route_table).await?;
-    let before = decode::<Known>(log.current().known.as_deref());
+    let before = decode::<KnownTables>(log.current().known.as_deref());
     let earlier = before.as_ref().map(|it| it.listing_for(connector, &tables));
     let earlier = earlier.unwrap_or_default();
     let rules = &connector.routing.columns;
     let losses = tables.restrictions.losses(rules, &earlier);
     if replaces || !tables.tables.is_empty() {
-        let mut known = Known::new(connector, &tables, &earlier, &losses);
+        let mut known = KnownTables::new(connector, &tables, &earlier, &losses);
         let before = before.as_ref();
         let mut published = before
             .and_then(|it| it.published.clone())
@@ -111,7 +118,7 @@ pub(super) async fn adopt_tables(
         migrations.update(&listing, &mut published);
         // An initial snapshot is repeated until it is complete.
         for table in &tables.tables {
-            if adoption == Adoption::Snapshot
+            if start == StreamStart::Snapshot
                 && known.has(table)
                 && exclusion(connector, table).is_none()
             {
@@ -139,7 +146,8 @@ pub(super) async fn adopt_tables(
     Ok(losses.iter().map(|loss| loss.sender).collect())
 }
 
-/// The tables that get an incremental snapshot if the initial one [leaves them out](forget_tables).
+/// Returns the OIDs of the tables that get an automatic incremental snapshot if the initial snapshot [leaves them
+/// out](forget_tables).
 pub(super) async fn automatic_tables(ready: &Prepared) -> Result<HashSet<u32>, Failure> {
     let connector = &ready.connector;
     if connector.snapshot.mode == SnapshotMode::InitialOnly {
@@ -152,28 +160,30 @@ pub(super) async fn automatic_tables(ready: &Prepared) -> Result<HashSet<u32>, F
     Ok(tables.iter().map(|it| it.origin.oid).collect())
 }
 
-/// Before the offset that ends the initial snapshot: records that it lacks the rows of these tables.
+/// Records that the initial snapshot has not read the tables with the OIDs in `unread`, so that they get
+/// incremental snapshots. Call this before storing the offset that ends the initial snapshot.
 pub(super) fn forget_tables(store: &OffsetStore, unread: &BTreeSet<u32>) {
     let log = store.snapshots();
     if !unread.is_empty()
-        && let Some(mut known) = decode::<Known>(log.current().known.as_deref())
+        && let Some(mut known) = decode::<KnownTables>(log.current().known.as_deref())
     {
         known.forget(unread);
         log.set_known(encode(&known));
     }
 }
 
-/// Before the offset that ends the initial snapshot: marks the tables of the truncates that preceded it.
+/// Marks the topics of the truncated tables, given by OID, as possibly holding rows that no longer exist. Call this
+/// before storing the offset that ends the initial snapshot.
 pub(super) fn mark_truncates(store: &OffsetStore, truncates: BTreeMap<u32, Lsn>) {
     let log = store.snapshots();
-    if let Some(mut known) = decode::<Known>(log.current().known.as_deref()) {
+    if let Some(mut known) = decode::<KnownTables>(log.current().known.as_deref()) {
         known.migrations.add_truncates(truncates);
         log.set_known(encode(&known));
     }
 }
 
-/// Completes the known tables of an earlier release. Call this after [`OffsetStore::recall`], before the catalog
-/// replaces the stored names in `ownership`.
+/// Upgrades the table list in an offset of 0.5.0 or earlier, which lacks the tables' names. Call this after
+/// [`OffsetStore::recall`], and before the catalog's names replace the stored names in `ownership`.
 pub(super) fn upgrade_listing(store: &OffsetStore, ownership: &Ownership) {
     let log = store.snapshots();
     if let Some(known) = decode_upgraded(log.current().known.as_deref(), ownership) {
@@ -181,19 +191,19 @@ pub(super) fn upgrade_listing(store: &OffsetStore, ownership: &Ownership) {
     }
 }
 
-fn decode_upgraded(known: Option<&str>, ownership: &Ownership) -> Option<Known> {
-    let mut known = decode::<Known>(known)?;
+fn decode_upgraded(known: Option<&str>, ownership: &Ownership) -> Option<KnownTables> {
+    let mut known = decode::<KnownTables>(known)?;
     known.upgrade(&ownership.all());
     Some(known)
 }
 
-/// The tables, and what was hidden of each, as of the last offset.
+/// Returns the published tables, and the masks and filters of each, as of the store's last offset.
 pub(super) fn stored_listing(store: &OffsetStore) -> LastListing {
-    let known = decode::<Known>(store.snapshots().current().known.as_deref());
+    let known = decode::<KnownTables>(store.snapshots().current().known.as_deref());
     known.map_or_else(LastListing::default, |it| it.listing())
 }
 
-/// The same from an offset's list of known tables.
+/// Returns the published tables, and the masks and filters of each, from the stored offset in `facts`.
 pub(crate) fn listing_in(facts: &Facts) -> LastListing {
     let known = decode_upgraded(facts.known_tables(), &facts.stored_tables());
     known.map_or_else(LastListing::default, |it| it.listing())
@@ -205,25 +215,27 @@ pub(crate) fn published_in(facts: &Facts) -> PublishedTables {
     known.and_then(|it| it.published).unwrap_or_default()
 }
 
-/// The marked tables of an offset, which has them under every `migration.strategy`.
+/// Returns the tables whose topics the stored offset marks as possibly outdated. The offset has these marks under
+/// every `migration.strategy`.
 pub(crate) fn marked_in(facts: &Facts) -> Vec<MarkedTable> {
-    let Some(known) = decode::<Known>(facts.known_tables()) else {
+    let Some(known) = decode::<KnownTables>(facts.known_tables()) else {
         return Vec::new();
     };
     let published = known.published.unwrap_or_default();
     known.migrations.marked(&published).into_values().collect()
 }
 
-/// The OIDs of the tables that are marked for a changed key, or will be once the connector has listed them.
+/// Returns the OIDs of the tables whose record key has changed, including the changes in `captured` that the
+/// running connector has not noticed yet.
 pub(crate) fn changed_keys_in(
     facts: &Facts,
     connector: &SourceConnector,
     captured: &CapturedTables,
 ) -> BTreeSet<u32> {
-    let Some(before) = decode::<Known>(facts.known_tables()) else {
+    let Some(before) = decode::<KnownTables>(facts.known_tables()) else {
         return BTreeSet::new();
     };
-    let now = Known::new(connector, captured, &before.listing(), &[]);
+    let now = KnownTables::new(connector, captured, &before.listing(), &[]);
     let listing = Listing {
         connector,
         captured,
@@ -237,24 +249,25 @@ pub(crate) fn changed_keys_in(
         .into_changed_keys(&listing, published)
 }
 
-/// Whether an offset's known tables, if it has any, were selected by the lists of `connector`.
+/// Whether `known`, the encoded table list of an offset, was selected by the present include and exclude lists of
+/// `connector`. True if the offset has no table list.
 pub(crate) fn has_same_lists(known: Option<&str>, connector: &SourceConnector) -> bool {
-    decode::<Known>(known).is_none_or(|it| it.has_lists_of(connector))
+    decode::<KnownTables>(known).is_none_or(|it| it.has_lists_of(connector))
 }
 
 /// The `schema.table` of each unfinished snapshot in an offset.
 pub(crate) fn queued_tables(work: Option<&str>) -> Vec<String> {
-    let jobs = decode::<Work>(work).unwrap_or_default().jobs;
+    let jobs = decode::<StoredQueue>(work).unwrap_or_default().jobs;
     jobs.into_iter().map(|job| job.table).collect()
 }
 
 /// What [`IncrementalSnapshots::next_input`] has waited for.
-pub(super) enum Input {
+pub(super) enum SnapshotInput {
     Answer(Option<Result<Answer, Failure>>),
     Call(StreamCall),
     CatalogChange,
     Timer,
-    /// The next tombstones of old keys; none after the last.
+    /// The next batch of tombstones for a table's former keys. An empty batch means that no more follow.
     Tombstones(Vec<Record<'static>>),
 }
 
@@ -286,10 +299,10 @@ pub(super) struct IncrementalSnapshots {
     store: Arc<OffsetStore>,
     queue: Queue,
     remedies: Remedies,
-    deletions: Deletions,
+    deletions: OldKeyDeletions,
     stream: StreamHistory,
     cycle: SnapshotCycle,
-    handover: Handover,
+    handover: SnapshotHandover,
     thread: ReaderThread,
     timer: Timer,
     catalog: CatalogWatch,
@@ -298,7 +311,8 @@ pub(super) struct IncrementalSnapshots {
 }
 
 impl IncrementalSnapshots {
-    /// For a stream that starts at `at`; `None` unless it has change events.
+    /// Starts the snapshot thread and resumes the stored snapshots, for a stream that starts at `at`. Returns
+    /// `None` if the connector publishes no change events.
     pub(super) fn start(
         context: &Context,
         store: &Arc<OffsetStore>,
@@ -329,7 +343,7 @@ impl IncrementalSnapshots {
             store: Arc::clone(store),
             queue: Queue::new(store.snapshots().current(), ended, at),
             remedies: Remedies::default(),
-            deletions: Deletions::new(max_rows),
+            deletions: OldKeyDeletions::new(max_rows),
             stream: StreamHistory::new(at),
             cycle: SnapshotCycle::new(),
             handover: context.snapshot_handover.clone(),
@@ -361,8 +375,9 @@ impl IncrementalSnapshots {
         Ok(Some(Box::new(snapshots)))
     }
 
-    /// Cancel-safe. The queue does not change while a chunk is being published.
-    pub(super) async fn next_input(snapshots: &mut Option<Box<Self>>) -> Input {
+    /// Waits for the next input to the snapshots. Cancel-safe. Never completes while a chunk is being published,
+    /// because the snapshot queue must not change during that time.
+    pub(super) async fn next_input(snapshots: &mut Option<Box<Self>>) -> SnapshotInput {
         let Some(this) = snapshots.as_deref_mut().filter(|it| !it.is_publishing()) else {
             return std::future::pending().await;
         };
@@ -371,44 +386,46 @@ impl IncrementalSnapshots {
         let deadline = deadlines.into_iter().flatten().min();
         tokio::select! {
             biased;
-            answer = this.thread.answers.recv() => Input::Answer(answer),
-            Some(call) = this.calls.incoming.recv(), if calls < MAX_CALLS => Input::Call(call),
-            () = this.catalog.changed.notified() => Input::CatalogChange,
-            () = this.timer.until(deadline) => Input::Timer,
-            batch = this.deletions.next_batch() => Input::Tombstones(batch),
+            answer = this.thread.answers.recv() => SnapshotInput::Answer(answer),
+            Some(call) = this.calls.incoming.recv(), if calls < MAX_CALLS => SnapshotInput::Call(call),
+            () = this.catalog.changed.notified() => SnapshotInput::CatalogChange,
+            () = this.timer.until(deadline) => SnapshotInput::Timer,
+            batch = this.deletions.next_batch() => SnapshotInput::Tombstones(batch),
         }
     }
 
-    /// `at` is the last resume point that was read.
-    pub(super) fn on_input(&mut self, input: Input, at: Lsn) -> Result<(), Failure> {
+    /// Applies `input` to the snapshots. `at` is the last LSN read from which the stream could resume.
+    pub(super) fn on_input(&mut self, input: SnapshotInput, at: Lsn) -> Result<(), Failure> {
         match input {
-            Input::Answer(Some(answer)) => self.on_answer(answer),
-            Input::Answer(None) => return Err(Failure::internal("the snapshot thread has ended")),
-            Input::Call((StreamRequest::Snapshot(request), reply)) => {
+            SnapshotInput::Answer(Some(answer)) => self.on_answer(answer),
+            SnapshotInput::Answer(None) => {
+                return Err(Failure::internal("the snapshot thread has ended"));
+            }
+            SnapshotInput::Call((StreamRequest::Snapshot(request), reply)) => {
                 self.calls.waiting.push((request, reply));
             }
-            Input::Call((StreamRequest::ClearDrift(id), reply)) => {
+            SnapshotInput::Call((StreamRequest::ClearDrift(id), reply)) => {
                 let receipt = drift::clear(&self.store, &self.telemetry, id.as_deref());
                 if id.is_none() {
                     self.queue.dismiss_all();
                 }
                 self.checkpoints.reply_once_stored(reply, receipt);
             }
-            Input::Call((StreamRequest::DismissMarks(request), reply)) => {
+            SnapshotInput::Call((StreamRequest::DismissMarks(request), reply)) => {
                 let receipt = self.dismiss_marks(&request);
                 self.checkpoints.reply_once_stored(reply, receipt);
             }
-            Input::Call((StreamRequest::Comparison(result), reply)) => {
+            SnapshotInput::Call((StreamRequest::Comparison(result), reply)) => {
                 self.remedies.comparisons.push((result, reply));
                 self.cycle.must_list = true;
             }
-            Input::Call((StreamRequest::DeleteOldKeys(request), reply)) => {
+            SnapshotInput::Call((StreamRequest::DeleteOldKeys(request), reply)) => {
                 self.deletions.add_request(request, reply);
                 self.cycle.must_list = true;
             }
-            Input::Tombstones(batch) => self.on_tombstones(batch),
-            Input::CatalogChange => self.cycle.must_list = true,
-            Input::Timer => {
+            SnapshotInput::Tombstones(batch) => self.on_tombstones(batch),
+            SnapshotInput::CatalogChange => self.cycle.must_list = true,
+            SnapshotInput::Timer => {
                 let now = Instant::now();
                 let due = self.remedies.list_at.take_if(|at| *at <= now);
                 self.cycle.must_list |= due.is_some();
@@ -419,7 +436,8 @@ impl IncrementalSnapshots {
         Ok(())
     }
 
-    /// Reports what an offset has made durable.
+    /// After an offset was stored, logs the snapshots that it records as ended, updates the status, and replies to
+    /// the clients that were waiting for that offset.
     pub(super) fn on_progress(&mut self) {
         let stored = self.store.snapshots().stored();
         if stored > self.checkpoints.stored {
@@ -430,7 +448,7 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// No further chunk is begun.
+    /// Prevents further chunks from being published. A chunk that is partly published is still finished.
     pub(super) fn on_shutdown(&mut self) {
         self.cycle.is_stopping = true;
     }
@@ -441,7 +459,7 @@ impl IncrementalSnapshots {
             .table_snapshots(self.queue.views(self.checkpoints.stored));
     }
 
-    /// Records the queue as of the resume point `at`, and keeps the reader busy.
+    /// Checkpoints any change of the snapshot queue at the LSN `at`, and gives the reader thread its next command.
     fn proceed(&mut self, at: Lsn) {
         if self.queue.forget_unexplained_rewrites(at) {
             self.cycle.must_list = true;

@@ -8,20 +8,21 @@ use crate::config::internal::SourceConnector;
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::source::incremental::{CapturedTable, Wanted};
 
-/// A snapshot that takes the place of an obsolete one.
+/// A snapshot to queue in place of one whose table was renamed or replaced.
 struct Successor<'t> {
     table: &'t CapturedTable,
     wanted: Wanted,
 }
 
 impl Queue {
-    /// Applies a listing to the unfinished and the failed snapshots. Returns whether any was obsolete.
+    /// Stops the unfinished and failed snapshots whose tables were renamed or are missing from `tables`, and queues
+    /// snapshots of the tables that took their place. Returns whether any snapshot was stopped.
     pub(super) fn stop_obsolete(
         &mut self,
         connector: &SourceConnector,
         tables: &[CapturedTable],
     ) -> bool {
-        // They are added last, because two tables may have swapped their names.
+        // The successors are queued last, because two tables may have swapped their names.
         let mut successors = Vec::new();
         let had_jobs = self.stop_obsolete_jobs(tables, &mut successors);
         let had_failures = self.stop_obsolete_failures(tables, &mut successors);
@@ -95,7 +96,8 @@ impl Queue {
     }
 }
 
-/// A table that has become an outbox by its new name would publish its rows as events, which needs a request.
+/// Whether a snapshot may start over under the table's new name. It may not if the new name makes the table an
+/// outbox, because publishing outbox rows as events needs an explicit request.
 fn may_follow_rename(table: &CapturedTable, old_label: &str) -> bool {
     !table.is_outbox || table.selected_as == old_label
 }

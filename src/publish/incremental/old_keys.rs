@@ -21,20 +21,21 @@ use crate::source::row::{Details, Event};
 struct Call {
     request: OldKeyDeletion,
     reply: oneshot::Sender<SnapshotReceipt>,
-    /// A listing has begun since, which notices the migrations that have preceded it.
+    /// Whether a listing of the catalog began after the request arrived, and so sees every earlier schema change.
     precedes_listing: bool,
 }
 
+/// The waiting and running requests to publish tombstones for the keys that a table had before its key changed.
 #[derive(Default)]
-pub(super) struct Deletions {
+pub(super) struct OldKeyDeletions {
     calls: Vec<Call>,
-    /// No snapshot is read while there is one.
+    /// The request whose tombstones are being published. No snapshot chunk is read until it ends.
     running: Option<OldKeyDeletion>,
     batch: Vec<Record<'static>>,
     max_batch: usize,
 }
 
-impl Deletions {
+impl OldKeyDeletions {
     pub(super) fn new(max_batch: usize) -> Self {
         Self {
             max_batch,
@@ -69,7 +70,8 @@ impl Deletions {
         !self.batch.is_empty()
     }
 
-    /// Empty after the last one. Cancel-safe.
+    /// Waits for the next batch of tombstones, once the previous batch was taken. An empty batch means that no more
+    /// follow. Cancel-safe.
     pub(super) async fn next_batch(&mut self) -> Vec<Record<'static>> {
         match &mut self.running {
             Some(running) if self.batch.is_empty() => {
@@ -86,7 +88,8 @@ impl Deletions {
 }
 
 impl IncrementalSnapshots {
-    /// After a listing: ends a deletion whose table has changed or has lost its snapshot, and answers requests.
+    /// After the catalog was listed, stops deleting old keys if a table has changed or its snapshot is no longer
+    /// queued. Then accepts or rejects the waiting requests to delete old keys.
     pub(super) fn review_deletions(&mut self, captured: &CapturedTables) {
         let is_safe = |it: &TableVersion| {
             self.has_whole_job(it.oid) && self.unchanged_table(captured, it).is_some()
@@ -112,7 +115,8 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// The table, if it is as the comparison has found it, and may get a snapshot.
+    /// Returns the table of `version`, if its definition is still the one that `walpost verify` compared and a
+    /// snapshot may read it.
     fn unchanged_table<'t>(
         &self,
         captured: &'t CapturedTables,
@@ -126,7 +130,8 @@ impl IncrementalSnapshots {
         (is_readable && captured.version_of(table) == version.checksum).then_some(table)
     }
 
-    /// Returns the tables whose snapshots it has queued.
+    /// Accepts a request to publish tombstones for old keys, and queues the snapshots that must follow them.
+    /// Returns the names of the tables, or why the request is rejected.
     fn begin_deletion(
         &mut self,
         request: OldKeyDeletion,
@@ -169,7 +174,8 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// The first chunk waits for the next state, which is stored only after Kafka has all tombstones.
+    /// Stops publishing tombstones. The following snapshot waits for the next checkpoint, which is stored only
+    /// after Kafka has acknowledged every tombstone that was sent.
     fn end_deletion(&mut self) {
         self.deletions.running = None;
         self.deletions.batch.clear();
@@ -200,7 +206,8 @@ impl IncrementalSnapshots {
     }
 }
 
-/// Keeps the stream alive while the held tombstones are enqueued, which count as one transaction.
+/// An event source without events. It keeps the replication connection alive while the pipeline enqueues a batch of
+/// tombstones as one transaction.
 struct NoEvents<'a, 'c> {
     reader: &'a mut SlotReader<'c>,
 }

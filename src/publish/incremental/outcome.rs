@@ -1,4 +1,4 @@
-//! What a request has done, for the client that has sent it or for the log.
+//! The result of a request to start or stop snapshots, as a reply to the client or as warnings in the log.
 
 use crate::common::log::{LogCode, warn};
 use crate::observability::SnapshotReceipt;
@@ -11,7 +11,7 @@ const WITHHELD: &str =
 const NO_MATCH: &str = "no table that is selected and published matches it";
 
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(super) struct RequestOutcome {
     /// The tables whose snapshots were queued or stopped.
     pub(super) tables: Vec<String>,
     pub(super) refusals: Vec<Refusal>,
@@ -19,17 +19,18 @@ pub(super) struct Outcome {
 
 /// Why a part of a request starts no snapshot.
 pub(super) enum Refusal {
-    /// This outbox table matches only as a regular expression.
+    /// The request matches this outbox table only by a regular expression, and an outbox needs its exact name.
     Outbox(String),
-    /// The same for a table that has lost a restriction.
+    /// A mask or filter no longer applies to this table, and the request does not give the table's exact name.
     Withheld(String),
-    /// The snapshot has failed at once, and the queue has logged that; or named keys are refused.
+    /// The table's snapshot failed as soon as it was queued, which is already logged, or a request for named keys
+    /// was rejected.
     Failed { table: String, cause: String },
-    /// This expression matches no table.
+    /// This table name or regular expression of a snapshot request matches no captured table.
     Unmatched(String),
 }
 
-impl Outcome {
+impl RequestOutcome {
     pub(super) fn into_receipt(self) -> SnapshotReceipt {
         let refused = self.refusals.into_iter().map(|refusal| match refusal {
             Refusal::Outbox(table) => format!("{table}: {OUTBOX}"),
@@ -44,7 +45,7 @@ impl Outcome {
         }
     }
 
-    /// A signal has no client, so its refusals go to the log.
+    /// Logs why parts of a request from the signal table start no snapshot, because no client waits for a reply.
     pub(super) fn log_for_signal(&self) {
         for refusal in &self.refusals {
             match refusal {

@@ -12,38 +12,40 @@ use crate::source::incremental::{CapturedTables, PartitionedTable};
 
 const MAX_FORMER: usize = 250;
 
-/// What a table was a partition of.
+/// The partitioned table, if any, that a published table is or was a partition of.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Parent {
     None,
-    /// Its OID and `schema.table`.
+    /// The OID and the `schema.table` of the partition's root table.
     Root(u32, String),
-    /// The stream had the table, but no listing of the catalog has shown it.
+    /// The table's root is unknown, because the table appeared in the stream but in no listing of the catalog.
     Unknown,
 }
 
 impl Parent {
-    /// A root may have been renamed, or replaced by another table of its name.
+    /// Whether this parent is `root`, by OID or by name. A root table may have been renamed, or replaced by another
+    /// table of the same name.
     pub(crate) fn is(&self, root: &PartitionedTable) -> bool {
         matches!(self, Self::Root(oid, label) if *oid == root.oid || *label == root.label)
     }
 }
 
-/// A table under one name. Sorting puts those together that are stored together.
+/// A table whose change events were published, under one of its names. Tables sort by parent and schema, which is
+/// how the offset groups them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PublishedTable {
     pub(crate) parent: Parent,
-    /// The schema and the table in its records.
+    /// The schema name and the table name that the table's change events have.
     pub(crate) name: (String, String),
     pub(crate) oid: u32,
 }
 
-/// The OID of the last table that had a name, and so its topic.
+/// The OID of the last table that had a given name, and so wrote to that name's topic.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum NameHolder {
     Listed(u32),
-    /// Only the stream has had it under this name.
+    /// The table had the name in the stream, but not in any listing of the catalog.
     Streamed(u32),
     Former(u32),
 }
@@ -58,19 +60,20 @@ impl NameHolder {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PublishedTables {
-    /// Those of the last listing, and those that the stream has had since.
+    /// The tables of the last listing of the catalog, and the tables that have appeared in the stream since.
     #[serde(with = "runs")]
     present: Vec<PublishedTable>,
-    /// Those that were dropped, detached, renamed or deselected, oldest first.
+    /// The published tables that were later dropped, detached, renamed or deselected, oldest first.
     #[serde(with = "runs", skip_serializing_if = "Vec::is_empty")]
     former: Vec<PublishedTable>,
-    /// Those that had left before the last dismissal, so that their entries may end without a trace.
+    /// The formerly published tables that an operator has dismissed. Their entries may be evicted without a trace.
     #[serde(with = "runs", skip_serializing_if = "Vec::is_empty")]
     dismissed: Vec<PublishedTable>,
-    /// The parents of the partitions that have left and have no entry.
+    /// The root tables of former partitions whose names the offset does not have, so that their topics are unknown.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     forgotten: BTreeSet<Parent>,
-    /// Until the first listing after an upgrade: the partitions of which the offset had only the OIDs.
+    /// The roots of the partitions that an offset of 0.5.0 or earlier identifies only by OID. The first listing of
+    /// the catalog after the upgrade empties this map.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     unnamed: BTreeMap<u32, Parent>,
 }
@@ -80,7 +83,7 @@ impl PublishedTables {
         self.unnamed.insert(oid, parent);
     }
 
-    /// Oldest first.
+    /// Returns the formerly published tables, oldest first, and then the present tables.
     pub(crate) fn all(&self) -> impl Iterator<Item = &PublishedTable> {
         self.dismissed
             .iter()
@@ -103,7 +106,8 @@ impl PublishedTables {
         holders
     }
 
-    /// By OID, the `schema.table` of the tables of the last listing, and of all roots.
+    /// Returns, by OID, the `schema.table` of each table in the last listing of the catalog, and of each known
+    /// partition root.
     pub(super) fn labels(&self) -> BTreeMap<u32, String> {
         let mut labels = BTreeMap::new();
         for parent in self.forgotten.iter().chain(self.all().map(|it| &it.parent)) {
@@ -121,7 +125,7 @@ impl PublishedTables {
         labels
     }
 
-    /// The OIDs of the present partitions of some roots.
+    /// Returns the OIDs of the published partitions whose root's OID satisfies `is_wanted`.
     pub(super) fn partitions_of(&self, is_wanted: impl Fn(u32) -> bool) -> BTreeSet<u32> {
         let tables = self.present.iter();
         let partitions =
@@ -129,7 +133,8 @@ impl PublishedTables {
         partitions.map(|it| it.oid).collect()
     }
 
-    /// A table that no listing has shown may have been a partition of any root.
+    /// Returns the published tables that were partitions of `root` and no longer are. A table whose parent is
+    /// unknown is included, because it may have belonged to any root.
     pub(crate) fn former_partitions(&self, root: &PartitionedTable) -> Vec<&PublishedTable> {
         let attached = BTreeSet::from_iter(root.leaves.values());
         let tables = self.all();
@@ -137,13 +142,14 @@ impl PublishedTables {
         tables.filter(|it| !attached.contains(&it.name)).collect()
     }
 
-    /// Whether `root` may have had a partition that no entry names.
+    /// Whether `root` may have had a partition whose name, and so whose topic, the offset does not have.
     pub(crate) fn has_forgotten(&self, root: &PartitionedTable) -> bool {
         let mut parents = self.forgotten.iter();
         parents.any(|it| it.is(root) || *it == Parent::Unknown)
     }
 
-    /// Applies a listing of the catalog.
+    /// Makes the `captured` tables the present ones, and keeps the tables that are no longer captured as former
+    /// tables.
     pub(crate) fn update(&mut self, captured: &CapturedTables) {
         let tables = captured.tables.iter().filter(|it| !it.is_outbox);
         let listed = tables.map(|table| PublishedTable {
@@ -158,7 +164,8 @@ impl PublishedTables {
         self.forget_unnamed(captured);
     }
 
-    /// Records the parents of the `unnamed` partitions that have left before they got an entry.
+    /// Records the roots of the partitions that an earlier release stored only by OID, and that were gone before
+    /// their names could be learned.
     fn forget_unnamed(&mut self, captured: &CapturedTables) {
         let mut left = std::mem::take(&mut self.unnamed);
         let leaves = captured.partitioned.iter().flat_map(|it| it.leaves.keys());
@@ -194,7 +201,7 @@ impl PublishedTables {
         }
     }
 
-    /// By OID, the last parent that a listing has shown.
+    /// Returns, for each table OID, the last parent that a listing of the catalog has shown.
     fn parents(&self) -> BTreeMap<u32, Parent> {
         let listed = self.all().map(|it| (it.oid, it.parent.clone()));
         let parents = self.unnamed.clone().into_iter().chain(listed);
@@ -213,7 +220,8 @@ impl PublishedTables {
         }
     }
 
-    /// Adds a table of the stream, which may be gone by the next listing. Returns whether it is new.
+    /// Records a table that appeared in the stream, because it may be dropped before the catalog is listed again.
+    /// Returns whether its name is new.
     pub(super) fn add_streamed(&mut self, oid: u32, name: (String, String)) -> bool {
         let is_new = self.all().all(|it| it.name != name);
         if is_new {

@@ -1,4 +1,4 @@
-//! Which tables are to be read, in which order, and what has become of the others.
+//! The queue of incremental snapshots, and the results of the snapshots that have ended.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::known::{Known, exclusion, loss_of};
+use super::known::{KnownTables, exclusion, loss_of};
 use super::migrations::{Listing, Migrations};
-use super::outcome::{Outcome, Refusal};
+use super::outcome::{Refusal, RequestOutcome};
 use super::published::PublishedTables;
 use super::rewrites::Rewrites;
 use crate::common::log::{LogCode, warn};
@@ -23,15 +23,15 @@ use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::SnapshotMembers;
 use crate::source::incremental::{CapturedTable, CapturedTables, Scan, Wanted};
 
-/// How many failures are stored, so that a restart does not hide them.
+/// How many failed snapshots the offset keeps, so that the status still shows them after a restart.
 const STORED_FAILURES: usize = 20;
 
-/// How many jobs may have named keys, which are stored in each offset.
+/// How many snapshots of named keys may be queued. Their keys enlarge every offset.
 const MAX_KEY_JOBS: usize = 4;
 
 const ANOTHER: &str = "another snapshot of this table has failed: ";
 
-/// The snapshot of one table.
+/// A queued or running incremental snapshot of one table, as stored in the offset.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Job {
     pub(super) table: String,
@@ -39,45 +39,47 @@ pub(super) struct Job {
     pub(super) wanted: Wanted,
     estimated_rows: Option<u64>,
     pub(super) scan: Scan,
-    /// For named keys of a root: those of the partitions after `oid`.
+    /// In a snapshot of named keys of a partitioned table, the keys of the partitions that are still to be read.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub(super) later_keys: VecDeque<KeyGroup>,
-    /// `migration.strategy` has queued it.
+    /// Whether `migration.strategy=snapshot` queued this snapshot automatically after a schema change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) follows_migration: bool,
-    /// Why its last query has failed, and since when they fail.
+    /// Why the snapshot is waiting for a retry, and since when it has been waiting.
     #[serde(skip)]
     pub(super) obstacle: Option<(String, Instant)>,
 }
 
-/// The result of a table's snapshots.
+/// The result of a table's last snapshot, combined with any earlier failure that the snapshot did not make up for.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Ended {
+pub(super) struct EndedSnapshot {
     pub(super) view: TableSnapshot,
-    /// `None` if only the name identifies the table: for named keys, and in the offset of an earlier release.
+    /// The OID of the snapshot's table. `None` if only the name identifies the table, as for a snapshot of named
+    /// keys or in the offset of an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) oid: Option<u32>,
-    /// Only a snapshot of the whole table makes up for this failure.
+    /// Whether the snapshot has failed in a way that only a snapshot of the whole table makes up for.
     pub(super) needs_all_rows: bool,
-    /// The number of the state that records it; `None` until that state exists.
+    /// The number of the checkpoint that records the snapshot's end; `None` until that checkpoint is taken.
     #[serde(skip)]
     recorded: Option<u64>,
 }
 
-impl Ended {
+impl EndedSnapshot {
     pub(super) fn has_failed(&self) -> bool {
         self.view.state == SnapshotPhase::Failed
     }
 }
 
+/// The unfinished and the failed incremental snapshots, in the form that the offset stores.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Work {
-    /// Signals whose tables have not been looked up.
+pub(super) struct StoredQueue {
+    /// The requests from the signal table whose tables have not yet been looked up in the catalog.
     pub(super) signals: Vec<SnapshotRequest>,
-    /// Only the first one runs.
+    /// The unfinished snapshots, in order. Only the first one runs.
     pub(super) jobs: VecDeque<Job>,
-    failed: Vec<Ended>,
+    failed: Vec<EndedSnapshot>,
     #[serde(skip_serializing_if = "Rewrites::is_empty")]
     pub(super) rewrites: Rewrites,
 }
@@ -97,46 +99,49 @@ pub(super) fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
     decoded
 }
 
-/// How a list of the tables differs from the previous one.
+/// How a listing of the captured tables from the catalog differs from the previous listing.
 #[derive(Default)]
 pub(super) struct Discovery {
-    /// The state in the offset is outdated.
+    /// Whether the table list in the offset differs from the new listing of the catalog.
     pub(super) must_be_stored: bool,
     pub(super) has_other_tables: bool,
-    /// The OIDs of the tables that it has marked.
+    /// The OIDs of the tables in which the listing has found a change that leaves their topics outdated.
     pub(super) migrated: BTreeSet<u32>,
-    /// Snapshots were stopped or moved, because their tables are gone or have other names.
+    /// Whether any snapshot was stopped because its table was dropped, renamed or deselected.
     pub(super) has_obsolete_snapshots: bool,
     /// How many tables have rows that the stream has not sent.
     pub(super) late_tables: usize,
-    /// Why tables get no snapshot unless one is requested.
+    /// A warning for each table that gets no automatic snapshot because a mask or filter no longer applies to it.
     pub(super) withheld: BTreeSet<String>,
-    /// Which partitions Postgres may not send.
+    /// A warning for each newly attached partition whose changes Postgres 14 may not send.
     pub(super) unsent_partitions: BTreeSet<String>,
 }
 
+/// The queued and the ended incremental snapshots, with the table list that decides which tables need a snapshot.
 pub(super) struct Queue {
-    pub(super) work: Work,
+    pub(super) work: StoredQueue,
     known: Option<Arc<str>>,
-    /// The OIDs that `known` had after the last listing.
+    /// The OIDs of the tables and partitions that needed no further snapshot after the last listing of the catalog.
     pub(super) known_tables: Option<BTreeSet<u32>>,
-    /// The parts of `known` that also change between listings.
+    /// The present and former tables with change events. They are kept decoded, because the stream also adds to
+    /// them.
     pub(super) published: PublishedTables,
     pub(super) migrations: Migrations,
-    /// They have changed since `known` was encoded.
+    /// Whether the published tables or their marks have changed since the offset's table list was last encoded.
     pub(super) is_known_outdated: bool,
-    pub(super) ended: Vec<Ended>,
-    /// The OIDs of the tables that have lost a restriction.
+    pub(super) ended: Vec<EndedSnapshot>,
+    /// The OIDs of the tables that get no automatic snapshot because a mask or filter no longer applies to them.
     pub(super) withheld: HashSet<u32>,
-    /// Where the stream has started.
+    /// The LSN at which the present replication stream started.
     start: Lsn,
 }
 
 impl Queue {
-    /// `ended` are the snapshots of earlier attempts.
+    /// Restores the snapshot queue from the `stored` offset. `ended` has the results that the status showed before
+    /// the stream restarted.
     pub(super) fn new(stored: SnapshotMembers, ended: Vec<TableSnapshot>, start: Lsn) -> Self {
-        let mut work: Work = decode(stored.work.as_deref()).unwrap_or_default();
-        let others = ended.into_iter().map(|view| Ended {
+        let mut work: StoredQueue = decode(stored.work.as_deref()).unwrap_or_default();
+        let others = ended.into_iter().map(|view| EndedSnapshot {
             view,
             oid: None,
             needs_all_rows: false,
@@ -146,7 +151,7 @@ impl Queue {
         let mut seen = HashSet::new();
         ended.retain(|it| seen.insert(it.view.table.clone()));
         ended.iter_mut().for_each(|it| it.recorded = Some(0));
-        let known = decode::<Known>(stored.known.as_deref());
+        let known = decode::<KnownTables>(stored.known.as_deref());
         let mut migrations = known
             .as_ref()
             .map(|it| it.migrations.clone())
@@ -156,7 +161,7 @@ impl Queue {
             work,
             migrations,
             is_known_outdated: false,
-            known_tables: known.as_ref().map(Known::oids),
+            known_tables: known.as_ref().map(KnownTables::oids),
             published: known.and_then(|it| it.published).unwrap_or_default(),
             known: stored.known,
             ended,
@@ -165,14 +170,15 @@ impl Queue {
         }
     }
 
-    /// Passes the state to `store`, which returns its number.
+    /// Encodes the snapshot queue for the offset and passes it to `store`. Returns the checkpoint number that
+    /// `store` assigns.
     pub(super) fn checkpoint(&mut self, store: impl FnOnce(SnapshotMembers) -> u64) -> u64 {
         if std::mem::take(&mut self.is_known_outdated) {
             self.encode_known();
         }
         let failed = self.ended.iter().rev().filter(|it| it.has_failed());
         self.work.failed = failed.take(STORED_FAILURES).cloned().collect();
-        let Work {
+        let StoredQueue {
             signals,
             jobs,
             failed,
@@ -190,15 +196,18 @@ impl Queue {
         number
     }
 
-    /// Queues the tables whose earlier changes were not streamed, unless they have lost a restriction.
-    /// A request for all rows of a table by its name accepts that loss: those tables are `requested`.
+    /// Compares the `captured` tables with the offset's list, and queues snapshots of the rows that were not
+    /// streamed.
+    ///
+    /// A table to which a mask or filter no longer applies gets no snapshot, unless its OID is in `requested`: a
+    /// request for all rows of a table by its exact name accepts that the hidden values are published.
     pub(super) fn discover(
         &mut self,
         connector: &SourceConnector,
         captured: &CapturedTables,
         requested: &HashSet<u32>,
     ) -> Discovery {
-        let mut before = decode::<Known>(self.known.as_deref());
+        let mut before = decode::<KnownTables>(self.known.as_deref());
         let earlier = before
             .as_ref()
             .map(|it| it.listing_for(connector, captured));
@@ -208,7 +217,7 @@ impl Queue {
             .losses(&connector.routing.columns, earlier);
         let accepted = Vec::from_iter(losses.extract_if(.., |it| requested.contains(&it.sender)));
         self.withheld = losses.iter().map(|loss| loss.sender).collect();
-        let mut now = Known::new(connector, captured, earlier, &losses);
+        let mut now = KnownTables::new(connector, captured, earlier, &losses);
         let listing = Listing {
             connector,
             captured,
@@ -242,7 +251,7 @@ impl Queue {
                 if before.has(table) {
                     self.fail_jobs(table, &cause);
                 }
-                // `Known` omits the table, and so cannot show that it was published again.
+                // `KnownTables` omits the table, and so cannot show that it was published again.
                 discovery.has_other_tables = true;
                 discovery.withheld.insert(cause);
                 continue;
@@ -283,14 +292,14 @@ impl Queue {
         discovery
     }
 
-    /// Records a table whose change the stream has. Returns whether the state must be stored.
+    /// Records a table that appeared in the stream as published. Returns whether the offset must be updated.
     pub(super) fn add_streamed_table(&mut self, oid: u32, name: (String, String)) -> bool {
         let is_new = self.published.add_streamed(oid, name);
         self.is_known_outdated |= is_new;
         is_new
     }
 
-    /// Dismisses the former tables, and all marks.
+    /// Clears every mark of an outdated topic, and acknowledges the tables that are no longer published.
     pub(super) fn dismiss_all(&mut self) {
         self.published.dismiss();
         self.migrations.dismiss(|_| true);
@@ -298,28 +307,28 @@ impl Queue {
     }
 
     fn encode_known(&mut self) {
-        if let Some(mut known) = decode::<Known>(self.known.as_deref()) {
+        if let Some(mut known) = decode::<KnownTables>(self.known.as_deref()) {
             known.published = Some(self.published.clone());
             known.migrations = self.migrations.clone();
             self.known = Some(encode(&known));
         }
     }
 
-    /// Makes the tables need a snapshot whose rewrite the stream has passed without a truncate. Returns whether
-    /// there are any.
+    /// Makes each new table need a snapshot if its data file was replaced and the stream, now at `at`, has passed
+    /// that point without a `TRUNCATE`. Returns whether there is such a table.
     pub(super) fn forget_unexplained_rewrites(&mut self, at: Lsn) -> bool {
         let tables = self.work.rewrites.take_unexplained(at.as_u64());
         if tables.is_empty() {
             return false;
         }
-        if let Some(mut known) = decode::<Known>(self.known.as_deref()) {
+        if let Some(mut known) = decode::<KnownTables>(self.known.as_deref()) {
             known.forget(&tables);
             self.known = Some(encode(&known));
         }
         true
     }
 
-    /// Ends the snapshots that were queued while the table still had its restriction.
+    /// Fails every queued snapshot that reads `table`, because a mask or filter no longer applies to the table.
     fn fail_jobs(&mut self, table: &CapturedTable, cause: &str) {
         while let Some(index) = self
             .work
@@ -331,7 +340,11 @@ impl Queue {
         }
     }
 
-    pub(super) fn apply(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
+    pub(super) fn apply(
+        &mut self,
+        request: &SnapshotRequest,
+        tables: &[CapturedTable],
+    ) -> RequestOutcome {
         if request.is_stop {
             self.stop(request, tables)
         } else if let Some(keys) = &request.keys {
@@ -341,15 +354,21 @@ impl Queue {
         }
     }
 
-    fn start_keys(&mut self, label: &str, named: &NamedKeys, tables: &[CapturedTable]) -> Outcome {
+    fn start_keys(
+        &mut self,
+        label: &str,
+        named: &NamedKeys,
+        tables: &[CapturedTable],
+    ) -> RequestOutcome {
         let added = self.add_keys(label, named, tables);
-        Outcome {
+        RequestOutcome {
             tables: Vec::from_iter(added.is_ok().then(|| label.to_owned())),
             refusals: Vec::from_iter(added.err()),
         }
     }
 
-    /// One job reads all partitions of a root, so that they have one limit of deletes and one result.
+    /// Queues a snapshot of the `named` keys. One job reads all partitions of a partitioned table, so that they
+    /// share one limit of deletes and one result.
     fn add_keys(
         &mut self,
         label: &str,
@@ -402,9 +421,9 @@ impl Queue {
         Ok(())
     }
 
-    fn start(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
+    fn start(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> RequestOutcome {
         let matcher = request.matcher();
-        let mut outcome = Outcome::default();
+        let mut outcome = RequestOutcome::default();
         let mut all_names = Vec::new();
         for table in tables {
             let names = [table.label.as_str(), table.selected_as.as_str()];
@@ -440,9 +459,9 @@ impl Queue {
         outcome
     }
 
-    fn stop(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
+    fn stop(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> RequestOutcome {
         let matcher = request.matcher();
-        let mut outcome = Outcome::default();
+        let mut outcome = RequestOutcome::default();
         for index in (0..self.work.jobs.len()).rev() {
             let job = &self.work.jobs[index];
             let selected_as = tables
@@ -454,8 +473,8 @@ impl Queue {
                 self.end(index, SnapshotPhase::Stopped, None);
             }
         }
-        // That acknowledges a failure, too.
-        for Ended { view, .. } in self.ended.iter_mut().filter(|it| it.has_failed()) {
+        // A stop request also acknowledges a failed snapshot.
+        for EndedSnapshot { view, .. } in self.ended.iter_mut().filter(|it| it.has_failed()) {
             if matcher.selects(&[view.table.as_str()]) {
                 view.state = SnapshotPhase::Stopped;
                 outcome.tables.push(view.table.clone());
@@ -485,7 +504,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Queues a snapshot of rows that the stream has not sent, or marks the table if that could do harm.
+    /// Queues a snapshot of rows that the stream has not sent. If a snapshot could harm the topic's earlier
+    /// records, marks the table as needing a repair instead.
     pub(super) fn add_unrequested(
         &mut self,
         connector: &SourceConnector,
@@ -521,11 +541,11 @@ impl Queue {
         }
     }
 
-    /// Returns the job's index. The same snapshot starts over, because the client that asks again may have
-    /// missed its first rows.
+    /// Queues `job` and returns its index. A queued snapshot of the same rows starts over, because the client that
+    /// asks again may have missed its first rows.
     fn enqueue(&mut self, job: Job) -> usize {
         let outlasts =
-            |it: &Ended| it.has_failed() && it.needs_all_rows && job.wanted != Wanted::All;
+            |it: &EndedSnapshot| it.has_failed() && it.needs_all_rows && job.wanted != Wanted::All;
         self.ended
             .retain(|it| it.view.table != job.table || outlasts(it));
         let jobs = &mut self.work.jobs;
@@ -539,7 +559,8 @@ impl Queue {
         same.unwrap_or(jobs.len() - 1)
     }
 
-    /// Ends the job at `index`.
+    /// Removes the snapshot at `index` from the queue, and records `state` as its result. A `cause` is logged as a
+    /// failure.
     pub(super) fn end(&mut self, index: usize, state: SnapshotPhase, cause: Option<&str>) {
         let Some(job) = self.work.jobs.remove(index) else {
             return;
@@ -551,7 +572,7 @@ impl Queue {
                 job.table
             );
         }
-        let mut ended = Ended {
+        let mut ended = EndedSnapshot {
             view: job.view(state, cause),
             oid: (!matches!(job.wanted, Wanted::Keys(_))).then_some(job.oid),
             needs_all_rows: cause.is_some()
@@ -578,7 +599,7 @@ impl Queue {
         self.ended.push(ended);
     }
 
-    /// Logs the snapshots whose ends are recorded in the states after `before` and up to `stored`.
+    /// Logs the completed and stopped snapshots of the checkpoints after number `before`, up to number `stored`.
     pub(super) fn log_ends(&self, before: u64, stored: u64) {
         let is_new = |number: Option<u64>| number.is_some_and(|it| it > before && it <= stored);
         let ended = self.ended.iter().filter(|it| is_new(it.recorded));
@@ -592,7 +613,8 @@ impl Queue {
         }
     }
 
-    /// One entry for each table. `stored` is the number of the newest durable state.
+    /// Returns one snapshot status for each table. An ended snapshot shows as running until its end is durable;
+    /// `stored` is the number of the newest durable checkpoint.
     pub(super) fn views(&self, stored: u64) -> Vec<TableSnapshot> {
         let jobs = self
             .work
@@ -643,7 +665,7 @@ fn is_named(request: &SnapshotRequest, table: &CapturedTable) -> bool {
     names.any(|name| *name == table.label || *name == table.selected_as)
 }
 
-/// The tables of which the requests want all rows, by their exact names.
+/// Returns the OIDs of the tables that a request names exactly, without a condition or a list of keys.
 pub(super) fn wholly_requested<'r>(
     requests: impl Iterator<Item = &'r SnapshotRequest>,
     tables: &[CapturedTable],
@@ -666,7 +688,8 @@ impl Job {
         self.oid == oid || self.later_keys.iter().any(|group| group.oid == oid)
     }
 
-    /// The `schema.table` that it reads now. For a partition that is gone it is the root's.
+    /// Returns the `schema.table` that the snapshot reads next. For named keys of a partitioned table that is the
+    /// current partition, or the root if the partition is gone.
     pub(super) fn current_table(&self, tables: &[CapturedTable]) -> String {
         let is_by_partition = matches!(&self.wanted, Wanted::Keys(terms) if terms.is_by_partition);
         let partition = tables

@@ -1,4 +1,5 @@
-//! What follows a table's mark: its entry in the status, an automatic snapshot, a comparison or a dismissal.
+//! Reports the tables whose topics are marked as outdated, and clears their marks through an automatic snapshot,
+//! a result of `walpost verify` or a dismissal by an operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,15 +18,17 @@ use crate::records::RecordShape;
 use crate::source::incremental::{CapturedTables, Range, Wanted};
 use crate::source::row::Change;
 
-/// A burst of migrations has ended once a listing after this time finds no further one.
+/// How long the catalog must show no further schema change before automatic snapshots are queued.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// Migrations that never end delay the snapshots only for this long.
+/// The longest time for which a series of schema changes can delay automatic snapshots.
 const LONGEST_BURST: Duration = Duration::from_secs(300);
 
-/// Each queued snapshot enlarges the offset, so the other tables wait with their marks.
+/// How many automatic snapshots after schema changes may be queued at once, because each enlarges the offset.
+/// Further tables stay marked until there is room.
 const MAX_AUTOMATIC_JOBS: usize = 8;
 
+/// A series of schema changes in quick succession. Automatic snapshots wait for its end.
 #[derive(Clone, Copy)]
 struct Burst {
     began: Instant,
@@ -36,14 +39,15 @@ struct Burst {
 pub(super) struct Remedies {
     /// When to list the tables, even if the catalog has not changed.
     pub(super) list_at: Option<Instant>,
-    /// Each waits for a listing, which notices the migrations that have preceded it.
+    /// The results of `walpost verify` that wait for a new listing of the catalog, which shows whether their tables
+    /// have changed since they were compared.
     pub(super) comparisons: Vec<(ComparisonResult, oneshot::Sender<SnapshotReceipt>)>,
-    /// How many of them had arrived when the last listing began.
+    /// How many results of `walpost verify` were waiting when the last listing of the catalog began.
     listed_comparisons: usize,
     burst: Option<Burst>,
-    /// By OID, why a table with stale values gets no automatic snapshot.
+    /// For the OID of a table whose topic has stale values, why the table gets no automatic snapshot.
     obstacles: BTreeMap<u32, String>,
-    /// The tables with stale values that may get one.
+    /// The OIDs of the tables whose topics have stale values, and that may get an automatic snapshot.
     eligible: BTreeSet<u32>,
     /// The tables whose rows or records have no usable key.
     keyless: BTreeSet<u32>,
@@ -69,7 +73,9 @@ impl IncrementalSnapshots {
         self.checkpoints.is_dirty = true;
     }
 
-    /// After a listing, which has marked the `changed` tables.
+    /// Acts on the marks of outdated topics after the catalog was listed: applies the waiting results of `walpost
+    /// verify` and requests to delete old keys, and schedules automatic snapshots. `changed` has the OIDs of the
+    /// tables that the listing has marked.
     pub(super) fn follow_marks(&mut self, captured: &CapturedTables, changed: &BTreeSet<u32>) {
         // A chunk that waits to be published may be older than the migration.
         let planned = self.cycle.job.planned();
@@ -114,7 +120,8 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// Also stops the automatic snapshots that are no longer allowed, or no longer needed.
+    /// Decides which tables with stale values in their topics may get an automatic snapshot, and stops the
+    /// automatic snapshots that are no longer allowed or needed.
     fn find_obstacles(&mut self, captured: &CapturedTables) {
         self.remedies.obstacles.clear();
         self.remedies.eligible.clear();
@@ -177,7 +184,8 @@ impl IncrementalSnapshots {
         jobs.any(|it| it.oid == oid && it.wanted == Wanted::All)
     }
 
-    /// Before each chunk of the first job, which this may stop.
+    /// Runs before each chunk is published. Stops an automatic snapshot that has too many rows or would publish a
+    /// default for a NULL, and records in the table's mark when a whole snapshot begins.
     pub(super) fn prepare_chunk(&mut self) {
         let (Some(planned), Some(job)) = (self.cycle.job.planned(), self.queue.work.jobs.front())
         else {
@@ -215,7 +223,8 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// Clears the marks of the tables that `request` matches. A root stands for its partitions too.
+    /// Clears the marks of outdated topics for the tables that `request` matches. Matching a partitioned table also
+    /// clears its partitions.
     pub(super) fn dismiss_marks(&mut self, request: &SnapshotRequest) -> SnapshotReceipt {
         let matcher = request.matcher();
         let mut labels = self.queue.published.labels();

@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Rewrites {
-    /// The OIDs of the truncated tables that no listing has shown yet.
+    /// The OIDs of the new tables whose `TRUNCATE` was streamed before any listing of the catalog showed them.
     truncated: BTreeSet<u32>,
-    /// By OID, the LSN before which the stream must have a truncate of the table.
+    /// For the OID of each new table whose data file was replaced, the LSN by which the stream must show a
+    /// `TRUNCATE`. Otherwise the table needs a snapshot.
     awaited: BTreeMap<u32, u64>,
 }
 
@@ -22,7 +23,8 @@ impl Rewrites {
         self.truncated.is_empty() && self.awaited.is_empty()
     }
 
-    /// `newest_oid` is that of the last listing. Returns whether the state must be stored.
+    /// Records a streamed `TRUNCATE` of the table `oid`, and returns whether the offset must be updated.
+    /// `newest_oid` is the highest table OID at the last listing of the catalog.
     pub(super) fn add_truncate(&mut self, oid: u32, newest_oid: u32) -> bool {
         self.awaited.remove(&oid).is_some() || (oid > newest_oid && self.truncated.insert(oid))
     }
@@ -33,12 +35,13 @@ impl Rewrites {
         }
     }
 
-    /// After a listing, no table up to its `newest_oid` is new any more.
+    /// Forgets the truncates of the tables up to `newest_oid`, which a listing of the catalog has now covered.
     pub(super) fn end_listing(&mut self, newest_oid: u32) {
         self.truncated.retain(|oid| *oid > newest_oid);
     }
 
-    /// Removes the tables whose truncate a stream that has reached `lsn` would have had.
+    /// Removes and returns the OIDs of the rewritten tables whose expected `TRUNCATE` should have been streamed by
+    /// `lsn`.
     pub(super) fn take_unexplained(&mut self, lsn: u64) -> BTreeSet<u32> {
         let passed = self.awaited.extract_if(.., |_, before| *before <= lsn);
         passed.map(|(oid, _)| oid).collect()

@@ -4,7 +4,7 @@
 use super::Check;
 use crate::common::error::Failure;
 use crate::source::catalog::{Catalog, Publication, Selection, Table};
-use crate::source::restrictions::{Loss, Restrictions};
+use crate::source::restrictions::{LostRestriction, Restrictions};
 
 impl Check<'_> {
     pub(super) async fn find_losses(
@@ -28,7 +28,7 @@ impl Check<'_> {
     /// Why a selected table must not be added to the publication.
     pub(super) fn reason_to_withhold(&self, table: &Table) -> Option<String> {
         let loss = self.losses.iter().find(|loss| loss.withholds(table));
-        loss.map(Loss::without_publication)
+        loss.map(LostRestriction::without_publication)
     }
 
     /// Names those of the `senders` that are published, but get no snapshot.
@@ -36,7 +36,7 @@ impl Check<'_> {
         for sender in senders.iter().filter(|sender| state.sends(sender)) {
             let loss = self.losses.iter().find(|loss| loss.sender == sender.oid);
             self.withheld_snapshots
-                .extend(loss.map(Loss::without_snapshot));
+                .extend(loss.map(LostRestriction::without_snapshot));
         }
     }
 }

@@ -18,7 +18,7 @@ use super::messages::check_messages;
 use super::outboxes::OutboxTable;
 use super::publication::{may_be_empty, wait_advice};
 use super::replication::{Foreign, Replication};
-use super::restrictions::{LastListing, Loss};
+use super::restrictions::{LastListing, LostRestriction};
 use super::server::{Server, UNMANAGED};
 use super::slot::{ReplicationSlot, SlotState};
 use super::snapshot::is_read_with_parent;
@@ -209,7 +209,7 @@ struct Check<'a> {
     routing: RouteTable,
     /// The restrictions in the offset, and those of them that tables have lost.
     earlier: &'a LastListing,
-    losses: Vec<Loss>,
+    losses: Vec<LostRestriction>,
     /// With change events, all publications of the database.
     publications: Vec<Publication>,
     problems: Vec<Failure>,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::current::Restrictions;
-use super::loss::{Loss, Sibling};
+use super::loss::{LostRestriction, Sibling};
 use super::stored::{LastListing, Restriction, TableRestriction, UnprobedTables};
 use crate::common::error::Failure;
 use crate::config::ColumnRules;
@@ -15,13 +15,14 @@ use crate::source::exclusions::Exclusions;
 use crate::source::possible_roots::PossibleRoot;
 
 impl LastListing {
-    /// The restrictions that tables have lost since.
+    /// Reads the catalog, and returns the stored masks, filters and exclusions that no longer apply to their
+    /// tables.
     pub(crate) async fn losses(
         &self,
         session: &Session,
         connector: &SourceConnector,
         routing: RouteTable,
-    ) -> Result<Vec<Loss>, Failure> {
+    ) -> Result<Vec<LostRestriction>, Failure> {
         if !self.exists() {
             return Ok(Vec::new());
         }
@@ -35,7 +36,11 @@ impl LastListing {
 }
 
 impl Restrictions {
-    pub(crate) fn losses(&self, rules: &ColumnRules, earlier: &LastListing) -> Vec<Loss> {
+    pub(crate) fn losses(
+        &self,
+        rules: &ColumnRules,
+        earlier: &LastListing,
+    ) -> Vec<LostRestriction> {
         let mut by_oid: HashMap<u32, Vec<&TableRestriction>> = HashMap::new();
         let mut by_name: HashMap<&String, Vec<&TableRestriction>> = HashMap::new();
         let mut roots = HashMap::new();
@@ -104,7 +109,8 @@ impl Restrictions {
         losses
     }
 
-    /// By root, the earlier restrictions of each known partition that is sent under its own name.
+    /// Returns, for each partitioned table's OID, the stored masks and filters of its known partitions that are
+    /// published under their own names.
     fn listed_partitions<'e>(
         &self,
         earlier: &LastListing,
@@ -124,7 +130,8 @@ impl Restrictions {
         partitions
     }
 
-    /// The possible roots of the selected tables of which the `earlier` listing has no part.
+    /// Returns, for the OID of each selected table that is new since `earlier`, the partitioned tables from which
+    /// it may have been detached.
     fn unlisted_roots(&self, earlier: &LastListing) -> HashMap<u32, &[PossibleRoot]> {
         let Some(listed) = &earlier.tables else {
             return HashMap::new();
@@ -139,7 +146,8 @@ impl Restrictions {
         roots
     }
 
-    /// The earlier names of the tables that are not selected now. They are probed once the lists follow a rename.
+    /// Returns the table names from an offset of 0.5.0 or earlier that must stay stored, because their tables exist
+    /// but are not selected. The transforms are checked against such a name once the table is selected again.
     pub(crate) fn still_unprobed(&self, earlier: &LastListing) -> UnprobedTables {
         let mut unprobed = earlier.unprobed.clone();
         unprobed.retain(|oid, name| name.is_some() && self.existing.contains(oid));
@@ -149,12 +157,13 @@ impl Restrictions {
         unprobed
     }
 
-    /// What to remember instead of `earlier`. A loss that is not among `losses` is forgotten.
+    /// Returns the masks, filters and exclusions that replace those of `earlier` in the offset. A restriction that
+    /// a selected table has lost is kept only if it is in `losses`.
     pub(crate) fn to_remember(
         &self,
         rules: &ColumnRules,
         earlier: &LastListing,
-        losses: &[Loss],
+        losses: &[LostRestriction],
     ) -> Vec<Restriction> {
         let hiding = self.parts.iter().filter(|part| part.hides(rules));
         let hiding = hiding.map(|part| Restriction::Table(part.restriction.clone()));

@@ -15,17 +15,18 @@ use crate::source::possible_roots::{PossibleRoot, possible_roots};
 use crate::source::resolved::RuleNames;
 use crate::source::{RouteTable, is_change_table};
 
-/// The present restrictions of the selected tables. Outbox tables are left out: their events must arrive.
+/// The masks, filters and exclusions that apply to the selected tables now. Outbox tables are left out, because
+/// their events must never be withheld.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Restrictions {
     pub(super) parts: Vec<Part>,
-    /// See [`Restriction::Root`].
+    /// The masks and filters of the partitioned tables whose partitions are published under their own names.
     pub(super) roots: Vec<Part>,
-    /// All tables of the database.
+    /// The OIDs of all tables in the database, whether or not they are selected.
     pub(super) existing: HashSet<u32>,
     pub(super) filter: TableFilter,
     pub(super) exclusions: Exclusions,
-    /// By the OID of a selected table.
+    /// For the OID of a selected table, the partitioned tables from which it may have been detached.
     pub(super) possible_roots: HashMap<u32, Vec<PossibleRoot>>,
 }
 
@@ -112,13 +113,14 @@ impl Restrictions {
         })
     }
 
-    /// The OIDs of the senders that hide all or a part of a column.
+    /// Returns the OIDs of the tables whose records have a masked, truncated or excluded column.
     pub(in crate::source) fn with_hidden_columns(&self, rules: &ColumnRules) -> HashSet<u32> {
         let hiding = self.parts.iter().filter(|part| part.hides_columns(rules));
         hiding.map(|part| part.sender.0).collect()
     }
 
-    /// The columns of a table of which the transforms leave nothing.
+    /// Returns the names of the columns that the transforms hide completely in the records of the table with the
+    /// OID `sender`.
     pub(in crate::source) fn hidden_by_transforms(&self, sender: u32) -> Vec<&str> {
         let Some(part) = self.parts.iter().find(|part| part.sender.0 == sender) else {
             return Vec::new();

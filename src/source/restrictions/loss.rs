@@ -10,37 +10,38 @@ use crate::source::exclusions::Exclusions;
 use crate::source::hiding::Hiding;
 use crate::source::resolved::RuleNames;
 
-/// The earlier restrictions of another partition of the same root.
+/// The stored masks and filters of another partition of the same partitioned table.
 pub(super) type Sibling<'e> = Vec<&'e TableRestriction>;
 
-/// A restriction that a table or its predecessor had, and that it lacks now.
+/// A mask, filter or exclusion that applied to a table, or to an earlier table of its name, and no longer applies.
 #[derive(Debug)]
-pub(crate) struct Loss {
-    /// The table under whose name its rows are sent.
+pub(crate) struct LostRestriction {
+    /// The OID of the table under whose name the exposed rows are published.
     pub(crate) sender: u32,
-    /// The table that would be added to the publication.
+    /// The `schema.table` whose addition to the publication would publish the exposed rows.
     selected: String,
-    /// What to remember while the loss lasts.
+    /// The earlier mask or filter, which stays in the offset until it is restored or an operator accepts its loss.
     pub(super) restriction: Restriction,
-    /// What is lost, and how to restore it.
+    /// The part of the warning that says which mask or filter no longer applies to which table.
     cause: String,
     remedy: &'static str,
 }
 
-/// A column that is hidden less than under its earlier names.
+/// A column that is masked less, or is no longer excluded, since the column or its table got another name.
 struct UnhiddenColumn {
-    /// Its name, with the earlier one if that differs.
+    /// The column's name for the warning, followed by its earlier name if it was renamed.
     label: String,
     by_transform: bool,
 }
 
-impl Loss {
-    /// Whether adding this table to the publication would publish the one with the loss.
+impl LostRestriction {
+    /// Whether adding `table` to the publication would publish the values that are no longer hidden.
     pub(in crate::source) fn withholds(&self, table: &Table) -> bool {
         self.sender == table.oid || self.selected == table.label()
     }
 
-    /// The warning for a table that the publication lacks.
+    /// Returns the warning that a table is not added to the publication, because a mask or filter no longer
+    /// applies.
     pub(in crate::source) fn without_publication(&self) -> String {
         format!(
             "{}, so walpost does not add it to the publication; {}, or leave it out of the table lists, or \
@@ -49,7 +50,7 @@ impl Loss {
         )
     }
 
-    /// The warning for a published table.
+    /// Returns the warning that a published table gets no snapshot, because a mask or filter no longer applies.
     pub(crate) fn without_snapshot(&self) -> String {
         format!(
             "{}, so walpost takes no snapshot of it, although its new changes are published; {}, or leave it \
@@ -60,13 +61,14 @@ impl Loss {
 }
 
 impl Part {
-    /// The loss of a new partition of which the transforms hide less than of each of its `siblings`. A
-    /// predicate sees only a partition's own topic, so this is how a transform applies to a whole root.
+    /// Returns a lost restriction if the transforms hide less of this new partition than of each of its `siblings`.
+    /// A predicate sees only a partition's own topic, so only the siblings show that a transform is meant for the
+    /// whole table.
     pub(super) fn loss_beside(
         &self,
         rules: &ColumnRules,
         siblings: &[Sibling<'_>],
-    ) -> Option<Loss> {
+    ) -> Option<LostRestriction> {
         let compare = |sibling: &&TableRestriction| {
             let before = TableRestriction {
                 transformed_as: Some(sibling.transformed_as.clone()?),
@@ -80,7 +82,11 @@ impl Part {
         losses.all(|loss| loss.is_some()).then_some(first)
     }
 
-    pub(super) fn loss(&self, rules: &ColumnRules, before: &TableRestriction) -> Option<Loss> {
+    pub(super) fn loss(
+        &self,
+        rules: &ColumnRules,
+        before: &TableRestriction,
+    ) -> Option<LostRestriction> {
         const RESTORE: &str = "give it one with ALTER PUBLICATION";
         let now = &self.restriction;
         let mut names = before.rule_names.join(" of ");
@@ -113,7 +119,7 @@ impl Part {
         } else {
             format!("{label} has lost {what} that it or its predecessor had as {names}")
         };
-        Some(Loss {
+        Some(LostRestriction {
             sender: *sender,
             selected: self.selected.clone(),
             restriction: Restriction::Table(TableRestriction {
@@ -130,11 +136,11 @@ impl Part {
         &self,
         filter: &TableFilter,
         earlier: &Exclusions,
-    ) -> Option<Loss> {
+    ) -> Option<LostRestriction> {
         let now = &self.restriction;
         let is_partition = now.oid != self.selected_oid;
         let (name, kept) = earlier.lost_by(filter, now.oid, &now.name, is_partition)?;
-        Some(Loss {
+        Some(LostRestriction {
             sender: self.sender.0,
             selected: self.selected.clone(),
             restriction: Restriction::Exclusions(kept),

@@ -20,5 +20,5 @@ mod stored;
 mod tests;
 
 pub(crate) use current::Restrictions;
-pub(crate) use loss::Loss;
+pub(crate) use loss::LostRestriction;
 pub(crate) use stored::{LastListing, Restriction, UnprobedTables};

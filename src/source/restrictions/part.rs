@@ -9,27 +9,28 @@ use crate::source::hiding::{Hiding, TableProbe};
 use crate::source::possible_roots::PossibleRoot;
 use crate::source::resolved::RuleNames;
 
-/// A selected table or partition, whether or not it is published.
+/// A table or partition that the connector selects, with its present masks and filters. The publication may lack
+/// it.
 #[derive(Debug, Clone)]
 pub(super) struct Part {
     pub(super) restriction: TableRestriction,
-    /// The OID and the columns of the selected table.
+    /// The OID of the table that the include and exclude lists select: this table itself, or its partition root.
     pub(super) selected_oid: u32,
     pub(super) columns: Arc<[NumberedColumn]>,
-    /// The OID and the name under which its rows are sent.
+    /// The OID and the `schema.table` of the table under whose name Postgres streams this table's rows.
     pub(super) sender: (u32, String),
-    /// The selected table that it is or belongs to.
+    /// The `schema.table` that the include and exclude lists select: this table itself, or its partition root.
     pub(super) selected: String,
-    /// The OIDs of the tables that it is a partition of.
+    /// The OIDs of the partitioned tables above this partition.
     pub(super) ancestors: Vec<u32>,
-    /// `None` without transforms.
+    /// Finds out which of the table's columns the transforms hide; `None` without transforms.
     pub(super) probe: Option<Arc<TableProbe>>,
-    /// What the transforms hide of each of the `columns`.
+    /// How much the transforms hide of each of the table's columns, in column order.
     pub(super) transformed: Vec<Hiding>,
 }
 
 impl Part {
-    /// Finds what is hidden while its rows are sent under this name.
+    /// Records which columns the `rules` and the transforms hide while the table's rows are published under `name`.
     pub(super) fn find_hidden(&mut self, rules: &ColumnRules, name: TableName) {
         self.restriction.transformed_as = Some(name);
         self.transformed = self.probe_as(rules, &self.restriction, self.column_names());
@@ -54,7 +55,8 @@ impl Part {
         self.columns.iter().map(|(_, name)| Some(name.as_str()))
     }
 
-    /// [`TableProbe::hiding`] under the names of `table`.
+    /// Returns how much the transforms would hide of each column, if the table had the names in `table` and its
+    /// columns had the names in `columns`. `None` stands for a name that no transform knows.
     pub(super) fn probe_as<'n>(
         &self,
         rules: &ColumnRules,
@@ -71,12 +73,13 @@ impl Part {
         probe.hiding(name, &columns)
     }
 
-    /// Whether the transforms hide any of its columns.
+    /// Whether the transforms hide all or a part of any column of the table.
     pub(super) fn is_transformed(&self) -> bool {
         self.restriction.transformed_as.is_some()
     }
 
-    /// The same for a partition whose rows are sent under its name.
+    /// Returns a copy of this table's masks and filters for `partition`, whose rows are published under this
+    /// table's name.
     pub(super) fn for_partition(&self, partition: &Table) -> Self {
         let mut part = self.clone();
         part.restriction.oid = partition.oid;
@@ -99,7 +102,7 @@ impl Part {
             || (rules.can_hide() && self.columns.iter().any(is_hidden))
     }
 
-    /// What would have hidden its values while its `root` was as last listed.
+    /// Returns the masks and filters that this partition would have had under the stored restriction of its `root`.
     pub(super) fn under(&self, root: &TableRestriction) -> TableRestriction {
         let own_name = self.restriction.rule_names.iter().take(1);
         TableRestriction {
@@ -108,7 +111,7 @@ impl Part {
         }
     }
 
-    /// What hid its values if it was a partition of `root`.
+    /// Returns the masks and filters that this table had if it was once a partition of `root`.
     pub(super) fn possibly_under(&self, root: &PossibleRoot) -> TableRestriction {
         let mut before = self.restriction.clone();
         before.rule_names.extend_from_slice(&root.rule_names);
@@ -120,7 +123,8 @@ impl Part {
     }
 }
 
-/// Whether a rule hides the column by its name. An include list hides it under any other name too.
+/// Whether a rule hides `column` by its name, so that a rename would expose it. An include list does not count,
+/// because it also hides the renamed column.
 fn is_named_by_rule(rules: &ColumnRules, names: &RuleNames, column: &str) -> bool {
     if !rules.can_hide() {
         return false;

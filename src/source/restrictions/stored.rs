@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 use crate::source::catalog::TableName;
 use crate::source::exclusions::Exclusions;
 
-/// The tables that 0.5.0 or earlier has listed, which did not record what transforms hide. Each OID has the
-/// name of that time, if the offset had it.
+/// The tables in an offset of 0.5.0 or earlier, which did not record what transforms hide. Each OID maps to the
+/// table's name at that time, if the offset had the name.
 pub(crate) type UnprobedTables = BTreeMap<u32, Option<TableName>>;
 
-/// What an offset says of the tables as they were last listed.
+/// The published tables and their masks and filters, as the offset recorded them when the catalog was last listed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LastListing {
     pub(crate) restrictions: Vec<Restriction>,
-    /// The published tables and partitions; `None` before the first listing.
+    /// The OIDs of the published tables and partitions; `None` if the catalog has never been listed.
     pub(crate) tables: Option<BTreeSet<u32>>,
     pub(crate) unprobed: UnprobedTables,
 }
@@ -25,7 +25,8 @@ impl LastListing {
         self.tables.is_some()
     }
 
-    /// Gives a table a loss that lasts until a request accepts it, because its earlier name cannot be probed.
+    /// Records that a table may have been renamed from an unknown name, which a transform's predicate may have
+    /// matched. The table gets no snapshot until a request gives its exact name.
     pub(crate) fn add_unknown_rename(&mut self, oid: u32, label: &str) {
         self.restrictions.push(Restriction::Table(TableRestriction {
             oid,
@@ -41,25 +42,27 @@ impl LastListing {
     }
 }
 
-/// What hides values. It is stored with the offset.
+/// A mask, filter or exclusion that keeps values out of Kafka, as stored in the offset.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Restriction {
     Table(TableRestriction),
-    /// Of a partitioned table whose partitions are sent under their own names, for those that it gains.
+    /// The masks and filters that new partitions of a table are expected to have, if its partitions are published
+    /// under their own names.
     Root {
         root: TableRestriction,
     },
     Exclusions(Exclusions),
 }
 
-/// What hides values of one table or partition.
+/// The masks and filters of one table or partition, with the names by which they matched it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct TableRestriction {
-    /// 0 if it only waits for another table of this name.
+    /// The table's OID, or 0 if the entry is kept only for a future table of the same name.
     pub(super) oid: u32,
     pub(super) name: String,
-    /// The first is the name under which its rows were sent.
+    /// The `schema.table` names by which column rules match the table: first the name under which its rows were
+    /// published, and then those of its partition roots.
     pub(super) rule_names: Vec<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) column_list: bool,
@@ -67,13 +70,14 @@ pub(crate) struct TableRestriction {
     pub(super) row_filter: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) named_columns: Option<NamedColumns>,
-    /// The table was never seen under the roots in `rule_names`.
+    /// Whether the table is only suspected to be a detached partition, and was never seen attached to the recorded
+    /// roots.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_guess: bool,
-    /// The name under which the transforms hid a column.
+    /// The table name under which the transforms hid a column; `None` if they hid no column.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) transformed_as: Option<TableName>,
-    /// See [`LastListing::add_unknown_rename`].
+    /// Whether the table may have had an unrecorded earlier name, which a transform's predicate may have matched.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) had_unknown_name: bool,
 }
@@ -81,7 +85,8 @@ pub(crate) struct TableRestriction {
 /// The columns that a rule or a transform hides by their names, so that a rename would show them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct NamedColumns {
-    /// The OID of the table whose column numbers these are. A partition may number them differently.
+    /// The OID of the table to which the stored column numbers refer. A partition may number its columns
+    /// differently.
     pub(super) of: u32,
     pub(super) columns: Vec<NumberedColumn>,
 }

@@ -27,7 +27,8 @@ const NAMES: usize = 1 << 16;
 #[derive(Serialize, Deserialize)]
 pub(in crate::publish::incremental) struct Encoded {
     publication: String,
-    /// The OID and the modifier of each.
+    /// The type OID and the type modifier of each distinct column type. The packed columns refer to them by
+    /// position.
     types: Vec<(u32, i32)>,
     packed: String,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -13,7 +13,7 @@ use crate::records::RecordShape;
 use crate::source::row::{Change, Relation};
 use crate::source::{ColumnState, TableDefinition};
 
-/// The OIDs of built-in types.
+/// The type OIDs of `bigint`, `smallint` and `integer`.
 const INTEGERS: [u32; 3] = [20, 21, 23];
 const TEXTS: [u32; 2] = [25, 1043];
 const TEXT_ARRAYS: [u32; 2] = [1009, 1015];
@@ -26,7 +26,8 @@ pub(super) struct ColumnType {
 }
 
 impl ColumnType {
-    /// Whether each value of the type `before` has the same encoding in this one.
+    /// Whether every value of the type `before` keeps its encoding in records after the column changes to this
+    /// type.
     fn keeps_values_of(self, before: Self) -> bool {
         let is_limited = self.modifier >= 0;
         let is_wider = !is_limited || (0..=self.modifier).contains(&before.modifier);
@@ -38,7 +39,8 @@ impl ColumnType {
         self == before || (is_alike && is_wider)
     }
 
-    /// The same for a key, whose schema is compared separately.
+    /// Whether record keys stay equal after a key column changes from the type `before` to this type. The key's
+    /// schema is compared separately.
     fn keeps_keys_of(self, before: Self) -> bool {
         self.keeps_values_of(before) || self.are_both_in(before, &INTEGERS)
     }
@@ -50,9 +52,9 @@ impl ColumnType {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ColumnFact {
-    /// Its [`short_hash`].
+    /// The [`short_hash`] of the column's name.
     pub(super) name: u16,
-    /// The default if the column is dropped or not sent.
+    /// The column's type, or `ColumnType::default()` if the column is dropped or Postgres does not stream it.
     pub(super) column_type: ColumnType,
 }
 
@@ -76,7 +78,7 @@ impl ColumnFact {
     }
 }
 
-/// FNV-1a folded to 16 bits, because every offset has one for each column.
+/// Returns the FNV-1a hash of `text`, folded to 16 bits because every offset stores a hash for each column.
 pub(super) fn short_hash(text: &str) -> u16 {
     let hash = fnv1a(text.as_bytes());
     ((hash >> 16) ^ hash) as u16
@@ -101,23 +103,26 @@ impl EnumFact {
         }
     }
 
-    /// Whether labels were at most added.
+    /// Whether `labels` still begins with the enum type's stored labels, so that no label was renamed.
     pub(super) fn is_kept_by(self, labels: &[String]) -> bool {
         labels.get(..self.count).map(Self::of) == Some(self)
     }
 }
 
-/// What 0.5.0 stored instead of [`StoredTable`]: the highest column number, and the file.
+/// What release 0.5.0 stored instead of [`StoredTable`]: a table's highest column number, and the number of its
+/// data file.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(in crate::publish::incremental) struct ColumnMark(pub(super) i16, pub(super) u32);
 
-/// Of a root whose partitions have their own names, only `partitions` is set.
+/// The parts of a table's definition that its records depend on, as stored in the offset. For a partitioned table
+/// whose partitions are published under their own names, only `partitions` is set.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct StoredTable {
     pub(super) file: u32,
-    /// It hides a column, or did so when its values became stale.
+    /// Whether a column of the table is masked or excluded, or was when the values in its topic became stale.
     pub(super) hides_columns: bool,
-    /// In the order of their numbers. A dropped column keeps its name, because records still have it.
+    /// The table's columns, ordered by `attnum`. A dropped column keeps its name, because earlier records still
+    /// have that field.
     pub(super) columns: Vec<ColumnFact>,
     pub(super) key: Vec<ColumnFact>,
     /// The [`short_hash`] of [`RecordShape::key_schemas`].
@@ -125,17 +130,19 @@ pub(super) struct StoredTable {
     pub(super) partitions: Vec<u32>,
 }
 
-/// The columns with which the stream has published a change.
+/// The columns that a table had in a streamed change, kept until they can be compared with the catalog.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Layout {
     pub(super) oid: u32,
-    /// Its [`name_hash`].
+    /// The [`name_hash`] of the table's schema and name.
     pub(super) name: u32,
     pub(super) lsn: u64,
     pub(super) columns: Vec<ColumnFact>,
-    /// In no order; empty unless the WAL shows the key.
+    /// The columns of the record key, in no particular order. Empty unless the Relation message identifies that
+    /// key.
     pub(super) key: Vec<ColumnFact>,
-    /// A listing has begun since. Not stored.
+    /// Whether a listing of the catalog has begun since this layout was streamed. The offset does not store this
+    /// flag.
     pub(super) precedes_listing: bool,
 }
 
@@ -161,7 +168,7 @@ impl Layout {
         }
     }
 
-    /// Whether a later difference from `table` is also one from this layout.
+    /// Whether this streamed layout has the columns and the key of the stored `table`, so that it need not be kept.
     pub(super) fn is_that_of(&self, table: &StoredTable) -> bool {
         let sent = table.columns.iter().filter(|it| it.is_sent());
         sent.eq(&self.columns) && self.has_key(&table.key)
@@ -173,7 +180,7 @@ impl Layout {
     }
 }
 
-/// A cause, with the column that the log names.
+/// A reason why a table's topic is outdated, with the affected column, if any, for the warning.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Finding {
     pub(super) cause: MarkCause,
@@ -189,7 +196,8 @@ impl Finding {
     }
 }
 
-/// A table as a listing has it.
+/// A table's present definition from the catalog, with the shape of the records that the connector makes of its
+/// rows.
 pub(super) struct ListedTable<'d> {
     definition: &'d TableDefinition,
     shape: RecordShape,
@@ -218,7 +226,7 @@ impl<'d> ListedTable<'d> {
         self.shape.replaces_null
     }
 
-    /// The facts to store instead of `before`, without partitions.
+    /// Returns the table definition that replaces `before` in the offset. The caller fills in the partitions.
     pub(super) fn to_stored(&self, before: Option<&StoredTable>) -> StoredTable {
         let definition = self.definition;
         let mut columns = before.map(|it| it.columns.clone()).unwrap_or_default();
@@ -259,7 +267,8 @@ impl<'d> ListedTable<'d> {
             && (!self.key_has_schema || short_hash(&self.shape.key_schemas) == before.key_schemas)
     }
 
-    /// `relabeled` has the enums with a renamed label.
+    /// Returns the changes since the stored definition `before` that leave the table's records outdated.
+    /// `relabeled` has the OIDs of the enum types with a renamed label.
     pub(super) fn changes_since(
         &self,
         before: &StoredTable,
@@ -304,8 +313,9 @@ impl<'d> ListedTable<'d> {
         })
     }
 
-    /// The stream has no column numbers, so a name that `stored`, the table's present facts, never had counts as
-    /// the earlier name of any column that the layout lacks.
+    /// Returns the changes that leave the records streamed with `layout` outdated; `stored` is the table's present
+    /// definition. The stream has no column numbers, so a column name that `stored` never had counts as the earlier
+    /// name of any column that `layout` lacks.
     pub(super) fn changes_since_layout(
         &self,
         layout: &Layout,
@@ -345,7 +355,7 @@ impl<'d> ListedTable<'d> {
         findings
     }
 
-    /// Applies `judge` to each column that the values of records have.
+    /// Calls `judge` for each column that appears in record values, and returns the causes that it finds.
     fn in_values(
         &self,
         judge: impl Fn(ColumnFact, &ColumnState) -> Option<MarkCause>,
@@ -367,7 +377,7 @@ impl<'d> ListedTable<'d> {
     }
 }
 
-/// Its position in [`StoredTable::columns`].
+/// Returns the position of `column` in [`StoredTable::columns`].
 fn index(column: &ColumnState) -> usize {
     usize::from(column.number.unsigned_abs()) - 1
 }

@@ -7,7 +7,7 @@ use super::facts::{EnumFact, Finding, Layout, ListedTable, name_hash};
 use crate::common::log::{LogCode, warn};
 use crate::config::internal::SourceConnector;
 use crate::observability::{MarkCause, MarkKind};
-use crate::publish::incremental::known::Known;
+use crate::publish::incremental::known::KnownTables;
 use crate::publish::incremental::published::{NameHolder, PublishedTables};
 use crate::records::publishes_changes;
 use crate::source::incremental::{CapturedTable, CapturedTables, Origin};
@@ -15,15 +15,16 @@ use crate::source::incremental::{CapturedTable, CapturedTables, Origin};
 pub(in crate::publish::incremental) struct Listing<'a> {
     pub(in crate::publish::incremental) connector: &'a SourceConnector,
     pub(in crate::publish::incremental) captured: &'a CapturedTables,
-    pub(in crate::publish::incremental) before: Option<&'a Known>,
-    pub(in crate::publish::incremental) now: &'a Known,
+    pub(in crate::publish::incremental) before: Option<&'a KnownTables>,
+    pub(in crate::publish::incremental) now: &'a KnownTables,
 }
 
-/// By the name that selects the table, so that its partitions share one warning.
+/// The findings to log, by the name that selects each table, so that a table's partitions share one warning.
 type Warnings<'a> = BTreeMap<&'a str, BTreeSet<Finding>>;
 
 impl Migrations {
-    /// Applies a listing, also to `published`. Returns the tables for which it has found a cause.
+    /// Compares a listing of the catalog with the stored table definitions, marks and logs the outdated topics, and
+    /// updates `published`. Returns the OIDs of the tables in which it has found a change.
     pub(in crate::publish::incremental) fn update(
         &mut self,
         listing: &Listing<'_>,
@@ -39,7 +40,8 @@ impl Migrations {
         changed
     }
 
-    /// The tables that would be marked for a changed key after this listing. It logs nothing.
+    /// Returns the OIDs of the tables that would be marked for a changed key after applying `listing`. Logs
+    /// nothing.
     pub(in crate::publish::incremental) fn into_changed_keys(
         mut self,
         listing: &Listing<'_>,
@@ -112,7 +114,7 @@ impl Migrations {
         changed
     }
 
-    /// Returns the enums with a renamed label.
+    /// Stores the present labels of the enum types, and returns the OIDs of the types in which a label was renamed.
     fn update_enums(&mut self, captured: &CapturedTables) -> BTreeSet<u32> {
         let before = std::mem::take(&mut self.enums);
         let mut relabeled = BTreeSet::new();
@@ -125,7 +127,8 @@ impl Migrations {
         relabeled
     }
 
-    /// Why the table's topic may have rows that the table lacks. `holder` had its name before.
+    /// Returns why the topic of `table` may have rows that the table lacks. `holder` is the last table that had
+    /// this table's name.
     fn changes_of_rows(
         &self,
         listing: &Listing<'_>,
@@ -167,7 +170,8 @@ impl Migrations {
         causes.into_iter().map(Finding::of_table).collect()
     }
 
-    /// Marks the table for those `layouts` that have its name. Returns the causes that it did not have.
+    /// Marks `table` if its records were streamed with one of the `layouts` and are outdated under its present
+    /// definition. Returns the findings whose causes are new for the table.
     fn judge_layouts(
         &mut self,
         layouts: &[Layout],
@@ -191,7 +195,8 @@ impl Migrations {
         new
     }
 
-    /// Before a snapshot's first chunk: judges the table's layouts, or they would mark it after the snapshot.
+    /// Compares the column layouts streamed for `table` with its definition now. Call this before a snapshot's
+    /// first chunk, or those layouts would mark the topic as outdated after the snapshot.
     pub(in crate::publish::incremental) fn judge_layouts_of(
         &mut self,
         connector: &SourceConnector,
@@ -205,7 +210,8 @@ impl Migrations {
         }
     }
 
-    /// Marks each root that has lost a partition with its own name, unless that is still published.
+    /// Marks each partitioned table that has lost a partition whose records had the partition's own name. A
+    /// detached partition that is still published does not count.
     fn update_roots<'a>(&mut self, captured: &'a CapturedTables, warnings: &mut Warnings<'a>) {
         let listed = captured.tables.iter().map(|it| it.origin.oid);
         let listed = BTreeSet::from_iter(listed.filter(|oid| self.tables.contains_key(oid)));

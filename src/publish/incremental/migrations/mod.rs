@@ -34,29 +34,34 @@ pub(super) use facts::ColumnMark;
 use facts::{EnumFact, Layout, ListedTable, StoredTable};
 pub(super) use listing::Listing;
 
-/// How many layouts the offset has room for.
+/// How many column layouts from the stream the offset stores until they are compared with the catalog.
 const MAX_LAYOUTS: usize = 50;
 
 const TWO_KEYS: &str = "consumers would have each row under two keys";
 const LOSES_NULL: &str = "a NULL would be published as its column's default";
 
+/// Why the topic of a table may be outdated, and how far a snapshot has got in correcting that.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Mark {
     causes: BTreeSet<MarkCause>,
-    /// Of the last cause that the catalog does not show.
+    /// The LSN of the mark's latest cause that the catalog does not show, such as a `TRUNCATE`; 0 without such a
+    /// cause.
     lsn: u64,
-    /// A whole snapshot has begun since its values became stale.
+    /// Whether a snapshot of the whole table has begun since the values in its topic became stale.
     has_snapshot_begun: bool,
-    /// One was queued or begun since the last migration. If it fails or is stopped, no automatic one follows.
+    /// Whether a snapshot was queued or begun since the table's last schema change. If that snapshot fails or is
+    /// stopped, no automatic snapshot follows.
     was_snapshot_queued: bool,
 }
 
+/// The table definitions that the offset stores to detect schema changes, and the marks of outdated topics.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(into = "encoding::Encoded", try_from = "encoding::Encoded")]
 pub(super) struct Migrations {
-    /// The name of the publication at the last listing.
+    /// The name of the publication when the catalog was last listed.
     publication: String,
-    /// By OID. A table that has left keeps its key and its mark, for the next table of its name.
+    /// The stored definition of each table, by OID. A table that is no longer captured keeps its key columns, for
+    /// comparison with the next table of the same name.
     tables: BTreeMap<u32, StoredTable>,
     marks: BTreeMap<u32, Mark>,
     enums: BTreeMap<u32, EnumFact>,
@@ -65,7 +70,8 @@ pub(super) struct Migrations {
 }
 
 impl Migrations {
-    /// Returns whether the table did not have this cause.
+    /// Marks the topic of the table `oid` as outdated because of `cause`. Returns whether that cause is new for the
+    /// table.
     fn raise(&mut self, oid: u32, cause: MarkCause, lsn: u64) -> bool {
         let mark = self.marks.entry(oid).or_default();
         mark.lsn = mark.lsn.max(lsn);
@@ -96,7 +102,8 @@ impl Migrations {
         self.causes(oid).any(|cause| cause.kind() == kind)
     }
 
-    /// After a failover, the WAL may end before the LSN of a cause. A stream from `start` repeats later ones.
+    /// Lowers the LSNs of all marks and layouts to at most `start`, where the stream begins. After a failover the
+    /// WAL may end before a stored LSN, and the stream repeats any later cause.
     pub(super) fn start_at(&mut self, start: Lsn) {
         let marks = self.marks.values_mut().map(|it| &mut it.lsn);
         for lsn in marks.chain(self.layouts.iter_mut().map(|it| &mut it.lsn)) {
@@ -110,7 +117,8 @@ impl Migrations {
         }
     }
 
-    /// Takes the first change after the stream has described its table. Returns whether it needs a listing.
+    /// Keeps the columns of `change`, a table's first change after a Relation message, if they differ from the
+    /// stored definition. Returns whether they differ, in which case the catalog must be listed.
     pub(super) fn add_layout(&mut self, connector: &SourceConnector, change: &Change<'_>) -> bool {
         let layout = Layout::of(connector, change);
         let is_new = self
@@ -133,7 +141,8 @@ impl Migrations {
         !self.layouts.is_empty()
     }
 
-    /// Whether a listing should make room for more.
+    /// Whether so many column layouts are waiting that the catalog should be listed now, before they exceed their
+    /// room in the offset.
     pub(super) fn has_many_layouts(&self) -> bool {
         self.layouts.len() > MAX_LAYOUTS / 2
     }
@@ -163,7 +172,9 @@ impl Migrations {
         self.clear(oid, |kind| kind == MarkKind::StaleValues);
     }
 
-    /// With several partitions, a consumer can read a row of the first snapshot before its old key's tombstone.
+    /// Marks the table as needing a snapshot, because its old keys are about to get tombstones. A topic with
+    /// several Kafka partitions needs a second snapshot: a consumer can read a row of the first one before the
+    /// tombstone of that row's old key.
     pub(super) fn begin_deletion(&mut self, oid: u32, has_several_partitions: bool) {
         self.raise(oid, MarkCause::OldKeysDeleted, 0);
         if has_several_partitions {
@@ -171,7 +182,8 @@ impl Migrations {
         }
     }
 
-    /// Whether a migration has made its values stale, and no automatic snapshot was queued since.
+    /// Whether a schema change has left stale values in the topic of the table `oid`, and no snapshot was queued
+    /// for that change yet.
     pub(super) fn needs_snapshot(&self, oid: u32) -> bool {
         self.causes(oid).any(is_stale_by_migration)
             && self
@@ -186,7 +198,7 @@ impl Migrations {
         }
     }
 
-    /// Why only an operator may decide on a snapshot of the table.
+    /// Returns why `table` must not get an automatic snapshot after a schema change, or `None` if it may.
     pub(super) fn snapshot_obstacle(
         &self,
         connector: &SourceConnector,
@@ -217,7 +229,8 @@ impl Migrations {
         Some(reason.to_owned())
     }
 
-    /// What a snapshot could do to the earlier records in the topic of a table that was replaced or has returned.
+    /// Returns how a snapshot could harm the earlier records in the topic of a table that was recreated, or that
+    /// has returned to the publication.
     pub(super) fn harm_to_earlier_records(
         &self,
         connector: &SourceConnector,
@@ -238,12 +251,15 @@ impl Migrations {
         }
     }
 
-    /// Returns whether the table did not have this cause.
+    /// Marks the topic of the table `oid` as lacking rows that were never streamed. Returns whether that mark is
+    /// new.
     pub(super) fn mark_unsent_rows(&mut self, oid: u32) -> bool {
         self.raise(oid, MarkCause::RowsUnsent, 0)
     }
 
-    /// `checksums` has each table of a listing that has followed the comparison.
+    /// Clears the marks that a run of `walpost verify` has disproved, and marks the tables in which it found
+    /// differences. `checksums` has each table's definition checksum by OID, read after the comparison; a table
+    /// that has changed keeps its marks.
     pub(super) fn apply_comparison(
         &mut self,
         comparison: &ComparisonResult,
@@ -275,7 +291,8 @@ impl Migrations {
         self.layouts.retain(|it| !is_dismissed(it.oid));
     }
 
-    /// By OID, the marks of the tables that are published now, whatever the strategy.
+    /// Returns, by OID, the published tables whose topics are marked as outdated, regardless of
+    /// `migration.strategy`.
     pub(super) fn marked(&self, published: &PublishedTables) -> BTreeMap<u32, MarkedTable> {
         let mut marked = BTreeMap::new();
         if self.marks.is_empty() {
@@ -301,7 +318,8 @@ impl Migrations {
         self.tables.get(&oid).is_some_and(|it| it.key.is_empty())
     }
 
-    /// No record can replace one without a key, so the migrations of such a table are only logged.
+    /// Whether a snapshot or a repair could correct the topic of the table `oid`. Records without a key cannot be
+    /// replaced, so the schema changes of such a table are only logged.
     fn has_remedy(&self, oid: u32) -> bool {
         self.tables.get(&oid).is_some_and(|table| {
             let is_root = table.columns.is_empty();

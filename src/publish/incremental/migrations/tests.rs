@@ -16,7 +16,7 @@ fn column(name: u16) -> ColumnFact {
     }
 }
 
-/// One that has found no orphans.
+/// Returns the result of a comparison that has found no records without a row.
 fn comparison(checksum: u32, lsn: u64, stale_values: Evidence) -> ComparisonResult {
     ComparisonResult {
         summary: LastComparison {
