@@ -1,6 +1,6 @@
 //! What a comparison proves about the marks of its tables. Pure.
 
-use super::report::{Report, State, TableReport};
+use super::report::{KeyStatus, Report, TableReport};
 use super::units::Unit;
 use crate::common::lsn::Lsn;
 use crate::observability::{Evidence, TableResult, TableVersion};
@@ -31,7 +31,7 @@ impl ComparedRoot {
 }
 
 impl TableReport {
-    fn evidence(&self, differences: &[State], doubts: &[State]) -> Evidence {
+    fn evidence(&self, differences: &[KeyStatus], doubts: &[KeyStatus]) -> Evidence {
         if self.count(|it| differences.contains(&it)) > 0 {
             Evidence::Found
         } else if self.refusal.is_some() || self.count(|it| doubts.contains(&it)) > 0 {
@@ -43,18 +43,18 @@ impl TableReport {
 
     fn stale_values(&self) -> Evidence {
         self.evidence(
-            &[State::Missing, State::Stale, State::Poison],
+            &[KeyStatus::Missing, KeyStatus::Stale, KeyStatus::Poison],
             &[
-                State::Incomplete,
-                State::Expired,
-                State::Unordered,
-                State::Foreign,
+                KeyStatus::Incomplete,
+                KeyStatus::Expired,
+                KeyStatus::Unordered,
+                KeyStatus::Foreign,
             ],
         )
     }
 
     fn leftover_rows(&self) -> Evidence {
-        self.evidence(&[State::Orphaned], &[State::Unordered])
+        self.evidence(&[KeyStatus::Orphaned], &[KeyStatus::Unordered])
     }
 
     fn old_keys(&self) -> Evidence {
@@ -62,7 +62,14 @@ impl TableReport {
             // The comparison has not looked for them.
             None => Evidence::Unknown,
             Some(old) if old.count > 0 => Evidence::Found,
-            Some(_) => self.evidence(&[], &[State::Orphaned, State::Unordered, State::Foreign]),
+            Some(_) => self.evidence(
+                &[],
+                &[
+                    KeyStatus::Orphaned,
+                    KeyStatus::Unordered,
+                    KeyStatus::Foreign,
+                ],
+            ),
         }
     }
 }
@@ -120,7 +127,7 @@ mod tests {
     fn expired_records_leave_no_doubt_about_leftover_rows() {
         let aged = TableReport {
             has_lost_start: true,
-            counts: [(State::Equal, 1), (State::Expired, 1)].into(),
+            counts: [(KeyStatus::Equal, 1), (KeyStatus::Expired, 1)].into(),
             ..TableReport::default()
         };
         assert_eq!(aged.stale_values(), Evidence::Unknown);

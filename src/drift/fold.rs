@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use super::cells::{can_be_omitted, have_same_value, is_null};
-use super::report::State;
+use super::report::KeyStatus;
 use super::risks::Risk;
 use super::scratch::{Entry, Kind, OLD_KEY};
 use crate::common::record::FastMap;
@@ -41,7 +41,7 @@ pub(super) struct Finding {
     pub(super) key: u128,
     /// Its table can no longer have this key.
     pub(super) is_old: bool,
-    pub(super) state: State,
+    pub(super) state: KeyStatus,
     pub(super) risk: Risk,
     /// The stale or incomplete ones.
     pub(super) columns: Vec<usize>,
@@ -105,7 +105,7 @@ impl Fold {
         self.keys.drain().filter_map(move |(hash, mut key)| {
             key.forget_deleted_encodings();
             let (state, columns) = key.judge(has_every_row(key.table));
-            let is_deleted = state == State::Equal && key.row.is_none();
+            let is_deleted = state == KeyStatus::Equal && key.row.is_none();
             (!is_deleted).then(|| Finding {
                 table: key.table,
                 key: hash,
@@ -159,58 +159,59 @@ impl Key {
         risk
     }
 
-    fn judge(&self, has_every_row: bool) -> (State, Vec<usize>) {
+    fn judge(&self, has_every_row: bool) -> (KeyStatus, Vec<usize>) {
         let (state, columns) = self.judge_records(has_every_row);
         let is_oversized = matches!(self.row, Some((Kind::Oversized, _)));
-        if is_oversized && (state.needs_row() || state == State::Expired) {
-            return (State::Poison, Vec::new());
+        if is_oversized && (state.needs_row() || state == KeyStatus::Expired) {
+            return (KeyStatus::Poison, Vec::new());
         }
         (state, columns)
     }
 
-    fn judge_records(&self, has_every_row: bool) -> (State, Vec<usize>) {
+    fn judge_records(&self, has_every_row: bool) -> (KeyStatus, Vec<usize>) {
         if let Some(omitted) = &self.later {
             return self.judge_changed(omitted);
         }
         let mut results = self.logs.iter().map(|log| self.judge_log(log));
         let Some(first) = results.next() else {
             let state = match self.row {
-                Some((Kind::Unusable, _)) => State::Poison,
-                _ if !has_every_row => State::Expired,
-                _ => State::Missing,
+                Some((Kind::Unusable, _)) => KeyStatus::Poison,
+                _ if !has_every_row => KeyStatus::Expired,
+                _ => KeyStatus::Missing,
             };
             return (state, Vec::new());
         };
         // The order of the logs does not matter if all are right, or all are wrong.
-        let agrees =
-            |other: State| other == first.0 || (other.is_difference() && first.0.is_difference());
+        let agrees = |other: KeyStatus| {
+            other == first.0 || (other.is_difference() && first.0.is_difference())
+        };
         if results.all(|(state, _)| agrees(state)) {
             first
         } else {
-            (State::Unordered, Vec::new())
+            (KeyStatus::Unordered, Vec::new())
         }
     }
 
     /// The later records have the key's present state, except for the values that all of them omit.
-    fn judge_changed(&self, omitted: &[bool]) -> (State, Vec<usize>) {
+    fn judge_changed(&self, omitted: &[bool]) -> (KeyStatus, Vec<usize>) {
         if let ([log], Some((_, row))) = (&self.logs[..], &self.row)
-            && let (State::Stale, mut columns) = self.judge_log(log)
+            && let (KeyStatus::Stale, mut columns) = self.judge_log(log)
         {
             columns.retain(|at| omitted.get(*at) == Some(&true) && can_be_omitted(row[*at]));
             if !columns.is_empty() {
-                return (State::Stale, columns);
+                return (KeyStatus::Stale, columns);
             }
         }
-        (State::Changed, Vec::new())
+        (KeyStatus::Changed, Vec::new())
     }
 
-    fn judge_log(&self, log: &Log) -> (State, Vec<usize>) {
+    fn judge_log(&self, log: &Log) -> (KeyStatus, Vec<usize>) {
         let state = match (&self.row, log.kind) {
-            (_, Kind::Unusable) => State::Foreign,
-            (None, Kind::Deleted) => State::Equal,
-            (None, _) => State::Orphaned,
-            (Some((Kind::Unusable, _)), _) => State::Poison,
-            (Some(_), Kind::Deleted) => State::Missing,
+            (_, Kind::Unusable) => KeyStatus::Foreign,
+            (None, Kind::Deleted) => KeyStatus::Equal,
+            (None, _) => KeyStatus::Orphaned,
+            (Some((Kind::Unusable, _)), _) => KeyStatus::Poison,
+            (Some(_), Kind::Deleted) => KeyStatus::Missing,
             (Some((_, row)), _) => return compare(row, &log.cells),
         };
         (state, Vec::new())
@@ -218,7 +219,7 @@ impl Key {
 }
 
 /// `row` has one cell for each column, once for each of its encodings.
-fn compare(row: &[u32], record: &[[u32; 2]]) -> (State, Vec<usize>) {
+fn compare(row: &[u32], record: &[[u32; 2]]) -> (KeyStatus, Vec<usize>) {
     let mut stale = Vec::new();
     let mut incomplete = Vec::new();
     for (at, &[last, known]) in record.iter().enumerate() {
@@ -238,11 +239,11 @@ fn compare(row: &[u32], record: &[[u32; 2]]) -> (State, Vec<usize>) {
         }
     }
     if !stale.is_empty() {
-        (State::Stale, stale)
+        (KeyStatus::Stale, stale)
     } else if !incomplete.is_empty() {
-        (State::Incomplete, incomplete)
+        (KeyStatus::Incomplete, incomplete)
     } else {
-        (State::Equal, Vec::new())
+        (KeyStatus::Equal, Vec::new())
     }
 }
 

@@ -42,7 +42,7 @@ use std::sync::Arc;
 pub use decoder::check_change_keys;
 use evidence::ComparedRoot;
 use key_shape::RegistryAccess;
-pub(crate) use report::{Report, State, TableKey, TableReport};
+pub(crate) use report::{KeyStatus, Report, TableKey, TableReport};
 use round::{Round, blocking};
 use sizes::SizeLimits;
 pub(crate) use subjects::SnapshotEffect;

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::format::CONNECTOR_HEADER;
 use super::key_shape::RegistryAccess;
 use super::repair::FOREIGN;
-use super::report::{State, TableReport};
+use super::report::{KeyStatus, TableReport};
 use super::round::blocking;
 use super::{Comparison, Selection};
 use crate::common::error::Failure;
@@ -64,7 +64,7 @@ impl TableReport {
             .ok_or("no change of its key is recorded")?;
         if old.count == 0 {
             Err("it has no old keys")
-        } else if self.counts.contains_key(&State::Foreign) {
+        } else if self.counts.contains_key(&KeyStatus::Foreign) {
             Err(FOREIGN)
         } else if old.unpublishable_rows > 0 {
             Err("some rows cannot be published, so consumers could lose them")
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn a_limit_lifts_only_the_guards_on_number_and_owner() {
         let mut foreign = report(1, |_| {});
-        foreign.counts.insert(State::Foreign, 1);
+        foreign.counts.insert(KeyStatus::Foreign, 1);
         let mut nullable = report(1, |_| {});
         nullable.risks.protected_nulls = 1;
         for (table, cause, is_lifted) in [

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::cells::Hashes;
 use super::decoder::key_parts;
 use super::encoder::Image;
-use super::report::{State, TableKey, TableReport};
+use super::report::{KeyStatus, TableKey, TableReport};
 use super::tables::ComparedTable;
 use super::tally::MAX_SUSPECTS;
 use crate::common::error::{Class, Failure};
@@ -86,11 +86,12 @@ impl Planner<'_> {
         orphans: &[&Orphan],
         report: &mut TableReport,
     ) -> Result<(), Failure> {
-        let [orphaned, poison, foreign] = [State::Orphaned, State::Poison, State::Foreign]
-            .map(|state| report.count(|it| it == state));
+        let [orphaned, poison, foreign] =
+            [KeyStatus::Orphaned, KeyStatus::Poison, KeyStatus::Foreign]
+                .map(|state| report.count(|it| it == state));
         let orphaned = orphaned.saturating_sub(report.old_key_count());
         let risks = &report.risks;
-        let rows = report.count(State::needs_row) - risks.withheld_nulls;
+        let rows = report.count(KeyStatus::needs_row) - risks.withheld_nulls;
         let repair = &mut report.repair;
         repair.is_of_partitions = !table.captured.ancestor_labels().is_empty();
         // So far only the oversized rows are refused, each with its limit.

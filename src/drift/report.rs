@@ -12,30 +12,30 @@ use crate::source::incremental::Key;
 /// How many keys of each state a table's report lists.
 pub(super) const LISTED_KEYS: usize = 1_000;
 
-/// The result for a key.
+/// How the records of one key in a topic compare with the row of that key in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum State {
+pub(crate) enum KeyStatus {
     Equal,
-    /// It got a record during the comparison.
+    /// The key got a record during the comparison.
     Changed,
-    /// It has a row, and no live record.
+    /// The key has a row, and no live record.
     Missing,
     Stale,
-    /// It has a live record, and no row.
+    /// The key has a live record, and no row.
     Orphaned,
-    /// Its row cannot become a record, or is too large to replace what the topic has.
+    /// The key's row cannot become a record, or is too large to replace what the topic has.
     Poison,
-    /// Its records have only a placeholder for a TOAST value, or its last record has null for one.
+    /// The key's records have only a placeholder for a TOAST value, or its last record has null for one.
     Incomplete,
-    /// It has no record, in a topic that need not have every row.
+    /// The key has no record, in a topic that need not have every row.
     Expired,
-    /// Its records in different partitions, or with different encodings of the key, disagree.
+    /// The key's records in different partitions, or with different encodings of the key, disagree.
     Unordered,
-    /// Its last record is of another producer, or in another format.
+    /// The key's last record is of another producer, or in another format.
     Foreign,
 }
 
-impl State {
+impl KeyStatus {
     pub(crate) const ALL: [Self; 10] = [
         Self::Equal,
         Self::Changed,
@@ -94,7 +94,7 @@ impl State {
 /// A key whose row must be found again.
 #[derive(Clone, Copy)]
 pub(super) struct Suspect {
-    pub(super) state: State,
+    pub(super) state: KeyStatus,
     pub(super) risk: Risk,
 }
 
@@ -111,11 +111,11 @@ pub(crate) struct TableReport {
     pub(crate) has_lost_start: bool,
     /// Why the topic need not have the rows from before the connector.
     pub(crate) without_snapshot: Option<String>,
-    pub(crate) counts: BTreeMap<State, u64>,
+    pub(crate) counts: BTreeMap<KeyStatus, u64>,
     /// In how many keys each column is stale or incomplete.
-    pub(crate) columns: BTreeMap<(State, String), u64>,
+    pub(crate) columns: BTreeMap<(KeyStatus, String), u64>,
     /// Some keys, as their records have them.
-    pub(crate) keys: BTreeMap<State, Vec<String>>,
+    pub(crate) keys: BTreeMap<KeyStatus, Vec<String>>,
     pub(crate) risks: Risks,
     /// `None` unless the table's key has changed.
     pub(super) old_keys: Option<OldKeys>,
@@ -177,15 +177,15 @@ impl TableReport {
         }
     }
 
-    pub(crate) fn count(&self, is_counted: impl Fn(State) -> bool) -> u64 {
+    pub(crate) fn count(&self, is_counted: impl Fn(KeyStatus) -> bool) -> u64 {
         let counts = self.counts.iter().filter(|(state, _)| is_counted(**state));
         counts.map(|(_, count)| count).sum()
     }
 
     /// Counts this many orphaned keys as changed, because their records are gone.
     pub(super) fn withdraw_orphans(&mut self, gone: u64) {
-        *self.counts.entry(State::Orphaned).or_default() -= gone;
-        *self.counts.entry(State::Changed).or_default() += gone;
+        *self.counts.entry(KeyStatus::Orphaned).or_default() -= gone;
+        *self.counts.entry(KeyStatus::Changed).or_default() += gone;
         self.counts.retain(|_, count| *count > 0);
     }
 
@@ -208,7 +208,7 @@ impl TableReport {
         }
     }
 
-    pub(super) fn list_key(&mut self, state: State, key: &[u8]) {
+    pub(super) fn list_key(&mut self, state: KeyStatus, key: &[u8]) {
         let keys = self.keys.entry(state).or_default();
         if keys.len() < LISTED_KEYS {
             keys.push(String::from_utf8_lossy(key).into_owned());
@@ -231,7 +231,7 @@ impl TableReport {
                     .map(|doubt| format!("{count} of its keys {verb} {doubt}")),
             );
         }
-        let has_expired = self.counts.contains_key(&State::Expired);
+        let has_expired = self.counts.contains_key(&KeyStatus::Expired);
         limits.extend(self.without_snapshot.clone().filter(|_| has_expired));
         limits
     }
@@ -246,12 +246,12 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn count(&self, is_counted: impl Fn(State) -> bool) -> u64 {
+    pub(crate) fn count(&self, is_counted: impl Fn(KeyStatus) -> bool) -> u64 {
         self.tables.values().map(|it| it.count(&is_counted)).sum()
     }
 
     pub(crate) fn verdict(&self) -> Verdict {
-        if self.count(State::is_difference) > 0 {
+        if self.count(KeyStatus::is_difference) > 0 {
             Verdict::Different
         } else if self.tables.values().any(|it| !it.limits().is_empty()) {
             Verdict::PartlyVerified

@@ -1,7 +1,7 @@
 //! What a new record of a key could destroy. A key that equals its row must still do so after a repair, also if
 //! that row is in another database. Pure.
 
-use super::report::State;
+use super::report::KeyStatus;
 
 /// Of one key.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -18,7 +18,7 @@ pub(super) struct Risk {
 
 impl Risk {
     /// Whether its row must not be published, because a default could replace a null that is right.
-    pub(super) fn protects_null(self, state: State) -> bool {
+    pub(super) fn protects_null(self, state: KeyStatus) -> bool {
         self.loses_null && (self.has_right_null || !state.is_difference())
     }
 }
@@ -40,7 +40,7 @@ pub(crate) struct Risks {
 }
 
 impl Risks {
-    pub(super) fn add(&mut self, state: State, risk: Risk) {
+    pub(super) fn add(&mut self, state: KeyStatus, risk: Risk) {
         if risk.protects_null(state) {
             self.protected_nulls += 1;
             self.withheld_nulls += u64::from(state.needs_row());
@@ -48,7 +48,7 @@ impl Risks {
             self.replaced_nulls += u64::from(risk.loses_null);
             self.unmarked_rows += u64::from(risk.is_unmarked);
         }
-        self.unmarked_orphans += u64::from(risk.is_unmarked && state == State::Orphaned);
+        self.unmarked_orphans += u64::from(risk.is_unmarked && state == KeyStatus::Orphaned);
         self.contested += u64::from(risk.is_contested);
     }
 
@@ -85,14 +85,14 @@ mod tests {
             ..Risk::default()
         };
         for (state, risk, is_harmful) in [
-            (State::Equal, Risk::default(), false),
-            (State::Equal, null, true),
-            (State::Expired, null, true),
-            (State::Incomplete, null, true),
-            (State::Missing, null, false),
-            (State::Stale, null, false),
-            (State::Stale, right_null, true),
-            (State::Foreign, contested, true),
+            (KeyStatus::Equal, Risk::default(), false),
+            (KeyStatus::Equal, null, true),
+            (KeyStatus::Expired, null, true),
+            (KeyStatus::Incomplete, null, true),
+            (KeyStatus::Missing, null, false),
+            (KeyStatus::Stale, null, false),
+            (KeyStatus::Stale, right_null, true),
+            (KeyStatus::Foreign, contested, true),
         ] {
             let mut risks = Risks::default();
             risks.add(state, risk);

@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::repair::{Orphan, POISON, Planner};
-use super::report::{State, TableReport};
+use super::report::{KeyStatus, TableReport};
 use super::rows::{EncodedRow, read_rows};
 use super::scratch::ScratchWriter;
 use super::sizes::SizeLimits;
@@ -229,7 +229,7 @@ impl<'a, 'c> Round<'a, 'c> {
             let orphans = &orphans[number];
             report.withdraw_orphans(suspected[number] - orphans.len() as u64);
             for orphan in orphans {
-                report.list_key(State::Orphaned, &orphan.decoded_key);
+                report.list_key(KeyStatus::Orphaned, &orphan.decoded_key);
             }
             if report.count(|it| it.needs_row() || it.is_difference()) > 0 {
                 let planner = Planner {
@@ -272,7 +272,7 @@ impl<'a, 'c> Round<'a, 'c> {
         let reading = read_rows(table, &self.limits, &self.rows_read, |row| {
             if let Some(&suspect) = found.suspects.get(&hashes.key(number as u32, row.key)) {
                 report.add_suspect(suspect, row.key, row.table_key());
-                if let (State::Poison, Some(limit)) = (suspect.state, row.exceeded_limit) {
+                if let (KeyStatus::Poison, Some(limit)) = (suspect.state, row.exceeded_limit) {
                     report.repair.refuse(&format!("{POISON}: {limit}"), 1);
                 }
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::fold::{Finding, Fold};
 use super::old_keys::OldKeys;
-use super::report::{LISTED_KEYS, State, Suspect};
+use super::report::{KeyStatus, LISTED_KEYS, Suspect};
 use super::risks::Risks;
 use super::scratch::{BUCKETS, Entry, Kind, Scratch};
 use super::topics::RecordPosition;
@@ -39,9 +39,9 @@ pub(super) struct Extent {
 
 #[derive(Default)]
 pub(super) struct TableTally {
-    pub(super) counts: BTreeMap<State, u64>,
+    pub(super) counts: BTreeMap<KeyStatus, u64>,
     /// By the index of the field.
-    pub(super) columns: BTreeMap<(State, usize), u64>,
+    pub(super) columns: BTreeMap<(KeyStatus, usize), u64>,
     /// The keys whose rows must be found again.
     pub(super) suspects: FastMap<u128, Suspect>,
     pub(super) risks: Risks,
@@ -95,12 +95,12 @@ impl Evidence {
                 |table| extent(table).width,
             );
             for mut finding in findings.filter(|it| extent(it.table).is_read) {
-                if later.is_none() && finding.state != State::Equal {
+                if later.is_none() && finding.state != KeyStatus::Equal {
                     return Ok(None);
                 }
                 // Nothing links a row to the record of its old key, which may have the null.
                 finding.risk.has_right_null |=
-                    finding.state == State::Missing && extent(finding.table).has_changed_key;
+                    finding.state == KeyStatus::Missing && extent(finding.table).has_changed_key;
                 tally.add(&finding);
             }
         }
@@ -119,8 +119,8 @@ impl Tally {
         for column in &finding.columns {
             *table.columns.entry((state, *column)).or_default() += 1;
         }
-        table.has_late_old_keys |= finding.is_old && state == State::Changed;
-        if finding.is_old && state == State::Orphaned {
+        table.has_late_old_keys |= finding.is_old && state == KeyStatus::Changed;
+        if finding.is_old && state == KeyStatus::Orphaned {
             table.old_keys.add(finding.positions[0]);
             // An old key is read again only to be listed.
             if table.old_keys.count > LISTED_KEYS as u64 {
@@ -131,10 +131,10 @@ impl Tally {
         if risk.protects_null(state) && table.counts[&state] > LISTED_KEYS as u64 {
             return;
         }
-        if (state.needs_row() || state == State::Poison) && self.suspects < MAX_SUSPECTS {
+        if (state.needs_row() || state == KeyStatus::Poison) && self.suspects < MAX_SUSPECTS {
             table.suspects.insert(finding.key, Suspect { state, risk });
             self.suspects += 1;
-        } else if state == State::Orphaned && self.orphans.len() < MAX_SUSPECTS {
+        } else if state == KeyStatus::Orphaned && self.orphans.len() < MAX_SUSPECTS {
             let position = (finding.table, finding.positions[0]);
             self.orphans.push((position, finding.positions.len() > 1));
         }

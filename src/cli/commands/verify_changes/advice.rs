@@ -12,7 +12,7 @@ use crate::common::text::counted;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::key_list::DEFAULT_MAX_DELETES;
 use crate::config::{printable, table_expression};
-use crate::drift::{SnapshotEffect, State, TableReport, Verdict};
+use crate::drift::{KeyStatus, SnapshotEffect, TableReport, Verdict};
 use crate::observability::{MarkKind, MarkedTable};
 use crate::records::null_defaults;
 
@@ -52,7 +52,8 @@ pub(super) fn shared_topic_risk(outcome: &Outcome, connector: &SourceConnector) 
         OLDER_RECORDS
     } else if has_unmarked {
         ENABLE_HEADERS
-    } else if tables().any(|it| it.repair.may_be_shared && it.counts.contains_key(&State::Orphaned))
+    } else if tables()
+        .any(|it| it.repair.may_be_shared && it.counts.contains_key(&KeyStatus::Orphaned))
     {
         ROW_FILTERS
     } else {
@@ -109,7 +110,7 @@ impl Advice<'_> {
         if text.is_empty() {
             return None;
         }
-        let deletes = report.count(|it| it == State::Orphaned);
+        let deletes = report.count(|it| it == KeyStatus::Orphaned);
         let limit = deletes.to_string();
         let mut words = vec!["--repair", "--delete-old-keys"];
         if may_be_shared || deletes > DEFAULT_MAX_DELETES {
@@ -203,7 +204,7 @@ impl Advice<'_> {
         let mut text = String::new();
         let mut has_refused = false;
         for (name, table) in &self.outcome.report.tables {
-            if !table.counts.contains_key(&State::Orphaned) || table.repair.refused.is_empty() {
+            if !table.counts.contains_key(&KeyStatus::Orphaned) || table.repair.refused.is_empty() {
                 continue;
             }
             if let Err(cause) = table.deletable_old_keys() {
@@ -228,7 +229,7 @@ impl Advice<'_> {
         let mut of_rows = Vec::new();
         let mut of_keys = Vec::new();
         for (name, table) in &self.outcome.report.tables {
-            let has_expired = table.counts.contains_key(&State::Expired);
+            let has_expired = table.counts.contains_key(&KeyStatus::Expired);
             if !has_expired && !table.has_lost_start {
                 continue;
             }
@@ -290,7 +291,7 @@ impl Advice<'_> {
             );
             let needs_repair = found
                 .iter()
-                .any(|it| it.count(State::is_difference) > 0 || !it.repair.is_empty());
+                .any(|it| it.count(KeyStatus::is_difference) > 0 || !it.repair.is_empty());
             if !needs_repair && !marked.awaits_snapshot && !marked.has(MarkKind::DeletedRows) {
                 text += &self.mark(marked, &found, subject.snapshot);
             }
@@ -386,9 +387,9 @@ impl Advice<'_> {
 /// Whether only a snapshot can clear stale values, and the topic shows no other producer. Expired keys have
 /// their own advice.
 fn cannot_prove_values(table: &TableReport) -> bool {
-    let has = |state: State| table.counts.contains_key(&state);
+    let has = |state: KeyStatus| table.counts.contains_key(&state);
     table.refusal.is_some()
-        || (has(State::Unordered) && !has(State::Foreign) && !has(State::Expired))
+        || (has(KeyStatus::Unordered) && !has(KeyStatus::Foreign) && !has(KeyStatus::Expired))
 }
 
 fn without_password(url: &str) -> String {

@@ -14,15 +14,15 @@ use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::printable;
-use crate::drift::{Report, State, TableReport, Verdict};
+use crate::drift::{KeyStatus, Report, TableReport, Verdict};
 
 /// The states whose keys are listed.
-const LISTED: [State; 5] = [
-    State::Missing,
-    State::Stale,
-    State::Orphaned,
-    State::Poison,
-    State::Incomplete,
+const LISTED: [KeyStatus; 5] = [
+    KeyStatus::Missing,
+    KeyStatus::Stale,
+    KeyStatus::Orphaned,
+    KeyStatus::Poison,
+    KeyStatus::Incomplete,
 ];
 
 /// What the first comparison has found, which a repair then changes.
@@ -61,15 +61,15 @@ pub(super) fn gap(failure: &Failure, format: ListFormat) -> String {
     }
 }
 
-fn counts(count: impl Fn(State) -> u64) -> Map<String, Value> {
-    let member = |state: State| (state.label().to_owned(), count(state).into());
-    State::ALL.into_iter().map(member).collect()
+fn counts(count: impl Fn(KeyStatus) -> u64) -> Map<String, Value> {
+    let member = |state: KeyStatus| (state.label().to_owned(), count(state).into());
+    KeyStatus::ALL.into_iter().map(member).collect()
 }
 
 impl Findings {
     pub(super) fn of(report: &Report) -> Self {
         let total = |state| report.count(|it| it == state);
-        let lines = State::ALL.map(|state| line(state.label(), &total(state).to_string()));
+        let lines = KeyStatus::ALL.map(|state| line(state.label(), &total(state).to_string()));
         let compared = report.tables.values().filter(|it| it.refusal.is_none());
         let tables = format!("{} of {}", compared.count(), report.tables.len());
         let details = report
@@ -85,7 +85,7 @@ impl Findings {
         Self {
             text: lines.concat() + &line("tables", &tables) + &String::from_iter(details),
             json,
-            differences: report.count(State::is_difference),
+            differences: report.count(KeyStatus::is_difference),
             replaced_nulls: report
                 .tables
                 .values()
@@ -126,7 +126,7 @@ fn table_json(name: &str, table: &TableReport) -> Value {
         ("old_keys".to_owned(), json!(table.old_key_count())),
     ]);
     json.extend(counts(|state| table.count(|it| it == state)));
-    for state in [State::Stale, State::Incomplete] {
+    for state in [KeyStatus::Stale, KeyStatus::Incomplete] {
         let columns = table.columns.iter().filter(|((of, _), _)| *of == state);
         let columns = BTreeMap::from_iter(columns.map(|((_, column), count)| (column, count)));
         json.insert(format!("{}_columns", state.label()), json!(columns));
@@ -153,11 +153,11 @@ impl Outcome {
             0 => String::new(),
             count => format!("{} repaired; ", counted(count, "key was", "keys were")),
         };
-        let expired = self.report.count(|it| it == State::Expired);
+        let expired = self.report.count(|it| it == KeyStatus::Expired);
         let without_record = format!("{} no record", counted(expired, "row has", "rows have"));
         match self.report.verdict() {
             Verdict::Different => {
-                let count = keys(self.report.count(State::is_difference));
+                let count = keys(self.report.count(KeyStatus::is_difference));
                 let mut text = format!("the topics differ from their tables in {count}");
                 if expired > 0 {
                     text += &format!("; in addition, {without_record}");

@@ -13,7 +13,7 @@ use crate::cli::delivery::VerifyChanges;
 use crate::common::error::Failure;
 use crate::config::key_list::{DEFAULT_MAX_DELETES, ListedKey};
 use crate::config::table_expression;
-use crate::drift::{Comparison, Report, Selection, State, TableKey, TableReport};
+use crate::drift::{Comparison, KeyStatus, Report, Selection, TableKey, TableReport};
 
 /// How often a repair goes on for rows that only a later comparison has found. Writers can keep producing such
 /// rows, since each change of a key leaves a placeholder for a TOAST value.
@@ -105,7 +105,7 @@ pub(super) async fn repair(
 fn needed_deletes(table: &TableReport) -> u64 {
     if table.repair.is_cut {
         table
-            .count(|it| it == State::Orphaned)
+            .count(|it| it == KeyStatus::Orphaned)
             .saturating_sub(table.old_key_count())
     } else {
         table.repair.deletes.len() as u64
