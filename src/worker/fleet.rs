@@ -1,7 +1,7 @@
-//! Connectors by name. Each has a thread of its own, and is paused, stopped, restarted, replaced and
-//! removed while the others run.
+//! Runs the connectors of this process. Each connector has its own thread, and can be paused,
+//! stopped, restarted, replaced or removed while the others run.
 //!
-//! Owns: the threads, and who is asked to do what. Never: what a connector does, or its retries.
+//! A connector's work, including its retries, is implemented in `publish`, `sink` and `reconcile`.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -24,20 +24,20 @@ use crate::publish;
 use crate::reconcile::schedule;
 use crate::sink;
 
-/// What is to be run: a connector, what it was made of, and the worker that goes with it.
+/// The configuration that the fleet needs to run one connector.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectorAssignment {
     /// The worker's settings.
     pub(crate) worker: Arc<Worker>,
-    /// The connector.
+    /// The connector's parsed configuration, with placeholders resolved.
     pub(crate) connector: Connector,
-    /// What the operator wrote of it.
+    /// The worker and connector properties as the operator wrote them, with their placeholders.
     pub(crate) definition: Definition,
 }
 
-/// What can be asked of a connector.
+/// A request to change the run state or the configuration of one connector.
 #[derive(Debug)]
-enum Ask {
+enum LifecycleCommand {
     Pause,
     Resume,
     Stop,
@@ -50,27 +50,28 @@ enum Ask {
 #[derive(Debug, Clone)]
 pub struct Fleet {
     members: Arc<Mutex<Vec<Member>>>,
-    /// Told whenever a member's state changes or one comes or goes.
+    /// Signals that a connector has changed its run state or has been removed.
     changed: watch::Sender<()>,
     observability: Observability,
     /// Cancelled when the process is to end.
     stop: CancellationToken,
-    /// Where members are attended to, whoever adds them.
+    /// The runtime on which each connector's [`Supervisor`] runs, whichever thread adds the
+    /// connector.
     runtime: Handle,
     slot_permits: SlotPermits,
 }
 
-/// One connector as the rest of the fleet sees it.
+/// The fleet's handle for reading a connector's run state and sending commands to its supervisor.
 #[derive(Debug, Clone)]
 struct Member {
     name: String,
     state: watch::Receiver<RunState>,
-    asks: mpsc::Sender<(Ask, oneshot::Sender<()>)>,
+    commands: mpsc::Sender<(LifecycleCommand, oneshot::Sender<()>)>,
 }
 
 impl Fleet {
-    /// No connectors yet. All that come stop when `stop` is cancelled. To be made inside a runtime,
-    /// which has to last as long as they do.
+    /// Creates an empty fleet, whose connectors all stop when `stop` is cancelled. Must be called
+    /// inside a Tokio runtime that outlives the connectors.
     pub fn new(stop: CancellationToken) -> Self {
         Self {
             members: Arc::default(),
@@ -82,10 +83,11 @@ impl Fleet {
         }
     }
 
-    /// Starts one more connector; `paused`: it waits once it has what it needs.
+    /// Adds a connector and starts its thread. With `paused`, the connector starts up but processes
+    /// no events until it is resumed.
     ///
     /// # Errors
-    /// There is one of this name.
+    /// The fleet already has a connector with the same name.
     pub(crate) fn insert(
         &self,
         assignment: ConnectorAssignment,
@@ -98,14 +100,14 @@ impl Fleet {
                 "start connector {name:?}: the name is already in use"
             )));
         }
-        let (asks, asked) = mpsc::channel(1);
-        let runner = Runner::new(self, assignment, paused);
+        let (commands, receiver) = mpsc::channel(1);
+        let supervisor = Supervisor::new(self, assignment, paused);
         members.push(Member {
             name,
-            state: runner.state.subscribe(),
-            asks,
+            state: supervisor.state.subscribe(),
+            commands,
         });
-        self.runtime.spawn(runner.run(asked));
+        self.runtime.spawn(supervisor.run(receiver));
         Ok(())
     }
 
@@ -116,67 +118,77 @@ impl Fleet {
         Some(member.state.borrow().clone())
     }
 
-    /// The topics to which the connector of this name has written since it was given to the fleet.
+    /// The topics to which connector `name` has written since it was added or last reconfigured.
     pub fn topics(&self, name: &str) -> Vec<String> {
         self.observability.topics(name)
     }
 
-    /// Whether the connector of this name has its slot.
+    /// Whether connector `name` is active or a standby in this process; `None` if the name is
+    /// unknown.
     pub(crate) fn role(&self, name: &str) -> Option<Role> {
         self.observability.role(name)
     }
 
-    /// What there is to see of the connectors.
+    /// The registry to which the fleet's connectors report their status and metrics.
     pub fn observability(&self) -> &Observability {
         &self.observability
     }
 
-    /// Has the connector wait with all that it holds. One that is stopped starts, and waits.
+    /// Pauses a connector, which keeps its slot or partitions. A stopped connector starts in the
+    /// paused state.
     ///
     /// # Errors
-    /// There is none of this name, as for all that follow.
+    /// The fleet has no connector called `name`.
     pub async fn pause(&self, name: &str) -> Result<(), Failure> {
-        self.ask(name, Ask::Pause).await
+        self.send_command(name, LifecycleCommand::Pause).await
     }
 
-    /// Has the connector go on, or start if it was stopped. What failed needs a restart.
+    /// Resumes a paused connector, or starts a stopped one. A failed connector needs a restart
+    /// instead.
     pub async fn resume(&self, name: &str) -> Result<(), Failure> {
-        self.ask(name, Ask::Resume).await
+        self.send_command(name, LifecycleCommand::Resume).await
     }
 
-    /// Stops the connector cleanly; returns once it is over.
+    /// Stops a connector gracefully, and waits for its thread to finish.
     pub async fn stop(&self, name: &str) -> Result<(), Failure> {
-        self.ask(name, Ask::Stop).await
+        self.send_command(name, LifecycleCommand::Stop).await
     }
 
-    /// Stops the connector cleanly and starts it anew. One that was told to stop stays stopped.
+    /// Stops a connector gracefully and starts it again, which also acknowledges the losses in its
+    /// status. A connector that was stopped on request stays stopped.
     pub async fn restart(&self, name: &str) -> Result<(), Failure> {
-        self.ask(name, Ask::Restart).await
+        self.send_command(name, LifecycleCommand::Restart).await
     }
 
-    /// Puts another connector of the same name in the place of this one, which is stopped first.
+    /// Restarts the connector that `assignment` names with the new configuration. A stopped
+    /// connector stays stopped.
     pub(crate) async fn update(&self, assignment: ConnectorAssignment) -> Result<(), Failure> {
         let name = assignment.connector.name().to_owned();
-        self.ask(&name, Ask::Replace(Box::new(assignment))).await
+        self.send_command(&name, LifecycleCommand::Replace(Box::new(assignment)))
+            .await
     }
 
-    /// Stops the connector and forgets it.
+    /// Stops a connector, and removes it from the fleet, the status and the metrics.
     pub async fn remove(&self, name: &str) -> Result<(), Failure> {
-        self.ask(name, Ask::Remove).await
+        self.send_command(name, LifecycleCommand::Remove).await
     }
 
-    /// Resolves when there is nothing left to run, and says the exit code. Connectors that are
-    /// paused or stopped may be resumed: they keep the process alive.
+    /// Waits until every connector has finished or failed, and returns the exit code of the first
+    /// failed connector, or 0. Paused and stopped connectors can be resumed, so they keep the
+    /// process alive until shutdown.
     pub async fn finished(&self) -> u8 {
         let mut changed = self.changed.subscribe();
         loop {
-            let ending = self.stop.is_cancelled();
+            let is_shutting_down = self.stop.is_cancelled();
             let members = self.members();
             let states: Vec<_> = members
                 .iter()
                 .map(|member| member.state.borrow().clone())
                 .collect();
-            if states.iter().all(|state| state.is_over(ending)) {
+            if states
+                .iter()
+                .all(|state| state.allows_exit(is_shutting_down))
+            {
                 return states
                     .iter()
                     .map(RunState::exit_code)
@@ -184,23 +196,23 @@ impl Fleet {
                     .unwrap_or(0);
             }
             tokio::select! {
-                // The fleet holds the other end.
+                // The channel cannot close, because the fleet owns a sender.
                 _ = changed.changed() => {}
-                () = self.stop.cancelled(), if !ending => {}
+                () = self.stop.cancelled(), if !is_shutting_down => {}
             }
         }
     }
 
-    async fn ask(&self, name: &str, ask: Ask) -> Result<(), Failure> {
+    async fn send_command(&self, name: &str, command: LifecycleCommand) -> Result<(), Failure> {
         let none = || Failure::config(format!("there is no connector {name:?}"));
         let member = self
             .members()
             .into_iter()
             .find(|member| member.name == name);
         let (done, answer) = oneshot::channel();
-        let asks = member.ok_or_else(none)?.asks;
-        // Whoever asks at the same time may have had it removed.
-        asks.send((ask, done)).await.map_err(|_| none())?;
+        let commands = member.ok_or_else(none)?.commands;
+        // A concurrent request may have removed the connector.
+        commands.send((command, done)).await.map_err(|_| none())?;
         answer.await.map_err(|_| none())
     }
 
@@ -211,11 +223,12 @@ impl Fleet {
 }
 
 impl RunState {
-    /// Whether nothing more will come of it, unless somebody asks.
-    fn is_over(&self, ending: bool) -> bool {
+    /// Whether a connector in this state lets the process exit. A stopped connector does so only
+    /// during shutdown.
+    fn allows_exit(&self, is_shutting_down: bool) -> bool {
         match self {
             RunState::Running | RunState::Paused => false,
-            RunState::Stopped => ending,
+            RunState::Stopped => is_shutting_down,
             RunState::Failed { .. } | RunState::Finished => true,
         }
     }
@@ -228,33 +241,34 @@ impl RunState {
     }
 }
 
-/// Looks after one connector: does what is asked of it, one thing after the other, and sees it end.
-struct Runner {
+/// Owns one connector's thread: executes lifecycle commands in order, and records how the thread
+/// ends.
+struct Supervisor {
     assignment: ConnectorAssignment,
     members: Arc<Mutex<Vec<Member>>>,
     observability: Observability,
     telemetry: Telemetry,
-    /// Outlasts the connector's thread: records stay pending while it is stopped or has failed.
+    /// Counts pending dead-letter records, also while the connector is stopped or has failed.
     dlq_monitor: Option<Monitor>,
-    /// The fleet's.
+    /// Cancelled when the process shuts down.
     stop: CancellationToken,
     paused: watch::Sender<bool>,
     state: watch::Sender<RunState>,
     changed: watch::Sender<()>,
-    thread: Option<Running>,
+    thread: Option<ConnectorThread>,
     slot_permits: SlotPermits,
 }
 
-/// A connector's thread.
-struct Running {
+/// The handle for stopping a connector's thread and receiving its result.
+struct ConnectorThread {
     stop: CancellationToken,
     ended: oneshot::Receiver<Result<(), Failure>>,
 }
 
-impl Runner {
+impl Supervisor {
     fn new(fleet: &Fleet, assignment: ConnectorAssignment, paused: bool) -> Self {
         let telemetry = assignment.report_to(&fleet.observability);
-        let mut runner = Self {
+        let mut supervisor = Self {
             dlq_monitor: assignment.monitor_dlq(&telemetry),
             telemetry,
             assignment,
@@ -267,18 +281,18 @@ impl Runner {
             thread: None,
             slot_permits: fleet.slot_permits.clone(),
         };
-        runner.start();
-        runner
+        supervisor.start();
+        supervisor
     }
 
-    async fn run(mut self, mut asked: mpsc::Receiver<(Ask, oneshot::Sender<()>)>) {
+    async fn run(mut self, mut receiver: mpsc::Receiver<(LifecycleCommand, oneshot::Sender<()>)>) {
         loop {
             tokio::select! {
-                ask = asked.recv() => {
-                    let Some((ask, done)) = ask else { return };
-                    let last = matches!(ask, Ask::Remove);
-                    self.obey(ask).await;
-                    // Whoever asked may not wait for it.
+                command = receiver.recv() => {
+                    let Some((command, done)) = command else { return };
+                    let last = matches!(command, LifecycleCommand::Remove);
+                    self.execute(command).await;
+                    // The caller may have stopped waiting.
                     let _ = done.send(());
                     if last {
                         return;
@@ -286,7 +300,7 @@ impl Runner {
                 }
                 outcome = ended(&mut self.thread) => {
                     self.thread = None;
-                    self.tell(match outcome {
+                    self.set_state(match outcome {
                         Ok(()) => RunState::Finished,
                         Err(failure) => RunState::Failed {
                             class: failure.class(),
@@ -298,30 +312,31 @@ impl Runner {
         }
     }
 
-    async fn obey(&mut self, ask: Ask) {
+    async fn execute(&mut self, command: LifecycleCommand) {
         let stopped = *self.state.borrow() == RunState::Stopped;
-        match ask {
-            Ask::Pause | Ask::Resume => {
-                self.paused.send_replace(matches!(ask, Ask::Pause));
+        match command {
+            LifecycleCommand::Pause | LifecycleCommand::Resume => {
+                self.paused
+                    .send_replace(matches!(command, LifecycleCommand::Pause));
                 if stopped {
                     self.start();
                 } else if self.thread.is_some() {
-                    self.tell_at_work();
+                    self.set_running_or_paused();
                 }
             }
-            Ask::Stop => {
-                self.end().await;
-                self.tell(RunState::Stopped);
+            LifecycleCommand::Stop => {
+                self.stop_thread().await;
+                self.set_state(RunState::Stopped);
             }
-            Ask::Restart => {
-                self.end().await;
+            LifecycleCommand::Restart => {
+                self.stop_thread().await;
                 self.telemetry.acknowledge_losses();
                 if !stopped {
                     self.start();
                 }
             }
-            Ask::Replace(assignment) => {
-                self.end().await;
+            LifecycleCommand::Replace(assignment) => {
+                self.stop_thread().await;
                 self.observability.forget(&self.telemetry);
                 self.telemetry = assignment.report_to(&self.observability);
                 self.dlq_monitor = assignment.monitor_dlq(&self.telemetry);
@@ -330,10 +345,10 @@ impl Runner {
                     self.start();
                 }
             }
-            Ask::Remove => {
-                self.end().await;
+            LifecycleCommand::Remove => {
+                self.stop_thread().await;
                 self.observability.forget(&self.telemetry);
-                self.leave();
+                self.leave_fleet();
             }
         }
     }
@@ -350,35 +365,35 @@ impl Runner {
         let telemetry = self.telemetry.clone();
         let name = assignment.connector.name().to_owned();
         let work = move || {
-            // The receiver is gone when nobody waits any more.
-            let _ = sender.send(assignment.carry_out(telemetry, control));
+            // The supervisor may already have been dropped.
+            let _ = sender.send(assignment.run_blocking(telemetry, control));
         };
         let spawned = thread::Builder::new()
             .name(format!("connector {name}"))
             // Unoptimized builds copy nested futures on the stack. Unused pages cost no memory.
             .stack_size(8 << 20)
             .spawn(work);
-        self.thread = Some(Running { stop, ended });
+        self.thread = Some(ConnectorThread { stop, ended });
         if let Err(error) = spawned {
             error!(
                 LogCode::InternalError,
                 "start the thread of connector {name:?}: {error}"
             );
         }
-        self.tell_at_work();
+        self.set_running_or_paused();
     }
 
-    /// Has the thread end, and waits for that. What it ended with no longer matters.
-    async fn end(&mut self) {
+    /// Stops the connector's thread, waits for it, and discards its result.
+    async fn stop_thread(&mut self) {
         if let Some(running) = self.thread.take() {
             running.stop.cancel();
             let _ = running.ended.await;
         }
     }
 
-    /// Strikes the connector off the list. Not left to whoever asked, who may not have waited: the fleet
-    /// would wait for it for ever.
-    fn leave(&self) {
+    /// Removes the connector from the fleet's members. The caller of [`Fleet::remove`] cannot do
+    /// so, because it may be cancelled, and [`Fleet::finished`] would then wait forever.
+    fn leave_fleet(&self) {
         let name = self.assignment.connector.name();
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         members.retain(|member| member.name != name);
@@ -386,22 +401,22 @@ impl Runner {
         self.changed.send_replace(());
     }
 
-    fn tell_at_work(&self) {
-        self.tell(if *self.paused.borrow() {
+    fn set_running_or_paused(&self) {
+        self.set_state(if *self.paused.borrow() {
             RunState::Paused
         } else {
             RunState::Running
         });
     }
 
-    fn tell(&self, state: RunState) {
+    fn set_state(&self, state: RunState) {
         self.state.send_replace(state);
         self.changed.send_replace(());
     }
 }
 
-/// How the connector's thread ended; never without one.
-async fn ended(thread: &mut Option<Running>) -> Result<(), Failure> {
+/// Waits for the result of a connector's thread. Never completes if `thread` is `None`.
+async fn ended(thread: &mut Option<ConnectorThread>) -> Result<(), Failure> {
     match thread {
         Some(running) => (&mut running.ended).await.unwrap_or_else(|_| {
             Err(Failure::internal(
@@ -413,7 +428,7 @@ async fn ended(thread: &mut Option<Running>) -> Result<(), Failure> {
 }
 
 impl ConnectorAssignment {
-    /// The connectors of `config`, in their order.
+    /// Returns one assignment for each connector of `config`, in the configured order.
     pub(crate) fn all(config: Config) -> Vec<Self> {
         let worker = Arc::new(config.worker);
         let connectors = config.connectors.into_iter();
@@ -426,7 +441,8 @@ impl ConnectorAssignment {
             .collect()
     }
 
-    /// Makes the connector visible from outside.
+    /// Registers the connector for status and metrics, and returns the handle through which it
+    /// reports.
     fn report_to(&self, observability: &Observability) -> Telemetry {
         let telemetry = observability.connector(match &self.connector {
             Connector::Source(source) => publish::about(&self.worker, source),
@@ -444,16 +460,17 @@ impl ConnectorAssignment {
         Monitor::start(&self.worker, &self.connector, &self.definition, telemetry)
     }
 
-    /// Runs the connector to its end, on this thread and a runtime of its own, so that one which naps
-    /// to let its socket buffer fill does not hold up another.
-    fn carry_out(self, telemetry: Telemetry, control: Control) -> Result<(), Failure> {
+    /// Runs the connector until it ends, on the calling thread. Each connector has its own runtime,
+    /// so a connector that sleeps to let its socket buffer fill delays no other.
+    fn run_blocking(self, telemetry: Telemetry, control: Control) -> Result<(), Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| Failure::internal("start the connector's runtime").caused_by(error))?;
         let span = info_span!("connector", name = self.connector.name());
         let work = async move {
-            // Beside the work, so that a long wait is not taken for a stuck loop.
+            // The heartbeat is a separate task, so that a long wait does not look like a blocked
+            // thread.
             tokio::spawn(telemetry.clone().beating());
             match self.connector {
                 Connector::Source(source) => {
@@ -468,8 +485,8 @@ impl ConnectorAssignment {
             }
         };
         let outcome = runtime.block_on(work.instrument(span));
-        // A question to a broker or a name server may still block a thread of the pool; nobody
-        // waits for its answer any more.
+        // A Kafka request or a DNS lookup may still block a pool thread, and its result is no
+        // longer needed.
         runtime.shutdown_background();
         outcome
     }

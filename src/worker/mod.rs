@@ -22,14 +22,15 @@ use fleet::Fleet;
 use herder::Herder;
 use http::Listeners;
 
-/// Runs the connectors of `config`, or those of the cluster that it names, until `stop` is cancelled or
-/// none is left.
+/// Runs the connectors of `config` until `stop` is cancelled or all have ended. If `config` has no
+/// connectors, runs those of its Connect cluster until `stop` is cancelled.
 ///
 /// Returns the process exit code: 0 after clean stops, otherwise that of the first connector (in
 /// the order given) that stopped on an error.
 ///
 /// # Errors
-/// The listeners cannot be opened, or what is to be run cannot be read.
+/// A listener cannot be opened, two connectors have the same name, or the cluster's topics are
+/// unusable.
 pub(crate) async fn serve(config: Config, stop: CancellationToken) -> Result<u8, Failure> {
     let listeners = Listeners::open(&config.worker).await?;
     let worker_id = listeners.worker_id().to_owned();
@@ -38,7 +39,8 @@ pub(crate) async fn serve(config: Config, stop: CancellationToken) -> Result<u8,
     let code = if config.connectors.is_empty() {
         let herder = Herder::for_cluster(fleet.clone(), &worker_id, config.clone());
         listeners.serve(herder.clone(), serving.clone()).await?;
-        // The cluster's topics may have to wait for Kafka, and that is no reason to start us anew.
+        // Report readiness first, so that systemd does not restart a process that is waiting for
+        // Kafka.
         systemd::attend(fleet.observability().clone(), stop.clone());
         let opened = |cluster| herder.take_over(cluster);
         cluster::serve(config, fleet, worker_id, opened, stop).await?;

@@ -1,7 +1,7 @@
-//! What systemd is told of the process that it started: ready, alive, stopping, and one line of how
-//! things are. The protocol is `sd_notify`'s: datagrams to the socket that `NOTIFY_SOCKET` names.
+//! Reports readiness, liveness, shutdown and a status line to systemd. The protocol is
+//! `sd_notify`'s: datagrams to the socket that `NOTIFY_SOCKET` names.
 //!
-//! Never: a verdict of its own. It passes on those of `observability`.
+//! Liveness and the status line are computed by `observability`.
 
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt;
@@ -16,14 +16,15 @@ use tokio_util::sync::CancellationToken;
 use crate::common::log::{LogCode, warn};
 use crate::observability::{Health, Observability, summary};
 
-/// How often the line on the state is looked at, unless the watchdog wants to hear of us more often.
-const LOOK: Duration = Duration::from_secs(5);
+/// How often the status line for systemd is refreshed, unless the watchdog needs a shorter
+/// interval.
+const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A longer line is cut: `systemctl status` shows it beside everything else.
+/// The status line is truncated to this many characters, to keep `systemctl status` readable.
 const LINE_MAX: usize = 300;
 
-/// Tells systemd, if it waits for that, that the process is up, and from then on how it does. Runs on the
-/// process' own runtime: should that be stuck, no sign of life comes from here either.
+/// Starts a task that notifies systemd, if `NOTIFY_SOCKET` is set. The task runs on the main
+/// runtime, so the watchdog also fires if that runtime is blocked.
 pub(crate) fn attend(observability: Observability, stop: CancellationToken) {
     let Some(path) = env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else {
         return;
@@ -36,7 +37,7 @@ pub(crate) fn attend(observability: Observability, stop: CancellationToken) {
                 move || Health::live(&observability).is_good()
             };
             let state = move || summary(&observability);
-            tokio::spawn(Reports { socket, watchdog }.go_on(alive, state, stop));
+            tokio::spawn(Notifier { socket, watchdog }.run(alive, state, stop));
         }
         Err(error) => warn!(
             LogCode::SystemdUnreachable,
@@ -45,7 +46,8 @@ pub(crate) fn attend(observability: Observability, stop: CancellationToken) {
     }
 }
 
-/// A path, or with a leading `@` a name without a file.
+/// Connects to systemd's notification socket. A `path` that starts with `@` names an abstract
+/// socket.
 fn connect(path: &OsStr) -> io::Result<UnixDatagram> {
     let address = match path.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
@@ -53,72 +55,79 @@ fn connect(path: &OsStr) -> io::Result<UnixDatagram> {
     };
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&address)?;
-    // A manager that does not read must not hold up the process; it gets the next message.
+    // If systemd does not read the socket, drop the message rather than block the process.
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
 
-/// What goes to the service manager.
-struct Reports {
+/// Sends `sd_notify` messages to systemd.
+struct Notifier {
     socket: UnixDatagram,
-    /// How long it waits for a sign of life before it ends us, if it does.
+    /// How long systemd waits for a keepalive before it kills the process; `None` without a
+    /// watchdog.
     watchdog: Option<Duration>,
 }
 
-impl Reports {
-    /// Reports until the runtime ends: a stop takes its time, and is watched as well.
-    async fn go_on(
+impl Notifier {
+    /// Sends readiness, then keepalives and status lines until the runtime ends. Keepalives
+    /// continue after `stop` is cancelled, because a graceful shutdown takes time.
+    async fn run(
         self,
         alive: impl Fn() -> bool,
         state: impl Fn() -> String,
         stop: CancellationToken,
     ) {
-        // Half of what is allowed, as systemd advises.
-        let pause = self.watchdog.map_or(LOOK, |allowed| LOOK.min(allowed / 2));
-        let mut looks = interval(pause);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // systemd recommends a keepalive at half of the watchdog timeout.
+        let pause = self
+            .watchdog
+            .map_or(STATUS_INTERVAL, |allowed| STATUS_INTERVAL.min(allowed / 2));
+        let mut ticks = interval(pause);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut stopping = false;
-        let mut told = String::new();
-        self.say("READY=1");
+        let mut last_line = String::new();
+        self.notify("READY=1");
         loop {
             tokio::select! {
-                _ = looks.tick() => {}
+                _ = ticks.tick() => {}
                 () = stop.cancelled(), if !stopping => {
                     stopping = true;
-                    self.say("STOPPING=1");
+                    self.notify("STOPPING=1");
                 }
             }
             if self.watchdog.is_some() && alive() {
-                self.say("WATCHDOG=1");
+                self.notify("WATCHDOG=1");
             }
             let line = if stopping {
                 "stopping".to_owned()
             } else {
                 one_line(&state())
             };
-            if line != told {
-                self.say(&format!("STATUS={line}"));
-                told = line;
+            if line != last_line {
+                self.notify(&format!("STATUS={line}"));
+                last_line = line;
             }
         }
     }
 
-    /// Whoever listens may be busy or just starting anew: the next message may arrive again.
-    fn say(&self, message: &str) {
+    /// Sends one message to systemd. A failure is only logged, because systemd may be busy or
+    /// restarting.
+    fn notify(&self, message: &str) {
         if let Err(error) = self.socket.send(message.as_bytes()) {
             tracing::debug!("notify the service manager of {message}: {error}");
         }
     }
 }
 
-/// How long the watchdog waits for a sign of life, if it waits for one of ours.
+/// Reads systemd's watchdog timeout from the environment; `None` if no watchdog monitors this
+/// process.
 fn watchdog(variable: impl Fn(&str) -> Option<String>) -> Option<Duration> {
     let of_another = variable("WATCHDOG_PID").is_some_and(|pid| pid != process::id().to_string());
     let allowed = variable("WATCHDOG_USEC")?.parse().ok()?;
     (allowed > 0 && !of_another).then(|| Duration::from_micros(allowed))
 }
 
-/// A further line would be taken for a further message.
+/// Truncates `text` and replaces its control characters, because systemd would parse a second line
+/// as another message.
 fn one_line(text: &str) -> String {
     let text = text.replace(char::is_control, " ");
     match text.char_indices().nth(LINE_MAX) {
@@ -141,7 +150,7 @@ mod tests {
         })
     }
 
-    /// What came in while `time` went by.
+    /// Sleeps for `time`, and returns the messages that `manager` has received.
     async fn heard(manager: &UnixDatagram, time: Duration) -> Vec<String> {
         tokio::time::sleep(time).await;
         let mut message = [0; 1024];
@@ -162,7 +171,7 @@ mod tests {
         let address = SocketAddr::from_abstract_name(&name[1..]).unwrap();
         let manager = UnixDatagram::bind_addr(&address).unwrap();
         manager.set_nonblocking(true).unwrap();
-        let reports = Reports {
+        let notifier = Notifier {
             socket: connect(name.as_ref()).unwrap(),
             watchdog: Some(Duration::from_secs(4)),
         };
@@ -173,14 +182,14 @@ mod tests {
             move || well.load(Ordering::Relaxed)
         };
         let state = || "ready:\n1 streaming".to_owned();
-        tokio::spawn(reports.go_on(alive, state, stop.clone()));
+        tokio::spawn(notifier.run(alive, state, stop.clone()));
 
         let first = heard(&manager, Duration::from_secs(1)).await;
         assert_eq!(
             first,
             ["READY=1", "WATCHDOG=1", "STATUS=ready: 1 streaming"]
         );
-        // Two in each span that the watchdog allows, and no state that is no news.
+        // Two keepalives per watchdog timeout, and no repetition of an unchanged status.
         let next = heard(&manager, Duration::from_secs(8)).await;
         assert_eq!(next, ["WATCHDOG=1"; 4]);
         well.store(false, Ordering::Relaxed);

@@ -1,9 +1,8 @@
-//! The topic with a cluster's connectors: what its records add up to, and which records say what.
-//! Pure.
+//! Decodes and builds the records of Connect's config topic, without I/O.
 //!
-//! A connector has its configuration, what it shall do, and the configurations of its tasks, which
-//! count once a commit follows them. Connect's leader derives the last from the first; whoever writes
-//! in its place does so too, or a worker that starts later runs the task as it was before.
+//! A connector has a configuration, a target state, and task configurations that take effect with a
+//! commit record. Connect's leader derives the task configurations from the connector's. walpost
+//! does so too, or a Java worker that starts later would run an outdated task.
 
 use std::collections::BTreeMap;
 
@@ -22,39 +21,42 @@ const COMMIT: &str = "commit-";
 const RESTART: &str = "restart-connector-";
 const LOGGER: &str = "logger-cluster-";
 
-/// One connector of the cluster.
+/// The contents of the config topic for one connector.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// Its configuration.
+    /// The connector's properties, with placeholders unresolved.
     pub properties: Properties,
-    /// What it shall do.
+    /// The state that was requested for the connector: running, paused or stopped.
     pub target: Target,
-    /// The configurations of its tasks.
+    /// The committed configurations of the connector's tasks.
     pub tasks: Vec<Properties>,
-    /// The newest order to restart it.
+    /// The most recent request to restart the connector.
     pub restart: Option<Restart>,
 }
 
-/// An order to restart a connector, of the moment when it is given.
+/// A restart request in the config topic. Only workers that are running when it is written act on
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restart {
-    /// Tells one order from the next.
+    /// The sequence number that this process gave the restart request, to distinguish it from
+    /// earlier requests.
     pub number: u64,
-    /// Only if it has failed.
+    /// Whether to restart the connector only if it has failed.
     pub only_failed: bool,
 }
 
-/// All connectors of the cluster.
+/// The current contents of Connect's config topic: connectors, restart requests and log levels.
 #[derive(Debug, Default)]
 pub struct Configs {
     connectors: BTreeMap<String, Entry>,
-    /// Also of connectors still to come.
+    /// The target states by connector name, including those that precede their connector's record
+    /// in the topic.
     targets: BTreeMap<String, Target>,
-    /// Tasks whose commit is still to come.
-    proposed: BTreeMap<String, BTreeMap<usize, Properties>>,
-    /// Levels of loggers, by the number of the order that set them.
+    /// The task configurations that await a commit record, by connector name and task number.
+    uncommitted_tasks: BTreeMap<String, BTreeMap<usize, Properties>>,
+    /// Each logger's name and most recently requested level, by the sequence number of the request.
     levels: BTreeMap<u64, (String, String)>,
-    /// Orders of the moment so far.
+    /// The number of restart and log level requests that have been read from the config topic.
     orders: u64,
 }
 
@@ -64,18 +66,19 @@ impl Configs {
         self.connectors.get(name)
     }
 
-    /// All, by name.
+    /// Iterates over the cluster's connectors in the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Entry)> {
         let all = self.connectors.iter();
         all.map(|(name, entry)| (name.as_str(), entry))
     }
 
-    /// How many orders of the moment there were.
+    /// The number of restart and log level requests that have been read from the config topic.
     pub fn orders(&self) -> u64 {
         self.orders
     }
 
-    /// The loggers whose levels were ordered after the first `orders`, each with the newest.
+    /// Returns the name and latest level of each logger that was changed after the first `orders`
+    /// restart and log level requests.
     pub fn levels_after(&self, orders: u64) -> impl Iterator<Item = (&str, &str)> {
         let newer = self.levels.range(orders + 1..);
         newer.map(|(_, (logger, level))| (logger.as_str(), level.as_str()))
@@ -85,7 +88,7 @@ impl Configs {
         let Some(value) = value else {
             self.connectors.remove(name);
             self.targets.remove(name);
-            self.proposed.remove(name);
+            self.uncommitted_tasks.remove(name);
             return;
         };
         if let Some(properties) = properties(&value) {
@@ -100,9 +103,9 @@ impl Configs {
         let target = match value {
             None => Target::Running,
             Some(value) => {
-                // The older member cannot say all.
-                let said = value.get("state.v2").or(value.get("state"));
-                match said.and_then(Value::as_str) {
+                // The older member `state` cannot express STOPPED.
+                let state = value.get("state.v2").or(value.get("state"));
+                match state.and_then(Value::as_str) {
                     Some("STARTED") => Target::Running,
                     Some("PAUSED") => Target::Paused,
                     Some("STOPPED") => Target::Stopped,
@@ -122,27 +125,30 @@ impl Configs {
             && let Ok(number) = number.parse()
             && let Some(properties) = value.as_ref().and_then(properties)
         {
-            let tasks = self.proposed.entry(name.to_owned()).or_default();
+            let tasks = self.uncommitted_tasks.entry(name.to_owned()).or_default();
             tasks.insert(number, properties);
         }
     }
 
     fn commit(&mut self, name: &str, value: Option<Value>) {
         let count = value.and_then(|value| value.get("tasks")?.as_u64()?.try_into().ok());
-        // Of a connector that was deleted, or whose record compaction has moved behind this one.
+        // Ignore the commit if its connector was deleted, or if compaction has left only a later
+        // connector record.
         let (Some(count), Some(entry)) = (count, self.connectors.get_mut(name)) else {
             return;
         };
-        let mut proposed = self.proposed.remove(name).unwrap_or_default();
-        // Compaction keeps the last record of each task, also of those that are no more. With one missing
-        // none of them counts.
-        let tasks: Option<_> = (0..count).map(|number| proposed.remove(&number)).collect();
+        let mut uncommitted_tasks = self.uncommitted_tasks.remove(name).unwrap_or_default();
+        // Compaction also retains the records of tasks that no longer exist. A commit applies only
+        // if all of its tasks are present.
+        let tasks: Option<_> = (0..count)
+            .map(|number| uncommitted_tasks.remove(&number))
+            .collect();
         if let Some(tasks) = tasks {
             entry.tasks = tasks;
         }
     }
 
-    fn ordered(&mut self, name: &str, value: Option<Value>) {
+    fn restart_request(&mut self, name: &str, value: Option<Value>) {
         self.orders += 1;
         if let (Some(value), Some(entry)) = (value, self.connectors.get_mut(name)) {
             entry.restart = Some(Restart {
@@ -162,9 +168,11 @@ impl Configs {
     }
 }
 
-/// What to write for each act, in this order. Connectors that only Java runs get no tasks from us.
+/// Builds the config topic records for each operation, in the order in which they must be written.
+/// Unsupported connector classes get no task records.
 impl Configs {
-    /// Creates the connector, or changes its configuration. `initial` is for a new one.
+    /// Returns the records that create a connector or replace its configuration. `initial` is the
+    /// target state of a new connector.
     pub(crate) fn configure(
         &self,
         name: &str,
@@ -172,11 +180,11 @@ impl Configs {
         initial: Option<Target>,
     ) -> Vec<Record> {
         let mut properties = properties.clone();
-        // Without it Java's worker gives the connector up.
+        // A Java worker rejects a connector whose properties lack `name`.
         properties.0.insert("name".to_owned(), name.to_owned());
         let before = self.get(name);
         let target = initial.or(before.map(|entry| entry.target));
-        let mut records = Vec::from_iter(initial.map(|target| aim_at(name, target)));
+        let mut records = Vec::from_iter(initial.map(|target| target_record(name, target)));
         records.push(record(
             CONNECTOR,
             name,
@@ -188,39 +196,44 @@ impl Configs {
         records
     }
 
-    /// Has the connector run, wait or stop.
+    /// Returns the records that set a connector's target state, and update its tasks as Connect's
+    /// leader would.
     pub(crate) fn aim(&self, name: &str, target: Target) -> Vec<Record> {
         let properties = self.get(name).map(|entry| &entry.properties);
         let runs_here =
             properties.is_some_and(|properties| taken::class_refusal(properties).is_none());
         match target {
-            Target::Stopped if runs_here => vec![commit(name, 0), aim_at(name, target)],
+            Target::Stopped if runs_here => vec![commit(name, 0), target_record(name, target)],
             Target::Running => {
                 let tasks = properties.map(|properties| self.tasks(name, properties));
                 let tasks = tasks.into_iter().flatten();
-                std::iter::once(aim_at(name, target)).chain(tasks).collect()
+                std::iter::once(target_record(name, target))
+                    .chain(tasks)
+                    .collect()
             }
-            _ => vec![aim_at(name, target)],
+            _ => vec![target_record(name, target)],
         }
     }
 
-    /// As [`Configs::aim`], for a connector whose tasks are left to Connect's workers.
+    /// Returns the record that sets the target state of a connector whose tasks are managed by Java
+    /// workers.
     pub(super) fn aim_without_tasks(name: &str, target: Target) -> Vec<Record> {
-        vec![aim_at(name, target)]
+        vec![target_record(name, target)]
     }
 
-    /// Has the connector started anew, everywhere.
+    /// Returns the record that asks every worker to restart a connector.
     pub(crate) fn restart(name: &str, only_failed: bool) -> Vec<Record> {
         let order = json!({ "include-tasks": true, "only-failed": only_failed });
         vec![record(RESTART, name, order)]
     }
 
-    /// Sets a logger's level, everywhere.
+    /// Returns the record that sets a logger's level on every worker.
     pub(crate) fn log_at(logger: &str, level: &str) -> Vec<Record> {
         vec![record(LOGGER, logger, json!({ "level": level }))]
     }
 
-    /// Deletes the connector. Its tasks' records stay, as Connect leaves them.
+    /// Returns the tombstones that delete a connector. Its task records remain, as they do with
+    /// Connect.
     pub(crate) fn delete(name: &str) -> Vec<Record> {
         let gone = |prefix| Record {
             key: format!("{prefix}{name}"),
@@ -229,8 +242,9 @@ impl Configs {
         vec![gone(CONNECTOR), gone(TARGET)]
     }
 
-    /// The task of a connector that runs, where the topic has it not or as it was before: whoever wrote the
-    /// connector may have left that to the leader, and compaction can move a connector behind its commit.
+    /// Returns the task and commit records of a running connector whose task is missing or
+    /// outdated. The connector's writer may have left the task to Connect's leader, or compaction
+    /// may have removed the connector record that preceded the commit.
     pub(crate) fn missing_tasks(&self, name: &str) -> Vec<Record> {
         let entry = self.get(name);
         let running = entry.filter(|entry| entry.target == Target::Running);
@@ -238,7 +252,8 @@ impl Configs {
         records.unwrap_or_default()
     }
 
-    /// The one task of a connector with these properties, unless it is known already.
+    /// Returns the task and commit records for a connector's single task, or nothing if the task is
+    /// up to date or the class is unsupported.
     fn tasks(&self, name: &str, properties: &Properties) -> Vec<Record> {
         if taken::class_refusal(properties).is_some() {
             return Vec::new();
@@ -258,7 +273,7 @@ impl Configs {
     }
 }
 
-/// How the task of a connector with these properties is configured.
+/// Derives a task's configuration from its connector's `properties` by adding `task.class`.
 pub fn task(properties: &Properties) -> Properties {
     let mut task = properties.clone();
     let class = format!("{}Task", taken::full_class(properties.class()));
@@ -277,7 +292,7 @@ fn commit(name: &str, tasks: u32) -> Record {
     record(COMMIT, name, json!({ "tasks": tasks }))
 }
 
-fn aim_at(name: &str, target: Target) -> Record {
+fn target_record(name: &str, target: Target) -> Record {
     // Workers before 3.5 know no STOPPED.
     let (old, new) = match target {
         Target::Running => ("STARTED", "STARTED"),
@@ -287,8 +302,8 @@ fn aim_at(name: &str, target: Target) -> Record {
     record(TARGET, name, json!({ "state": old, "state.v2": new }))
 }
 
-/// Takes what a record says of the connector, task or logger whose name is left of its key.
-type Taker = fn(&mut Configs, &str, Option<Value>);
+/// Applies one type of config topic record, given the key without its prefix, and the value.
+type RecordHandler = fn(&mut Configs, &str, Option<Value>);
 
 impl TopicContent for Configs {
     fn apply(&mut self, key: &str, value: Option<&[u8]>) {
@@ -302,25 +317,26 @@ impl TopicContent for Configs {
                 return;
             }
         };
-        // No prefix is the start of another. What else there is concerns Java's workers alone.
-        let takers: [(&str, Taker); 6] = [
+        // No prefix is the start of another. Other keys concern only Java workers.
+        let handlers: [(&str, RecordHandler); 6] = [
             (CONNECTOR, Self::connector),
             (TARGET, Self::target),
             (TASK, Self::task),
             (COMMIT, Self::commit),
-            (RESTART, Self::ordered),
+            (RESTART, Self::restart_request),
             (LOGGER, Self::level),
         ];
-        for (prefix, take) in takers {
+        for (prefix, handle) in handlers {
             if let Some(name) = key.strip_prefix(prefix) {
-                take(self, name, value);
+                handle(self, name, value);
                 return;
             }
         }
     }
 }
 
-/// Connect writes texts only; a number or a flag of another writer means its text, null nothing.
+/// Reads the `properties` object of a config topic record. Connect writes only strings; other
+/// values are converted to text, and nulls are skipped.
 fn properties(value: &Value) -> Option<Properties> {
     let members = value.get("properties")?.as_object()?;
     let text = |value: &Value| match value {

@@ -1,6 +1,6 @@
 use super::*;
 
-/// As the real worker's records read.
+/// Applies pairs of key and value to an empty config topic. An empty value is a tombstone.
 fn read(records: &[(&str, &str)]) -> Configs {
     let mut configs = Configs::default();
     for (key, value) in records {
@@ -12,7 +12,7 @@ fn read(records: &[(&str, &str)]) -> Configs {
     configs
 }
 
-/// Writes as we would, and reads that.
+/// Applies `records` to `configs`, and returns their keys.
 fn write(configs: &mut Configs, records: Vec<Record>) -> Vec<String> {
     let mut keys = Vec::new();
     for Record { key, value } in records {
@@ -133,7 +133,7 @@ fn each_act_writes_what_the_leader_of_a_cluster_would() {
     assert_eq!(configs.get("o").unwrap().target, Target::Paused);
 }
 
-/// Nothing has changed since, but the newest record of the connector stands behind the commit.
+/// After compaction, a connector's only record can follow the commit of its unchanged task.
 #[test]
 fn a_compacted_connector_gets_its_task_back() {
     let mut configs = Configs::default();

@@ -1,4 +1,4 @@
-//! Moves the fleet to what the cluster's topic asks for, each connector by itself.
+//! Starts, reconfigures and stops the fleet's connectors to match the config topic.
 //!
 //! Each connector has its own control task, so a slow shutdown blocks no other.
 
@@ -22,10 +22,11 @@ use crate::worker::fleet::{ConnectorAssignment, Fleet, RunState};
 
 const PROVIDER_RETRY: Duration = Duration::from_secs(2);
 
-/// Cheap to clone; each connector has its own.
+/// Applies changes in the config topic to the fleet. Each connector's control task has its own
+/// clone.
 #[derive(Clone)]
 pub(super) struct ConnectorController {
-    /// The worker's.
+    /// The worker's unresolved properties, with which each connector's properties are combined.
     definition: Arc<Definition>,
     configs: watch::Receiver<Materialized<Configs>>,
     cluster: Cluster,
@@ -42,11 +43,12 @@ impl ConnectorController {
         }
     }
 
-    /// Sees to every connector until the topic can no longer be followed.
+    /// Spawns a control task for each connector and applies log level requests, until the config
+    /// topic's consumer ends.
     pub(super) async fn run(mut self) {
         let mut tasks = JoinSet::new();
-        let mut seen_to = BTreeSet::new();
-        // What was ordered before the start was for others.
+        let mut controlled = BTreeSet::new();
+        // Log level requests from before startup do not apply to this process.
         let mut orders = self.configs.borrow().content.orders();
         loop {
             let names: Vec<String> = {
@@ -61,26 +63,26 @@ impl ConnectorController {
                 }
                 orders = seen.content.orders();
                 let names = seen.content.iter().map(|(name, _)| name.to_owned());
-                names.filter(|name| !seen_to.contains(name)).collect()
+                names.filter(|name| !controlled.contains(name)).collect()
             };
             for name in names {
-                seen_to.insert(name.clone());
-                tasks.spawn(self.clone().see_to(name));
+                controlled.insert(name.clone());
+                tasks.spawn(self.clone().control_connector(name));
             }
             tokio::select! {
                 changed = self.configs.changed() => if changed.is_err() { return },
                 Some(gone) = tasks.join_next() => {
                     if let Ok(name) = gone {
-                        seen_to.remove(&name);
+                        controlled.remove(&name);
                     }
                 }
             }
         }
     }
 
-    /// Sees to one connector until it is deleted, so that one which takes its time to stop holds up no
-    /// other. Returns its name.
-    async fn see_to(mut self, name: String) -> String {
+    /// Applies the config topic's changes to one connector until the connector is deleted, and then
+    /// returns its name.
+    async fn control_connector(mut self, name: String) -> String {
         let mut before: Option<Entry> = None;
         let mut is_waiting = false;
         loop {
@@ -95,7 +97,7 @@ impl ConnectorController {
                     }
                     Verdict::Invalid(text)
                 });
-                self.cluster.judge(&name, Some(verdict));
+                self.cluster.set_verdict(&name, Some(verdict));
                 if is_waiting {
                     self.remove(&name).await;
                     before = None;
@@ -109,12 +111,13 @@ impl ConnectorController {
             }
         }
         self.remove(&name).await;
-        self.cluster.judge(&name, None);
+        self.cluster.set_verdict(&name, None);
         name
     }
 
-    /// Does what is asked of a connector now and was not before. Fails while a config provider, or
-    /// the offset that decides its mode, is unavailable.
+    /// Applies the difference between a connector's entries `before` and `now` to the fleet. Fails
+    /// while a config provider is unavailable, or the stored offset that decides between outbox and
+    /// change events cannot be read.
     async fn follow(
         &self,
         name: &str,
@@ -138,7 +141,7 @@ impl ConnectorController {
             return Ok(Verdict::Left(reason));
         }
         let paused = now.target == Target::Paused;
-        // Created or stopped before it was paused, it has nothing to wait with.
+        // A connector that was created paused, or stopped and then paused, has no task to start.
         let rests = paused && state.is_none() && now.tasks.is_empty();
         if now.target == Target::Stopped || rests {
             self.remove(name).await;
@@ -155,7 +158,7 @@ impl ConnectorController {
             };
             self.start(assignment, state.is_some(), paused).await;
         }
-        // Whoever ended it meanwhile has the say.
+        // A concurrent stop takes precedence.
         let _ = if paused {
             self.fleet.pause(name).await
         } else {
@@ -164,11 +167,12 @@ impl ConnectorController {
         Ok(Verdict::Taken)
     }
 
-    /// What its configuration means now.
+    /// Resolves a connector's `definition` into the configuration that the fleet runs. Validation
+    /// errors are logged, and returned as one message.
     fn assign(
         name: &str,
         definition: Definition,
-        tell: bool,
+        log_notices: bool,
     ) -> Result<ConnectorAssignment, String> {
         let loaded = definition.resolve().map_err(|problems| {
             let problems: Vec<_> = problems.iter().map(Problem::to_string).collect();
@@ -180,7 +184,7 @@ impl ConnectorController {
             );
             text
         })?;
-        for notice in loaded.notices.iter().filter(|_| tell) {
+        for notice in loaded.notices.iter().filter(|_| log_notices) {
             notice.log();
         }
         let mut config = loaded.config;
@@ -204,7 +208,7 @@ impl ConnectorController {
     }
 
     async fn remove(&self, name: &str) {
-        // It may not be there.
+        // The connector may not be in the fleet.
         let _ = self.fleet.remove(name).await;
     }
 }
@@ -217,7 +221,8 @@ async fn fetch(definition: &Definition) -> Result<(), (LogCode, String)> {
     })
 }
 
-/// Whether a restart was ordered that concerns a connector in this state.
+/// Whether `now` has a restart request that is new since `before` and applies to a connector in
+/// `state`.
 fn is_restarted(before: Option<&Entry>, now: &Entry, state: Option<&RunState>) -> bool {
     let order = now
         .restart

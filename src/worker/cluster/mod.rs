@@ -1,9 +1,9 @@
-//! Runs the connectors of a Kafka Connect cluster in place of its workers: what there is to run stands
-//! in one topic, what became of it in another, and both are Connect's own.
+//! Runs the connectors of a Kafka Connect cluster in place of its Java workers, using Connect's own
+//! config and status topics.
 //!
-//! Owns: what these topics say, which of their connectors run here, and moving the fleet to what is
-//! asked for. Never: the work of a connector, or the order between processes with the same topics: each
-//! runs every connector, and the slot lets one of them in.
+//! This module decides which connectors walpost supports, and keeps the fleet in line with the
+//! config topic. It does not assign connectors to processes: every process starts every connector,
+//! and the replication slot admits only one process per source.
 //!
 //! There is no leader or group protocol. To spread load, a process that already holds slots waits briefly
 //! before taking another. Running connectors never move, because the interruption costs more than uneven load.
@@ -25,7 +25,8 @@ use tokio_util::sync::CancellationToken;
 pub use crate::common::state::Target;
 pub use crate::compat::functions::{check_cluster as check, definition, run_cluster as run};
 pub use configs::{Configs, Entry, Restart, task};
-pub use states::{Known, States, StatusRecord, StatusRecord as Said};
+pub(crate) use states::PublishedStatus;
+pub use states::{PublishedStatus as Known, States, StatusRecord, StatusRecord as Said};
 
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
@@ -35,11 +36,11 @@ use crate::kafka::{CompactedTopic, Inspector, Record, SharedCredentials, Storage
 use crate::outbound::credentials::{CredentialSource, Credentials};
 use crate::worker::fleet::Fleet;
 use controller::ConnectorController;
-use states::{say, say_topic};
+use states::{status_record, used_topic_record};
 use status_publisher::StatusPublisher;
 
-/// Before the topics are tried again.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The delay between attempts to open the cluster's topics.
+const OPEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 const CONFIGS: StorageKind = StorageKind {
     what: "config topic",
@@ -57,39 +58,41 @@ const OFFSETS: StorageKind = StorageKind {
     stem: "offset",
 };
 
-/// How often Java's workers are looked for.
-const GROUP_LOOK: Duration = Duration::from_secs(2);
+/// How often the cluster's group is checked for Java Connect workers.
+const GROUP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The cluster's topics, and what this process makes of them. Cheap to clone.
+/// A handle for reading and writing the config and status topics of a Connect cluster. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct Cluster(Arc<Shared>);
 
-/// See [`Cluster`].
+/// The topics and the Kafka client that all clones of a [`Cluster`] share.
 pub struct Shared {
     configs: CompactedTopic<Configs>,
     states: CompactedTopic<States>,
     verdicts: Mutex<BTreeMap<String, Verdict>>,
     admin: Inspector,
-    /// `group.id`.
+    /// The worker's `group.id`, which names the group that Java Connect workers join.
     group: String,
 }
 
-/// What this process makes of a connector of the cluster.
+/// This process's decision on whether it can run a connector of the config topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It runs here, as far as it is to run at all.
+    /// This process is responsible for the connector, and follows its target state.
     Taken,
-    /// It would, if its configuration were valid; with all that is wrong.
+    /// The connector cannot start because its configuration is invalid or cannot be resolved. The
+    /// text lists the problems.
     Invalid(String),
-    /// It is left to others, for this reason.
+    /// walpost leaves the connector to Java workers. The text gives the reason.
     Left(String),
 }
 
-/// Runs the connectors of the cluster that `config` names on `fleet` until `stop` is cancelled; it never ends
-/// by itself. Hands the cluster to `opened` as soon as it is there.
+/// Runs the connectors of the Connect cluster that `config` names on `fleet`, until `stop` is
+/// cancelled. Calls `opened` once the config and status topics have been read.
 ///
 /// # Errors
-/// The topics cannot be used and waiting does not help.
+/// The cluster's topics are unusable because of an error that is not retriable.
 pub(crate) async fn serve(
     config: Config,
     fleet: Fleet,
@@ -113,20 +116,21 @@ pub(crate) async fn serve(
         () = status_publisher.run() => {}
         () = stop.cancelled() => {}
     }
-    // One that failed has said so in its state; the process did what it was asked to.
+    // A connector's failure is reported in its status, and does not affect the exit code.
     fleet.finished().await;
     status_publisher.release_all().await;
     Ok(())
 }
 
-/// The worker's way to Kafka, as its files say it by now.
-fn access(config: &Config) -> SharedCredentials {
+/// Returns a source of the worker's Kafka credentials that picks up rotated secrets.
+fn kafka_credentials(config: &Config) -> SharedCredentials {
     let initial = Credentials::of_worker(&config.worker);
     CredentialSource::new(config.definition.clone(), initial)
 }
 
 impl Cluster {
-    /// Opens the cluster's topics, as soon as that works. They are created where they are missing.
+    /// Opens the cluster's topics and creates those that are missing. Retries transient errors
+    /// indefinitely.
     async fn open(config: &Config) -> Result<Self, Failure> {
         let mut told = None;
         loop {
@@ -137,7 +141,7 @@ impl Cluster {
                         warn!(failure.code(), "{text}; retrying");
                         told = Some(text);
                     }
-                    sleep(PAUSE).await;
+                    sleep(OPEN_RETRY_DELAY).await;
                 }
                 opened => return opened,
             }
@@ -165,7 +169,7 @@ impl Cluster {
         if let OffsetStorage::Topic(topic) = &worker.offsets {
             OFFSETS.ensure(&admin, topic).await?;
         }
-        let access = access(config);
+        let access = kafka_credentials(config);
         let (configs, states) = tokio::try_join!(
             CompactedTopic::open(&access, CONFIGS.what, &topics.configs.name),
             CompactedTopic::open(&access, STATES.what, &topics.states.name),
@@ -179,25 +183,26 @@ impl Cluster {
         })))
     }
 
-    /// The names of its connectors.
+    /// The names of the connectors in the config topic.
     pub fn names(&self) -> Vec<String> {
         let configs = self.0.configs.borrow();
         configs.iter().map(|(name, _)| name.to_owned()).collect()
     }
 
-    /// Also those of which only a state is left.
+    /// The names of the connectors in the config topic, and of deleted connectors that still have
+    /// status records.
     fn all_names(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::from_iter(self.names());
         names.extend(self.0.states.borrow().names().map(str::to_owned));
         names
     }
 
-    /// What a connector is configured to do.
+    /// Returns a connector's configuration, target state and tasks from the config topic.
     pub fn entry(&self, name: &str) -> Option<Entry> {
         self.0.configs.borrow().get(name).cloned()
     }
 
-    /// What a connector shall do.
+    /// Returns the state that the config topic requests for a connector.
     fn target(&self, name: &str) -> Option<Target> {
         self.0.configs.borrow().get(name).map(|entry| entry.target)
     }
@@ -209,20 +214,23 @@ impl Cluster {
             .is_some_and(|entry| taken::is_shared(&entry.properties))
     }
 
-    /// What whoever runs the connector says of it.
-    pub fn known(&self, name: &str) -> Option<Known> {
+    /// Returns the states and used topics that workers have published for a connector in the status
+    /// topic.
+    pub fn known(&self, name: &str) -> Option<PublishedStatus> {
         self.0.states.borrow().get(name).cloned()
     }
 
-    /// What this process makes of the connector; `None` until it has looked at it.
+    /// Returns whether this process can run a connector, or `None` until the configuration has been
+    /// evaluated.
     pub fn verdict(&self, name: &str) -> Option<Verdict> {
         self.verdicts().get(name).cloned()
     }
 
-    /// Creates a connector, or changes its configuration. `initial` is for a new one.
+    /// Creates a connector or replaces its configuration, and waits until the records have been
+    /// read back. `initial` is the target state of a new connector.
     ///
     /// # Errors
-    /// Kafka does not take it, as for all that follow. They return once every process can know of it.
+    /// The records cannot be written to the config topic, or are not read back in time.
     pub async fn configure(
         &self,
         name: &str,
@@ -233,7 +241,7 @@ impl Cluster {
         self.0.configs.write(&records).await
     }
 
-    /// Has a connector run, wait or stop.
+    /// Resumes, pauses or stops a connector by writing its target state to the config topic.
     pub async fn aim(&self, name: &str, target: Target) -> Result<(), Failure> {
         let records = if self.has_tasks_here(name) {
             self.0.configs.borrow().aim(name, target)
@@ -243,7 +251,7 @@ impl Cluster {
         self.0.configs.write(&records).await
     }
 
-    /// Has a connector started anew, whoever runs it.
+    /// Restarts a connector on the workers that run it, by writing a request to the config topic.
     pub async fn restart(&self, name: &str, only_failed: bool) -> Result<(), Failure> {
         self.0
             .configs
@@ -251,38 +259,49 @@ impl Cluster {
             .await
     }
 
-    /// Sets a logger's level in every process.
+    /// Sets a logger's level on every worker of the cluster.
     pub async fn log_at(&self, logger: &str, level: &str) -> Result<(), Failure> {
         self.0.configs.write(&Configs::log_at(logger, level)).await
     }
 
-    /// Deletes a connector. Its position stays.
+    /// Deletes a connector from the config topic. Its stored offsets are retained.
     pub async fn delete(&self, name: &str) -> Result<(), Failure> {
         self.0.configs.write(&Configs::delete(name)).await
     }
 
-    /// Forgets which topics a connector has used, until it uses them again.
+    /// Deletes the status records that list a connector's topics. A topic that is still in use is
+    /// listed again.
     pub async fn forget_topics(&self, name: &str) -> Result<(), Failure> {
         let topics = self.known(name).unwrap_or_default().topics;
-        let records = topics.iter().map(|topic| say_topic(name, topic, None));
-        self.say(&Vec::from_iter(records)).await
+        let records = topics
+            .iter()
+            .map(|topic| used_topic_record(name, topic, None));
+        self.write_statuses(&Vec::from_iter(records)).await
     }
 
-    /// Forgets all that was said of an earlier connector of this name.
+    /// Deletes all status records of connector `name`, so that a new connector with that name does
+    /// not inherit them.
     pub async fn forget(&self, name: &str) -> Result<(), Failure> {
         let known = self.known(name).unwrap_or_default();
-        let mut records = Vec::from_iter(known.connector.map(|_| say(name, None, None)));
-        records.extend(known.tasks.keys().map(|task| say(name, Some(*task), None)));
-        self.say(&records).await?;
+        let mut records = Vec::from_iter(known.connector.map(|_| status_record(name, None, None)));
+        records.extend(
+            known
+                .tasks
+                .keys()
+                .map(|task| status_record(name, Some(*task), None)),
+        );
+        self.write_statuses(&records).await?;
         self.forget_topics(name).await
     }
 
-    /// Why the connector does not run here, if it is left to others.
+    /// Returns why walpost leaves a connector to Java workers, or `None` if walpost supports the
+    /// connector.
     pub(crate) fn refusal(definition: &Definition) -> Option<String> {
         taken::refusal(definition)
     }
 
-    /// Whether walpost runs the connector. Without a declared router, only its verdict says so.
+    /// Whether walpost runs a connector, and so writes its task records. For a source without an
+    /// Event Router, the properties may not show that, so the controller's decision also counts.
     fn has_tasks_here(&self, name: &str) -> bool {
         matches!(
             self.verdict(name),
@@ -292,15 +311,16 @@ impl Cluster {
             .is_some_and(|entry| entry.properties.is_supported())
     }
 
-    /// Java's workers in the cluster's group.
+    /// Lists the Java Connect workers in the cluster's group.
     ///
     /// # Errors
-    /// The brokers do not say it.
+    /// The brokers cannot describe the group.
     pub async fn workers(&self) -> Result<Vec<String>, Failure> {
         self.0.admin.group_members(&self.0.group, "connect").await
     }
 
-    /// The records that Connect's leader adds for a connector that runs, where they are not there.
+    /// Returns the task and commit records that the config topic lacks for a running connector that
+    /// walpost supports.
     fn missing_tasks(&self, name: &str) -> Vec<Record> {
         if self.has_tasks_here(name) {
             self.0.configs.borrow().missing_tasks(name)
@@ -309,12 +329,12 @@ impl Cluster {
         }
     }
 
-    async fn say(&self, records: &[Record]) -> Result<(), Failure> {
+    async fn write_statuses(&self, records: &[Record]) -> Result<(), Failure> {
         self.0.states.write(records).await
     }
 
     async fn publish(&self, states: &[Record], tasks: &[Record]) -> Result<(), Failure> {
-        self.say(states).await?;
+        self.write_statuses(states).await?;
         self.0.configs.write(tasks).await
     }
 
@@ -323,7 +343,7 @@ impl Cluster {
         verdicts.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn judge(&self, name: &str, verdict: Option<Verdict>) {
+    fn set_verdict(&self, name: &str, verdict: Option<Verdict>) {
         match verdict {
             Some(verdict) => self.verdicts().insert(name.to_owned(), verdict),
             None => self.verdicts().remove(name),

@@ -1,4 +1,5 @@
-//! The topic with the states of a cluster's connectors and the topics that they use. Pure.
+//! Decodes and builds the records of Connect's status topic, without I/O. They hold the states of
+//! connectors and tasks, and the topics that each connector uses.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +14,13 @@ const CONNECTOR: &str = "status-connector-";
 const TASK: &str = "status-task-";
 const TOPIC: &str = "status-topic-";
 
-/// What a worker says of a connector or a task.
+/// The state of a connector or task, as a worker has published it in the status topic.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct StatusRecord {
-    /// `RUNNING`, `PAUSED`, `STOPPED`, `FAILED`, `UNASSIGNED`, `RESTARTING`, `DESTROYED`.
+    /// The Connect state: `RUNNING`, `PAUSED`, `STOPPED`, `FAILED`, `UNASSIGNED`, `RESTARTING` or
+    /// `DESTROYED`.
     pub state: String,
-    /// Why it failed.
+    /// The error message or stack trace of a failed connector or task.
     #[serde(default)]
     pub trace: Option<String>,
     /// Host and port of the worker.
@@ -29,7 +31,8 @@ pub struct StatusRecord {
 }
 
 impl StatusRecord {
-    /// Whether the worker claims to have what it speaks of.
+    /// Whether the record's worker claims to hold the connector or task: the state is `RUNNING`,
+    /// `PAUSED` or `RESTARTING`.
     pub fn is_claim(&self) -> bool {
         self.parsed_state().is_assigned()
     }
@@ -39,36 +42,36 @@ impl StatusRecord {
     }
 }
 
-/// What is said of one connector.
+/// The contents of the status topic for one connector.
 #[derive(Debug, Clone, Default)]
-pub struct Known {
-    /// Of itself.
+pub struct PublishedStatus {
+    /// The latest status record of the connector itself, as opposed to its tasks.
     pub connector: Option<StatusRecord>,
-    /// Of its tasks.
+    /// The latest status record of each task, by task number.
     pub tasks: BTreeMap<u32, StatusRecord>,
-    /// Topics that it has written to or read from.
+    /// The topics that the connector has written to or read from.
     pub topics: Vec<String>,
 }
 
-/// All that is said.
+/// The current contents of Connect's status topic, by connector.
 #[derive(Debug, Default)]
 pub struct States {
-    by_name: BTreeMap<String, Known>,
+    by_name: BTreeMap<String, PublishedStatus>,
 }
 
 impl States {
-    /// What is said of the connector called `name`.
-    pub fn get(&self, name: &str) -> Option<&Known> {
+    /// Returns the published states and used topics of connector `name`.
+    pub fn get(&self, name: &str) -> Option<&PublishedStatus> {
         self.by_name.get(name)
     }
 
-    /// Connectors of which something is said.
+    /// The names of the connectors that have records in the status topic.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.by_name.keys().map(String::as_str)
     }
 
     fn connector(&mut self, name: &str, value: Option<Value>) {
-        self.of(name).connector = said(value);
+        self.of(name).connector = parse_status(value);
     }
 
     fn task(&mut self, task: &str, value: Option<Value>) {
@@ -78,15 +81,15 @@ impl States {
         };
         let Ok(number) = number.parse() else { return };
         let tasks = &mut self.of(name).tasks;
-        match said(value) {
-            // The goodbye of one that is late.
-            Some(said)
-                if said.parsed_state() == ConnectorState::Unassigned
+        match parse_status(value) {
+            // Ignore a late UNASSIGNED from the task's previous worker.
+            Some(status)
+                if status.parsed_state() == ConnectorState::Unassigned
                     && tasks.get(&number).is_some_and(|known| {
                         known.parsed_state() == ConnectorState::Running
-                            && known.worker_id != said.worker_id
+                            && known.worker_id != status.worker_id
                     }) => {}
-            Some(said) => drop(tasks.insert(number, said)),
+            Some(status) => drop(tasks.insert(number, status)),
             None => drop(tasks.remove(&number)),
         }
     }
@@ -103,7 +106,7 @@ impl States {
         }
     }
 
-    fn of(&mut self, name: &str) -> &mut Known {
+    fn of(&mut self, name: &str) -> &mut PublishedStatus {
         self.by_name.entry(name.to_owned()).or_default()
     }
 }
@@ -131,37 +134,44 @@ impl TopicContent for States {
     }
 }
 
-impl Known {
+impl PublishedStatus {
     fn is_empty(&self) -> bool {
         self.connector.is_none() && self.tasks.is_empty() && self.topics.is_empty()
     }
 }
 
-fn said(value: Option<Value>) -> Option<StatusRecord> {
+fn parse_status(value: Option<Value>) -> Option<StatusRecord> {
     serde_json::from_value(value?).ok()
 }
 
-/// The record that says so of a connector, or of one of its tasks.
-pub(super) fn say(name: &str, task: Option<u32>, said: Option<&StatusRecord>) -> Record {
+/// Builds the status topic record of connector `name`, or of its `task`. Without a `status`, the
+/// record is a tombstone.
+pub(super) fn status_record(
+    name: &str,
+    task: Option<u32>,
+    status: Option<&StatusRecord>,
+) -> Record {
     let key = match task {
         Some(task) => format!("{TASK}{name}-{task}"),
         None => format!("{CONNECTOR}{name}"),
     };
-    let value = said.map(|said| {
+    let value = status.map(|status| {
         json!({
-            "state": said.state,
-            "trace": said.trace,
-            "worker_id": said.worker_id,
-            // Java's workers write some states only over those of a generation not above their own.
+            "state": status.state,
+            "trace": status.trace,
+            "worker_id": status.worker_id,
+            // A Java worker writes some states only if the previous record's generation is not
+            // above its own.
             "generation": 0,
-            "version": said.version,
+            "version": status.version,
         })
     });
     Record { key, value }
 }
 
-/// The record that says that the connector uses `topic`, since `now_ms`; without it, no longer.
-pub(super) fn say_topic(name: &str, topic: &str, now_ms: Option<i64>) -> Record {
+/// Builds the status topic record which states that connector `name` has used `topic` since
+/// `now_ms`. Without `now_ms`, the record is a tombstone.
+pub(super) fn used_topic_record(name: &str, topic: &str, now_ms: Option<i64>) -> Record {
     let value = now_ms.map(|now| {
         json!({ "topic": {
             "name": topic,
@@ -211,9 +221,9 @@ mod tests {
         let mut ours = States::default();
         let connector = known.connector.as_ref();
         for record in [
-            say("a-b", None, connector),
-            say("a-b", Some(0), known.tasks.get(&0)),
-            say_topic("a-b", "outbox.event.order", Some(2)),
+            status_record("a-b", None, connector),
+            status_record("a-b", Some(0), known.tasks.get(&0)),
+            used_topic_record("a-b", "outbox.event.order", Some(2)),
         ] {
             let value = record.value.unwrap();
             assert!(
@@ -225,9 +235,9 @@ mod tests {
         }
         assert_eq!(ours.get("a-b").unwrap().connector.as_ref(), connector);
         for record in [
-            say("a-b", None, None),
-            say("a-b", Some(0), None),
-            say_topic("a-b", "outbox.event.order", None),
+            status_record("a-b", None, None),
+            status_record("a-b", Some(0), None),
+            used_topic_record("a-b", "outbox.event.order", None),
         ] {
             ours.apply(&record.key, None);
         }

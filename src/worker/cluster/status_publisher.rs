@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::states::{Known, StatusRecord, say, say_topic};
-use super::{Cluster, GROUP_LOOK, Verdict};
+use super::states::{PublishedStatus, StatusRecord, status_record, used_topic_record};
+use super::{Cluster, GROUP_CHECK_INTERVAL, Verdict};
 use crate::common::error::Class;
 use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
@@ -24,58 +24,63 @@ use crate::kafka::Record;
 use crate::observability::Role;
 use crate::worker::fleet::{Fleet, RunState};
 
-/// How soon a change shows.
-const TICK: Duration = Duration::from_millis(250);
-/// How long another's claim outlives the end of whoever made it, beyond the time that a stop may take; and how
-/// long the records of a change may be under way.
-const SLACK: Duration = Duration::from_secs(2);
-/// A stop does not wait longer for Kafka to hear of it.
-const FAREWELL: Duration = Duration::from_secs(3);
+/// How often the local connector states are compared with the status topic.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
+/// The time allowed for another worker's writes to the config or status topic to arrive, before
+/// this worker corrects the topic.
+const WRITE_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for Kafka to acknowledge this worker's `UNASSIGNED` records.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state of one connector in this worker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct LocalStatus {
-    /// `None`: it is gone.
+    /// The connector's state, or `None` if the connector has been deleted.
     connector: Option<ConnectorState>,
-    /// State and trace of its task, if it has one.
+    /// The state and error of the connector's task, if it has a task.
     task: Option<TaskState>,
-    /// It has its slot here, so nobody else can know better.
+    /// Whether this worker holds the connector's replication slot, which makes its status
+    /// authoritative.
     holds_slot: bool,
-    /// For a connector that runs on every worker: how often it was assigned work here.
+    /// How often this worker was assigned work for a sink or reconciliation. `None` for a source,
+    /// which is active on only one worker.
     assignments: Option<u64>,
 }
 
-/// A local state, when it began, and whether it has been published.
+/// A connector's state in this worker, when that state began, and whether it has been written to
+/// the status topic.
 struct Publication {
     status: LocalStatus,
     since: Instant,
-    said: bool,
+    is_written: bool,
 }
 
-/// What there is to write.
+/// The records that one pass of the status publisher has to write.
 #[derive(Default)]
 struct Updates {
-    /// Connectors whose states are among the following.
-    said: Vec<String>,
-    /// For the status topic.
+    /// The names of the connectors whose states count as published once the write succeeds.
+    connectors: Vec<String>,
+    /// The records to write to the status topic.
     states: Vec<Record>,
-    /// For the config topic.
+    /// The missing task and commit records to write to the config topic.
     tasks: Vec<Record>,
 }
 
-/// Writes to the status topic.
+/// Publishes the states of this worker's connectors to the status topic.
 pub(super) struct StatusPublisher {
     cluster: Cluster,
     fleet: Fleet,
     worker_id: String,
-    /// How long the claim of another is left alone.
-    patience: Duration,
+    /// How long a worker without the connector's slot waits before it overwrites another worker's
+    /// claim in the status topic.
+    claim_grace_period: Duration,
     publications: BTreeMap<String, Publication>,
-    /// Java's workers that were seen last, and when they were looked for.
+    /// The Java Connect workers that were in the cluster's group at the last successful check.
     workers: Vec<String>,
-    looked: Option<Instant>,
-    /// A failure that was told, so that a lasting one is told once.
-    told: bool,
+    last_group_check: Option<Instant>,
+    /// Whether a Kafka failure has been logged since the last successful write, so that a lasting
+    /// failure is logged once.
+    has_logged_failure: bool,
 }
 
 impl StatusPublisher {
@@ -84,21 +89,25 @@ impl StatusPublisher {
             cluster,
             fleet,
             worker_id,
-            patience: stop + SLACK,
+            claim_grace_period: stop + WRITE_GRACE_PERIOD,
             publications: BTreeMap::new(),
             workers: Vec::new(),
-            looked: None,
-            told: false,
+            last_group_check: None,
+            has_logged_failure: false,
         }
     }
 
-    /// Never ends by itself.
+    /// Publishes state changes until the future is dropped. Publishes nothing while Java Connect
+    /// workers are in the group.
     pub(super) async fn run(&mut self) {
-        let mut ticks = interval(TICK);
+        let mut ticks = interval(PUBLISH_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            if self.looked.is_none_or(|at| at.elapsed() > GROUP_LOOK) {
+            if self
+                .last_group_check
+                .is_none_or(|at| at.elapsed() > GROUP_CHECK_INTERVAL)
+            {
                 self.look_for_workers().await;
             }
             if !self.workers.is_empty() {
@@ -107,7 +116,7 @@ impl StatusPublisher {
                 continue;
             }
             let Updates {
-                said,
+                connectors,
                 states,
                 tasks,
             } = self.updates();
@@ -116,14 +125,14 @@ impl StatusPublisher {
             }
             match self.cluster.publish(&states, &tasks).await {
                 Ok(()) => {
-                    self.told = false;
-                    for name in said {
+                    self.has_logged_failure = false;
+                    for name in connectors {
                         if let Some(publication) = self.publications.get_mut(&name) {
-                            publication.said = true;
+                            publication.is_written = true;
                         }
                     }
                 }
-                Err(failure) if !std::mem::replace(&mut self.told, true) => {
+                Err(failure) if !std::mem::replace(&mut self.has_logged_failure, true) => {
                     warn!(
                         failure.code(),
                         "{failure}; running connectors are not affected"
@@ -134,7 +143,8 @@ impl StatusPublisher {
         }
     }
 
-    /// What was not said yet.
+    /// Compares the local connector states with the cluster's topics, and returns the records that
+    /// are due.
     fn updates(&mut self) -> Updates {
         let mut updates = Updates::default();
         for name in self.cluster.all_names() {
@@ -143,7 +153,7 @@ impl StatusPublisher {
                 continue;
             };
             let known = self.cluster.known(&name).unwrap_or_default();
-            let patience = self.patience;
+            let claim_grace_period = self.claim_grace_period;
             let id = self.worker_id.clone();
             let publication =
                 self.publications
@@ -151,28 +161,28 @@ impl StatusPublisher {
                     .or_insert_with(|| Publication {
                         status: status.clone(),
                         since: Instant::now(),
-                        said: false,
+                        is_written: false,
                     });
             if publication.status != status {
                 *publication = Publication {
                     status,
                     since: Instant::now(),
-                    said: false,
+                    is_written: false,
                 };
             }
-            if publication.is_due(&known, &id, patience) {
+            if publication.is_due(&known, &id, claim_grace_period) {
                 updates
                     .states
                     .extend(publication.status.records(&name, &known, &id));
-                updates.said.push(name.clone());
+                updates.connectors.push(name.clone());
             }
             if publication.status.holds_slot {
                 let used = self.fleet.topics(&name).into_iter();
                 let new = used.filter(|topic| !known.topics.contains(topic));
-                updates
-                    .states
-                    .extend(new.map(|topic| say_topic(&name, &topic, Some(wall_clock_ms()))));
-                if publication.since.elapsed() > SLACK {
+                updates.states.extend(
+                    new.map(|topic| used_topic_record(&name, &topic, Some(wall_clock_ms()))),
+                );
+                if publication.since.elapsed() > WRITE_GRACE_PERIOD {
                     updates.tasks.extend(self.cluster.missing_tasks(&name));
                 }
             }
@@ -180,11 +190,12 @@ impl StatusPublisher {
         updates
     }
 
-    /// What this process knows of the connector; `None` when it is for others to say.
+    /// Returns a connector's state in this worker, or `None` if there is nothing to publish because
+    /// the connector is unsupported, or has yet to start or stop.
     fn status(&self, name: &str) -> Option<LocalStatus> {
         let state = self.fleet.state(name);
         let Some(target) = self.cluster.target(name) else {
-            // While it still stops here it is not gone.
+            // A deleted connector keeps its status until it has stopped here.
             return state.is_none().then(LocalStatus::default);
         };
         let connector = ConnectorState::from(target);
@@ -201,7 +212,7 @@ impl StatusPublisher {
             (Verdict::Invalid(problems), _) => {
                 status.task = Some((ConnectorState::Failed, Some(problems)))
             }
-            // It still has to stop, or to start.
+            // The connector has not reached its target state yet.
             (Verdict::Taken, Some(_)) if target == Target::Stopped => return None,
             (Verdict::Taken, None) if target == Target::Running => return None,
             (Verdict::Taken, None) => {}
@@ -210,8 +221,8 @@ impl StatusPublisher {
             }
             (Verdict::Taken, Some(_)) => {
                 let role = self.fleet.role(name);
-                // Whoever waits knows no better than others, but the slot may be with somebody who says
-                // nothing.
+                // A standby is not authoritative. It still reports a task, because the slot's
+                // holder may not publish any status.
                 status.holds_slot = role == Some(Role::Active) && target == Target::Running;
                 status.task = Some((connector, None));
             }
@@ -219,17 +230,21 @@ impl StatusPublisher {
         Some(status)
     }
 
-    /// While Java's workers are in the group they say what there is to say.
+    /// Refreshes the list of Java Connect workers in the group. If there is none, marks the
+    /// unsupported connectors that are still claimed as `UNASSIGNED`.
     async fn look_for_workers(&mut self) {
-        self.looked = Some(Instant::now());
-        // Claims that are older than the look: whoever makes one is in the group by then.
-        let claims =
-            self.released(|name, _| matches!(self.cluster.verdict(name), Some(Verdict::Left(_))));
+        self.last_group_check = Some(Instant::now());
+        // Read the claims before the group: a live worker joins the group before it makes a claim.
+        let claims = self.unassigned_records(|name, _| {
+            matches!(self.cluster.verdict(name), Some(Verdict::Left(_)))
+        });
         let workers = match self.cluster.workers().await {
             Ok(workers) => workers,
-            // What passes by itself has changed nothing in the group.
+            // Keep the previous list of workers if the group cannot be described.
             Err(failure) => {
-                if failure.class() != Class::Retriable && !std::mem::replace(&mut self.told, true) {
+                if failure.class() != Class::Retriable
+                    && !std::mem::replace(&mut self.has_logged_failure, true)
+                {
                     warn!(
                         failure.code(),
                         "{failure}; if Connect workers are running, their connector \
@@ -251,38 +266,40 @@ impl StatusPublisher {
         }
         self.workers = workers;
         if self.workers.is_empty() && !claims.is_empty() {
-            // Who was killed could not say it. If this fails, the next look finds the claims again.
-            let _ = self.cluster.say(&claims).await;
+            // A killed worker cannot release its claims. If this write fails, the next check
+            // repeats it.
+            let _ = self.cluster.write_statuses(&claims).await;
         }
     }
 
-    /// What says that nobody has the connectors and tasks any more whose claims are `of` these.
-    fn released(&self, of: impl Fn(&str, &StatusRecord) -> bool) -> Vec<Record> {
+    /// Builds an `UNASSIGNED` record for each claimed connector and task that `selects` accepts,
+    /// given the connector's name and the claim.
+    fn unassigned_records(&self, selects: impl Fn(&str, &StatusRecord) -> bool) -> Vec<Record> {
         let mut records = Vec::new();
         for name in self.cluster.all_names() {
             let known = self.cluster.known(&name).unwrap_or_default();
-            let claimed = |said: &&StatusRecord| said.is_claim() && of(&name, said);
-            let unassigned = |said: &StatusRecord| StatusRecord {
+            let claimed = |record: &&StatusRecord| record.is_claim() && selects(&name, record);
+            let unassigned = |record: &StatusRecord| StatusRecord {
                 state: ConnectorState::Unassigned.name(),
                 trace: None,
-                ..said.clone()
+                ..record.clone()
             };
-            if let Some(said) = known.connector.as_ref().filter(claimed) {
-                records.push(say(&name, None, Some(&unassigned(said))));
+            if let Some(record) = known.connector.as_ref().filter(claimed) {
+                records.push(status_record(&name, None, Some(&unassigned(record))));
             }
-            for (task, said) in known.tasks.iter().filter(|(_, said)| claimed(said)) {
-                records.push(say(&name, Some(*task), Some(&unassigned(said))));
+            for (task, record) in known.tasks.iter().filter(|(_, record)| claimed(record)) {
+                records.push(status_record(&name, Some(*task), Some(&unassigned(record))));
             }
         }
         records
     }
 
-    /// Gives back what only this process has claimed.
+    /// Marks the connectors and tasks that this worker has claimed as `UNASSIGNED`, at shutdown.
     pub(super) async fn release_all(&self) {
-        let records = self.released(|_, said| said.worker_id == self.worker_id);
+        let records = self.unassigned_records(|_, record| record.worker_id == self.worker_id);
         if !records.is_empty()
             && !matches!(
-                timeout(FAREWELL, self.cluster.say(&records)).await,
+                timeout(RELEASE_TIMEOUT, self.cluster.write_statuses(&records)).await,
                 Ok(Ok(()))
             )
         {
@@ -294,12 +311,19 @@ impl StatusPublisher {
 }
 
 impl Publication {
-    /// Whether to say it, where `known` is what was said last.
-    fn is_due(&self, known: &Known, worker_id: &str, patience: Duration) -> bool {
+    /// Whether this worker should write its local state now, given the `known` contents of the
+    /// status topic. A worker without the slot contradicts another worker's claim only after
+    /// `claim_grace_period`.
+    fn is_due(
+        &self,
+        known: &PublishedStatus,
+        worker_id: &str,
+        claim_grace_period: Duration,
+    ) -> bool {
         let records = || known.connector.iter().chain(known.tasks.values());
         let is_claimed = records().any(|record| record.is_claim() && record.worker_id != worker_id);
         if self.status.is_published(known, worker_id) {
-            return is_claimed && !self.said && self.status.assignments > Some(0);
+            return is_claimed && !self.is_written && self.status.assignments > Some(0);
         }
         // A recreated connector has no record, whatever was published for its predecessor.
         if self.status.holds_slot || known.connector.is_none() {
@@ -310,50 +334,59 @@ impl Publication {
         let hides_failure = matches!(self.status.task, Some((ConnectorState::Failed, _)))
             && known.tasks.values().any(StatusRecord::is_claim);
         let repeats = self.status.assignments.is_some() && (is_released || hides_failure);
-        (!self.said || repeats) && (!is_claimed || self.since.elapsed() > patience)
+        (!self.is_written || repeats) && (!is_claimed || self.since.elapsed() > claim_grace_period)
     }
 }
 
 impl LocalStatus {
-    /// Whether `known` says just that, and in the name of who has it.
-    fn is_published(&self, known: &Known, worker_id: &str) -> bool {
-        let is = |said: &StatusRecord, state: ConnectorState, trace: &Option<String>| {
-            said.parsed_state() == state
-                && said.trace == *trace
-                && (!self.holds_slot || said.worker_id == worker_id)
+    /// Whether the status topic's contents, `known`, already match this local state. If this worker
+    /// holds the slot, the records must also carry its `worker_id`.
+    fn is_published(&self, known: &PublishedStatus, worker_id: &str) -> bool {
+        let is = |record: &StatusRecord, state: ConnectorState, trace: &Option<String>| {
+            record.parsed_state() == state
+                && record.trace == *trace
+                && (!self.holds_slot || record.worker_id == worker_id)
         };
         let connector = match (&known.connector, self.connector) {
-            (Some(said), Some(state)) => is(said, state, &None),
-            (said, state) => said.is_none() && state.is_none(),
+            (Some(record), Some(state)) => is(record, state, &None),
+            (record, state) => record.is_none() && state.is_none(),
         };
         let task = match (known.tasks.get(&0), &self.task) {
-            (Some(said), Some((state, trace))) => is(said, *state, trace),
-            (said, task) => said.is_none() && task.is_none(),
+            (Some(record), Some((state, trace))) => is(record, *state, trace),
+            (record, task) => record.is_none() && task.is_none(),
         };
         let is_gone = self.connector.is_none();
         connector && task && !(is_gone && !(known.tasks.is_empty() && known.topics.is_empty()))
     }
 
-    fn records(&self, name: &str, known: &Known, worker_id: &str) -> Vec<Record> {
-        let said = |state: ConnectorState, trace: &Option<String>| StatusRecord {
+    fn records(&self, name: &str, known: &PublishedStatus, worker_id: &str) -> Vec<Record> {
+        let record = |state: ConnectorState, trace: &Option<String>| StatusRecord {
             state: state.name(),
             trace: trace.clone(),
             worker_id: worker_id.to_owned(),
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         };
-        let connector = self.connector.map(|state| said(state, &None));
-        let task = self.task.as_ref().map(|(state, trace)| said(*state, trace));
-        let mut records = vec![say(name, None, connector.as_ref())];
+        let connector = self.connector.map(|state| record(state, &None));
+        let task = self
+            .task
+            .as_ref()
+            .map(|(state, trace)| record(*state, trace));
+        let mut records = vec![status_record(name, None, connector.as_ref())];
         match task {
-            Some(task) => records.push(say(name, Some(0), Some(&task))),
-            None => records.extend(known.tasks.keys().map(|task| say(name, Some(*task), None))),
+            Some(task) => records.push(status_record(name, Some(0), Some(&task))),
+            None => records.extend(
+                known
+                    .tasks
+                    .keys()
+                    .map(|task| status_record(name, Some(*task), None)),
+            ),
         }
         if self.connector.is_none() {
             records.extend(
                 known
                     .topics
                     .iter()
-                    .map(|topic| say_topic(name, topic, None)),
+                    .map(|topic| used_topic_record(name, topic, None)),
             );
         }
         records
@@ -364,16 +397,16 @@ impl LocalStatus {
 mod tests {
     use super::*;
 
-    fn known(state: &str, worker_id: &str) -> Known {
-        let said = StatusRecord {
+    fn known(state: &str, worker_id: &str) -> PublishedStatus {
+        let record = StatusRecord {
             state: state.to_owned(),
             trace: None,
             worker_id: worker_id.to_owned(),
             version: None,
         };
-        Known {
-            connector: Some(said.clone()),
-            tasks: BTreeMap::from([(0, said)]),
+        PublishedStatus {
+            connector: Some(record.clone()),
+            tasks: BTreeMap::from([(0, record)]),
             topics: Vec::new(),
         }
     }
@@ -388,18 +421,18 @@ mod tests {
                 assignments: None,
             },
             since: Instant::now(),
-            said: false,
+            is_written: false,
         };
-        let failed = |said| Publication {
+        let failed = |is_written| Publication {
             status: LocalStatus {
                 task: Some((ConnectorState::Failed, Some("no table".to_owned()))),
                 ..running(false).status
             },
-            said,
+            is_written,
             ..running(false)
         };
         let long = Duration::from_secs(60);
-        for (publication, state, by, patience, due) in [
+        for (publication, state, by, claim_grace_period, due) in [
             (running(true), "RUNNING", "we", long, false),
             (running(true), "RUNNING", "they", long, true),
             (running(true), "UNASSIGNED", "they", long, true),
@@ -411,11 +444,11 @@ mod tests {
             (failed(true), "RUNNING", "they", Duration::ZERO, false),
         ] {
             let status = &publication.status;
-            let is_due = publication.is_due(&known(state, by), "we", patience);
+            let is_due = publication.is_due(&known(state, by), "we", claim_grace_period);
             assert_eq!(is_due, due, "{status:?} over {state} by {by}");
         }
         let gone = LocalStatus::default();
-        assert!(gone.is_published(&Known::default(), "we"));
+        assert!(gone.is_published(&PublishedStatus::default(), "we"));
         assert!(!gone.is_published(&known("STOPPED", "they"), "we"));
         assert_eq!(gone.records("c", &known("STOPPED", "they"), "we").len(), 2);
     }
@@ -423,7 +456,7 @@ mod tests {
     #[test]
     fn a_shared_connector_is_claimed_once_per_assignment_and_a_failure_stays_visible() {
         use ConnectorState::{Failed, Running};
-        for (local, assignments, said, record, due) in [
+        for (local, assignments, is_written, record, due) in [
             (Running, 0, false, "RUNNING", false),
             (Running, 1, false, "RUNNING", true),
             (Running, 1, true, "RUNNING", false),
@@ -439,13 +472,13 @@ mod tests {
                     holds_slot: false,
                     assignments: Some(assignments),
                 },
-                since: Instant::now() - SLACK,
-                said,
+                since: Instant::now() - WRITE_GRACE_PERIOD,
+                is_written,
             };
             let is_due = publication.is_due(&known(record, "they"), "we", Duration::ZERO);
             assert_eq!(
                 is_due, due,
-                "{local:?}, {assignments}, {said} over {record}"
+                "{local:?}, {assignments}, {is_written} over {record}"
             );
         }
     }

@@ -1,9 +1,9 @@
-//! Looks at a cluster from outside and changes nothing: for `walpost check`, and for commands that take
-//! a connector's name.
+//! Read-only access to a Connect cluster, for `walpost check` and for commands that take a
+//! connector's name.
 
 use std::time::Duration;
 
-use super::{CONFIGS, access, taken};
+use super::{CONFIGS, kafka_credentials, taken};
 use super::{Configs, Target};
 use crate::admin::check::check_connectors;
 use crate::admin::load;
@@ -13,12 +13,13 @@ use crate::config::internal::{Config, Definition};
 use crate::config::{Problem, Worker};
 use crate::kafka::{CompactedTopic, Inspector};
 
-/// In whose name the report speaks of what concerns all connectors.
-const ALL: &str = "cluster";
+/// The name under which `walpost check` reports results that concern the whole cluster.
+const CLUSTER_HEADING: &str = "cluster";
 
-/// What [`super::serve`] would do with each connector of the cluster, and whether it could.
+/// Reports for each connector of the cluster whether walpost would run it, and whether its
+/// preflight checks pass.
 pub(crate) async fn check_cluster(config: &Config) -> Vec<Checks> {
-    let mut checks = Checks::new(ALL);
+    let mut checks = Checks::new(CLUSTER_HEADING);
     let connectors = match read(config).await {
         Ok(connectors) => connectors,
         Err(failure) => {
@@ -60,10 +61,11 @@ pub(crate) async fn check_cluster(config: &Config) -> Vec<Checks> {
     report
 }
 
-/// A connector of the cluster by its name, for whoever would else read it from a file.
+/// Reads the properties of connector `name` from the config topic, for commands that accept a name
+/// in place of a file.
 ///
 /// # Errors
-/// There is none of this name, or the topic cannot be read.
+/// The connector does not exist, or the config topic cannot be read.
 pub(crate) async fn definition(config: &Config, name: &str) -> Result<Definition, Failure> {
     let connectors = read(config).await?;
     let entry = connectors.and_then(|connectors| connectors.borrow().get(name).cloned());
@@ -75,7 +77,7 @@ pub(crate) async fn definition(config: &Config, name: &str) -> Result<Definition
     }
 }
 
-/// The cluster's connectors; `None` where there is no topic for them yet.
+/// Reads the cluster's config topic. Returns `None` if the topic does not exist yet.
 async fn read(config: &Config) -> Result<Option<CompactedTopic<Configs>>, Failure> {
     let worker = &config.worker;
     let topics = worker.cluster.as_ref();
@@ -90,12 +92,13 @@ async fn read(config: &Config) -> Result<Option<CompactedTopic<Configs>>, Failur
         return Ok(None);
     }
     CONFIGS.check_compacted(&admin, topic).await?;
-    CompactedTopic::open(&access(config), CONFIGS.what, topic)
+    CompactedTopic::open(&kafka_credentials(config), CONFIGS.what, topic)
         .await
         .map(Some)
 }
 
-/// Whether Java's workers are still there.
+/// Returns the message of `walpost check` about which Java Connect workers are in the cluster's
+/// group.
 async fn workers(worker: &Worker) -> Result<String, Failure> {
     let admin = Inspector::open(&worker.client)?;
     let group = &worker.group_id;
@@ -110,7 +113,8 @@ async fn workers(worker: &Worker) -> Result<String, Failure> {
     })
 }
 
-/// One connector: whether it would run here, and what stands in its way.
+/// Reports whether walpost would run one connector of the cluster, and if so runs its preflight
+/// checks.
 async fn check_entry(definition: Definition, target: Target) -> Vec<Checks> {
     let mut checks = Checks::new(definition.connector().name());
     if let Some(reason) = taken::refusal(&definition) {

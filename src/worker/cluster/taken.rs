@@ -1,12 +1,13 @@
-//! Which connectors of a cluster run here. Pure.
+//! Decides which connectors of a Connect cluster walpost supports, without I/O.
 
 use crate::config::internal::Definition;
 use crate::config::{POSTGRES_CLASSES, Properties, RECONCILIATION_CLASS, SINK_CLASS};
 
-/// Our own classes.
-const OWN: [&str; 2] = [SINK_CLASS, RECONCILIATION_CLASS];
+/// The connector classes that exist only in walpost.
+const WALPOST_CLASSES: [&str; 2] = [SINK_CLASS, RECONCILIATION_CLASS];
 
-/// Why the connector of this definition does not run here; `None` if it does.
+/// Returns why walpost leaves a connector to Java workers, or `None` if walpost supports the
+/// connector.
 pub(crate) fn refusal(definition: &Definition) -> Option<String> {
     class_refusal(&definition.connector()).or_else(|| {
         let why = definition.why_no_change_events()?;
@@ -15,23 +16,24 @@ pub(crate) fn refusal(definition: &Definition) -> Option<String> {
     })
 }
 
-/// Why no connector of this class runs here.
+/// Returns an explanation if walpost does not support the `connector.class` in `properties`.
 pub(super) fn class_refusal(properties: &Properties) -> Option<String> {
     let class = properties.class().trim();
-    (!OWN.contains(&class) && !POSTGRES_CLASSES.contains(&class)).then(|| {
+    (!WALPOST_CLASSES.contains(&class) && !POSTGRES_CLASSES.contains(&class)).then(|| {
         format!(
             "connector.class {class:?} is not supported; walpost runs Debezium's Postgres connector, {}",
-            OWN.join(" and ")
+            WALPOST_CLASSES.join(" and ")
         )
     })
 }
 
 /// Whether every worker runs the connector at once, because no slot selects one of them.
 pub(super) fn is_shared(properties: &Properties) -> bool {
-    OWN.contains(&properties.class())
+    WALPOST_CLASSES.contains(&properties.class())
 }
 
-/// The class by its full name.
+/// Expands an alias of Debezium's Postgres connector to the fully qualified class name. Other names
+/// are unchanged.
 pub(crate) fn full_class(class: &str) -> &str {
     if POSTGRES_CLASSES.contains(&class) {
         POSTGRES_CLASSES[0]

@@ -1,4 +1,4 @@
-//! What is told of a connector, in the shape that Connect's clients read, and why something is refused.
+//! The herder's results, in the JSON format of Connect's REST API, and its errors.
 
 use std::fmt;
 
@@ -14,94 +14,99 @@ use crate::worker::fleet::RunState;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Into Kafka.
+    /// The connector writes to Kafka, or is a reconciliation.
     Source,
-    /// Out of Kafka.
+    /// The connector reads from Kafka.
     Sink,
-    /// Its class says nothing of that.
+    /// The configuration does not show whether the connector is a source or a sink.
     Unknown,
 }
 
-/// A connector and how it is configured.
+/// A connector's configuration and task ids, as `GET /connectors/{name}` returns them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Info {
-    /// Its name.
+    /// The connector's name.
     pub name: String,
-    /// What was sent, and the name.
+    /// The connector's properties as submitted, including `name`.
     pub config: Properties,
-    /// Its tasks.
+    /// The ids of the connector's tasks.
     pub tasks: Vec<TaskId>,
-    /// Its kind.
+    /// Whether the connector is a source or a sink.
     #[serde(rename = "type")]
     pub kind: Kind,
 }
 
-/// A task of a connector.
+/// Identifies a Connect task by its connector and its number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TaskId {
     /// The connector's name.
     pub connector: String,
-    /// The task's number, from 0 on.
+    /// The task's number within its connector, starting at 0.
     pub task: u32,
 }
 
-/// What a connector is doing.
+/// The states of a connector and its tasks, as `GET /connectors/{name}/status` returns them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Status {
-    /// Its name.
+    /// The connector's name.
     pub name: String,
-    /// The connector without its tasks.
-    pub connector: Standing,
-    /// Its tasks; none while it is stopped.
-    pub tasks: Vec<TaskStanding>,
-    /// Its kind.
+    /// The status of the connector itself, which Connect reports separately from that of its tasks.
+    pub connector: InstanceStatus,
+    /// The status of each task. A stopped connector has no tasks.
+    pub tasks: Vec<TaskStatus>,
+    /// Whether the connector is a source or a sink.
     #[serde(rename = "type")]
     pub kind: Kind,
 }
 
-/// How a connector or a task stands.
+/// The state of a connector or task, and the worker that has reported that state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Standing {
-    /// What it does.
+pub struct InstanceStatus {
+    /// The Connect state of the connector or task, such as `RUNNING` or `FAILED`.
     pub state: State,
-    /// Who runs it, or did last.
+    /// The host and port of the worker that runs the connector or task, or ran it last.
     pub worker_id: String,
-    /// Of the software that runs it; `None` when it never ran.
+    /// The version of walpost or of the Java plugin that runs the connector; `None` if no worker
+    /// has reported one.
     pub version: Option<String>,
-    /// Why it failed, and the remedy.
+    /// Why the connector or task has failed or is unassigned, with the remedy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trace: Option<String>,
 }
 
-/// How a task stands.
+/// The status of one task, as `GET /connectors/{name}/tasks/{task}/status` returns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct TaskStanding {
+pub struct TaskStatus {
     /// The task's number.
     pub id: u32,
-    /// The rest.
+    /// The task's state, worker and error.
     #[serde(flatten)]
-    pub standing: Standing,
+    pub standing: InstanceStatus,
 }
 
-/// Why something that was asked is not done. Texts are Connect's where it has one: clients look for them.
+/// Why a management request was rejected or has failed. Where Connect has a message for the error,
+/// the text is Connect's, because clients match on it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
-    /// There is nothing of this name.
+    /// The connector, task, plugin or logger does not exist (HTTP 404).
     Unknown(String),
-    /// There is something of this name.
+    /// The request conflicts with an existing connector, its state or a running operation (HTTP
+    /// 409).
     Exists(String),
-    /// It makes no sense, or not now.
+    /// The request is invalid, or is not allowed in the connector's current state (HTTP 400).
     Invalid(String),
-    /// Nobody may do that here.
+    /// The worker's configuration disables the operation (HTTP 403).
     Disabled(String),
-    /// Not yet.
+    /// The worker is still starting, or the connector or its database has not responded in time
+    /// (HTTP 503).
     Starting(String),
-    /// It was tried and failed.
+    /// The operation was attempted, and has failed or timed out (HTTP 500).
     Failed(String),
 }
 
 impl Kind {
-    /// By the class or the topics that a configuration names, known here or not.
+    /// Infers source or sink from `connector.class` and the subscribed topics, also for classes
+    /// that walpost does not support.
     pub fn of(config: &Properties) -> Self {
         let reads = |name| config.0.contains_key(name);
         let class = config.class();
@@ -138,17 +143,22 @@ impl Info {
 }
 
 impl Status {
-    /// Of a connector that runs in this process. What fails is shown as its task: tools and alerts look
-    /// there, since a connector of Debezium's fails only so.
-    pub(super) fn of_our_own(name: &str, kind: Kind, state: &RunState, worker_id: &str) -> Self {
-        let standing = |state, trace| Standing {
+    /// Builds the status of a connector that runs in this process. A failure is reported on the
+    /// task, as with Debezium, because tools and alerts look there.
+    pub(super) fn of_local_connector(
+        name: &str,
+        kind: Kind,
+        state: &RunState,
+        worker_id: &str,
+    ) -> Self {
+        let standing = |state, trace| InstanceStatus {
             state,
             worker_id: worker_id.to_owned(),
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             trace,
         };
         let (connector, task) = state.reported();
-        let tasks = task.into_iter().map(|(state, trace)| TaskStanding {
+        let tasks = task.into_iter().map(|(state, trace)| TaskStatus {
             id: 0,
             standing: standing(state, trace),
         });
@@ -160,9 +170,10 @@ impl Status {
         }
     }
 
-    /// For the metrics, what of it is this worker's: another worker counts its own.
+    /// Returns the states of the connector and tasks that are assigned to `worker_id`, for that
+    /// worker's metrics.
     pub(super) fn seen_by(&self, worker_id: &str) -> observability::Standing {
-        let state = |standing: &Standing| {
+        let state = |standing: &InstanceStatus| {
             let own = standing.worker_id == worker_id;
             own.then_some(standing.state)
         };
@@ -176,8 +187,9 @@ impl Status {
         }
     }
 
-    /// Marks what `restart` asks for; says whether that is anything.
-    pub(super) fn restarting(&mut self, restart: Restart) -> bool {
+    /// Sets the connector and tasks that `restart` selects to `RESTARTING`, and returns whether any
+    /// was selected.
+    pub(super) fn mark_restarting(&mut self, restart: Restart) -> bool {
         let parts = self.tasks.iter_mut().map(|task| &mut task.standing);
         let parts = parts.filter(|_| restart.include_tasks);
         let mut any = false;
@@ -192,15 +204,17 @@ impl Status {
 }
 
 impl Refusal {
-    /// Another text for what there is not; each path has its own.
-    pub(super) fn or_unknown(self, text: String) -> Self {
+    /// Replaces the message of a not-found error with `text`, because Connect words that error
+    /// differently for each route.
+    pub(super) fn with_not_found_message(self, text: String) -> Self {
         match self {
             Refusal::Unknown(_) => Refusal::Unknown(text),
             other => other,
         }
     }
 
-    /// An invalid configuration, in the words by which Connect's clients know one.
+    /// Builds the error for an invalid configuration, in the wording that Connect's clients
+    /// recognize.
     pub(super) fn of_problems(problems: &[Problem]) -> Self {
         let mut text = format!(
             "Connector configuration is invalid and contains the following {} error(s):\n",
@@ -218,7 +232,8 @@ impl Refusal {
         Refusal::Invalid(text)
     }
 
-    /// What belongs to the operator's files is changed there.
+    /// Builds the error for a request to create, change or delete a connector on a worker that uses
+    /// connector files.
     pub(super) fn of_files() -> Self {
         Refusal::Disabled(
             "the connectors of this process are configured by files; change the file and restart the \
@@ -245,7 +260,7 @@ impl fmt::Display for Refusal {
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Self {
         match failure.class() {
-            // As they are now, neither a configuration nor an event will do.
+            // A retry cannot succeed until the configuration or the event changes.
             Class::Config | Class::Poison => Refusal::Invalid(failure.to_string()),
             _ => Refusal::Failed(failure.to_string()),
         }

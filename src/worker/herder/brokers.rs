@@ -1,5 +1,5 @@
-//! Whether Kafka answers, for whoever looks. A connector notices only when it has something to deliver, and an
-//! outage should be known before that.
+//! Probes Kafka on demand, for the status and the web UI. An idle connector would not notice an
+//! outage until it has an event to deliver.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -10,94 +10,102 @@ use tokio::time::{sleep, timeout};
 use super::Herder;
 use crate::kafka::Inspector;
 
-/// An answer takes milliseconds. Whoever looks does not wait for longer.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a status request waits for a broker before Kafka counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When nobody has looked for so long, the client goes.
-const IDLE: Duration = Duration::from_secs(30);
+/// The probe's Kafka client is closed after this time without a probe.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// No broker of the worker's answers.
+/// An outage in which the worker can reach no Kafka broker.
 #[derive(Debug, Clone)]
-pub struct Away {
-    /// Since when that is known.
+pub struct KafkaOutage {
+    /// When a probe first detected the outage.
     pub since: Instant,
-    /// In the words of the client.
+    /// The Kafka client's error message; `None` until the client has reported an error.
     pub cause: Option<String>,
 }
 
-/// The client that asks, as long as somebody wants to know.
+/// Holds the Kafka client that probes the brokers, and the last result, for as long as probes are
+/// requested.
 #[derive(Clone, Default)]
-pub(super) struct Brokers(Arc<Mutex<Looking>>);
+pub(super) struct BrokerProbe(Arc<Mutex<ProbeState>>);
 
 #[derive(Default)]
-struct Looking {
+struct ProbeState {
     admin: Option<Inspector>,
-    last: Option<Instant>,
-    away: Option<Away>,
+    last_probe: Option<Instant>,
+    outage: Option<KafkaOutage>,
 }
 
 impl Herder {
-    /// Asks the brokers in the worker's `bootstrap.servers`; `None` when one answers.
-    pub async fn kafka_away(&self) -> Option<Away> {
+    /// Probes the brokers in the worker's `bootstrap.servers`. Returns the outage, or `None` if a
+    /// broker responds.
+    pub async fn kafka_away(&self) -> Option<KafkaOutage> {
         let admin = self.brokers.admin(|| Inspector::open(&self.client).ok())?;
         let brokers = self.brokers.clone();
         let asked = tokio::spawn(async move {
             if let Ok(answer) = spawn_blocking(move || admin.check_reachable()).await {
-                brokers.note(answer);
+                brokers.record_result(answer);
             }
         });
-        tokio::spawn(self.brokers.clone().forget());
-        if timeout(PATIENCE, asked).await.is_err() {
-            // Why, it will have said by the next time.
-            self.brokers.looking().away();
+        tokio::spawn(self.brokers.clone().close_when_idle());
+        if timeout(PROBE_TIMEOUT, asked).await.is_err() {
+            // The probe continues in the background, and records the cause for the next call.
+            self.brokers.state().ensure_outage();
         }
-        self.brokers.looking().away.clone()
+        self.brokers.state().outage.clone()
     }
 
-    /// The result of [`Herder::kafka_away`] while a viewer keeps it current.
-    pub(crate) fn last_kafka_away(&self) -> Option<Away> {
-        let looking = self.brokers.looking();
-        let is_current = looking.last.is_some_and(|at| at.elapsed() < 5 * PATIENCE);
-        looking.away.clone().filter(|_| is_current)
+    /// Returns the outage that a probe of the last five seconds has found, without contacting
+    /// Kafka.
+    pub(crate) fn last_kafka_away(&self) -> Option<KafkaOutage> {
+        let state = self.brokers.state();
+        let is_current = state
+            .last_probe
+            .is_some_and(|at| at.elapsed() < 5 * PROBE_TIMEOUT);
+        state.outage.clone().filter(|_| is_current)
     }
 }
 
-impl Looking {
-    fn away(&mut self) -> &mut Away {
-        self.away.get_or_insert_with(|| Away {
+impl ProbeState {
+    fn ensure_outage(&mut self) -> &mut KafkaOutage {
+        self.outage.get_or_insert_with(|| KafkaOutage {
             since: Instant::now(),
             cause: None,
         })
     }
 }
 
-impl Brokers {
-    fn looking(&self) -> MutexGuard<'_, Looking> {
+impl BrokerProbe {
+    fn state(&self) -> MutexGuard<'_, ProbeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn admin(&self, start: impl FnOnce() -> Option<Inspector>) -> Option<Inspector> {
-        let mut looking = self.looking();
-        looking.last = Some(Instant::now());
-        if looking.admin.is_none() {
-            looking.admin = start();
+        let mut state = self.state();
+        state.last_probe = Some(Instant::now());
+        if state.admin.is_none() {
+            state.admin = start();
         }
-        looking.admin.clone()
+        state.admin.clone()
     }
 
-    fn note(&self, answer: Result<(), String>) {
-        let mut looking = self.looking();
+    fn record_result(&self, answer: Result<(), String>) {
+        let mut state = self.state();
         match answer {
-            Ok(()) => looking.away = None,
-            Err(cause) => looking.away().cause = Some(cause),
+            Ok(()) => state.outage = None,
+            Err(cause) => state.ensure_outage().cause = Some(cause),
         }
     }
 
-    async fn forget(self) {
-        sleep(IDLE).await;
-        let mut looking = self.looking();
-        if looking.last.is_some_and(|last| last.elapsed() >= IDLE) {
-            *looking = Looking::default();
+    async fn close_when_idle(self) {
+        sleep(IDLE_TIMEOUT).await;
+        let mut state = self.state();
+        if state
+            .last_probe
+            .is_some_and(|last_probe| last_probe.elapsed() >= IDLE_TIMEOUT)
+        {
+            *state = ProbeState::default();
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-/// An operation and its object.
+/// The name of an operation, and the connector or dead-letter record to which it applies.
 type Request = (&'static str, String);
 
 static CLAIMED: Mutex<BTreeSet<Request>> = Mutex::new(BTreeSet::new());
@@ -11,7 +11,8 @@ static CLAIMED: Mutex<BTreeSet<Request>> = Mutex::new(BTreeSet::new());
 pub(super) struct Claim(Request);
 
 impl Claim {
-    /// `None` until an earlier claim is dropped.
+    /// Claims `operation` on `object` until the claim is dropped. Returns `None` if another request
+    /// holds the claim.
     pub(super) fn acquire(operation: &'static str, object: &str) -> Option<Self> {
         let request = (operation, object.to_owned());
         let mut claimed = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,70 +1,74 @@
-//! Dead letters from afar: which of them wait, and what is to become of them.
+//! Lists, replays and discards dead-letter records for the REST API and the web UI.
 
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::timeout;
 
 use super::claim::Claim;
-use super::offsets::apart_from;
-use super::{Herder, Kept, PATIENCE, Refusal, find};
+use super::offsets::run_local_on_thread;
+use super::{ConfigStore, Herder, REQUEST_TIMEOUT, Refusal, find};
 use crate::admin::dlq::{LetterFilter, Queue, Selection, waiting_letters};
 use crate::common::error::Failure;
 use crate::config::internal::{Config, Definition};
 
-/// More are only counted: nobody reads them one by one.
-const SHOWN: usize = 100;
+/// The maximum number of dead-letter records in a listing. Further records are only counted.
+const MAX_LISTED_RECORDS: usize = 100;
 
-/// What waits in the dead-letter topic of a connector.
+/// A connector's pending dead-letter records, which have been neither replayed nor discarded.
 #[derive(Debug, Default, Serialize)]
 pub struct WaitingLetters {
-    /// How many.
+    /// The total number of pending dead-letter records.
     pub waiting: usize,
-    /// The oldest of them, without keys and payloads.
+    /// Summaries of the oldest pending dead-letter records, without keys and payloads.
     pub letters: Vec<Value>,
-    /// When the last of all was set aside. Whoever has seen these need not mean those that come later.
+    /// The timestamp of the newest pending dead-letter record. A client passes it to a replay or
+    /// discard to exclude records that arrived after the listing.
     pub until: Option<String>,
 }
 
-/// What is to become of letters.
+/// An operator's decision about pending dead-letter records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LetterAction {
-    /// They are published, or applied, after all.
+    /// Publishes the dead-lettered events of a source, or applies those of a sink.
     Replay,
-    /// They are given up.
+    /// Marks the dead-letter records as settled without delivering their events.
     Discard,
 }
 
 impl Herder {
-    /// The dead letters of a connector that wait.
+    /// Lists the pending dead-letter records of a connector.
     ///
     /// # Errors
-    /// There is no such connector, it has no dead-letter topic, or that cannot be read in time.
+    /// The connector does not exist or has no dead-letter topic, or the topic cannot be read in
+    /// time.
     pub async fn letters(&self, name: &str) -> Result<WaitingLetters, Refusal> {
         let definition = self.definition_of(name)?;
-        let reading = apart_from(move || async move {
+        let reading = run_local_on_thread(move || async move {
             let mut found = WaitingLetters::default();
             waiting_letters(&resolved(&definition).await?, |letter| {
                 found.waiting += 1;
                 let time = letter["time"].as_str().map(str::to_owned);
                 found.until = time.max(found.until.take());
-                if found.letters.len() < SHOWN {
+                if found.letters.len() < MAX_LISTED_RECORDS {
                     found.letters.push(letter);
                 }
             })
             .await?;
             Ok(found)
         });
-        timeout(PATIENCE, reading).await.unwrap_or_else(|_| {
+        timeout(REQUEST_TIMEOUT, reading).await.unwrap_or_else(|_| {
             let text = "timed out reading the dead-letter topic; \"walpost dlq list\" waits longer";
             Err(Refusal::Failed(text.to_owned()))
         })
     }
 
-    /// Replays or discards dead letters, and says what was done; `None` when it is still being done. `by` is
-    /// who asks, for the audit topic.
+    /// Replays or discards the dead-letter records that match `filter`. Returns a summary, or
+    /// `None` if the operation continues in the background. `by` identifies the requester in the
+    /// audit topic.
     ///
     /// # Errors
-    /// As [`Herder::letters`], and when no letter matches or one is refused still.
+    /// The connector does not exist, its dead-letter topic cannot be read, no record matches, or a
+    /// replayed event is rejected again.
     pub async fn settle_letters(
         &self,
         name: &str,
@@ -76,7 +80,8 @@ impl Herder {
             .await
     }
 
-    /// As [`Herder::settle_letters`], also for one record.
+    /// Replays or discards the selected dead-letter records. Returns a summary, or `None` if the
+    /// operation continues in the background. `by` identifies the requester in the audit topic.
     pub(crate) async fn settle(
         &self,
         name: &str,
@@ -98,7 +103,7 @@ impl Herder {
             }
             Selection::Matching(_) => None,
         };
-        let settling = apart_from(move || async move {
+        let settling = run_local_on_thread(move || async move {
             let _claim = claim;
             let config = resolved(&definition).await?;
             let queue = Queue::of(&config)?;
@@ -106,24 +111,25 @@ impl Herder {
                 LetterAction::Replay => queue.replay(&filter, &by).await,
                 LetterAction::Discard => queue.discard(&filter, &by).await,
             };
-            // Whoever asked may not wait for it.
+            // Log the result, because the client may have stopped waiting.
             match &settled {
                 Ok(done) => tracing::info!(connector = name, by, "{done}"),
                 Err(failure) => tracing::info!(connector = name, by, "dead letters: {failure}"),
             }
             settled.map(|done| done.to_string())
         });
-        match timeout(PATIENCE, settling).await {
+        match timeout(REQUEST_TIMEOUT, settling).await {
             Ok(settled) => settled.map(Some),
             Err(_) => Ok(None),
         }
     }
 
-    /// What was written of the connector, for a configuration with the logins of now.
+    /// Returns a connector's properties with their placeholders, so that the caller can resolve the
+    /// current credentials.
     pub(crate) fn definition_of(&self, name: &str) -> Result<Definition, Refusal> {
-        let found = match &self.kept {
-            Kept::Files(files) => find(files, name).map(|one| one.definition.clone()),
-            Kept::Topics(topics) => topics
+        let found = match &self.store {
+            ConfigStore::Files(files) => find(files, name).map(|one| one.definition.clone()),
+            ConfigStore::Topics(topics) => topics
                 .entry(name)?
                 .map(|entry| self.definition.with(name, &entry.properties.0)),
         };

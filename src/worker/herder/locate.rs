@@ -1,4 +1,4 @@
-//! The web UI's search for an event. A process runs one at a time, on a thread of its own.
+//! The web UI's search for an event. A process runs one search at a time, on a separate thread.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,8 +9,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::letters::resolved;
-use super::offsets::apart_from;
-use super::{Herder, PATIENCE, Refusal};
+use super::offsets::run_local_on_thread;
+use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::locate::{Located, locate};
 use crate::admin::verify::SlotUse;
 use crate::common::error::Failure;
@@ -20,42 +20,46 @@ use crate::config::internal::{Config, Connector, Definition, SinkConnector, Sour
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 
-/// A search outlasts an HTTP connection, so its client repeats the request within this time.
+/// How soon a client must repeat its request to rejoin an unfinished event search, which can
+/// outlast an HTTP connection.
 const REPEAT_WITHIN: Duration = Duration::from_secs(3);
 
 const MAX_TARGET_BYTES: usize = 1024;
 
-/// Ends a query as soon as the search has closed its connection, on platforms that can detect that.
+/// Makes Postgres cancel a query when the client disconnects, on servers that can detect a
+/// disconnect.
 const END_WITH_CLIENT: &str = "DO $$ BEGIN SET client_connection_check_interval = 500; \
                                EXCEPTION WHEN OTHERS THEN NULL; END $$";
 
-/// The result of a search.
-pub(crate) struct Found {
-    /// The source, and the sinks that were searched.
+/// The result of a search for events by id or key.
+pub(crate) struct EventSearchResult {
+    /// The configuration of the source and the sinks that were searched.
     pub(crate) config: Config,
     pub(crate) events: Vec<Located>,
-    /// Why connectors were left out.
+    /// Messages that explain why some connectors were not searched.
     pub(crate) omissions: Vec<String>,
 }
 
-/// Locked while a request waits. Between requests it holds the unfinished search, and since when.
+/// Holds an unfinished event search between requests, with the time at which its last request
+/// ended. The mutex is locked while a request waits for the search.
 pub(super) type Searches = Arc<Mutex<Option<(Search, Instant)>>>;
 
-/// Dropping it cancels it.
+/// A running event search, which is cancelled when this value is dropped.
 pub(super) struct Search {
     question: (String, Target),
-    task: AbortOnDropHandle<Result<Found, Refusal>>,
+    task: AbortOnDropHandle<Result<EventSearchResult, Refusal>>,
     _cancel: DropGuard,
 }
 
 impl Herder {
-    /// Finds events in a source and its sinks; `name` is any of them. Returns `None` if the search
-    /// continues: the same call then waits for it again.
+    /// Finds events in a source and its sinks; `name` is the source or one of the sinks. Returns
+    /// `None` if the search is still running. A prompt call with the same arguments then rejoins
+    /// the search.
     pub(crate) async fn locate(
         &self,
         name: &str,
         target: Target,
-    ) -> Result<Option<Found>, Refusal> {
+    ) -> Result<Option<EventSearchResult>, Refusal> {
         let (Target::Id(text) | Target::Key(text)) = &target;
         if text.is_empty() || text.len() > MAX_TARGET_BYTES || text.contains('\0') {
             let text = format!("an id or key must have 1 to {MAX_TARGET_BYTES} bytes, and no NUL");
@@ -70,7 +74,7 @@ impl Herder {
             Some((it, since)) if it.question == question && since.elapsed() < REPEAT_WITHIN => it,
             _ => self.start_search(question)?,
         };
-        match timeout(PATIENCE, &mut search.task).await {
+        match timeout(REQUEST_TIMEOUT, &mut search.task).await {
             Ok(Ok(found)) => found.map(Some),
             Ok(Err(error)) => Err(Failure::internal("search").caused_by(error).into()),
             Err(_) => {
@@ -89,7 +93,7 @@ impl Herder {
             .collect();
         let cancel = CancellationToken::new();
         let _cancel = cancel.clone().drop_guard();
-        let task = tokio::spawn(apart_from(move || async move {
+        let task = tokio::spawn(run_local_on_thread(move || async move {
             let work = cancel.run_until_cancelled(search(&own, &others, &target));
             let ended = timeout(TIME_LIMIT, work).await.ok().flatten();
             ended.unwrap_or_else(|| {
@@ -111,7 +115,7 @@ async fn search(
     own: &Definition,
     others: &[Definition],
     target: &Target,
-) -> Result<Found, Failure> {
+) -> Result<EventSearchResult, Failure> {
     let own = resolved(own).await?;
     let mut configs = Vec::new();
     let mut omissions = Vec::new();
@@ -136,14 +140,16 @@ async fn search(
         }
         events => events?,
     };
-    Ok(Found {
+    Ok(EventSearchResult {
         config,
         events,
         omissions,
     })
 }
 
-/// For a source, itself and the sinks that it may feed. For a sink, its only source and itself.
+/// Selects the connectors to search, the source first. If `own` is a source, adds the sinks that
+/// may consume its topics. If `own` is a sink, adds its source, and fails unless there is exactly
+/// one.
 fn source_and_sinks(mut own: Config, mut others: Vec<Config>) -> Result<Config, Failure> {
     match own.connectors.first().cloned() {
         Some(Connector::Source(source)) => {
@@ -182,7 +188,7 @@ fn feeds(source: &SourceConnector, sink: &SinkConnector) -> bool {
     }
 }
 
-/// Makes the server end the queries of a search that was canceled.
+/// Sets query timeouts on `connector`, so that Postgres ends the queries of a cancelled search.
 fn limit_queries(connector: &mut Connector) {
     match connector {
         Connector::Source(source) => {
@@ -190,7 +196,7 @@ fn limit_queries(connector: &mut Connector) {
             let statements = &mut Arc::make_mut(source).database.initial_statements;
             statements.extend([limit, END_WITH_CLIENT.to_owned()]);
         }
-        Connector::Sink(sink) => Arc::make_mut(sink).database.query_timeout = PATIENCE,
+        Connector::Sink(sink) => Arc::make_mut(sink).database.query_timeout = REQUEST_TIMEOUT,
         Connector::Reconciliation(_) => {}
     }
 }

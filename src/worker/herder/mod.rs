@@ -1,7 +1,7 @@
-//! What stands between those who manage connectors and the connectors; the word is Kafka Connect's.
+//! Connector management, which Kafka Connect calls the herder.
 //!
-//! Owns: which connectors there are, how each is configured, what may be asked of it and what is told
-//! of it, in Connect's terms. Never: HTTP, or the work of a connector.
+//! The herder lists, configures and controls connectors, and reports their status in Connect's
+//! terms. It contains no HTTP handling and no event processing.
 
 mod answers;
 mod brokers;
@@ -36,66 +36,74 @@ use crate::worker::fleet::{ConnectorAssignment, Fleet};
 
 pub use crate::admin::offsets::PartitionOffset;
 pub use crate::common::state::{ConnectorState as State, Target};
-pub use answers::{Info, Kind, Refusal, Standing, Status, TaskId, TaskStanding};
-pub use brokers::Away;
+pub use answers::{Info, Kind, Refusal, Status, TaskId};
+pub(crate) use answers::{InstanceStatus, TaskStatus};
 pub use letters::{LetterAction, WaitingLetters};
-pub(crate) use locate::Found;
+pub(crate) use locate::EventSearchResult;
 
-use brokers::Brokers;
-use offsets::apart;
-use topics::Topics;
+// The names under which these types were released.
+pub use answers::{InstanceStatus as Standing, TaskStatus as TaskStanding};
+pub use brokers::KafkaOutage as Away;
 
-/// How long an answer waits for what was asked to be done. It is done all the same, and Connect does
-/// not wait at all.
-const PATIENCE: Duration = Duration::from_secs(8);
+use brokers::BrokerProbe;
+use offsets::run_on_thread;
+use topics::ClusterTopics;
 
-/// How long Kafka may take to say which cluster it is. Some probes ask that.
-const CLUSTER_PATIENCE: Duration = Duration::from_millis(500);
+/// How long a management request waits for its operation. The timeout does not cancel the
+/// operation.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The connectors as those see them who manage them. Cheap to clone.
+/// How long to wait for Kafka's cluster id. The timeout is short because some health checks request
+/// `GET /`, which includes the id.
+const CLUSTER_ID_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Manages a worker's connectors on behalf of the REST API and the web UI. Cheap to clone.
 #[derive(Clone)]
 pub struct Herder {
     fleet: Fleet,
-    /// Host and port under which others reach this process: Connect's name of a worker.
+    /// The advertised host and port of this process, by which Connect identifies a worker.
     worker_id: Arc<str>,
-    /// The worker in the operator's words.
+    /// The worker's properties as the operator wrote them, with their placeholders.
     definition: Arc<Definition>,
     endpoints: Endpoints,
-    /// How to reach Kafka.
+    /// The worker's Kafka client properties.
     client: Arc<KafkaProperties>,
-    /// `metrics.compatibility`.
+    /// Whether to export metrics under Connect's and Debezium's names too
+    /// (`metrics.compatibility`).
     familiar_metrics: bool,
-    /// Once somebody asked and Kafka answered.
+    /// Kafka's cluster id, cached after the first successful lookup.
     cluster_id: Arc<OnceCell<String>>,
-    brokers: Brokers,
+    brokers: BrokerProbe,
     searches: locate::Searches,
     deletions: old_keys::Deletions,
-    kept: Kept,
+    store: ConfigStore,
 }
 
-/// Where the configurations are kept, and with them the say over which connectors there are.
+/// Where the worker's connector configurations are stored.
 #[derive(Clone)]
-enum Kept {
-    /// In the operator's files, as they were at the start. Only the operator changes them.
+enum ConfigStore {
+    /// The connectors come from files that were read at startup. The REST API cannot change their
+    /// configuration.
     Files(Arc<[ConnectorAssignment]>),
-    /// In the topics of a Connect cluster.
-    Topics(Arc<Topics>),
+    /// The connectors come from the config topic of a Connect cluster.
+    Topics(Arc<ClusterTopics>),
 }
 
-/// Which parts of a connector to start anew. walpost has no such parts; what fails is shown as the task.
+/// The options of Connect's restart request. If they select the connector or its task, walpost
+/// restarts the whole connector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Restart {
-    /// The tasks, too.
+    /// Whether the restart selects the connector's tasks too (`includeTasks`).
     pub include_tasks: bool,
-    /// Only what failed.
+    /// Whether the restart selects only a connector or task that has failed (`onlyFailed`).
     pub only_failed: bool,
 }
 
 impl Herder {
-    /// Starts the connectors of the operator's files.
+    /// Creates the herder of a worker that uses connector files, and starts their connectors.
     ///
     /// # Errors
-    /// Two have the same name.
+    /// Two connectors have the same name.
     pub(crate) fn for_files(
         fleet: Fleet,
         worker_id: &str,
@@ -105,17 +113,18 @@ impl Herder {
         for assignment in &assignments {
             fleet.insert(assignment.clone(), false)?;
         }
-        let kept = Kept::Files(assignments.into());
-        Ok(Self::new(fleet, worker_id, config, kept))
+        let store = ConfigStore::Files(assignments.into());
+        Ok(Self::new(fleet, worker_id, config, store))
     }
 
-    /// Speaks for the connectors of a Connect cluster, from [`Herder::take_over`] on.
+    /// Creates the herder of a distributed worker, which rejects requests for connectors until
+    /// [`Herder::take_over`] is called.
     pub(crate) fn for_cluster(fleet: Fleet, worker_id: &str, config: Config) -> Self {
-        let kept = Kept::Topics(Arc::new(Topics::new(worker_id.into())));
-        Self::new(fleet, worker_id, config, kept)
+        let store = ConfigStore::Topics(Arc::new(ClusterTopics::new(worker_id.into())));
+        Self::new(fleet, worker_id, config, store)
     }
 
-    fn new(fleet: Fleet, worker_id: &str, config: Config, kept: Kept) -> Self {
+    fn new(fleet: Fleet, worker_id: &str, config: Config, store: ConfigStore) -> Self {
         Self {
             fleet,
             worker_id: worker_id.into(),
@@ -124,21 +133,22 @@ impl Herder {
             familiar_metrics: config.worker.familiar_metrics,
             client: config.worker.client.into(),
             cluster_id: Arc::default(),
-            brokers: Brokers::default(),
+            brokers: BrokerProbe::default(),
             searches: Arc::default(),
             deletions: Arc::default(),
-            kept,
+            store,
         }
     }
 
-    /// The cluster's topics can be read and written.
+    /// Gives the herder of a distributed worker the opened config and status topics, so that it can
+    /// serve requests for connectors.
     pub fn take_over(&self, cluster: Cluster) {
-        if let Kept::Topics(topics) = &self.kept {
+        if let ConfigStore::Topics(topics) = &self.store {
             topics.open(cluster);
         }
     }
 
-    /// What there is to see of the connectors.
+    /// The registry to which this process's connectors report their status and metrics.
     pub fn observability(&self) -> &Observability {
         self.fleet.observability()
     }
@@ -146,7 +156,7 @@ impl Herder {
     /// All metrics of the process.
     pub(crate) fn metrics(&self, format: Format) -> Result<String, fmt::Error> {
         let standings = self.familiar_metrics.then(|| {
-            // What cannot be known yet is absent.
+            // Connector states are omitted until the cluster's topics have been read.
             let names = self.names().unwrap_or_default();
             let statuses = names.iter().filter_map(|name| self.status(name).ok());
             let standings = statuses.map(|status| status.seen_by(&self.worker_id));
@@ -155,67 +165,68 @@ impl Herder {
         render(self.observability(), format, standings.as_deref())
     }
 
-    /// Whether the connectors come from files, which only the start of the process reads.
+    /// Whether the connectors come from files, which are read only at startup.
     pub(crate) fn has_files(&self) -> bool {
-        matches!(self.kept, Kept::Files(_))
+        matches!(self.store, ConfigStore::Files(_))
     }
 
-    /// Host and port under which others reach this process.
+    /// The advertised host and port of this process, by which Connect identifies a worker.
     pub fn worker_id(&self) -> &str {
         &self.worker_id
     }
 
-    /// Kafka's id of its cluster; `None` while it does not answer.
+    /// Returns Kafka's cluster id, or `None` if the id is not cached and no broker responds in
+    /// time.
     pub async fn cluster_id(&self) -> Option<String> {
         let ask = || {
             let client = Arc::clone(&self.client);
-            apart(async move {
+            run_on_thread(async move {
                 let admin = Inspector::open(&client)?;
-                let id = admin.cluster_id(CLUSTER_PATIENCE);
+                let id = admin.cluster_id(CLUSTER_ID_TIMEOUT);
                 id.ok_or_else(|| {
                     Failure::retriable("fetch the cluster id: timed out")
                         .coded(LogCode::KafkaUnreachable)
                 })
             })
         };
-        let id = timeout(CLUSTER_PATIENCE, self.cluster_id.get_or_try_init(ask)).await;
+        let id = timeout(CLUSTER_ID_TIMEOUT, self.cluster_id.get_or_try_init(ask)).await;
         id.ok()?.ok().cloned()
     }
 
     /// The names of all connectors.
     ///
     /// # Errors
-    /// They are not known yet, as for all that follow.
+    /// The cluster's topics have not been read yet.
     pub fn names(&self) -> Result<Vec<String>, Refusal> {
-        match &self.kept {
-            Kept::Files(files) => {
+        match &self.store {
+            ConfigStore::Files(files) => {
                 let names = files.iter().map(|one| one.connector.name().to_owned());
                 Ok(names.collect())
             }
-            Kept::Topics(topics) => Ok(topics.cluster()?.names()),
+            ConfigStore::Topics(topics) => Ok(topics.cluster()?.names()),
         }
     }
 
-    /// The configuration as it was written, placeholders and all, and the tasks.
+    /// Returns a connector's task ids and its configuration, with placeholders unresolved.
     ///
     /// # Errors
-    /// There is no such connector, as for all that follow.
+    /// The connector does not exist, or the cluster's topics have not been read yet.
     pub fn info(&self, name: &str) -> Result<Info, Refusal> {
-        let found = match &self.kept {
-            Kept::Files(files) => find(files, name).map(|one| {
+        let found = match &self.store {
+            ConfigStore::Files(files) => find(files, name).map(|one| {
                 let tasks = self.status(name).map_or(0, |status| status.tasks.len());
                 Info::new(name, one.definition.connector(), tasks)
             }),
-            Kept::Topics(topics) => topics
+            ConfigStore::Topics(topics) => topics
                 .entry(name)?
                 .map(|entry| Info::new(name, entry.properties, entry.tasks.len())),
         };
         found.ok_or_else(|| Refusal::Unknown(format!("Connector {name} not found")))
     }
 
-    /// How each task of the connector is configured.
+    /// Returns the configuration of each task of a connector.
     pub fn tasks(&self, name: &str) -> Result<Vec<Properties>, Refusal> {
-        if let Kept::Topics(topics) = &self.kept
+        if let ConfigStore::Topics(topics) = &self.store
             && let Some(entry) = topics.entry(name)?
         {
             return Ok(entry.tasks);
@@ -224,27 +235,34 @@ impl Herder {
         Ok(vec![cluster::task(&config); tasks.len()])
     }
 
-    /// What the connector is doing.
+    /// Returns the states of a connector and its tasks. A distributed worker takes them from the
+    /// status topic.
     pub fn status(&self, name: &str) -> Result<Status, Refusal> {
-        let found = match &self.kept {
-            Kept::Files(files) => find(files, name).and_then(|one| {
+        let found = match &self.store {
+            ConfigStore::Files(files) => find(files, name).and_then(|one| {
                 let state = self.fleet.state(name)?;
                 let kind = Kind::of(&one.definition.connector());
-                Some(Status::of_our_own(name, kind, &state, &self.worker_id))
+                Some(Status::of_local_connector(
+                    name,
+                    kind,
+                    &state,
+                    &self.worker_id,
+                ))
             }),
-            Kept::Topics(topics) => topics.status(name)?,
+            ConfigStore::Topics(topics) => topics.status(name)?,
         };
         found.ok_or_else(|| Refusal::Unknown(format!("No status found for connector {name}")))
     }
 
-    /// A new connector, which must not be there yet.
+    /// Validates `config`, and creates a connector whose initial state is `target`.
     ///
     /// # Errors
-    /// It is there, the configuration is not valid, or connectors are configured elsewhere.
+    /// The connector already exists, the configuration is invalid or cannot be stored, or the
+    /// worker uses connector files.
     pub async fn create(&self, config: Properties, target: Target) -> Result<Info, Refusal> {
-        match &self.kept {
-            Kept::Files(_) => Err(Refusal::of_files()),
-            Kept::Topics(topics) => {
+        match &self.store {
+            ConfigStore::Files(_) => Err(Refusal::of_files()),
+            ConfigStore::Topics(topics) => {
                 self.admit(&config).await?;
                 let created = topics.configure(self, config, Some(target)).await;
                 created.map(|(info, _)| info)
@@ -252,14 +270,15 @@ impl Herder {
         }
     }
 
-    /// Gives the connector another configuration, or makes it; says whether it did the latter.
+    /// Creates a connector or replaces its configuration. The returned flag is true if the
+    /// connector was created.
     ///
     /// # Errors
-    /// As [`Herder::create`].
+    /// The configuration is invalid or cannot be stored, or the worker uses connector files.
     pub async fn configure(&self, mut config: Properties) -> Result<(Info, bool), Refusal> {
-        match &self.kept {
-            Kept::Files(_) => Err(Refusal::of_files()),
-            Kept::Topics(topics) => {
+        match &self.store {
+            ConfigStore::Files(_) => Err(Refusal::of_files()),
+            ConfigStore::Topics(topics) => {
                 if let Some(stored) = topics.entry(config.name())? {
                     config.unmask(&stored.properties);
                 }
@@ -269,10 +288,11 @@ impl Herder {
         }
     }
 
-    /// Changes single properties; one without a value is removed.
+    /// Changes individual properties of a connector. A value of `None` removes the property.
     ///
     /// # Errors
-    /// As [`Herder::create`].
+    /// The connector does not exist, the resulting configuration is invalid or cannot be stored, or
+    /// the worker uses connector files.
     pub async fn patch(
         &self,
         name: &str,
@@ -289,16 +309,16 @@ impl Herder {
         self.configure(config).await.map(|(info, _)| info)
     }
 
-    /// Stops the connector and forgets it. Its position stays.
+    /// Deletes a connector from the cluster, which stops it. Its stored offsets are retained.
     pub async fn delete(&self, name: &str) -> Result<(), Refusal> {
         self.info(name)?;
-        match &self.kept {
-            Kept::Files(_) => Err(Refusal::of_files()),
-            Kept::Topics(topics) => {
+        match &self.store {
+            ConfigStore::Files(_) => Err(Refusal::of_files()),
+            ConfigStore::Topics(topics) => {
                 let definition = self.definition_of(name)?;
                 let cluster = topics.cluster()?.clone();
                 let name = name.to_owned();
-                written(async move {
+                confirm_write(async move {
                     let deleted = cluster.delete(&name).await;
                     if deleted.is_ok() {
                         slots::warn_if_slot_remains(definition);
@@ -310,13 +330,14 @@ impl Herder {
         }
     }
 
-    /// Has the connector work, wait or stop.
+    /// Resumes, pauses or stops a connector, according to `target`.
     pub async fn direct(&self, name: &str, target: Target) -> Result<(), Refusal> {
-        self.info(name)
-            .map_err(|refusal| refusal.or_unknown(format!("Unknown connector {name}")))?;
+        self.info(name).map_err(|refusal| {
+            refusal.with_not_found_message(format!("Unknown connector {name}"))
+        })?;
         let name = name.to_owned();
-        match &self.kept {
-            Kept::Files(_) => {
+        match &self.store {
+            ConfigStore::Files(_) => {
                 let fleet = self.fleet.clone();
                 let moved = async move {
                     match target {
@@ -325,83 +346,90 @@ impl Herder {
                         Target::Stopped => fleet.stop(&name).await,
                     }
                 };
-                carry_out(moved).await.map(drop)
+                run_detached(moved).await.map(drop)
             }
-            Kept::Topics(topics) => {
+            ConfigStore::Topics(topics) => {
                 let cluster = topics.cluster()?.clone();
-                written(async move { cluster.aim(&name, target).await }).await
+                confirm_write(async move { cluster.aim(&name, target).await }).await
             }
         }
     }
 
-    /// Starts the connector anew, or what of it `restart` names, and says what is being started.
+    /// Restarts a connector if `restart` selects it or one of its tasks. Returns the status with
+    /// the selected connector and tasks marked `RESTARTING`.
     pub async fn restart(&self, name: &str, restart: Restart) -> Result<Status, Refusal> {
         let status = self.status(name);
-        let mut status =
-            status.map_err(|refusal| refusal.or_unknown(format!("Unknown connector: {name}")))?;
-        if !status.restarting(restart) {
+        let mut status = status.map_err(|refusal| {
+            refusal.with_not_found_message(format!("Unknown connector: {name}"))
+        })?;
+        if !status.mark_restarting(restart) {
             return Ok(status);
         }
         let name = name.to_owned();
-        match &self.kept {
-            Kept::Files(_) => {
+        match &self.store {
+            ConfigStore::Files(_) => {
                 let fleet = self.fleet.clone();
-                carry_out(async move { fleet.restart(&name).await }).await?;
+                run_detached(async move { fleet.restart(&name).await }).await?;
             }
-            Kept::Topics(topics) => {
+            ConfigStore::Topics(topics) => {
                 let cluster = topics.cluster()?.clone();
                 let only_failed = restart.only_failed;
-                written(async move { cluster.restart(&name, only_failed).await }).await?;
+                confirm_write(async move { cluster.restart(&name, only_failed).await }).await?;
             }
         }
         Ok(status)
     }
 
-    /// Sets the level of a logger in every process that shares the cluster, if there is one.
+    /// Sets a logger's level on every worker of the cluster. Does nothing on a worker that uses
+    /// connector files.
     pub async fn log_at_everywhere(&self, logger: &str, level: &str) -> Result<(), Refusal> {
-        let Kept::Topics(topics) = &self.kept else {
+        let ConfigStore::Topics(topics) = &self.store else {
             return Ok(());
         };
         let cluster = topics.cluster()?.clone();
         let logger = logger.to_owned();
         let level = level.to_owned();
-        written(async move { cluster.log_at(&logger, &level).await }).await
+        confirm_write(async move { cluster.log_at(&logger, &level).await }).await
     }
 
-    /// Starts one task anew, and with it the connector: they are the same here.
+    /// Restarts a task by restarting its connector, because walpost runs the two as one unit.
     pub async fn restart_task(&self, name: &str, task: u32) -> Result<(), Refusal> {
         let status = self.status(name);
-        let status =
-            status.map_err(|refusal| refusal.or_unknown(format!("Unknown connector: {name}")))?;
+        let status = status.map_err(|refusal| {
+            refusal.with_not_found_message(format!("Unknown connector: {name}"))
+        })?;
         if status.tasks.iter().all(|one| one.id != task) {
             return Err(Refusal::Unknown(format!("Unknown task: {name}-{task}")));
         }
         self.restart(name, Restart::default()).await.map(drop)
     }
 
-    /// The topics to which the connector wrote. Who has written nothing has none, be he known or not.
+    /// Returns the topics that a connector has used. An unknown connector has an empty list, and is
+    /// not an error.
     pub fn topics(&self, name: &str) -> Result<Vec<String>, Refusal> {
         self.require_topic_tracking()?;
-        match &self.kept {
-            Kept::Files(_) => Ok(self.fleet.topics(name)),
-            Kept::Topics(topics) => {
+        match &self.store {
+            ConfigStore::Files(_) => Ok(self.fleet.topics(name)),
+            ConfigStore::Topics(topics) => {
                 let known = topics.cluster()?.known(name);
                 Ok(known.map(|known| known.topics).unwrap_or_default())
             }
         }
     }
 
-    /// Forgets these topics until the connector writes to them again.
+    /// Clears the list of topics that a connector has used. A topic that is still in use is listed
+    /// again.
     ///
     /// # Errors
-    /// They are not kept, but counted as long as the process runs.
+    /// Topic tracking or its reset is disabled, the worker uses connector files, or the status
+    /// topic cannot be written.
     pub async fn forget_topics(&self, name: &str) -> Result<(), Refusal> {
         self.require_topic_tracking()?;
-        match &self.kept {
-            Kept::Topics(topics) if self.endpoints.topics_reset => {
+        match &self.store {
+            ConfigStore::Topics(topics) if self.endpoints.topics_reset => {
                 let cluster = topics.cluster()?.clone();
                 let name = name.to_owned();
-                written(async move { cluster.forget_topics(&name).await }).await
+                confirm_write(async move { cluster.forget_topics(&name).await }).await
             }
             _ => Err(Refusal::Disabled(
                 "Topic tracking reset is disabled.".to_owned(),
@@ -427,11 +455,12 @@ fn find<'a>(files: &'a [ConnectorAssignment], name: &str) -> Option<&'a Connecto
     files.iter().find(|one| one.connector.name() == name)
 }
 
-/// Does what was asked, however long it takes and whoever still waits for it. Says whether it is done.
-async fn carry_out(
+/// Runs `work` in a task that outlives the request. Returns true if `work` has succeeded within
+/// [`REQUEST_TIMEOUT`], and false if it is still running.
+async fn run_detached(
     work: impl Future<Output = Result<(), Failure>> + Send + 'static,
 ) -> Result<bool, Refusal> {
-    match timeout(PATIENCE, tokio::spawn(work)).await {
+    match timeout(REQUEST_TIMEOUT, tokio::spawn(work)).await {
         Ok(Ok(done)) => done.map(|()| true).map_err(Refusal::from),
         Ok(Err(error)) => Err(Failure::internal("carry out a request")
             .caused_by(error)
@@ -440,11 +469,12 @@ async fn carry_out(
     }
 }
 
-/// Does what only counts once Kafka has it.
-async fn written(
+/// Runs `work`, a write to the config or status topic. Fails if Kafka has not confirmed the write
+/// within [`REQUEST_TIMEOUT`], although the write may still succeed.
+async fn confirm_write(
     work: impl Future<Output = Result<(), Failure>> + Send + 'static,
 ) -> Result<(), Refusal> {
-    if carry_out(work).await? {
+    if run_detached(work).await? {
         Ok(())
     } else {
         Err(Refusal::Failed(

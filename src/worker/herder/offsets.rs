@@ -1,59 +1,59 @@
-//! Positions as Connect's clients read and change them: partition of the source, offset in it.
+//! Reads, alters and resets stored offsets, in Connect's format of partition and offset pairs.
 
 use std::sync::Arc;
 use std::thread;
 
 use tokio::sync::oneshot;
 
-use super::{Herder, Kept, Refusal, State, Target, find};
+use super::{ConfigStore, Herder, Refusal, State, Target, find};
 use crate::admin::offsets::{self, PartitionOffset};
 use crate::common::error::Failure;
 use crate::config::Worker;
 use crate::config::internal::Connector;
 
 impl Herder {
-    /// The stored positions of a connector.
+    /// Returns the stored offsets of a connector.
     ///
     /// # Errors
-    /// There is no such connector, or they cannot be read.
+    /// The connector does not exist, or its offsets cannot be read.
     pub async fn offsets(&self, name: &str) -> Result<Vec<PartitionOffset>, Refusal> {
         let (worker, connector) = self.connector(name).await?;
-        apart(async move { offsets::list(&worker, &connector).await }).await
+        run_on_thread(async move { offsets::list(&worker, &connector).await }).await
     }
 
-    /// Sets the positions of a connector that is stopped.
+    /// Overwrites the stored offsets of a stopped connector.
     ///
     /// # Errors
-    /// There is no such connector, it is not stopped, or these cannot be its positions.
+    /// The connector does not exist or is not stopped, or `offsets` are invalid for the connector.
     pub async fn alter_offsets(
         &self,
         name: &str,
         offsets: Vec<PartitionOffset>,
     ) -> Result<(), Refusal> {
         let (worker, connector) = self.connector(name).await?;
-        self.is_stopped(name)?;
-        apart(async move { offsets::alter(&worker, &connector, offsets).await }).await
+        self.require_stopped(name)?;
+        run_on_thread(async move { offsets::alter(&worker, &connector, offsets).await }).await
     }
 
-    /// Forgets the positions of a connector that is stopped.
+    /// Deletes the stored offsets of a stopped connector.
     ///
     /// # Errors
     /// There is no such connector, or it is not stopped.
     pub async fn reset_offsets(&self, name: &str) -> Result<(), Refusal> {
         let (worker, connector) = self.connector(name).await?;
-        self.is_stopped(name)?;
-        apart(async move { offsets::reset(&worker, &connector).await }).await
+        self.require_stopped(name)?;
+        run_on_thread(async move { offsets::reset(&worker, &connector).await }).await
     }
 
-    /// The connector as it would run now.
+    /// Returns the resolved configuration of a connector, and the worker settings that apply to it.
     pub(crate) async fn connector(&self, name: &str) -> Result<(Arc<Worker>, Connector), Refusal> {
         let unknown = || Refusal::Unknown(format!("Connector {name} not found"));
-        Ok(match &self.kept {
-            Kept::Files(files) => {
+        Ok(match &self.store {
+            ConfigStore::Files(files) => {
                 let one = find(files, name).ok_or_else(unknown)?.clone();
                 (one.worker, one.connector)
             }
-            Kept::Topics(topics) => {
+            ConfigStore::Topics(topics) => {
                 let entry = topics.entry(name)?.ok_or_else(unknown)?;
                 let resolved = self.resolve(&entry.properties).await;
                 let (worker, connector) =
@@ -63,11 +63,11 @@ impl Herder {
         })
     }
 
-    fn is_stopped(&self, name: &str) -> Result<(), Refusal> {
-        let resumed = match &self.kept {
-            Kept::Files(_) => false,
-            // What was asked for a moment ago need not show yet.
-            Kept::Topics(topics) => topics
+    fn require_stopped(&self, name: &str) -> Result<(), Refusal> {
+        let resumed = match &self.store {
+            ConfigStore::Files(_) => false,
+            // The status topic may still report STOPPED just after a request to resume.
+            ConfigStore::Topics(topics) => topics
                 .entry(name)?
                 .is_some_and(|entry| entry.target != Target::Stopped),
         };
@@ -82,16 +82,20 @@ impl Herder {
     }
 }
 
-/// Does something on a thread and runtime of its own: reading a topic blocks, and whoever waits for
-/// the answer has others to serve.
-pub(super) async fn apart<T: Send + 'static>(
+/// Runs `work` on a new thread with its own runtime, so that blocking Kafka calls do not delay
+/// other HTTP requests.
+pub(super) async fn run_on_thread<T: Send + 'static>(
     work: impl Future<Output = Result<T, Failure>> + Send + 'static,
 ) -> Result<T, Refusal> {
-    apart_from(move || work).await
+    run_local_on_thread(move || work).await
 }
 
-/// As [`apart`], for work that stays on the thread on which it begins.
-pub(super) async fn apart_from<T: Send + 'static, W: Future<Output = Result<T, Failure>>>(
+/// Calls `begin` on a new thread with its own runtime, and runs the returned future there, so the
+/// future need not be `Send`.
+pub(super) async fn run_local_on_thread<
+    T: Send + 'static,
+    W: Future<Output = Result<T, Failure>>,
+>(
     begin: impl FnOnce() -> W + Send + 'static,
 ) -> Result<T, Refusal> {
     let (done, answer) = oneshot::channel();
@@ -105,7 +109,7 @@ pub(super) async fn apart_from<T: Send + 'static, W: Future<Output = Result<T, F
                 Ok(runtime) => runtime.block_on(begin()),
                 Err(error) => Err(Failure::internal("start a request's runtime").caused_by(error)),
             };
-            // Whoever asked may not wait for it.
+            // The caller may have stopped waiting.
             let _ = done.send(outcome);
         });
     if let Err(error) = spawned {

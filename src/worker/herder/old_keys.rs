@@ -1,5 +1,6 @@
-//! Deletes the old keys of a table. A client names only the table: the connector's process compares it again, with
-//! its own configuration, so no request can choose the bytes of a tombstone or skip a guard.
+//! Publishes tombstones for the old record keys of a table. A client names only the table. The
+//! connector's process compares the table with its topic again, using its own configuration, so no
+//! request can choose the bytes of a tombstone or skip a guard.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -10,7 +11,7 @@ use tracing::info;
 
 use super::claim::Claim;
 use super::letters::resolved;
-use super::offsets::apart_from;
+use super::offsets::run_local_on_thread;
 use super::snapshots::call;
 use super::{Herder, Refusal};
 use crate::common::error::Failure;
@@ -18,23 +19,25 @@ use crate::config::internal::Definition;
 use crate::drift::Comparison;
 use crate::observability::{StreamCall, StreamRequest};
 
-/// The last one of each connector. A comparison can take hours, so the client polls for the result.
+/// The most recent deletion of old record keys, by connector name. Finding the keys can take hours,
+/// so the client polls for the result.
 pub(super) type Deletions = Arc<Mutex<BTreeMap<String, Arc<Deletion>>>>;
 
 pub(super) struct Deletion {
     id: String,
-    result: OnceLock<Result<Deleted, Refusal>>,
+    result: OnceLock<Result<DeletedOldKeys, Refusal>>,
 }
 
 #[derive(Clone, Serialize)]
-pub(crate) struct Deleted {
+pub(crate) struct DeletedOldKeys {
     deletes: u64,
-    /// Their snapshots follow the tombstones.
+    /// The tables that are snapshotted again after the tombstones have been published.
     tables: Vec<String>,
 }
 
 impl Herder {
-    /// Starts the deletion, and returns its id. `by` is who asks, for the log.
+    /// Starts to publish tombstones for the old record keys of `table` in the background, and
+    /// returns an id for polling. `by` identifies the requester in the log.
     pub(crate) async fn delete_old_keys(
         &self,
         name: &str,
@@ -55,7 +58,7 @@ impl Herder {
         });
         self.deletions()
             .insert(name.to_owned(), Arc::clone(&deletion));
-        let deleting = apart_from(move || async move {
+        let deleting = run_local_on_thread(move || async move {
             Box::pin(delete(&definition, &calls, &table, max_deletes)).await
         });
         let name = name.to_owned();
@@ -76,12 +79,13 @@ impl Herder {
         Ok(id)
     }
 
-    /// `None` while the deletion runs.
+    /// Returns the result of the deletion of old keys that has this `id`, or `None` while the
+    /// deletion runs.
     pub(crate) fn deleted_old_keys(
         &self,
         name: &str,
         id: &str,
-    ) -> Result<Option<Deleted>, Refusal> {
+    ) -> Result<Option<DeletedOldKeys>, Refusal> {
         let deletion = self.deletions().get(name).cloned();
         let deletion = deletion.filter(|it| it.id == id).ok_or_else(|| {
             let text =
@@ -98,13 +102,15 @@ impl Herder {
     }
 }
 
-/// `calls` closes with its stream, so a connector with a newer configuration gets no request.
+/// Finds the old record keys of `table`, and queues their tombstones in the connector's stream.
+/// `calls` closes when that stream ends, so a connector that was reconfigured during the comparison
+/// receives no request.
 async fn delete(
     definition: &Definition,
     calls: &mpsc::Sender<StreamCall>,
     table: &str,
     max_deletes: Option<u64>,
-) -> Result<Deleted, Failure> {
+) -> Result<DeletedOldKeys, Failure> {
     let config = resolved(definition).await?;
     let comparison = Comparison::open(&config.worker, config.single_source("verify")?).await?;
     let (request, tombstones) = comparison.plan_deletion(table, max_deletes).await?;
@@ -118,7 +124,7 @@ async fn delete(
     #[cfg(debug_assertions)]
     crate::common::pause::at("old_keys_accepted").await;
     let deletes = tombstones.run().await?;
-    Ok(Deleted {
+    Ok(DeletedOldKeys {
         deletes,
         tables: receipt.tables,
     })

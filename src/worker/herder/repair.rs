@@ -5,30 +5,35 @@ use tokio::time::timeout;
 
 use super::claim::Claim;
 use super::letters::resolved;
-use super::offsets::apart_from;
-use super::{Herder, PATIENCE, Refusal};
+use super::offsets::run_local_on_thread;
+use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::findings::Findings;
 use crate::admin::verify::{Verified, verify};
 use crate::common::log::{LogCode, warn};
 
-/// The most ids that a message names for one finding.
+/// The maximum number of event ids that a repair's message lists for one finding.
 const NAMED_IDS: usize = 20;
 
-/// The result of a repair.
+/// The result of republishing the outbox events that were missing from Kafka.
 #[derive(Debug, Serialize)]
-pub(crate) struct Repair {
+pub(crate) struct RepairResult {
     message: String,
     verdict: &'static str,
     missing: u64,
     repaired: u64,
-    /// `walpost verify` would exit with 3.
+    /// Whether the repair ended with a verdict for which `walpost verify` exits with code 3.
     #[serde(skip)]
     pub(crate) has_failed: bool,
 }
 
 impl Herder {
-    /// Returns `None` if the repair continues in the background. `by` is who asks, for the log.
-    pub(crate) async fn repair(&self, name: &str, by: String) -> Result<Option<Repair>, Refusal> {
+    /// Republishes the outbox events of a source that are missing from Kafka. Returns `None` if the
+    /// repair continues in the background. `by` identifies the requester in the log.
+    pub(crate) async fn repair(
+        &self,
+        name: &str,
+        by: String,
+    ) -> Result<Option<RepairResult>, Refusal> {
         let definition = self.definition_of(name)?;
         // Two repairs would both publish each event.
         let claim = Claim::acquire("repair", name).ok_or_else(|| {
@@ -36,10 +41,10 @@ impl Herder {
         })?;
         let name = name.to_owned();
         let observability = self.observability().clone();
-        let repairing = apart_from(move || async move {
+        let repairing = run_local_on_thread(move || async move {
             let _claim = claim;
             let verified = async { verify(&resolved(&definition).await?, None, true).await };
-            let repair = verified.await.map(|verified| Repair::new(&verified));
+            let repair = verified.await.map(|verified| RepairResult::new(&verified));
             // The client may not wait for the result.
             match &repair {
                 Ok(done) if !done.has_failed => {
@@ -57,11 +62,11 @@ impl Herder {
             observability.request_verification(&name);
             repair
         });
-        timeout(PATIENCE, repairing).await.ok().transpose()
+        timeout(REQUEST_TIMEOUT, repairing).await.ok().transpose()
     }
 }
 
-impl Repair {
+impl RepairResult {
     fn new(verified: &Verified) -> Self {
         let findings = Findings::of(verified);
         let (conclusion, mut message) = findings.conclusion();

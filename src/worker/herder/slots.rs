@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::Herder;
 use super::letters::resolved;
-use super::offsets::apart_from;
+use super::offsets::run_local_on_thread;
 use crate::common::log::{LogCode, warn};
 use crate::common::losses::OF_DROPPED_SLOT;
 use crate::config::internal::{Connector, Database, Definition};
@@ -13,7 +13,8 @@ use crate::postgres::Session;
 use crate::source::ReplicationSlot;
 
 impl Herder {
-    /// The problem with `config` if another connector, running or not, has its slot.
+    /// Returns a validation problem if another connector, running or not, uses the same replication
+    /// slot on the same server as `config`.
     pub(super) async fn slot_conflict(&self, config: &Properties) -> Option<Problem> {
         let Ok((_, Connector::Source(new))) = self.resolve(config).await else {
             return None;
@@ -43,9 +44,10 @@ impl Herder {
     }
 }
 
-/// Warns of the slot of a deleted source. It asks in the background, so the response does not wait for the database.
+/// Logs a warning if a deleted source leaves its replication slot behind. The query runs in the
+/// background, so the response does not wait for the database.
 pub(super) fn warn_if_slot_remains(deleted: Definition) {
-    tokio::spawn(apart_from(move || async move {
+    tokio::spawn(run_local_on_thread(move || async move {
         let config = resolved(&deleted).await?;
         let source = match config.connectors.first() {
             Some(Connector::Source(source)) if !source.slot.drop_on_stop => source,
@@ -73,8 +75,9 @@ pub(super) fn warn_if_slot_remains(deleted: Definition) {
     }));
 }
 
-/// Names are not resolved, since one load balancer often fronts many servers. A server under two
-/// names is caught later, when the second connector verifies the slot's holder.
+/// Returns the normalized host names and ports of `database`, for detecting a shared slot. Names
+/// are not resolved, since one load balancer often fronts many servers. A server under two names is
+/// caught later, when the second connector verifies the slot's holder.
 fn servers(database: &Database) -> HashSet<(String, u16)> {
     let server = |host: &Host| match host.name.as_str() {
         "127.0.0.1" | "::1" => ("localhost".to_owned(), host.port),

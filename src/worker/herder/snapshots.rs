@@ -5,8 +5,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::letters::resolved;
-use super::offsets::apart_from;
-use super::{Herder, PATIENCE, Refusal};
+use super::offsets::run_local_on_thread;
+use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::named_keys::{KeyOptions, Lookup, look_up};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Connector;
@@ -15,7 +15,7 @@ use crate::observability::{
 };
 
 impl Herder {
-    /// The worker that runs the connector, if that is another one of the cluster.
+    /// Returns the id of the worker that runs connector `name`, or `None` if this worker runs it.
     pub(crate) fn other_worker(&self, name: &str) -> Result<Option<String>, Refusal> {
         let status = self.status(name)?;
         let task = status.tasks.first().map(|task| &task.standing);
@@ -52,15 +52,16 @@ impl Herder {
     ) -> Result<Lookup, Refusal> {
         self.snapshot_calls(name).await?;
         let definition = self.definition_of(name)?;
-        let looking_up = apart_from(move || async move {
+        let looking_up = run_local_on_thread(move || async move {
             look_up(&resolved(&definition).await?, &request, &keys, options).await
         });
-        timeout(PATIENCE, looking_up).await.map_err(|_| {
+        timeout(REQUEST_TIMEOUT, looking_up).await.map_err(|_| {
             Refusal::Starting("Postgres has not looked up the keys in time".to_owned())
         })?
     }
 
-    /// Returns once the request is stored with the offset. `by` is who asks, for the log.
+    /// Starts or stops incremental snapshots, and returns once the request is stored with the
+    /// connector's offset. `by` identifies the requester in the log.
     pub(crate) async fn snapshot(
         &self,
         name: &str,
@@ -82,7 +83,9 @@ impl Herder {
         }
     }
 
-    /// Returns the tables that `request` matches, once the offset is stored without their marks.
+    /// Dismisses the marks by which the status warns that a table may differ from its topic.
+    /// Returns the tables that `request` matches, once the connector's offset is stored without
+    /// their marks.
     pub(crate) async fn dismiss_marks(
         &self,
         name: &str,
@@ -99,7 +102,8 @@ impl Herder {
         }
     }
 
-    /// Returns the tables that are still marked, once the offset has the result.
+    /// Stores the result of `walpost verify` with the connector's offset, and returns the tables
+    /// that are still marked as possibly differing from their topics.
     pub(crate) async fn apply_comparison(
         &self,
         name: &str,
@@ -112,7 +116,9 @@ impl Herder {
         Ok(receipt.marked)
     }
 
-    /// Returns once the offset is stored without the warning that topics may differ from their tables.
+    /// Clears a connector's warning that topics may differ from their tables, and returns once the
+    /// offset is stored without the warning. A verification passes the warning's `id`; an
+    /// operator's dismissal passes `None`, which also dismisses the marks of all tables.
     pub(crate) async fn clear_drift(
         &self,
         name: &str,
@@ -143,7 +149,7 @@ pub(super) async fn call(
     request: StreamRequest,
 ) -> Result<SnapshotReceipt, Refusal> {
     let (reply, receipt) = oneshot::channel();
-    let stored = timeout(PATIENCE, async {
+    let stored = timeout(REQUEST_TIMEOUT, async {
         calls.send((request, reply)).await.ok()?;
         receipt.await.ok()
     });

@@ -1,23 +1,25 @@
-//! Connectors whose configurations are kept in the topics of a Connect cluster: changed here or by any
-//! other process that shares them.
+//! Manages connectors that are stored in the topics of a Connect cluster, where any worker can
+//! change them.
 
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Mutex;
 
-use super::{Herder, Info, Kind, Refusal, Standing, State, Status, Target, TaskStanding};
+use super::{Herder, Info, InstanceStatus, Kind, Refusal, State, Status, Target, TaskStatus};
 use crate::config::Properties;
-use crate::worker::cluster::{Cluster, Entry, Known, StatusRecord, Verdict};
+use crate::worker::cluster::{Cluster, Entry, PublishedStatus, StatusRecord, Verdict};
 
-/// The cluster, once its topics are read.
-pub(super) struct Topics {
+/// The herder's access to the config and status topics, which is unavailable until they have been
+/// read at startup.
+pub(super) struct ClusterTopics {
     opened: OnceLock<Cluster>,
     worker_id: Arc<str>,
-    /// Of two who create the same connector one is told that it exists.
+    /// Serializes this worker's configuration writes, so that the second of two requests to create
+    /// the same connector is rejected.
     configuring: Mutex<()>,
 }
 
-impl Topics {
+impl ClusterTopics {
     pub(super) fn new(worker_id: Arc<str>) -> Self {
         Self {
             opened: OnceLock::new(),
@@ -27,7 +29,7 @@ impl Topics {
     }
 
     pub(super) fn open(&self, cluster: Cluster) {
-        // There is only one.
+        // A process opens its cluster only once.
         let _ = self.opened.set(cluster);
     }
 
@@ -48,7 +50,7 @@ impl Topics {
         let Some(entry) = cluster.entry(name) else {
             return Ok(None);
         };
-        let Known {
+        let PublishedStatus {
             connector, tasks, ..
         } = cluster.known(name).unwrap_or_default();
         let left = match cluster.verdict(name) {
@@ -56,10 +58,10 @@ impl Topics {
             _ => None,
         };
         let connector = match (connector, left) {
-            (Some(said), None) => Standing::from(said),
-            // Whoever had it may have it still.
-            (Some(said), Some(_)) if said.is_claim() => Standing::from(said),
-            (_, Some(reason)) => Standing {
+            (Some(record), None) => InstanceStatus::from(record),
+            // A Java worker may still be running a connector that walpost does not support.
+            (Some(record), Some(_)) if record.is_claim() => InstanceStatus::from(record),
+            (_, Some(reason)) => InstanceStatus {
                 state: State::Unassigned,
                 worker_id: self.worker_id.to_string(),
                 version: None,
@@ -67,9 +69,9 @@ impl Topics {
             },
             (None, None) => return Ok(None),
         };
-        let tasks = tasks.into_iter().map(|(id, said)| TaskStanding {
+        let tasks = tasks.into_iter().map(|(id, record)| TaskStatus {
             id,
-            standing: Standing::from(said),
+            standing: InstanceStatus::from(record),
         });
         Ok(Some(Status {
             name: name.to_owned(),
@@ -79,7 +81,8 @@ impl Topics {
         }))
     }
 
-    /// Writes a valid configuration; says whether the connector is new.
+    /// Writes a validated configuration to the config topic. If `initial` is set, the connector
+    /// must not exist yet. The returned flag is true if the connector was created.
     pub(super) async fn configure(
         &self,
         herder: &Herder,
@@ -106,19 +109,19 @@ impl Topics {
             }
             cluster.configure(&of, &written, initial).await
         };
-        super::written(configuring).await?;
+        super::confirm_write(configuring).await?;
         let tasks = before.as_ref().map_or(0, |before| before.tasks.len());
         Ok((Info::new(&name, config, tasks), is_new))
     }
 }
 
-impl From<StatusRecord> for Standing {
-    fn from(said: StatusRecord) -> Self {
+impl From<StatusRecord> for InstanceStatus {
+    fn from(record: StatusRecord) -> Self {
         Self {
-            state: said.parsed_state(),
-            worker_id: said.worker_id,
-            version: said.version,
-            trace: said.trace,
+            state: record.parsed_state(),
+            worker_id: record.worker_id,
+            version: record.version,
+            trace: record.trace,
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Which plugins there are, in Connect's sense of the word, and whether a configuration would do.
+//! Describes the supported Connect plugins, and validates connector configurations.
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Herder, Refusal, offsets::apart, table_wait};
+use super::{Herder, Refusal, offsets::run_on_thread, table_wait};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::{Config, Connector, Definition};
@@ -12,11 +12,12 @@ use crate::config::{Field, Plugin, Problem, Properties, Validation, Worker, plug
 use crate::postgres::Session;
 use crate::worker::cluster::Cluster;
 
-/// How long a database may take to let us in. The client waits for the answer.
-const LOGIN: Duration = Duration::from_secs(5);
+/// How long a validation waits for a database connection. The timeout is short because an HTTP
+/// client is waiting.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Herder {
-    /// The properties of a plugin, connector or not.
+    /// Returns the property definitions of a plugin, such as a connector, converter or transform.
     ///
     /// # Errors
     /// There is no such plugin.
@@ -27,7 +28,8 @@ impl Herder {
             .ok_or_else(|| Refusal::Unknown(format!("Unknown plugin {name}.")))
     }
 
-    /// Says of each property what is wrong with it. Secrets are looked up and the database is asked.
+    /// Validates `config`, and reports the errors of each property. Validation resolves secrets and
+    /// connects to the database.
     ///
     /// # Errors
     /// The configuration is not for `plugin`, or there is no such plugin.
@@ -37,12 +39,12 @@ impl Herder {
         mut config: Properties,
     ) -> Result<Validation, Refusal> {
         let class = config.class();
-        if !class.is_empty() && !is_meant(class, plugin) {
+        if !class.is_empty() && !names_class(class, plugin) {
             return Err(Refusal::Invalid(format!(
                 "Included connector type {class} does not match request type {plugin}"
             )));
         }
-        is_offered(&config)?;
+        require_supported_class(&config)?;
         if let Ok(stored) = self.info(config.name()) {
             config.unmask(&stored.config);
         }
@@ -51,9 +53,10 @@ impl Herder {
         Ok(Validation::new(&config, &problems))
     }
 
-    /// Rejects a configuration that could not run. A new source begins its wait for a table here.
+    /// Rejects a configuration that could not run. For a new source that may start before its table
+    /// exists, also records whether the table exists.
     pub(super) async fn admit(&self, config: &Properties) -> Result<(), Refusal> {
-        is_offered(config)?;
+        require_supported_class(config)?;
         let checked = self.checked(config).await;
         let (worker, connector) = checked.map_err(|problems| Refusal::of_problems(&problems))?;
         if let Connector::Source(source) = connector
@@ -65,20 +68,20 @@ impl Herder {
         Ok(())
     }
 
-    /// What the configuration means now. Files that placeholders name are read for it.
+    /// Parses a connector's properties, and resolves their placeholders to the current values.
     pub(super) async fn resolve(
         &self,
         config: &Properties,
     ) -> Result<(Worker, Connector), Vec<Problem>> {
         let mut config = self.load(config).await?;
-        // One went in.
+        // The definition has exactly one connector.
         Ok((config.worker, config.connectors.remove(0)))
     }
 
     async fn load(&self, config: &Properties) -> Result<Config, Vec<Problem>> {
         let definition = self.definition.with(config.name(), &config.0);
         let resolved =
-            apart(async move { Ok(crate::admin::load::resolve(definition).await) }).await;
+            run_on_thread(async move { Ok(crate::admin::load::resolve(definition).await) }).await;
         let resolved = resolved.map_err(|refusal| vec![problem(config, "name", &refusal)])?;
         Ok(resolved?.config)
     }
@@ -95,7 +98,7 @@ impl Herder {
         };
         taken(&self.definition.with(config.name(), &config.0))?;
         let mut loaded = self.load(config).await?;
-        // The stored offset may exclude it from the worker's `change.events`.
+        // The stored offset may exclude the connector from the worker's `change.events`.
         taken(&loaded.definition)?;
         let connector = loaded.connectors.remove(0);
         let (database, property) = match &connector {
@@ -103,12 +106,12 @@ impl Herder {
             Connector::Sink(sink) => (sink.database.clone(), "connection.url"),
             Connector::Reconciliation(_) => return Ok((loaded.worker, connector)),
         };
-        let login = apart(async move {
-            let login = timeout(LOGIN, Session::open(&database, "validation")).await;
+        let login = run_on_thread(async move {
+            let login = timeout(CONNECT_TIMEOUT, Session::open(&database, "validation")).await;
             login.unwrap_or_else(|_| {
                 Err(Failure::retriable(format!(
                     "connect to the database: timed out after {} s",
-                    LOGIN.as_secs()
+                    CONNECT_TIMEOUT.as_secs()
                 ))
                 .coded(LogCode::PostgresUnreachable))
             })?;
@@ -129,17 +132,19 @@ fn problem(config: &Properties, property: &str, refusal: &Refusal) -> Problem {
     }
 }
 
-/// Whether a path that says `plugin` means this class: full, short, or without its last word.
-fn is_meant(class: &str, plugin: &str) -> bool {
+/// Whether `plugin`, from a request path, names `class`. The package and the suffix `Connector` may
+/// be omitted.
+fn names_class(class: &str, plugin: &str) -> bool {
     let stem = |name: &str| name.strip_suffix("Connector").unwrap_or(name).to_owned();
     stem(class).ends_with(&stem(plugin))
 }
 
-/// Clients look for these texts; kcctl then prints the plugins.
-fn is_offered(config: &Properties) -> Result<(), Refusal> {
+/// Rejects a missing or unsupported `connector.class`. The messages are Connect's, because clients
+/// such as kcctl match on them.
+fn require_supported_class(config: &Properties) -> Result<(), Refusal> {
     let class = config.class();
     if class.is_empty() {
-        // Connect quotes the rest of it, too, secrets included.
+        // Connect quotes the whole configuration here, which would reveal secrets.
         let name = config.0.get("name").map(|name| format!("name={name}"));
         return Err(Refusal::Invalid(format!(
             "Connector config {{{}}} contains no connector type",

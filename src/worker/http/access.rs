@@ -1,5 +1,6 @@
-//! Who may change connectors, and see their secrets: whoever logs in; without logins whoever can only be on
-//! this machine, or everybody where the operator says so. A web page in somebody's browser never may.
+//! Decides which clients may change connectors and read their secrets: authenticated users, clients
+//! of a loopback listener, and with `rest.write=all` any client. Cross-origin browser requests
+//! never have write access.
 
 use std::net::IpAddr;
 
@@ -11,16 +12,18 @@ use axum::response::Response;
 
 use super::error;
 use super::listeners::ListenerInfo;
-use super::users::LoggedIn;
+use super::users::AuthenticatedUser;
 use crate::config::Writers;
 
 const FORWARDED_HOST: header::HeaderName = header::HeaderName::from_static("x-forwarded-host");
 
-/// Whether whoever asks may change connectors; if not, secrets are masked for him.
+/// Whether the request's client may change connectors. Secrets are masked for a client that may
+/// not.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MayWrite(pub(super) bool);
 
-/// Refuses what may not be written, and notes for the rest what may be shown.
+/// Middleware that limits clients without write access to GET and HEAD, and attaches [`MayWrite`]
+/// to the requests that pass.
 pub(super) async fn guard(
     State(writers): State<Writers>,
     request: Request,
@@ -37,9 +40,9 @@ pub(super) async fn guard(
     next.run(Request::from_parts(parts, body)).await
 }
 
-/// The error says what would help.
+/// Checks whether a request has write access. The error is the explanation for the client.
 fn may_write(writers: Writers, parts: &Parts) -> Result<(), &'static str> {
-    let is_known = parts.extensions.get::<LoggedIn>().is_some();
+    let is_known = parts.extensions.get::<AuthenticatedUser>().is_some();
     let local = parts
         .extensions
         .get::<ListenerInfo>()
@@ -53,13 +56,13 @@ fn may_write(writers: Writers, parts: &Parts) -> Result<(), &'static str> {
     }
     let host = header(&parts.headers, header::HOST).map(str::to_ascii_lowercase);
     let host = host.unwrap_or_default();
-    // A page may have had its own name resolved to this machine.
+    // With DNS rebinding, a foreign web page reaches this machine under the page's own host name.
     if local && !is_local(&host) {
         return Err("the Host header names another machine; use http://localhost");
     }
-    // Browsers say who asks, and let every page ask.
+    // Browsers let any page send a request, but name the page's site in the Origin header.
     let origin = header(&parts.headers, header::ORIGIN).map(str::to_ascii_lowercase);
-    // A proxy may ask under a name of its own. Pages cannot send this header to other sites.
+    // A proxy may rewrite the Host header. Pages cannot send X-Forwarded-Host to other sites.
     let asked = header(&parts.headers, FORWARDED_HOST).map(str::to_ascii_lowercase);
     let foreign = origin.is_some_and(|origin| {
         let authority = origin.split_once("://").map(|(_, authority)| authority);
@@ -73,7 +76,7 @@ fn may_write(writers: Writers, parts: &Parts) -> Result<(), &'static str> {
 }
 
 fn header(headers: &HeaderMap, name: header::HeaderName) -> Option<&str> {
-    // What is no text names nobody we know.
+    // A header that is not ASCII must not count as absent.
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 

@@ -1,5 +1,5 @@
-//! What clients send, read into what the herder takes. Pure, and never quotes what was sent: it may be a
-//! secret.
+//! Parses request bodies into the herder's arguments, without I/O. Errors do not quote values that
+//! may be secrets.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,23 +13,23 @@ use crate::admin::dlq::{LetterFilter, Selection};
 use crate::config::Properties;
 use crate::worker::herder::{PartitionOffset, Refusal, Target};
 
-/// `POST /connectors`.
+/// The parsed body of `POST /connectors`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Creation {
-    /// With the name inside.
+    /// The new connector's properties, including `name`.
     pub config: Properties,
-    /// `initial_state`.
+    /// The state in which the new connector starts (`initial_state`).
     pub target: Target,
 }
 
 /// Properties to set, or to remove where there is no value.
 pub type Changes = BTreeMap<String, Option<String>>;
 
-/// Reads the body of a creation. Members that `GET /connectors/{name}` adds are ignored, since people
-/// send its answer back.
+/// Parses the body of `POST /connectors`. The extra members of `GET /connectors/{name}` are
+/// ignored, because clients often submit that response unchanged.
 ///
 /// # Errors
-/// It is not of that shape, or has two names.
+/// The body is malformed, or its `name` differs from the name in its `config`.
 pub fn creation(bytes: &[u8]) -> Result<Creation, Refusal> {
     let mut body = members(bytes)?;
     let config = body
@@ -53,10 +53,11 @@ pub fn creation(bytes: &[u8]) -> Result<Creation, Refusal> {
     Ok(Creation { config, target })
 }
 
-/// Reads the body of `PUT /connectors/{name}/config`, and of a validation without a name.
+/// Parses the body of `PUT /connectors/{name}/config`, or of a validation request if `name` is
+/// `None`.
 ///
 /// # Errors
-/// It is not of that shape, or names another connector.
+/// The body is not a JSON object of properties, or names another connector.
 pub fn config(name: Option<&str>, bytes: &[u8]) -> Result<Properties, Refusal> {
     named(name, set(members(bytes)?)?)
 }
@@ -64,7 +65,7 @@ pub fn config(name: Option<&str>, bytes: &[u8]) -> Result<Properties, Refusal> {
 /// Reads the body of `PATCH /connectors/{name}/config`.
 ///
 /// # Errors
-/// It is not of that shape.
+/// The body is not a JSON object of scalar values and nulls.
 pub fn changes(bytes: &[u8]) -> Result<Changes, Refusal> {
     let members = members(bytes)?.into_iter();
     members
@@ -72,11 +73,12 @@ pub fn changes(bytes: &[u8]) -> Result<Changes, Refusal> {
         .collect()
 }
 
-/// Reads which dead letters are meant: `events` and `aggregates` are lists of ids; without a body, all that
-/// wait.
+/// Parses the filter of a request to replay or discard dead-letter records. `events` and
+/// `aggregates` are lists of ids, and `until` is a timestamp. An empty body selects all pending
+/// records.
 ///
 /// # Errors
-/// It is not of that shape.
+/// The body is malformed or has an unknown member, or its lists contain no id.
 pub fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
     let mut filter = LetterFilter::default();
     if bytes.trim_ascii().is_empty() {
@@ -84,12 +86,12 @@ pub fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
     }
     let mut has_list = false;
     for (name, value) in object(bytes)? {
-        // An unknown condition that is passed over would take in more than was meant.
+        // Ignoring an unknown condition would select more records than the client intended.
         let list = match name.as_str() {
             "events" => &mut filter.events,
             "aggregates" => &mut filter.aggregates,
             "until" => {
-                filter.until_ms = Some(behind(&value)?);
+                filter.until_ms = Some(exclusive_bound_ms(&value)?);
                 continue;
             }
             _ => {
@@ -111,7 +113,8 @@ pub fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
     Ok(filter)
 }
 
-/// As [`letters`], or `record` alone, which names one record of the list.
+/// Parses which dead-letter records a request selects: a single `record`, or a filter that
+/// [`letters`] accepts.
 pub(crate) fn selection(bytes: &[u8]) -> Result<Selection, Refusal> {
     let mut body = object(bytes).unwrap_or_default();
     match body.remove("record") {
@@ -123,8 +126,8 @@ pub(crate) fn selection(bytes: &[u8]) -> Result<Selection, Refusal> {
     }
 }
 
-/// The millisecond after a time, so that what has this time is before it.
-fn behind(time: &Value) -> Result<i64, Refusal> {
+/// Converts an inclusive RFC 3339 timestamp into an exclusive upper bound, in Unix milliseconds.
+fn exclusive_bound_ms(time: &Value) -> Result<i64, Refusal> {
     let time = time.as_str().map(humantime::parse_rfc3339);
     time.and_then(Result::ok)
         .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
@@ -136,7 +139,7 @@ fn behind(time: &Value) -> Result<i64, Refusal> {
 /// Reads the body of `PATCH /connectors/{name}/offsets`.
 ///
 /// # Errors
-/// It is not of that shape, or says nothing.
+/// The body is malformed, or contains no offset.
 pub fn offsets(bytes: &[u8]) -> Result<Vec<PartitionOffset>, Refusal> {
     match object(bytes)?.remove("offsets") {
         Some(Value::Array(offsets)) if !offsets.is_empty() => {
@@ -157,7 +160,7 @@ pub fn offsets(bytes: &[u8]) -> Result<Vec<PartitionOffset>, Refusal> {
 /// Reads the level out of the body of `PUT /admin/loggers/{name}`.
 ///
 /// # Errors
-/// There is none.
+/// The body is malformed, or has no `level`.
 pub fn level(bytes: &[u8]) -> Result<String, Refusal> {
     let level = members(bytes)?.remove("level");
     let level = level.map_or(Ok(None), |level| text("level", &level))?;
@@ -168,12 +171,13 @@ fn object(bytes: &[u8]) -> Result<Map<String, Value>, Refusal> {
     json(bytes)
 }
 
-/// The members as they are written: a number keeps its digits.
+/// Splits a JSON object into unparsed members, so that numbers keep their exact digits.
 fn members(bytes: &[u8]) -> Result<BTreeMap<String, Box<RawValue>>, Refusal> {
     json(bytes)
 }
 
-/// Windows writes files with a mark in front, or in UTF-16.
+/// Parses JSON in UTF-8 or UTF-16. Accepts the byte order mark that Windows tools write, and
+/// requires it for UTF-16.
 fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units = bytes[2..].chunks_exact(2);
@@ -187,7 +191,7 @@ fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
         _ => bytes.into(),
     };
     serde_json::from_slice(&utf8).map_err(|error| {
-        // Its own text may quote a value.
+        // The parser's message may quote a value.
         let line = error.line();
         let column = error.column();
         invalid(format!(
@@ -208,7 +212,7 @@ fn set(members: BTreeMap<String, Box<RawValue>>) -> Result<Properties, Refusal> 
     pairs.collect::<Result<_, _>>().map(Properties)
 }
 
-/// The configuration with the name from outside of it, which may not contradict the one inside.
+/// Adds the connector's `name` to `config`. Fails if `config` already has a different name.
 fn named(name: Option<&str>, mut config: Properties) -> Result<Properties, Refusal> {
     let Some(name) = name else { return Ok(config) };
     let inside = config
@@ -232,11 +236,12 @@ fn target(word: &str) -> Result<Target, Refusal> {
     }
 }
 
-/// Numbers and flags count as their text, as in Connect; `None` for null.
+/// Converts the JSON value of property `name` to a string, or to `None` for null. Numbers and
+/// booleans become their text, as in Connect.
 fn text(name: &str, value: &RawValue) -> Result<Option<String>, Refusal> {
     let written = value.get();
     match written.as_bytes().first() {
-        // Only half of a character outside the basic plane cannot be read.
+        // Only an unpaired surrogate can fail here.
         Some(b'"') => {
             serde_json::from_str(written).map_err(|_| invalid(format!("{name}: invalid string")))
         }

@@ -1,4 +1,5 @@
-//! Kafka Connect's REST interface: paths, codes and shapes. What they mean is the herder's.
+//! The routes, status codes and JSON formats of Kafka Connect's REST API. The herder implements the
+//! operations.
 
 use std::time::Duration;
 
@@ -22,17 +23,19 @@ use super::access::{self, MayWrite};
 use super::listeners::ListenerInfo;
 use super::{bodies, error, letters, missing, not_found, page, snapshots, worker};
 use crate::config::{Properties, Writers};
-use crate::worker::herder::{Herder, Info, Refusal, Restart, Status, Target, TaskId, TaskStanding};
+use crate::worker::herder::{Herder, Info, Refusal, Restart, Status, Target, TaskId, TaskStatus};
 
-/// More than any configuration needs.
+/// The size limit of a request body, which exceeds any realistic connector configuration.
 const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// Less than a connection lasts.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(9);
+/// The time limit of a request handler. It is shorter than the connection timeout, so that the
+/// client receives an error response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(9);
 
 pub(super) type Answer<T> = Result<Json<T>, Refusal>;
 
-/// Every path that concerns connectors.
+/// Builds the routes of the REST API and the web UI, with their access check and their time and
+/// size limits.
 pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
     worker::routes(herder.serves_admin())
         .route("/connectors", get(list).post(create))
@@ -62,38 +65,39 @@ pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
         .merge(missing::routes())
         .merge(snapshots::routes())
         .merge(page::routes())
-        .route_layer(middleware::from_fn(in_time))
+        .route_layer(middleware::from_fn(limit_response_time))
         .route_layer(middleware::from_fn_with_state(writers, access::guard))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(herder)
 }
 
-/// Says so when an answer takes longer than the connection lasts.
-async fn in_time(request: Request, next: Next) -> Response {
-    let answer = timeout(ANSWER_TIMEOUT, next.run(request)).await;
+/// Middleware that responds with HTTP 500 if the handler exceeds [`RESPONSE_TIMEOUT`].
+async fn limit_response_time(request: Request, next: Next) -> Response {
+    let answer = timeout(RESPONSE_TIMEOUT, next.run(request)).await;
     answer.unwrap_or_else(|_| {
         let text = "Request timed out; the operation may still complete";
         error(StatusCode::INTERNAL_SERVER_ERROR, text)
     })
 }
 
-/// Parts of the path, decoded.
-pub(super) struct Of<T>(pub(super) T);
+/// Extracts the decoded parameters of the request path, and responds with HTTP 404 if they are
+/// malformed.
+pub(super) struct PathParams<T>(pub(super) T);
 
-impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Of<T> {
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathParams<T> {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
         let path: Result<Path<T>, PathRejection> = Path::from_request_parts(parts, state).await;
         match path {
-            Ok(Path(parts)) => Ok(Of(parts)),
-            // No text, or no number where one belongs: there is nothing of that name.
+            Ok(Path(parts)) => Ok(PathParams(parts)),
+            // Invalid UTF-8 or a non-numeric task id cannot name an existing resource.
             Err(_) => Err(not_found().await),
         }
     }
 }
 
-/// The parameters after the question mark. Those that Connect does not know are ignored there, too.
+/// The raw query string of a request. Unknown parameters are ignored, as in Connect.
 pub(super) struct Query(String);
 
 impl<S: Send + Sync> FromRequestParts<S> for Query {
@@ -106,7 +110,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Query {
 }
 
 impl Query {
-    pub(super) fn says(&self, name: &str, value: &str) -> bool {
+    pub(super) fn has_value(&self, name: &str, value: &str) -> bool {
         let mut given = self.0.split('&').filter_map(|pair| pair.split_once('='));
         given.any(|(key, given)| key == name && given.eq_ignore_ascii_case(value))
     }
@@ -117,10 +121,10 @@ impl Query {
     }
 }
 
-/// Where whoever asks has found us.
-struct Base(String);
+/// The scheme, host and port by which the client has addressed this worker.
+struct BaseUrl(String);
 
-impl<S: Send + Sync> FromRequestParts<S> for Base {
+impl<S: Send + Sync> FromRequestParts<S> for BaseUrl {
     type Rejection = std::convert::Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
@@ -130,11 +134,11 @@ impl<S: Send + Sync> FromRequestParts<S> for Base {
             .map_or("http", |listener| listener.scheme);
         let host = parts.headers.get(header::HOST);
         let host = host.and_then(|host| host.to_str().ok());
-        Ok(Base(format!("{scheme}://{}", host.unwrap_or_default())))
+        Ok(BaseUrl(format!("{scheme}://{}", host.unwrap_or_default())))
     }
 }
 
-/// A body in JSON.
+/// Extracts the unparsed request body, and responds with HTTP 415 if its content type is not JSON.
 pub(super) struct Body(pub(super) Bytes);
 
 impl<S: Send + Sync> FromRequest<S> for Body {
@@ -147,7 +151,7 @@ impl<S: Send + Sync> FromRequest<S> for Body {
                 let sent = sent.as_bytes().to_ascii_lowercase();
                 sent.starts_with(b"application/json")
             }
-            // Where there is nothing, something else is wrong.
+            // An empty body needs no content type; the handler decides whether it is valid.
             None => request.body().size_hint().exact() == Some(0),
         };
         if !is_json {
@@ -186,25 +190,29 @@ async fn list(
     let mut all = Map::new();
     for name in names {
         let mut one = Map::new();
-        // One that vanishes meanwhile is left out.
-        if query.says("expand", "status") {
+        // A connector that is deleted concurrently is omitted.
+        if query.has_value("expand", "status") {
             let Ok(status) = herder.status(&name) else {
                 continue;
             };
             one.insert("status".to_owned(), json!(status));
         }
-        if query.says("expand", "info") {
+        if query.has_value("expand", "info") {
             let Ok(info) = herder.info(&name) else {
                 continue;
             };
-            one.insert("info".to_owned(), json!(shown(info, may)));
+            one.insert("info".to_owned(), json!(mask_for_client(info, may)));
         }
         all.insert(name, Value::Object(one));
     }
     Ok(Json(Value::Object(all)))
 }
 
-async fn create(State(herder): State<Herder>, base: Base, body: Body) -> Result<Response, Refusal> {
+async fn create(
+    State(herder): State<Herder>,
+    base: BaseUrl,
+    body: Body,
+) -> Result<Response, Refusal> {
     let creation = bodies::creation(&body.0)?;
     let info = herder.create(creation.config, creation.target).await?;
     Ok(created(&base, info))
@@ -213,27 +221,34 @@ async fn create(State(herder): State<Herder>, base: Base, body: Body) -> Result<
 async fn info(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
 ) -> Answer<Info> {
-    herder.info(&name).map(|info| Json(shown(info, may)))
+    herder
+        .info(&name)
+        .map(|info| Json(mask_for_client(info, may)))
 }
 
-async fn delete(State(herder): State<Herder>, Of(name): Of<String>) -> Result<StatusCode, Refusal> {
+async fn delete(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+) -> Result<StatusCode, Refusal> {
     herder.delete(&name).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 async fn config(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
 ) -> Answer<Properties> {
-    herder.info(&name).map(|info| Json(shown(info, may).config))
+    herder
+        .info(&name)
+        .map(|info| Json(mask_for_client(info, may).config))
 }
 
 async fn configure(
     State(herder): State<Herder>,
-    Of(name): Of<String>,
-    base: Base,
+    PathParams(name): PathParams<String>,
+    base: BaseUrl,
     body: Body,
 ) -> Result<Response, Refusal> {
     let config = bodies::config(Some(&name), &body.0)?;
@@ -245,23 +260,30 @@ async fn configure(
     })
 }
 
-async fn patch(State(herder): State<Herder>, Of(name): Of<String>, body: Body) -> Answer<Info> {
+async fn patch(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+    body: Body,
+) -> Answer<Info> {
     let changes = bodies::changes(&body.0)?;
     herder.patch(&name, changes).await.map(Json)
 }
 
-async fn status(State(herder): State<Herder>, Of(name): Of<String>) -> Answer<Status> {
+async fn status(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+) -> Answer<Status> {
     herder.status(&name).map(Json)
 }
 
 async fn restart(
     State(herder): State<Herder>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     query: Query,
 ) -> Result<Response, Refusal> {
     let restart = Restart {
-        include_tasks: query.says("includeTasks", "true"),
-        only_failed: query.says("onlyFailed", "true"),
+        include_tasks: query.has_value("includeTasks", "true"),
+        only_failed: query.has_value("onlyFailed", "true"),
     };
     let status = herder.restart(&name, restart).await?;
     Ok(if restart == Restart::default() {
@@ -271,17 +293,26 @@ async fn restart(
     })
 }
 
-async fn pause(State(herder): State<Herder>, Of(name): Of<String>) -> Result<StatusCode, Refusal> {
+async fn pause(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+) -> Result<StatusCode, Refusal> {
     let paused = herder.direct(&name, Target::Paused).await;
     paused.map(|()| StatusCode::ACCEPTED)
 }
 
-async fn resume(State(herder): State<Herder>, Of(name): Of<String>) -> Result<StatusCode, Refusal> {
+async fn resume(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+) -> Result<StatusCode, Refusal> {
     let resumed = herder.direct(&name, Target::Running).await;
     resumed.map(|()| StatusCode::ACCEPTED)
 }
 
-async fn stop(State(herder): State<Herder>, Of(name): Of<String>) -> Result<StatusCode, Refusal> {
+async fn stop(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+) -> Result<StatusCode, Refusal> {
     let stopped = herder.direct(&name, Target::Stopped).await;
     stopped.map(|()| StatusCode::NO_CONTENT)
 }
@@ -289,7 +320,7 @@ async fn stop(State(herder): State<Herder>, Of(name): Of<String>) -> Result<Stat
 async fn tasks(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
 ) -> Answer<Vec<Value>> {
     let MayWrite(may_write) = may;
     let tasks = herder.tasks(&name)?.into_iter().zip(0_u32..);
@@ -305,8 +336,8 @@ async fn tasks(
 
 async fn task_status(
     State(herder): State<Herder>,
-    Of((name, task)): Of<(String, u32)>,
-) -> Answer<TaskStanding> {
+    PathParams((name, task)): PathParams<(String, u32)>,
+) -> Answer<TaskStatus> {
     let tasks = herder.status(&name).map(|status| status.tasks);
     let found = tasks
         .unwrap_or_default()
@@ -319,33 +350,39 @@ async fn task_status(
 
 async fn restart_task(
     State(herder): State<Herder>,
-    Of((name, task)): Of<(String, u32)>,
+    PathParams((name, task)): PathParams<(String, u32)>,
 ) -> Result<StatusCode, Refusal> {
     herder.restart_task(&name, task).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn topics(State(herder): State<Herder>, Of(name): Of<String>) -> Answer<Value> {
+async fn topics(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+) -> Answer<Value> {
     let topics = herder.topics(&name)?;
     Ok(Json(json!({ name: { "topics": topics } })))
 }
 
 async fn forget_topics(
     State(herder): State<Herder>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, Refusal> {
     herder.forget_topics(&name).await?;
     Ok(StatusCode::ACCEPTED)
 }
 
-async fn offsets(State(herder): State<Herder>, Of(name): Of<String>) -> Answer<Value> {
+async fn offsets(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+) -> Answer<Value> {
     let offsets = herder.offsets(&name).await?;
     Ok(Json(json!({ "offsets": offsets })))
 }
 
 async fn alter_offsets(
     State(herder): State<Herder>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     body: Body,
 ) -> Answer<Value> {
     let offsets = bodies::offsets(&body.0)?;
@@ -355,7 +392,10 @@ async fn alter_offsets(
     ))
 }
 
-async fn reset_offsets(State(herder): State<Herder>, Of(name): Of<String>) -> Answer<Value> {
+async fn reset_offsets(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+) -> Answer<Value> {
     herder.reset_offsets(&name).await?;
     Ok(done(
         "The offsets for this connector have been reset successfully",
@@ -366,16 +406,16 @@ fn done(message: &str) -> Json<Value> {
     Json(json!({ "message": message }))
 }
 
-/// Secrets are for those who could change them.
-fn shown(mut info: Info, MayWrite(may_write): MayWrite) -> Info {
+/// Masks the secrets in `info` unless the client has write access.
+fn mask_for_client(mut info: Info, MayWrite(may_write): MayWrite) -> Info {
     if !may_write {
         info.config.mask();
     }
     info
 }
 
-/// The answer to a creation, which says where the connector is to be found.
-fn created(Base(base): &Base, info: Info) -> Response {
+/// Builds the HTTP 201 response for a new connector, with its URL in the `Location` header.
+fn created(BaseUrl(base): &BaseUrl, info: Info) -> Response {
     let location = format!("{base}/connectors/{}", encoded(&info.name));
     (
         StatusCode::CREATED,
@@ -385,7 +425,7 @@ fn created(Base(base): &Base, info: Info) -> Response {
         .into_response()
 }
 
-/// `text` as one part of a path.
+/// Percent-encodes `text` as one segment of a URL path.
 pub(super) fn encoded(text: &str) -> String {
     // Everything but `pchar` of RFC 3986.
     #[rustfmt::skip]

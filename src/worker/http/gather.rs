@@ -1,4 +1,5 @@
-//! Collects the input of the verdict, from this process and from the workers that run the others.
+//! Collects each connector's state and statistics for the status summary, from this process and
+//! from the cluster's other workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +13,12 @@ use crate::worker::verdict::{ConfigFiles, Seen};
 
 pub(super) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
     let names = herder.names()?.into_iter();
-    // One that has only just come, or goes, is there the next time.
+    // A connector that is being created or deleted may have no status, and is omitted.
     Ok(names.filter_map(|name| herder.status(&name).ok()).collect())
 }
 
-/// Adds the figures of each connector, from the process that runs it.
+/// Pairs each of `statuses` with the connector's statistics, which are fetched from the worker that
+/// runs it. `login` is the client's `Authorization` header.
 pub(super) async fn see(
     herder: &Herder,
     statuses: Vec<Status>,
@@ -74,7 +76,8 @@ async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> (Strin
     )
 }
 
-/// The figures of connector `name` from `worker`, with what other workers add, or why they are unknown.
+/// Returns the statistics that `worker` has reported for connector `name`, merged with those of the
+/// other workers. The error explains to the user why they are unavailable.
 fn of(told: &Told, worker: &str, name: &str) -> Result<Figures, String> {
     let all = told
         .get(worker)

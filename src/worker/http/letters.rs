@@ -1,4 +1,4 @@
-//! Dead letters over HTTP: Connect has no words for them, so these paths are ours.
+//! The routes that list, replay and discard dead-letter records. They extend Connect's REST API.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -8,8 +8,8 @@ use axum::{Extension, Json, Router};
 use serde_json::json;
 
 use super::bodies;
-use super::connect::{Answer, Body, Of};
-use super::users::LoggedIn;
+use super::connect::{Answer, Body, PathParams};
+use super::users::AuthenticatedUser;
 use crate::worker::herder::{Herder, LetterAction, Refusal, WaitingLetters};
 
 pub(super) fn routes() -> Router<Herder> {
@@ -19,14 +19,17 @@ pub(super) fn routes() -> Router<Herder> {
         .route("/connectors/{name}/dead-letters/discard", post(discard))
 }
 
-async fn list(State(herder): State<Herder>, Of(name): Of<String>) -> Answer<WaitingLetters> {
+async fn list(
+    State(herder): State<Herder>,
+    PathParams(name): PathParams<String>,
+) -> Answer<WaitingLetters> {
     herder.letters(&name).await.map(Json)
 }
 
 async fn replay(
     State(herder): State<Herder>,
-    Of(name): Of<String>,
-    user: Option<Extension<LoggedIn>>,
+    PathParams(name): PathParams<String>,
+    user: Option<Extension<AuthenticatedUser>>,
     body: Body,
 ) -> Result<Response, Refusal> {
     settle(&herder, &name, LetterAction::Replay, user, &body).await
@@ -34,8 +37,8 @@ async fn replay(
 
 async fn discard(
     State(herder): State<Herder>,
-    Of(name): Of<String>,
-    user: Option<Extension<LoggedIn>>,
+    PathParams(name): PathParams<String>,
+    user: Option<Extension<AuthenticatedUser>>,
     body: Body,
 ) -> Result<Response, Refusal> {
     settle(&herder, &name, LetterAction::Discard, user, &body).await
@@ -45,7 +48,7 @@ async fn settle(
     herder: &Herder,
     name: &str,
     action: LetterAction,
-    user: Option<Extension<LoggedIn>>,
+    user: Option<Extension<AuthenticatedUser>>,
     body: &Body,
 ) -> Result<Response, Refusal> {
     let filter = bodies::selection(&body.0)?;
@@ -57,15 +60,15 @@ async fn settle(
     )
 }
 
-/// Who has sent a request, for the log and the audit topic.
-pub(super) fn requester(user: Option<Extension<LoggedIn>>) -> String {
+/// Describes the client of a request, for the log and the audit topic.
+pub(super) fn requester(user: Option<Extension<AuthenticatedUser>>) -> String {
     match user {
-        Some(Extension(LoggedIn(user))) => format!("http, user {user}"),
+        Some(Extension(AuthenticatedUser(user))) => format!("http, user {user}"),
         None => "http".to_owned(),
     }
 }
 
-/// The answer if an operation outlasts its request.
+/// Builds the HTTP 202 response for an operation that continues in the background.
 pub(super) fn in_progress() -> Response {
     let message = "still in progress; the result will be logged";
     (StatusCode::ACCEPTED, Json(json!({ "message": message }))).into_response()

@@ -1,5 +1,5 @@
-//! The sockets: bound before anything starts, served by a thread of their own, each connection bounded in
-//! size and time.
+//! The HTTP listeners. Their sockets are bound before any connector starts, and are served by a
+//! dedicated thread that limits the number and duration of connections.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -24,20 +24,20 @@ use crate::common::log::{LogCode, warn};
 use crate::config::{Listener, Login, Worker, Writers};
 use crate::worker::herder::Herder;
 
-/// One request and its answer take at most this long; then the connection is closed.
+/// The maximum lifetime of an HTTP connection, which serves one request.
 pub(super) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Request line and headers together.
+/// The size limit for the request line and the headers together.
 pub(super) const REQUEST_BYTES_MAX: usize = 16 * 1024;
 
-/// With more, the longest open is closed: whoever asks last is answered, so that clients which
-/// dawdle cannot keep a probe out.
+/// The maximum number of open connections per socket. A further connection closes the oldest, so
+/// that slow clients cannot lock out a health probe.
 pub(super) const CONNECTIONS_MAX: usize = 64;
 
-/// Pause after a failed accept, which is a shortage (of descriptors, say) that needs time to pass.
+/// The delay after a failed `accept`, which lets a shortage such as that of file descriptors pass.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
-/// The listeners of a process, open and not served yet.
+/// The HTTP listeners of a process, which are bound but do not serve requests yet.
 #[derive(Debug)]
 pub struct Listeners {
     sockets: Vec<(StdListener, Option<Arc<ListenerTls>>)>,
@@ -50,9 +50,9 @@ pub struct Listeners {
 /// The listener that accepted a request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ListenerInfo {
-    /// Only this machine can reach it.
+    /// Whether the listener is bound to a loopback address.
     pub(super) local: bool,
-    /// `http` or `https`.
+    /// The listener's URL scheme, `http` or `https`.
     pub(super) scheme: &'static str,
 }
 
@@ -60,7 +60,7 @@ impl Listeners {
     /// Binds all of the worker's listeners.
     ///
     /// # Errors
-    /// `Config`: one cannot be bound.
+    /// `Config`: an address cannot be bound, or the TLS configuration is invalid.
     pub async fn open(worker: &Worker) -> Result<Self, Failure> {
         let mut sockets = Vec::new();
         let tls = worker.https.as_ref().map(ListenerTls::new).map(Arc::new);
@@ -92,18 +92,18 @@ impl Listeners {
     /// The addresses that are bound.
     ///
     /// # Errors
-    /// The system does not say them.
+    /// The operating system cannot report a socket's address.
     pub fn addresses(&self) -> Result<Vec<SocketAddr>, Failure> {
         let sockets = self.sockets.iter();
         sockets.map(|(socket, _)| address(socket)).collect()
     }
 
-    /// Host and port under which others reach this process, as Connect names a worker.
+    /// The advertised host and port of this process, by which Connect identifies a worker.
     pub fn worker_id(&self) -> &str {
         &self.worker_id
     }
 
-    /// Serves in the background until `shutdown`.
+    /// Starts the thread that serves HTTP requests until `shutdown` is cancelled.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -140,7 +140,8 @@ fn advertises_tls(worker: &Worker) -> bool {
         .is_some_and(|listener| listener.tls)
 }
 
-/// What the worker file advertises, else the first address, else the machine's name.
+/// Builds the worker's `host:port` id. The advertised host and port take precedence over the
+/// `first` bound address, and the machine's host name replaces a wildcard address.
 fn worker_id(worker: &Worker, first: Option<SocketAddr>) -> String {
     let port = worker
         .advertised_port
@@ -160,8 +161,8 @@ fn worker_id(worker: &Worker, first: Option<SocketAddr>) -> String {
     }
 }
 
-/// One socket for each address that the host name has. An address family that this machine lacks
-/// is passed over as long as another one works.
+/// Binds a socket for each address of the listener's host. An address family that this machine
+/// lacks is skipped if another one works.
 async fn bind(listener: &Listener) -> Result<Vec<StdListener>, Failure> {
     let wanted = candidates(listener).await?;
     let mut bound: Vec<StdListener> = Vec::new();
@@ -178,11 +179,11 @@ async fn bind(listener: &Listener) -> Result<Vec<StdListener>, Failure> {
                 }
             }
             Err(error) if is_absent_family(&error) => absent = Some(error),
-            Err(error) => return Err(refused(listener, error)),
+            Err(error) => return Err(bind_failure(listener, error)),
         }
     }
     match absent {
-        Some(error) if bound.is_empty() => Err(refused(listener, error)),
+        Some(error) if bound.is_empty() => Err(bind_failure(listener, error)),
         _ => Ok(bound),
     }
 }
@@ -197,13 +198,13 @@ async fn candidates(listener: &Listener) -> Result<Vec<IpAddr>, Failure> {
     let host = listener.host.trim_matches(['[', ']']);
     let mut addresses: Vec<IpAddr> = lookup_host((host, listener.port))
         .await
-        .map_err(|error| refused(listener, error))?
+        .map_err(|error| bind_failure(listener, error))?
         .map(|address| address.ip())
         .collect();
     addresses.sort();
     addresses.dedup();
     if addresses.is_empty() {
-        return Err(refused(listener, ErrorKind::AddrNotAvailable.into()));
+        return Err(bind_failure(listener, ErrorKind::AddrNotAvailable.into()));
     }
     Ok(addresses)
 }
@@ -214,13 +215,14 @@ fn listen(address: SocketAddr) -> io::Result<StdListener> {
     Ok(socket)
 }
 
-/// `EAFNOSUPPORT` and `EADDRNOTAVAIL`: what a machine without IPv6 answers.
+/// Whether a bind has failed with `EAFNOSUPPORT` or `EADDRNOTAVAIL`, as it does on a machine
+/// without IPv6.
 fn is_absent_family(error: &io::Error) -> bool {
     const EAFNOSUPPORT: i32 = 97;
     error.kind() == ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(EAFNOSUPPORT)
 }
 
-fn refused(listener: &Listener, error: io::Error) -> Failure {
+fn bind_failure(listener: &Listener, error: io::Error) -> Failure {
     let Listener { host, port, tls } = listener;
     let scheme = scheme(*tls);
     let remedy = match error.kind() {
@@ -239,7 +241,8 @@ fn scheme(tls: bool) -> &'static str {
     if tls { "https" } else { "http" }
 }
 
-/// The body of the HTTP thread.
+/// Serves `sockets` on the calling thread until `shutdown` is cancelled. Reports the result of
+/// startup through `started`.
 fn run(
     sockets: Vec<(StdListener, Option<Arc<ListenerTls>>)>,
     router: Router,
@@ -252,7 +255,7 @@ fn run(
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
-            // Nobody waits any more when the caller was cancelled.
+            // The caller may have been cancelled.
             let _ = started.send(Err(error));
             return;
         }
@@ -296,8 +299,8 @@ async fn accept(listener: TcpListener, https: Option<Arc<ListenerTls>>, router: 
                     oldest.abort();
                     tracing::debug!("connection limit reached; closed the oldest HTTP connection");
                 }
-                let conversation = tokio::spawn(attend(stream, https.clone(), router.clone()));
-                open.push_back(conversation.abort_handle());
+                let task = tokio::spawn(handle_connection(stream, https.clone(), router.clone()));
+                open.push_back(task.abort_handle());
             }
             Err(error) => {
                 tracing::debug!(%error, "accept an HTTP connection");
@@ -307,21 +310,22 @@ async fn accept(listener: TcpListener, https: Option<Arc<ListenerTls>>, router: 
     }
 }
 
-/// One connection. A client that goes away or dawdles is no concern of ours.
-async fn attend(stream: TcpStream, https: Option<Arc<ListenerTls>>, router: Router) {
-    let attended = async {
+/// Serves one connection, including its TLS handshake, within [`CONNECTION_TIMEOUT`]. Disconnects
+/// and timeouts are logged only at debug level.
+async fn handle_connection(stream: TcpStream, https: Option<Arc<ListenerTls>>, router: Router) {
+    let serving = async {
         let Some(https) = https else {
-            return converse(stream, router).await;
+            return serve_request(stream, router).await;
         };
         match https.server_config() {
             Ok(config) => match tls::accept(&config, stream).await {
-                Ok(stream) => converse(stream, router).await,
+                Ok(stream) => serve_request(stream, router).await,
                 Err(error) => tracing::debug!(%error, "TLS handshake with an HTTP client"),
             },
             Err(failure) => warn!(LogCode::ListenerFailed, "{failure}"),
         }
     };
-    if tokio::time::timeout(CONNECTION_TIMEOUT, attended)
+    if tokio::time::timeout(CONNECTION_TIMEOUT, serving)
         .await
         .is_err()
     {
@@ -329,8 +333,8 @@ async fn attend(stream: TcpStream, https: Option<Arc<ListenerTls>>, router: Rout
     }
 }
 
-/// One request and its answer.
-async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
+/// Serves a single HTTP/1 request on `stream`, without keep-alive.
+async fn serve_request(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
     let service = TowerToHyperService::new(router);
     let connection = hyper::server::conn::http1::Builder::new()
         .keep_alive(false)

@@ -1,4 +1,5 @@
-//! The events that verification has found missing from Kafka. Connect has no such paths.
+//! The routes that list and repair the events that verification has found missing from Kafka. They
+//! extend Connect's REST API.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -7,11 +8,11 @@ use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 
-use super::connect::{Answer, Body, Of};
+use super::connect::{Answer, Body, PathParams};
 use super::gather::see;
 use super::letters::{in_progress, requester};
 use super::peers::Peers;
-use super::users::LoggedIn;
+use super::users::AuthenticatedUser;
 use crate::worker::herder::{Herder, Refusal};
 
 pub(super) fn routes() -> Router<Herder> {
@@ -20,11 +21,11 @@ pub(super) fn routes() -> Router<Herder> {
         .route("/connectors/{name}/missing-events/repair", post(repair))
 }
 
-/// It compares nothing, so reading costs the database nothing.
+/// Lists the missing events that the last verification has found, without querying the database.
 async fn list(
     State(herder): State<Herder>,
     Extension(peers): Extension<Peers>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Answer<Value> {
     let login = headers.get(header::AUTHORIZATION).cloned();
@@ -38,8 +39,8 @@ async fn list(
 
 async fn repair(
     State(herder): State<Herder>,
-    Of(name): Of<String>,
-    user: Option<Extension<LoggedIn>>,
+    PathParams(name): PathParams<String>,
+    user: Option<Extension<AuthenticatedUser>>,
     body: Body,
 ) -> Result<Response, Refusal> {
     // A client that sends a filter must not have all events published.

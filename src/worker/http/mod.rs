@@ -1,7 +1,6 @@
-//! The HTTP server: metrics, health and status, the page for people, and Kafka Connect's REST interface over the
-//! herder.
+//! The HTTP server: metrics, health probes, status, the web UI and Kafka Connect's REST API.
 //!
-//! It runs on a thread of its own with a runtime of its own. Never: what a request means for a connector.
+//! The server has its own thread and runtime, and delegates operations on connectors to the herder.
 
 mod access;
 pub mod bodies;
@@ -49,14 +48,15 @@ fn router(herder: Herder, writers: Writers, login: Option<Login>) -> Router {
         .merge(connect::routes(herder, writers))
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed);
-    // Around the routes, since what is changed inside is looked up no more.
+    // An outer router is needed, because a layer of `routes` would rewrite the path only after
+    // routing.
     Router::new()
         .fallback_service(routes)
         .layer(middleware::from_fn_with_state(login, users::check))
         .layer(middleware::map_request(without_trailing_slash))
 }
 
-/// Connect takes them anywhere, and clients write them.
+/// Removes trailing slashes from the request path, because Connect accepts them on every route.
 async fn without_trailing_slash(mut request: Request) -> Request {
     let path = request.uri().path();
     let trimmed = path.trim_end_matches('/');
@@ -93,7 +93,8 @@ async fn ready(State(observability): State<Observability>) -> Response {
     health(Health::ready(&observability))
 }
 
-/// This process's connectors, and the verdict on those of all workers.
+/// Handles `GET /status`: the details of this process's connectors, and a health summary of the
+/// connectors of all workers.
 async fn status(
     State(herder): State<Herder>,
     Extension(peers): Extension<Peers>,
@@ -113,7 +114,7 @@ async fn status(
             .any(|it| it.split('&').any(|it| it == parameter))
     };
     let verdict = match gather::statuses(&herder) {
-        // Another worker asks, so asking the others would never end.
+        // The request comes from another worker, so querying the other workers would recurse.
         _ if has("scope=worker") => None,
         Ok(statuses) => {
             // Pollers must not cost a Kafka connection, or wait for one.
@@ -132,7 +133,8 @@ async fn status(
     Json(WithVerdict { verdict, status }).into_response()
 }
 
-/// Asks until a broker responds, or the silence counts as an outage.
+/// Probes Kafka repeatedly. Returns `None` once a broker responds, or the outage once it has lasted
+/// long enough to report.
 async fn probe_kafka(herder: &Herder) -> Option<Away> {
     loop {
         let away = herder.kafka_away().await?;
@@ -156,7 +158,8 @@ async fn not_found() -> Response {
     error(StatusCode::NOT_FOUND, "HTTP 404 Not Found")
 }
 
-/// The header `Allow` comes with the route.
+/// Responds to a method that the route does not handle: HTTP 200 for OPTIONS, otherwise 405. The
+/// router adds the `Allow` header.
 async fn method_not_allowed(method: Method) -> Response {
     if method == Method::OPTIONS {
         return StatusCode::OK.into_response();
@@ -167,7 +170,7 @@ async fn method_not_allowed(method: Method) -> Response {
     )
 }
 
-/// In the shape of Connect's error answers.
+/// Builds an error response in the JSON format of Connect's REST API.
 fn error(code: StatusCode, message: &str) -> Response {
     let body = serde_json::json!({ "error_code": code.as_u16(), "message": message });
     (code, Json(body)).into_response()

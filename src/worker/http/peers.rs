@@ -15,23 +15,29 @@ use super::tls::ListenerTls;
 use crate::common::error::Failure;
 use crate::outbound::http_client::{HttpClient, HttpOptions};
 
-/// The web UI refreshes every two seconds.
+/// The timeout for fetching another worker's status. It is shorter than the web UI's refresh
+/// interval of two seconds.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Longer than a worker waits for its connector.
+/// The timeout of a request that is forwarded to another worker. It exceeds the time that the other
+/// worker waits for its connector.
 const POST_TIMEOUT: Duration = Duration::from_millis(8_500);
 
-/// More than the status of thousands of connectors.
+/// The size limit of another worker's response, which is enough for the status of thousands of
+/// connectors.
 const MAX_STATUS_BYTES: usize = 64 << 20;
 
-/// Workers of one cluster are assumed to advertise the same kind of listener.
+/// An HTTP client for the cluster's other workers, which are assumed to advertise the same URL
+/// scheme as this worker.
 #[derive(Debug, Clone)]
 pub(super) struct Peers {
-    /// Set if this worker advertises an `https://` listener.
+    /// The TLS stores for requests to other workers; `None` unless this worker advertises an
+    /// `https://` listener.
     pub(super) tls: Option<Arc<ListenerTls>>,
 }
 
-/// Why a worker's status is unknown. The messages follow its address.
+/// Why a request to another worker has failed. Each message completes a sentence that starts with
+/// the worker's address.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 pub(super) enum PeerError {
     #[error("is unreachable")]
@@ -95,7 +101,8 @@ impl Peers {
         }
     }
 
-    /// A POST if there is a body.
+    /// Sends a request to the worker at `address`: a POST if there is a `json` body, otherwise a
+    /// GET. `authorization` is forwarded only over TLS that the listeners' trust store verifies.
     async fn send(
         &self,
         address: &str,

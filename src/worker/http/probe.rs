@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use crate::common::error::Class;
 
-    /// Answers one request with `status`.
+    /// Starts a server that responds to one request with `status`, and returns its URL.
     fn answering(status: &'static str) -> String {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let url = format!("http://{}/health/live", listener.local_addr().unwrap());

@@ -1,4 +1,5 @@
-//! Requests to a stream of change events. Connect has no such paths.
+//! The routes for incremental snapshots, and for drift between tables and their change event
+//! topics. They extend Connect's REST API.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -9,11 +10,11 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::connect::{Answer, Body, Of, Query, encoded};
+use super::connect::{Answer, Body, PathParams, Query, encoded};
 use super::gather::see;
 use super::letters::requester;
 use super::peers::Peers;
-use super::users::LoggedIn;
+use super::users::AuthenticatedUser;
 use crate::admin::named_keys::{KeyOptions, Lookup, OmittedKeys};
 use crate::config::SnapshotRequest;
 use crate::config::key_list::{
@@ -68,7 +69,7 @@ impl Selection {
 async fn list(
     State(herder): State<Herder>,
     Extension(peers): Extension<Peers>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Answer<Value> {
     let login = headers.get(header::AUTHORIZATION).cloned();
@@ -80,9 +81,9 @@ async fn list(
 async fn change<const IS_STOP: bool>(
     State(herder): State<Herder>,
     Extension(peers): Extension<Peers>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     (query, headers): (Query, HeaderMap),
-    user: Option<Extension<LoggedIn>>,
+    user: Option<Extension<AuthenticatedUser>>,
     body: Body,
 ) -> Result<Response, Refusal> {
     let selection = match body.0.trim_ascii() {
@@ -172,9 +173,9 @@ struct Clearance {
 async fn clear_drift(
     State(herder): State<Herder>,
     Extension(peers): Extension<Peers>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     (query, headers): (Query, HeaderMap),
-    user: Option<Extension<LoggedIn>>,
+    user: Option<Extension<AuthenticatedUser>>,
     body: Body,
 ) -> Result<Response, Refusal> {
     let Clearance { id, tables } = match body.0.trim_ascii() {
@@ -208,9 +209,9 @@ async fn clear_drift(
 async fn comparison(
     State(herder): State<Herder>,
     Extension(peers): Extension<Peers>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     (query, headers): (Query, HeaderMap),
-    user: Option<Extension<LoggedIn>>,
+    user: Option<Extension<AuthenticatedUser>>,
     body: Body,
 ) -> Result<Response, Refusal> {
     let result: ComparisonResult = serde_json::from_slice(&body.0)
@@ -246,9 +247,9 @@ enum OldKeysRequest {
 async fn old_keys(
     State(herder): State<Herder>,
     Extension(peers): Extension<Peers>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     (query, headers): (Query, HeaderMap),
-    user: Option<Extension<LoggedIn>>,
+    user: Option<Extension<AuthenticatedUser>>,
     body: Body,
 ) -> Result<Response, Refusal> {
     let request: OldKeysRequest = serde_json::from_slice(&body.0).map_err(|_| {
@@ -278,7 +279,8 @@ async fn old_keys(
     Ok((StatusCode::ACCEPTED, Json(json!({ "id": id }))).into_response())
 }
 
-/// The response of the connector's worker, if that is another one.
+/// Forwards a request to the worker that runs connector `name`, and returns the response. Returns
+/// `None` if this worker must handle the request itself.
 async fn forward(
     herder: &Herder,
     peers: &Peers,
@@ -287,7 +289,7 @@ async fn forward(
     body: Body,
 ) -> Result<Option<Response>, Refusal> {
     let worker = herder.other_worker(name)?;
-    let Some(worker) = worker.filter(|_| !query.says("forward", "false")) else {
+    let Some(worker) = worker.filter(|_| !query.has_value("forward", "false")) else {
         return Ok(None);
     };
     let path = format!("connectors/{}/{route}?forward=false", encoded(name));
@@ -307,7 +309,8 @@ fn invalid(cause: &str) -> Refusal {
     Refusal::Invalid(format!("invalid request: {cause}"))
 }
 
-/// The index lets a client name the key, which no message does.
+/// Builds the HTTP 400 response for an invalid key in a snapshot request. The key is identified by
+/// its `index`, because messages never contain keys.
 fn invalid_key(index: usize, cause: &str) -> Response {
     let code = StatusCode::BAD_REQUEST;
     let message = format!("the key at index {index} {cause}");

@@ -13,7 +13,7 @@ use crate::config::{Listener, LoadRequest};
 use crate::observability::{About, Direction, State as Doing, Telemetry};
 use crate::worker::fleet::Fleet;
 
-/// A served page set; the server ends with it.
+/// A running HTTP server, which shuts down when this value is dropped.
 struct Server {
     address: SocketAddr,
     telemetry: Telemetry,
@@ -43,7 +43,7 @@ fn loopback(port: u16) -> Listener {
 }
 
 fn worker_with(listener: Listener, change: impl FnOnce(&mut Config)) -> Config {
-    // What a worker without connector files has to say.
+    // A worker without connector files requires these properties.
     let topics = [
         "GROUP_ID",
         "CONFIG_STORAGE_TOPIC",
@@ -250,7 +250,7 @@ fn a_request_that_is_too_large_is_refused() {
     assert_eq!(server.get("/").0, 200);
 }
 
-/// Three times as many as are kept open, none of which ever finishes its request.
+/// A health probe succeeds although unfinished requests amount to three times the connection limit.
 #[test]
 fn clients_that_dawdle_keep_nobody_out() {
     let server = start();
@@ -313,7 +313,7 @@ fn an_empty_host_is_every_address_and_shutdown_frees_the_port() {
     }
 }
 
-/// Sends `method path` with these headers; the code and, if there is one, the message.
+/// Sends a request, and returns the status code and the response's `message`, which may be empty.
 fn ask(server: &Server, method: &str, path: &str, headers: &str) -> (u16, String) {
     let answer = server.send(&format!("{method} {path} HTTP/1.1\r\n{headers}\r\n"));
     let (code, body) = split(&answer);

@@ -14,14 +14,17 @@ use crate::outbound::http_client::{HttpClient, HttpOptions};
 
 const PREFIX: &str = "listeners.https.ssl.";
 
-/// For TLS 1.2: only forward secrecy with authenticated encryption.
+/// The TLS 1.2 cipher suites of the listeners, which all have forward secrecy and authenticated
+/// encryption.
 const CIPHERS: &str = "ECDHE+AESGCM:ECDHE+CHACHA20";
 
-/// The stores of the listeners. A renewed certificate applies to the next connection.
+/// The key store and trust store of the HTTPS listeners. A renewed certificate applies to the next
+/// connection.
 pub(super) struct ListenerTls {
     stores: Stores,
     client_auth: ClientAuth,
-    /// Opening a PKCS#12 store is slow by design, so it is done only when the files change.
+    /// The TLS context, which is rebuilt only when the store files change, because opening a
+    /// PKCS#12 store is slow by design.
     cache: Mutex<Option<Cached>>,
 }
 

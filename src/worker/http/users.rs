@@ -1,4 +1,5 @@
-//! Logins: Connect's basic-auth extension, with its file of `user=password` lines.
+//! HTTP basic authentication, with the file of `user=password` lines that Connect's basic-auth
+//! extension uses.
 
 use std::path::Path;
 
@@ -14,8 +15,9 @@ use subtle::{Choice, ConstantTimeEq};
 use crate::common::log::{LogCode, warn};
 use crate::config::{Login, users};
 
-/// What probes and scrapers ask for; they have no passwords.
-const OPEN: [&str; 6] = [
+/// The paths that need no authentication, because health probes and metrics scrapers have no
+/// credentials.
+const PUBLIC_PATHS: [&str; 6] = [
     "/metrics",
     "/health",
     "/health/live",
@@ -24,18 +26,19 @@ const OPEN: [&str; 6] = [
     "/readyz",
 ];
 
-/// Whoever asks has logged in, by this name.
+/// The name of the authenticated user who has sent the request.
 #[derive(Debug, Clone)]
-pub(super) struct LoggedIn(pub(super) String);
+pub(super) struct AuthenticatedUser(pub(super) String);
 
-/// Lets nobody in without a login, where one is asked for.
+/// Middleware that responds with HTTP 401 if authentication is configured and the request lacks
+/// valid credentials. Health probes and metrics are exempt.
 pub(super) async fn check(
     State(login): State<Option<Login>>,
     mut request: Request,
     next: Next,
 ) -> Response {
     if let Some(Login { users }) = login
-        && !OPEN.contains(&request.uri().path())
+        && !PUBLIC_PATHS.contains(&request.uri().path())
     {
         let Some(user) = user(request.headers(), users.as_deref()).await else {
             return (
@@ -45,13 +48,13 @@ pub(super) async fn check(
             )
                 .into_response();
         };
-        request.extensions_mut().insert(LoggedIn(user));
+        request.extensions_mut().insert(AuthenticatedUser(user));
     }
     next.run(request).await
 }
 
-/// The name under which somebody has logged in. The file is read each time, so that a changed password
-/// counts at once.
+/// Returns the user name if the request's credentials match the users `file`. The file is read for
+/// each request, so a changed password applies immediately.
 async fn user(headers: &HeaderMap, file: Option<&Path>) -> Option<String> {
     let (name, password) = credentials(headers)?;
     let file = file?;
@@ -81,7 +84,8 @@ fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
         .then(|| (name.to_owned(), password.to_owned()))
 }
 
-/// Takes as long for any name and any password, right or wrong.
+/// Whether `users` contains `name` with `password`. The comparison takes constant time, so timing
+/// does not reveal valid credentials.
 fn is_one_of(users: &[(String, String)], name: &str, password: &str) -> bool {
     let same = |one: &str, other: &str| {
         let one = Sha256::digest(one);

@@ -1,4 +1,5 @@
-//! What Kafka Connect's REST interface says of the worker itself: version, plugins, loggers.
+//! The routes of Connect's REST API that describe the worker itself: version, health, plugins and
+//! loggers.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -8,14 +9,15 @@ use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 
 use super::access::MayWrite;
-use super::connect::{Answer, Body, Of, Query};
+use super::connect::{Answer, Body, PathParams, Query};
 use super::peers::Peers;
 use super::{bodies, page};
 use crate::config::{Field, Plugin, Validation, plugins};
 use crate::observability::{Health, Logger, loggers, set_logger};
 use crate::worker::herder::{Herder, Refusal};
 
-/// The Connect whose interface this is. Clients read it as a number and leave out what was not there yet.
+/// The version of Kafka Connect whose REST API walpost implements. Clients parse it to decide which
+/// endpoints they can use.
 const VERSION: &str = "4.3.1";
 
 pub(super) fn routes(with_admin: bool) -> Router<Herder> {
@@ -50,7 +52,8 @@ async fn root(
     ([(header::VARY, "Accept")], answer).into_response()
 }
 
-/// Whether the worker itself answers for its connectors; how these are is no matter.
+/// Handles Connect's `GET /health`, which reports whether the worker has started and is live. A
+/// failed connector does not make the worker unhealthy.
 async fn health(State(herder): State<Herder>) -> Response {
     let (code, status, message) = if !Health::live(herder.observability()).is_good() {
         let message = "Worker was unable to handle this request and may be unable to handle other \
@@ -67,7 +70,7 @@ async fn health(State(herder): State<Herder>) -> Response {
 }
 
 async fn list_plugins(query: Query) -> Json<Vec<Plugin>> {
-    let all = query.says("connectorsOnly", "false");
+    let all = query.has_value("connectorsOnly", "false");
     let plugins = plugins().into_iter();
     Json(
         plugins
@@ -76,13 +79,13 @@ async fn list_plugins(query: Query) -> Json<Vec<Plugin>> {
     )
 }
 
-async fn fields(Of(plugin): Of<String>) -> Answer<Vec<Field>> {
+async fn fields(PathParams(plugin): PathParams<String>) -> Answer<Vec<Field>> {
     Herder::plugin_fields(&plugin).map(Json)
 }
 
 async fn validate(
     State(herder): State<Herder>,
-    Of(plugin): Of<String>,
+    PathParams(plugin): PathParams<String>,
     body: Body,
 ) -> Answer<Validation> {
     let config = bodies::config(None, &body.0)?;
@@ -93,7 +96,7 @@ async fn all_loggers() -> Json<Value> {
     Json(json!(loggers()))
 }
 
-async fn logger(Of(name): Of<String>) -> Answer<Logger> {
+async fn logger(PathParams(name): PathParams<String>) -> Answer<Logger> {
     let logger = loggers().remove(&name);
     logger
         .map(Json)
@@ -102,7 +105,7 @@ async fn logger(Of(name): Of<String>) -> Answer<Logger> {
 
 async fn change_logger(
     State(herder): State<Herder>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     query: Query,
     body: Body,
 ) -> Result<Response, Refusal> {
@@ -110,7 +113,7 @@ async fn change_logger(
     let Some(changed) = set_logger(&name, &level) else {
         return Err(Refusal::Unknown(format!("invalid log level '{level}'.")));
     };
-    Ok(if query.says("scope", "cluster") {
+    Ok(if query.has_value("scope", "cluster") {
         herder.log_at_everywhere(&name, &level).await?;
         StatusCode::NO_CONTENT.into_response()
     } else {

@@ -1,4 +1,4 @@
-//! What whoever may change connectors can do with one, and what that does. Pure.
+//! The web UI's buttons that pause, resume and restart a connector, with their confirmation texts.
 
 use super::Seen;
 use super::words::{bytes, duration};
@@ -6,17 +6,18 @@ use crate::observability::Direction;
 use crate::worker::herder::State;
 use crate::worker::http::connect::encoded;
 
-/// A button: the request that it makes once its effect was read and confirmed.
+/// A button of the web UI, with the REST request that it sends after the user has confirmed the
+/// described effect.
 #[derive(Debug)]
 pub(super) struct Action {
     pub(super) label: &'static str,
     pub(super) method: &'static str,
-    /// Relative to the page.
+    /// The path of the button's REST request, relative to the root of the web UI.
     pub(super) path: String,
     pub(super) effect: String,
 }
 
-/// Those that make sense now.
+/// Returns the buttons that apply to a connector in its current state.
 pub(super) fn actions(seen: &Seen) -> Vec<Action> {
     let name = encoded(&seen.status.name);
     let action = |label, method, verb, effect| Action {

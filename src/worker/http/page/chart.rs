@@ -6,10 +6,11 @@ use crate::observability::Direction;
 /// The SVG's `viewBox` is a square of this size.
 const SIZE: f64 = 100.0;
 
-/// The time axis grows with the history.
+/// The possible lengths of a chart's time axis. The shortest that covers the history is used.
 const SPANS_MINUTES: [u32; 4] = [10, 20, 30, 60];
 
-/// The units of an axis with their factors, and the lowest top of the axis, which keeps noise flat.
+/// The units of a chart's vertical axis with their factors, and the smallest maximum of the axis,
+/// which keeps noise from filling the chart.
 struct Scale(&'static [(&'static str, f64)], f64);
 
 const COUNTS: &[(&str, f64)] = &[("", 1.0), ("k", 1e3), ("M", 1e6)];
@@ -22,13 +23,13 @@ const BYTES: Scale = Scale(&[(" kB", 1e3), (" MB", 1e6), (" GB", 1e9)], 1e5);
 pub(super) struct Chart {
     pub(super) title: &'static str,
     pub(super) unit: &'static str,
-    /// Has a gap where nothing is known.
+    /// The SVG path of the chart's line, with gaps where values are unknown.
     pub(super) line: String,
     pub(super) area: String,
-    /// From the top to 0.
+    /// The labels of the vertical axis: its maximum, half of the maximum, and 0.
     pub(super) ticks: [String; 3],
     pub(super) minutes: u32,
-    /// `None` without any value.
+    /// The largest value in the chart, with its unit; `None` if the chart is empty.
     pub(super) peak: Option<String>,
 }
 
@@ -70,7 +71,7 @@ impl Chart {
         }
     }
 
-    /// `values` are `step` seconds apart, the newest last.
+    /// Draws a chart of `values`, which are `step` seconds apart and end with the newest.
     #[allow(clippy::cast_precision_loss, reason = "at most 120 values")]
     fn new(
         (title, unit): (&'static str, &'static str),
@@ -122,7 +123,8 @@ impl Scale {
         *fitting.unwrap_or(&self.0[0])
     }
 
-    /// The lowest round value that is at least `peak`, and whose half is round too.
+    /// Returns the maximum of the axis: the lowest round value that is at least `peak`, and whose
+    /// half is round too.
     fn top(&self, peak: f64) -> f64 {
         let peak = peak.max(self.1);
         let (_, factor) = self.unit(peak);
@@ -133,7 +135,7 @@ impl Scale {
             .unwrap_or(10.0 * magnitude)
     }
 
-    /// `value` in the unit that suits `largest`.
+    /// Formats `value` in the unit that suits `largest`.
     fn label(&self, value: f64, largest: f64) -> String {
         let (unit, factor) = self.unit(largest);
         let precision = if value / factor < 10.0 { 10.0 } else { 1.0 };

@@ -21,7 +21,7 @@ use crate::config::{EffectiveConfig, Topics};
 use crate::observability::{Direction, MarkedTable, SnapshotPhase, TableSnapshot};
 use crate::worker::herder::{Herder, Refusal};
 use crate::worker::http::access::MayWrite;
-use crate::worker::http::connect::{Of, encoded};
+use crate::worker::http::connect::{PathParams, encoded};
 use crate::worker::http::peers::Peers;
 use crate::worker::verdict::marks::comparison_text;
 
@@ -35,9 +35,11 @@ struct Page<'a> {
     row: &'a Row,
     charts: Vec<Chart>,
     has_events: bool,
-    /// Change events have no id, so nothing can search, verify or recover them.
+    /// Whether the connector publishes change events, which have no event id for the page to search
+    /// by.
     has_change_events: bool,
-    /// The script lists the dead-letter records again when this changes.
+    /// The number of pending dead-letter records. The page's script reloads their list when the
+    /// number changes.
     pending: String,
     missing: Option<Missing<'a>>,
     activity: Vec<Activity>,
@@ -54,7 +56,7 @@ struct Page<'a> {
 struct Missing<'a> {
     summary: String,
     ids: &'a [String],
-    /// Of the request that repairs them.
+    /// The path of the REST request that republishes the missing events.
     path: String,
 }
 
@@ -75,10 +77,10 @@ impl<'a> Missing<'a> {
     }
 }
 
-/// The incremental snapshots of change events.
+/// The section of a connector's page that shows and controls incremental snapshots.
 struct Snapshots {
     tables: Pairs,
-    /// Of the request that starts them.
+    /// The path of the REST request that starts incremental snapshots.
     path: String,
     can_stop: bool,
 }
@@ -102,7 +104,7 @@ impl Snapshots {
     }
 }
 
-/// An error, a recovery or a verification.
+/// An entry in a connector's recent activity: an error, a recovery or a verification.
 struct Activity {
     ago: String,
     title: String,
@@ -120,7 +122,7 @@ pub(super) async fn page(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
     Extension(peers): Extension<Peers>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Response {
     let status = herder.status(&name);
@@ -132,7 +134,7 @@ pub(super) async fn page(
         Fleet::see(&herder, TWO_UP, Ok(vec![status]), may, peers, &headers),
         resolve(herder.clone(), name)
     );
-    // One status went in.
+    // There is one row, because one status was passed.
     let row = &fleet.rows[0];
     let figures = fleet.seen[0].figures.as_ref().ok();
     let config = definition.effective();
@@ -173,7 +175,8 @@ fn absent(refusal: &Refusal) -> Response {
     (code, html(&Text::new(title, format!("<h1>{title}</h1>")))).into_response()
 }
 
-/// The connector with its placeholders resolved, unless that fails or takes long.
+/// Returns a connector's configuration with placeholders resolved, or `None` if resolving fails or
+/// takes over a second.
 async fn resolve(herder: Herder, name: String) -> Option<Connector> {
     // While a config provider hangs, refreshes must not pile up threads.
     static RESOLVING: Mutex<()> = Mutex::const_new(());
@@ -293,7 +296,8 @@ fn activity(figures: &Figures) -> Vec<Activity> {
     figures.recent.iter().map(entry).collect()
 }
 
-/// The REST API does not show the worker's properties, so they need write access here.
+/// Groups a connector's effective configuration into collapsible sections. Properties inherited
+/// from the worker need `may_write`, because the REST API does not show them.
 fn folds(config: EffectiveConfig, may_write: bool) -> Vec<Fold> {
     let fold = |id: &str, title: &str, pairs| Fold {
         id: id.to_owned(),

@@ -11,7 +11,7 @@ use super::words::{count, lasting, many};
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Herder, Kind};
 use crate::worker::http::access::MayWrite;
-use crate::worker::http::connect::{Of, encoded};
+use crate::worker::http::connect::{PathParams, encoded};
 
 #[derive(Template)]
 #[template(path = "letters.html", config = "src/worker/http/page/askama.toml")]
@@ -22,10 +22,11 @@ struct Letters {
     failed: bool,
     letters: Vec<Letter>,
     all: String,
-    /// Limits an action on all records to those that existed when the list was read.
+    /// The request body that limits a replay or discard of all dead-letter records to those that
+    /// existed when the list was read.
     seen: String,
     replay: String,
-    /// A replay can overwrite newer state.
+    /// Whether a replay could overwrite newer state with an older event.
     is_replay_grave: bool,
 }
 
@@ -44,7 +45,7 @@ struct Letter {
 pub(super) async fn list(
     State(herder): State<Herder>,
     Extension(MayWrite(may_write)): Extension<MayWrite>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
 ) -> Response {
     let (found, error) = match herder.letters(&name).await {
         Ok(found) => (found, None),

@@ -13,13 +13,13 @@ const EXTENSIONS: Options = Options::ENABLE_TABLES
     .union(Options::ENABLE_STRIKETHROUGH)
     .union(Options::ENABLE_GFM);
 
-/// The text of a file.
+/// Returns the text of a file of the compiled-in manual, by its name in `docs/`.
 pub(super) fn file(name: &str) -> Option<&'static str> {
     let (_, text) = FILES.iter().find(|(file, _)| *file == name)?;
     Some(text)
 }
 
-/// A rendered page.
+/// A page of the manual, rendered as HTML.
 #[derive(Default)]
 pub(super) struct Page {
     /// The text of the first heading.
@@ -57,7 +57,8 @@ pub(super) fn render(markdown: &str) -> Page {
     page
 }
 
-/// Adapts an element to the web UI, and ends it. `content` begins with the element's start tag.
+/// Adapts a Markdown element to the web UI, and appends its end tag. `content` begins with the
+/// element's start tag.
 fn element<'a>(mut content: Vec<Event<'a>>, anchors: &mut HashSet<String>) -> Vec<Event<'a>> {
     let Event::Start(mut tag) = content.remove(0) else {
         return content;

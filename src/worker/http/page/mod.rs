@@ -1,9 +1,9 @@
-//! The page for people: whether events move, how far behind they are, what is stuck and why, and what may
-//! be done. It shows what `/status` says of each connector, whichever process has it.
+//! The web UI, which shows each connector's throughput, lag, problems and available actions. Its
+//! data is the `/status` of the worker that runs the connector.
 //!
-//! Owns: the order, the words and the look. Never: a figure of its own, or what an action does.
+//! This module only presents that data. Its buttons call the REST API.
 //!
-//! It is rendered on the server, and its script patches the DOM to preserve focus.
+//! Pages are rendered on the server, and their script patches the DOM to preserve focus.
 
 mod actions;
 mod chart;
@@ -23,7 +23,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 
 use super::access::MayWrite;
-use super::connect::Of;
+use super::connect::PathParams;
 use super::gather::{see, statuses};
 use super::peers::Peers;
 use super::{error, not_found};
@@ -31,18 +31,21 @@ use crate::worker::herder::{Herder, Refusal, Status};
 use crate::worker::verdict::{Seen, Verdict, figures, notes, words};
 use view::Row;
 
-/// Nothing from elsewhere, nothing written into the page, and no other page around it.
+/// The web UI's content security policy, which forbids other origins, inline scripts and styles,
+/// and framing.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
                       img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// A picture that is opened on its own is a document: it has its styles, and runs no script.
+/// The content security policy of the manual's SVG images, which allows inline styles but no
+/// scripts when an image is opened directly.
 const PICTURE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
-/// The root of the pages below `page/connectors/` and `page/docs/`.
+/// The relative URL of the web UI's root, from the pages below `page/connectors/` and `page/docs/`.
 const TWO_UP: &str = "../../";
 
-/// What Java's own client accepts when nobody tells it what to: no wish for a page.
-const JAVA: &str = "text/html, image/gif, image/jpeg, *";
+/// The start of the default `Accept` header of Java's HTTP client, which lists HTML although the
+/// client expects JSON.
+const JAVA_DEFAULT_ACCEPT: &str = "text/html, image/gif, image/jpeg, *";
 
 pub(super) fn routes() -> Router<Herder> {
     Router::new()
@@ -61,14 +64,17 @@ pub(super) fn routes() -> Router<Herder> {
         )
 }
 
-/// Whether whoever asks is a browser. All others know this address as Connect's.
+/// Whether the `Accept` header comes from a browser, for which `GET /` returns the web UI instead
+/// of Connect's JSON.
 pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
     let accepted = headers.get_all(header::ACCEPT).iter();
     let mut accepted = accepted.filter_map(|accepted| accepted.to_str().ok());
-    accepted.any(|accepted| accepted.contains("text/html") && !accepted.starts_with(JAVA))
+    accepted.any(|accepted| {
+        accepted.contains("text/html") && !accepted.starts_with(JAVA_DEFAULT_ACCEPT)
+    })
 }
 
-/// The whole page.
+/// Renders the complete overview page of the web UI.
 pub(super) async fn whole(
     herder: &Herder,
     may: MayWrite,
@@ -81,7 +87,8 @@ pub(super) async fn whole(
     })
 }
 
-/// What of it changes.
+/// Renders the part of the overview page that the script refreshes: the health summary and the list
+/// of connectors.
 async fn fleet(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
@@ -91,7 +98,7 @@ async fn fleet(
     html(&Fleet::see(&herder, "", statuses(&herder), may, peers, &headers).await)
 }
 
-async fn manual_file(Of(name): Of<String>) -> Response {
+async fn manual_file(PathParams(name): PathParams<String>) -> Response {
     match manual::file(&name) {
         Some(picture) if name.ends_with(".svg") => {
             let policy = [(header::CONTENT_SECURITY_POLICY, PICTURE_POLICY)];
@@ -132,12 +139,13 @@ fn html(part: &impl Template) -> Response {
 #[derive(Template)]
 #[template(path = "page.html", config = "src/worker/http/page/askama.toml")]
 struct Page {
-    /// The way from a page to the overview. Links are relative, so that they work below a path prefix.
+    /// The relative URL of the overview page. Links are relative, so that they work below a path
+    /// prefix.
     root: &'static str,
     fleet: Fleet,
 }
 
-/// A page of the manual, or an error.
+/// The template for a page of the manual or an error page.
 #[derive(Template)]
 #[template(path = "text.html", config = "src/worker/http/page/askama.toml")]
 struct Text {
@@ -166,7 +174,8 @@ struct Footer {
     time: String,
 }
 
-/// All connectors, the worst first.
+/// The template for the health summary and the list of connectors, with the most severe problems
+/// first.
 #[derive(Template)]
 #[template(path = "fleet.html", config = "src/worker/http/page/askama.toml")]
 struct Fleet {

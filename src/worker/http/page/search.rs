@@ -1,6 +1,7 @@
 //! "Find an event": the answer of `walpost locate`, as a part of a connector's page.
 //!
-//! A key is data, so it arrives in the body of a POST, which needs write access, and is never repeated.
+//! A key is user data, so it arrives in the body of a POST, which needs write access, and is never
+//! echoed.
 
 use askama::Template;
 use axum::extract::State;
@@ -16,11 +17,11 @@ use crate::admin::locate::Located;
 use crate::comparison::Target;
 use crate::config::internal::Config;
 use crate::source::rfc3339;
-use crate::worker::herder::{Found, Herder};
-use crate::worker::http::connect::{Body, Of};
+use crate::worker::herder::{EventSearchResult, Herder};
+use crate::worker::http::connect::{Body, PathParams};
 use crate::worker::http::error;
 
-/// Events of a key, and records of an event.
+/// The maximum number of events that a search result shows, and of Kafka records for each event.
 const SHOWN: usize = 50;
 
 #[derive(Deserialize)]
@@ -41,7 +42,7 @@ struct Answer {
 
 struct Event {
     id: String,
-    /// Its type and time, as far as they are known.
+    /// The event's type and timestamp, where known.
     details: Vec<String>,
     stages: Vec<Stage>,
 }
@@ -57,7 +58,7 @@ struct Stage {
 
 pub(super) async fn find(
     State(herder): State<Herder>,
-    Of(name): Of<String>,
+    PathParams(name): PathParams<String>,
     body: Body,
 ) -> Response {
     let target = match serde_json::from_slice(&body.0) {
@@ -82,7 +83,7 @@ pub(super) async fn find(
 }
 
 impl Answer {
-    fn new(found: Found) -> Self {
+    fn new(found: EventSearchResult) -> Self {
         let total = found.events.len();
         let events = found.events.iter().skip(total.saturating_sub(SHOWN));
         Self {

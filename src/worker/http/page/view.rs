@@ -1,4 +1,4 @@
-//! A connector as the page shows it. Pure.
+//! Formats a connector's status for the web UI, without I/O.
 
 use super::actions::{Action, actions};
 use super::chart::Chart;
@@ -10,10 +10,11 @@ use crate::worker::herder::Kind;
 use crate::worker::http::connect::encoded;
 use crate::worker::verdict::{ConnectorVerdict, Seen};
 
-/// What is further away than a week says only that nothing is amiss.
+/// The web UI predicts when a slot reaches its WAL limit only if that is less than this many
+/// seconds away.
 const FORESEEABLE: f64 = 7.0 * 86_400.0;
 
-/// A number with its name, and what else there is to say of it.
+/// A labelled value in a connector's row, such as its lag, with an optional line of detail.
 #[derive(Debug)]
 pub(super) struct Figure {
     pub(super) name: &'static str,
@@ -21,11 +22,11 @@ pub(super) struct Figure {
     pub(super) detail: String,
 }
 
-/// One connector.
+/// A connector's row in the web UI: its state, problems, statistics and buttons.
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) level: Level,
-    /// For the page's own use: no two are the same.
+    /// The unique HTML id of the connector's row.
     pub(super) id: String,
     pub(super) name: String,
     pub(super) state: String,
@@ -34,7 +35,7 @@ pub(super) struct Row {
     pub(super) figures: Vec<Figure>,
     pub(super) chart: Option<Chart>,
     pub(super) actions: Vec<Action>,
-    /// Its page, relative to the overview.
+    /// The URL of the connector's page, relative to the overview.
     pub(super) path: String,
     pub(super) has_letters: bool,
 }
@@ -61,7 +62,8 @@ impl Row {
     }
 }
 
-/// Which way it goes, and who does it.
+/// Builds a connector's subtitle from the direction of its data, its active or standby role, and
+/// its worker.
 fn about(seen: &Seen) -> String {
     let direction = seen.figures.as_ref().map(|figures| figures.direction);
     let way = match (direction, seen.status.kind) {
@@ -84,7 +86,7 @@ fn about(seen: &Seen) -> String {
     parts.join(" · ")
 }
 
-/// The same places in each row, so that they stand below one another.
+/// Formats the statistics of a connector's row in a fixed order, so that they line up across rows.
 fn figures(figures: &Figures) -> Vec<Figure> {
     if let Some(last) = &figures.reconciliation {
         let found = last.findings.iter().filter(|(_, count)| **count > 0);
