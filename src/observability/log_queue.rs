@@ -1,6 +1,9 @@
 //! A bounded queue between the threads that log and stderr, so that a full pipe blocks only the writer thread.
 //!
 //! When the queue is full its oldest lines are dropped, because the newest explain an exit or a panic.
+//!
+//! At exit, the process waits up to 5 s for the remaining lines to be read, and then skips to the last ones. If
+//! stderr is blocked, it exits after 1 s.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::Cell;

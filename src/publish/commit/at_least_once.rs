@@ -1,4 +1,7 @@
 //! Writes the newest delivered offset, at a bounded rate and without blocking the stream.
+//!
+//! A frozen process that resumes after a takeover may store one outdated offset. The active process corrects
+//! the offset with its next commit.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};

@@ -1,4 +1,9 @@
 //! Compares the new connector's records with the old relay's, before anything is installed or written.
+//!
+//! Different values end the command, and any other difference is a warning. The user is asked if Kafka has none
+//! of the recent rows that count as sent, if the marker's columns disagree and nothing is proven, or if the
+//! topics have the relay's records while no row has the marker. If Kafka lacks only some sent rows, the result
+//! is `not proven`, and names a column that separates those rows.
 
 use super::dialogue::Dialogue;
 use super::files::Pairs;

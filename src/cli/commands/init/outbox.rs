@@ -1,4 +1,9 @@
 //! Which table is the outbox, and whether it is read as Debezium or as a polling relay reads it.
+//!
+//! Without a terminal, a single table with the router's usual columns is preferred to other candidates. A table
+//! with an aggregate type and an aggregate id is read as Debezium's if it has neither a marker nor a retry
+//! time, or if another connector's slot streams it. Every option for polled tables overrides that, except
+//! `--no-marker` and `--partitioner`.
 
 use super::dialogue::Dialogue;
 use super::polled::{self, Polled, RelayOptions, Signs};

@@ -1,4 +1,7 @@
 //! Turns on background verification, unless the connector is known to lack one of its requirements.
+//!
+//! Verification also stays off if sent rows are deleted at once. The `Read` ACL can be tested only on the topics
+//! of existing rows, and only if Kafka is reachable.
 
 use super::files::Pairs;
 use super::server::Login;

@@ -1,4 +1,6 @@
 //! AWS access keys and regions, and the tokens and requests that are signed with them.
+//!
+//! Unlike in the AWS CLI, half a pair of key variables is ignored with a warning.
 
 mod context;
 pub(crate) mod ini;

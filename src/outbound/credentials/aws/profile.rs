@@ -1,4 +1,8 @@
 //! Finds a profile's settings in the config and credentials files.
+//!
+//! Repeated sections are merged, and the credentials file overrides the config file. An unreadable file or a
+//! malformed line in any profile is an error, unless an earlier source has provided the keys and the region is
+//! known. Files below a home directory that cannot be entered count as missing.
 
 use std::io;
 use std::path::Path;

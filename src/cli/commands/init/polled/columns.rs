@@ -1,4 +1,9 @@
 //! Which columns make a record.
+//!
+//! Names match in any case, with or without underscores. If a text column named `event` or `message` has a JSON
+//! column beside it, the user is asked which is the payload. Of several key columns, the first that is neither
+//! unique nor always empty is taken. The partition comes from `kafka_partition`, or from a nullable `partition`
+//! beside a topic column, unless the column has a default or the table also has an offset column.
 
 use super::RelayOptions;
 use super::catalog::{Column, Kind, Table, among, any, names};

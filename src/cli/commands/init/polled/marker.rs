@@ -1,4 +1,7 @@
 //! The sent marker: the columns that tell a sent row from an unsent one, and what marking writes.
+//!
+//! Marking sets every status, flag and time of sending that the table has. The user is asked if the table has
+//! both a status and a flag, or if its rows show that the columns disagree.
 
 use super::RelayOptions;
 use super::catalog::{Column, Kind, Table, among, any, count, names};

@@ -1,4 +1,7 @@
 //! In which order the snapshot reads the unsent rows.
+//!
+//! A serial column is preferred. Otherwise the creation time orders the rows, with a UUIDv7 or ULID id for
+//! ties. A version that is unique together with the key precedes the time.
 
 use super::RelayOptions;
 use super::catalog::{Column, Kind, Table, among, any};

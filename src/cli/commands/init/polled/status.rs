@@ -1,6 +1,8 @@
 //! The values of a status column: which one means sent, and which ones mean unsent.
 //!
 //! The sent value is never invented. It must occur in a label, a constraint or a row.
+//!
+//! If no single value has a name like `SENT`, the value of the rows that have a time of sending is taken.
 
 use fancy_regex::Regex;
 

@@ -1,4 +1,13 @@
 //! Obtains the keys of a profile: its first credentials, and then each role that leads from them.
+//!
+//! A profile with keys can be its own `source_profile`. Half a key pair, a role without a source, a
+//! `source_profile` without a role, `credential_process` and `login_session` are errors. `mfa_serial` is
+//! ignored.
+//!
+//! The precedence differs from that of the AWS CLI. A source profile that has both keys and a role with another
+//! `source_profile` provides the role. A role's `source_profile` or `credential_source` precedes its
+//! `web_identity_token_file`. With a warning, static keys precede an SSO login, `credential_process` and, in a
+//! source profile, a web identity.
 
 use reqsign_aws_v4::{
     AssumeRoleWithWebIdentityCredentialProvider, Credential, ECSCredentialProvider,
