@@ -14,7 +14,7 @@ fn searched() -> impl Iterator<Item = PathBuf> {
     SEARCHED.split(' ').flat_map(files)
 }
 
-fn is_markdown(path: &Path) -> bool {
+pub(super) fn is_markdown(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
 }
 
