@@ -270,7 +270,7 @@ impl<'r> Expression<'r> {
     }
 }
 
-/// Selects only this table. Its exact name would also accept that it has lost what hid its values.
+/// Selects only this table. Its exact name would also accept that a mask or filter no longer applies to it.
 pub(crate) fn table_expression(table: &str) -> String {
     format!("(?-i){}", escape(table).replace('"', "\\x22"))
 }

@@ -111,7 +111,7 @@ impl<'c> Inspection<'c> {
         } else if !self.captured.has_all_changes {
             "the publication does not have all of insert, update and delete"
         } else if self.has_loss(table) {
-            "it has lost what hid its values; the connector's status has the remedy"
+            "a mask or filter no longer applies to it; the connector's status has the remedy"
         } else if self.has_override(table) {
             "snapshot.select.statement.overrides decides which of its rows are published"
         } else if !matches!(converters.value, Converter::Json(_) | Converter::Avro(_)) {

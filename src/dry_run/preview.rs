@@ -84,7 +84,7 @@ async fn read_tables(
     for table in reader.leave_out(&withheld) {
         warn!(
             LogCode::TableWithheld,
-            "{table} is left out, because it has lost what hid its values; see walpost check"
+            "{table} is left out, because a mask or filter no longer applies to it; see walpost check"
         );
     }
     let mut reader = Rows::new(reader, connector).await?;

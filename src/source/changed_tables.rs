@@ -197,8 +197,8 @@ impl ChangedTables {
                 _ => {
                     warn!(
                         LogCode::SnapshotTableChanged,
-                        "the snapshot leaves out {label}, which was dropped or renamed meanwhile, or has lost \
-                         what hid its values"
+                        "the snapshot leaves out {label}, because it was dropped or renamed meanwhile, or a mask \
+                         or filter no longer applies to it"
                     );
                     self.leave_out(&table);
                 }

@@ -178,8 +178,8 @@ log_codes! {
     TableNotRouted = "table_not_routed", "routing.md";
     /// A table was renamed, and `table.include.list` does not match its new name.
     TableRenamed = "table_renamed", "table-changes.md#rename-or-move-the-table";
-    /// A table is left out, because it has lost what hid its values.
-    TableWithheld = "table_withheld", "hide-columns.md#a-table-has-lost-what-hid-its-values";
+    /// A table is left out, because a mask or filter no longer applies to it.
+    TableWithheld = "table_withheld", "hide-columns.md#a-mask-or-filter-no-longer-applies";
     /// The change events of several tables go to the same topic.
     TablesShareTopic = "tables_share_topic", "change-events-records.md#topics-and-positions";
     /// A table with waiting changes may have been a partition of another.

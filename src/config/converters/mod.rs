@@ -161,7 +161,8 @@ fn refusal(class: &str, simple: &str) -> String {
         }
         "CloudEventsConverter" => {
             format!(
-                "{class} is not supported; it writes tombstones for routed outbox events anyway"
+                "{class} is not supported; to publish outbox events with CloudEvents headers, see \
+                 docs/routing.md#cloudevents-headers"
             )
         }
         _ => format!(

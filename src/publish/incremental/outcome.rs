@@ -5,8 +5,7 @@ use crate::observability::SnapshotReceipt;
 
 const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
 
-const WITHHELD: &str =
-    "this table has lost what hid its values; to publish them, give its exact name";
+const WITHHELD: &str = "a mask or filter no longer applies to this table; to publish the hidden values, give its exact name";
 
 const NO_MATCH: &str = "no table that is selected and published matches it";
 

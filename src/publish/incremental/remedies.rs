@@ -137,7 +137,7 @@ impl IncrementalSnapshots {
                 continue;
             }
             let is_withheld = self.queue.withheld.contains(&oid);
-            let loss = is_withheld.then(|| "it has lost what hid its values".to_owned());
+            let loss = is_withheld.then(|| "a mask or filter no longer applies to it".to_owned());
             match loss.or_else(|| migrations.snapshot_obstacle(&self.connector, table)) {
                 Some(obstacle) => _ = self.remedies.obstacles.insert(oid, obstacle),
                 None => _ = self.remedies.eligible.insert(oid),

@@ -272,7 +272,7 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
         "--table",
         "public.ol.",
     ])
-    .says(&["public.old: this table has lost what hid its values"]);
+    .says(&["public.old: a mask or filter no longer applies to this table"]);
     assert_eq!(verdict(&mut walpost)["level"], "attention");
     snapshot(&scene, &mut walpost, "public.old");
     assert_eq!(summary(tail(&scene, "old").complete()), "r1");

@@ -89,7 +89,7 @@ fn a_table_that_has_lost_a_transform_gets_no_repair_and_no_snapshot() {
     ];
     run_files(&repair, &scene.worker(), &[&connector])
         .expect(2)
-        .says(&["public.orders: it has lost what hid its values"]);
+        .says(&["public.orders: a mask or filter no longer applies to it"]);
     walpost.stop();
 
     scene.sql(

@@ -225,7 +225,7 @@ fn a_table_is_refused_if_a_delete_could_hit_another_row() {
     walpost.wait_streaming();
     scene.sql("alter table renamed rename ssn to tax");
     for (table, cause) in [
-        ("renamed", "has lost what hid its values"),
+        ("renamed", "a mask or filter no longer applies"),
         ("texts", "StringConverter can give"),
         ("masked", "its deletes cannot be published"),
         ("routed", "an Event Router takes its rows"),

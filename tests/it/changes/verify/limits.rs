@@ -21,7 +21,7 @@ fn a_table_that_cannot_be_compared_is_refused_by_name() {
     site.scene.sql("alter table hidden rename ssn to number");
     site.verify(&[]).expect(0).says(&[
         "public.keyless: not compared: the table has no primary key",
-        "public.hidden: not compared: it has lost what hid its values",
+        "public.hidden: not compared: a mask or filter no longer applies to it",
         "1 of 3",
         "verdict: partly verified",
     ]);

@@ -56,10 +56,10 @@ fn keys_that_name_their_partition_are_repaired_until_a_partition_loses_its_mask(
     site.scene.sql("alter table parts_2 rename to parts_7");
     site.verify(&["--repair"])
         .expect(2)
-        .says(&["public.parts: it has lost what hid its values"]);
+        .says(&["public.parts: a mask or filter no longer applies to it"]);
     name_keys(&mut site, "public.parts", "[10, 20]")
         .expect(2)
-        .says(&["has lost what hid its values"]);
+        .says(&["a mask or filter no longer applies"]);
     assert_eq!(tail(&site.scene, "parts").complete().len(), records);
 }
 

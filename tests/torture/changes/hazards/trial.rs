@@ -213,7 +213,10 @@ impl<'a> Trial<'a> {
             None,
             "in the output of verify"
         );
-        if !output.stdout.contains("it has lost what hid its values") {
+        if !output
+            .stdout
+            .contains("a mask or filter no longer applies to it")
+        {
             let text = format!("the lost transform is not named: {output:?}");
             self.findings.breach(Breach::Misreported, text);
         }
