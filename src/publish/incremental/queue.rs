@@ -389,7 +389,7 @@ impl Queue {
             }
             if self.withheld.contains(&group.oid) {
                 return Err(refused(
-                    "a mask or filter no longer applies to this table; restore it, or take a snapshot of all its rows",
+                    "a mask or filter no longer applies to this table; restore the rule, or take a snapshot of all its rows",
                 ));
             }
         }
