@@ -1,4 +1,8 @@
 //! Converts decimal text to Avro's numeric types, or reports that a type cannot hold it.
+//!
+//! A `float` or `double` must hold an integer exactly, but may round a number with an exponent. `jsonb`
+//! replaces exponents with zeros, so an integer that ends in 0 may be rounded too if it has at most 17
+//! significant digits. For a `float` up to 2^64, it must also be the shortest form of a `float`.
 
 use std::fmt::LowerExp;
 use std::str::FromStr;

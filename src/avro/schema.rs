@@ -1,4 +1,7 @@
 //! Parses Avro schemas. Types live in one list and refer to each other by index, so they can be recursive.
+//!
+//! A latest or fixed schema can define a name in two ways, as with references to two versions of a type. A
+//! source's event is then poison, because consumers disagree about which definition counts.
 
 use std::collections::HashMap;
 

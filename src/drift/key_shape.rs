@@ -1,4 +1,7 @@
 //! Which bytes a table's key can have today. It learns that by passing a made-up row through the chain.
+//!
+//! With Avro schema ids in headers, an earlier key whose bytes are also valid in the new schema does not count
+//! as old, and is not deleted.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! What shows that a record is this connector's. Only `topic.prefix` tells connectors apart, so the topic's name
 //! or the record itself must have it. A schema's name does not count, because routers rewrite it.
+//!
+//! A record has the prefix in its envelope, in its context headers, in the field of `add.fields=name`, or in
+//! the key field of `ByLogicalTableRouter`.
 
 use crate::common::record::Record;
 

@@ -1,5 +1,9 @@
 //! What a new record of a key could destroy. A key that equals its row must still do so after a repair, also if
 //! that row is in another database. Pure.
+//!
+//! If the chain publishes a column's default for NULL, a repair does that only to missing keys, and to stale
+//! keys whose record has no null in that column. Other such rows are withheld, and after a change of the key
+//! the missing ones too. If a row is withheld or its key is `foreign`, no whole snapshot is taken or advised.
 
 use super::report::KeyStatus;
 

@@ -1,6 +1,8 @@
 //! What a verdict covers: the tables that the connector selects, and the partitions that it has published.
 //!
 //! The name of a topic shows neither, because a transform can choose any, and so can another producer.
+//!
+//! Without any table or schema list, a publication that walpost does not extend is the selection.
 
 use std::collections::{BTreeMap, BTreeSet};
 

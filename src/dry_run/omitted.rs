@@ -2,6 +2,10 @@
 //!
 //! A live walpost stores which tables are its own. Without that evidence, nothing is known about a
 //! table's router, so any value of a row may be its event's id.
+//!
+//! The table's new rows are then looked up in the `id` headers of live records. A header with the row's id
+//! counts as `different`. One with another of the row's values counts as `not_compared`, because the row may
+//! only refer to that event. A new table that a stalled live walpost has not stored yet is missed.
 
 use std::collections::BTreeSet;
 

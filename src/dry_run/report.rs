@@ -1,4 +1,8 @@
 //! The result of a shadow run.
+//!
+//! An event counts as `not_compared` if it was read at the memory limit while the live connector was stalled,
+//! or if walpost would not publish it and either the event or the live records have no id. So does a live
+//! record that may belong to an omitted table.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,9 @@
 //! What `shadow` compares besides the records of events, in either mode.
+//!
+//! A `snapshot.mode` of `initial_only` is a difference because it does not stream, and `always` because it
+//! publishes all rows again. So are heartbeats whose topic does not exist, transaction metadata on only one
+//! side, and a topic that appeared during the window although neither the file nor the broker would have
+//! created it.
 
 use super::causes::Cause;
 use super::omitted::OmittedTables;

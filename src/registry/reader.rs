@@ -1,4 +1,7 @@
 //! Decodes the Avro keys or values of a sink. Only [`Reader::fetch`] does I/O.
+//!
+//! With Confluent's API and `TopicNameStrategy`, an id is looked up in the context that has the topic's
+//! subject. A URL that ends with `/contexts/NAME` names the context instead.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! Confluent's converter scrubs `$id` to `_24id` since 7.6. Before that, it and walpost wrote
 //! `x_24id`. A consumer that knows one name would read null from a schema with the other.
+//!
+//! The older spelling is written if a version of the subject has it, or if walpost may not read the subject.
 
 use super::Location;
 use super::client::Client;

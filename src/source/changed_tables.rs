@@ -7,6 +7,9 @@
 //!
 //! Such a table is removed from the offset's list, so the offset that ends the snapshot also calls for the
 //! incremental one. Locking all tables at the start would block the application's migrations for longer.
+//!
+//! For a truncated or rewritten partition, the incremental snapshot has only that partition's rows. A table
+//! gets none without a key, or with `snapshot.mode=initial_only`.
 
 use std::collections::{BTreeSet, HashSet};
 

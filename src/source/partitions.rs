@@ -1,4 +1,7 @@
 //! Which table a relation of the stream is a partition of.
+//!
+//! A partition that is selected only by its root is recognized by its OID once it is dropped or detached.
+//! Partitions are recorded at a start, every 10 s, and with their first change.
 
 use std::pin::Pin;
 

@@ -6,6 +6,8 @@
 //! Each lookup therefore waits for a limited time, if that transaction holds a DDL lock on the table. Postgres
 //! sends a Relation message only once, so after a lookup that was too early, the stream repeats it before the
 //! table's next row in a later transaction.
+//!
+//! There is no wait if walpost is itself a synchronous standby.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

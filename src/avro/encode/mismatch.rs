@@ -1,4 +1,6 @@
 //! Why a value does not fit a schema, and where.
+//!
+//! The error names the field by its path, such as `items[1].price`, with `*` for a map key.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -4,6 +4,8 @@
 //! With a latest or fixed schema, a JSON payload stays a parsed document, because an inferred Connect schema in
 //! between would lose values. Transforms of fields see one level of the document as a struct. Columns and
 //! inferred values reach the same encoder through the trait `Datum`.
+//!
+//! A member fills only one field of a record, even if it also matches the alias of another.
 
 mod defaults;
 mod mismatch;

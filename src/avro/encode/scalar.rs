@@ -1,4 +1,8 @@
 //! Encodes values that contain no others.
+//!
+//! A floating-point column fills a `decimal` with its stored value if the scale holds that, and otherwise with
+//! its shortest text. A `double precision` column is rounded to the nearest `float`, but an integer below 10^16
+//! must be exact.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,9 @@
 //! Chooses the branch of a union. JSON does not name it, so branches are tried.
+//!
+//! A value prefers the branch of its own type, and is rounded only if no branch is exact. An object takes the
+//! record that holds it, or else the map. A branch may omit members only if it matches more of their names than
+//! any other. The name of an envelope (`Value`), or one from `SetSchemaMetadata`, selects the record; a record
+//! with the same namespace comes first.
 
 use std::cmp::Reverse;
 

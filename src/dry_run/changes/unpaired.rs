@@ -2,6 +2,9 @@
 //!
 //! The live connector may still be publishing earlier changes. A partition is in commit order, so a record
 //! after its first paired one is not such a change, unless the live connector has gone back to repeat both.
+//!
+//! Records before a partition's first pair are ignored, unless a change that walpost would drop may explain
+//! them. Such a record counts as `different` or, if its timestamp does not prove that, as `not_compared`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,9 @@
 //! Stops the snapshots whose tables were dropped, renamed or deselected, and passes them on to the tables that
 //! still need the rows. A failure under the old name could never be made up for.
+//!
+//! An unfinished or failed snapshot starts over under a new name that is selected, unless it has named keys,
+//! has failed with a condition, or a mask or filter no longer applies to the table. An unfinished one also
+//! passes to a table that takes the old name.
 
 use tracing::info;
 

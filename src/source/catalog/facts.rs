@@ -3,6 +3,10 @@
 //! A change can outlive its table. The key is then that of the table of the same name, unless the replica
 //! identity in the WAL contradicts it. That table says nothing of other columns, because a wrong NOT NULL or
 //! default would replace a NULL.
+//!
+//! A dropped partition gets the key of its root. If no table provides a key, it has the columns of the replica
+//! identity's index in the table's order, because the WAL lacks their order in the index. Without such an
+//! index, the key is null.
 
 use std::collections::HashMap;
 

@@ -7,6 +7,9 @@
 //! A partition may come and go between two listings. Its possible roots are found by their columns, and a
 //! detached table differs from a copy because a detach rewrites every column. Such a guess only hides,
 //! withholds or warns. An outbox also publishes by it, because losing events is worse than a duplicate.
+//!
+//! The changes of a dropped or detached table that walpost has never seen as a partition get the column rules
+//! of every partitioned table with similar columns, and of every root that was dropped or renamed meanwhile.
 
 use super::{COLUMNS, Catalog, LISTED, Table, oid_array, select};
 use crate::common::error::Failure;

@@ -1,6 +1,9 @@
 //! The types of a relation's columns, also those that the catalog no longer has.
 //!
 //! A dropped type is read by the name in its Type message, or as text.
+//!
+//! A value of a dropped domain has the base type, with the column's current precision and scale. An array of
+//! any other dropped type is an array of strings, or one masked string if a mask matches it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! Makes queries compare keys as their unique index does. In an order with ties, a chunk that begins after
 //! one row would skip the rows that are equal to it.
+//!
+//! Rows are read in the index's collation. Any operator class works that has the equality of a default one,
+//! which `record_image_ops` does not.
 
 use serde::Deserialize;
 

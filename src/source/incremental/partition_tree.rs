@@ -1,5 +1,9 @@
 //! Finds the partition that a named key belongs to. A partition lacks the rows of its siblings, so their keys
 //! would otherwise count as deleted.
+//!
+//! If only the partitions have keys, a key belongs to the published partition that has its row. A key that fits
+//! no partition is deleted under the name of a remaining one, unless the topic, the key's schema or
+//! `key.enforce.uniqueness` needs the partition's name.
 
 use super::Key;
 use super::plan::{Plan, verify_access};

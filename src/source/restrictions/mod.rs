@@ -10,6 +10,9 @@
 //!
 //! `stored` has what the offset remembers, and `current` reads the catalog into one `part` for each table or
 //! partition. `comparison` pairs the stored restrictions with the parts, and `loss` judges each pair.
+//!
+//! A topic predicate does not see a partition's root, so a new partition has lost a rule if the transforms hide
+//! more of every other partition. Outbox tables are never withheld.
 
 mod comparison;
 mod current;

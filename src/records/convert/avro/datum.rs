@@ -1,4 +1,12 @@
 //! Presents Connect values and JSON documents to the Avro encoder.
+//!
+//! With a registered schema, `decimal.handling.mode=double` does not round a column: the encoder gets its exact
+//! value. With `time.precision.mode=connect`, a time with digits below the millisecond is poison. A column that
+//! `decimal.handling.mode` or `binary.handling.mode` turns into a string fills a `bytes` field with that
+//! string's UTF-8.
+//!
+//! If a `json` column repeats a member, the last value counts, as in `jsonb`. Transforms find a member by its
+//! key or its adjusted name, but the keys of a map are never adjusted.
 
 use super::names;
 use crate::avro::{Datum, Record, Shape, TimeUnit};
