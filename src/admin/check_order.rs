@@ -1,4 +1,6 @@
 //! Warns of an outbox table whose rows a recovery could sort by time only.
+//!
+//! Versions count as an order if they are set, and distinct within each key, in the latest 1,000 rows.
 
 use crate::common::check_result::{Checks, Subject};
 use crate::common::error::Failure;

@@ -1,4 +1,7 @@
 //! The work of the marking thread: ids of delivered rows, batches to retry, and a pending sweep.
+//!
+//! The delay between retries grows to 2 s for a locked row, and to 5 minutes for a row that the server
+//! rejects.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

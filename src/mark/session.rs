@@ -4,6 +4,10 @@
 //! good and needs no retry. It is the user's statement and cannot skip locked rows; a short lock
 //! timeout and bisection isolate them instead. A row count does not prove that rows are marked, so
 //! the unsent condition is evaluated again if the count is unexpected, and periodically.
+//!
+//! Where Postgres allows two rows with one id, the session looks for such rows before each batch, and
+//! leaves the batch unsent if it finds any. That check misses a row that is committed during the batch and,
+//! if the outbox is a single partition, the rows of other partitions.
 
 use std::time::{Duration, Instant};
 

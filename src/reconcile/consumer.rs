@@ -1,5 +1,8 @@
 //! How far the read model's consumer has got: by its consumer group's offsets or, for a sink, by the
 //! offsets in the read model's database.
+//!
+//! If a key is in flight and the consumer group has neither members nor offsets, the run fails with exit
+//! code 2.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,6 +3,11 @@
 //!
 //! A partition starts by reading the last of them again, which verifies the log without another
 //! client, and gives librdkafka the leader epoch that it needs to detect a later truncation.
+//!
+//! After an upgrade from 0.1.0 or a change of its offset, a partition has no history until a record is
+//! applied. Until then the sink uses a mirror's translated offset if its database has reached the original
+//! one, and otherwise treats the log as one without any applied record. It notices a truncation only if the
+//! log ends before its offset.
 
 use std::fmt;
 

@@ -1,4 +1,8 @@
 //! Warns of records that a sink would consume although they lack what it needs.
+//!
+//! A warning applies if none of a topic's records has met the need, or the last 20 have not, and ends with
+//! the next record that meets it. For a strict need, one record is enough, and the warning lasts until the
+//! connector restarts.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -1,4 +1,7 @@
 //! The queries of a first start that waits for its table (`table.wait.enabled`).
+//!
+//! Rows that are deleted before the slot exists are lost. The connector warns if the table was in use by
+//! then, and asks for attention if it also finds deletes.
 
 use super::ReplicationSlot;
 use super::catalog::{Catalog, Selection, Table, oid_array, with_descendants};

@@ -1,4 +1,8 @@
 //! Postgres 13 accepts `pg_logical_emit_message`, but its `pgoutput` leaves the messages out without an error.
+//!
+//! On that version, `DecodeLogicalDecodingMessageContent` is therefore a configuration error, and so is
+//! `message.prefix.include.list` with change events. For other connectors with change events,
+//! `walpost check` warns unless `message.prefix.exclude.list=.*` is set.
 
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;

@@ -6,6 +6,10 @@
 //!   it. Publications of keyed tables keep all operations, so that updates are noticed.
 //! - Nothing is removed from a publication while the database has another logical slot, or another connector
 //!   holds its setup lock to create one: the catalog does not say who reads a publication.
+//!
+//! Connectors with `table.wait.enabled` share a publication that one of them has created, and recognize it
+//! by its comment. If a table cannot get `REPLICA IDENTITY FULL`, a start in mode `filtered` narrows the
+//! publication to inserts, unless there is another logical slot or the connector needs updates.
 
 use super::catalog::{Catalog, Publication, Table, TableName};
 use super::change_publication::{Operations, comment_statement, is_left_out, members};

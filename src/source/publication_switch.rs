@@ -3,6 +3,9 @@
 //! `pgoutput` looks the publication up as of each change, so a new one cannot deliver older changes. The
 //! previous one still can. A premature switch therefore stops the connector with every strategy: a recovery
 //! or a snapshot would lose the rows that have been deleted since.
+//!
+//! The error names the publication to return to. An offset of Debezium or an earlier release does not
+//! record it, so the error then names the older publications of the connector's tables.
 
 use super::catalog::{Catalog, Publication, Table};
 use super::publication::{SWITCH_GUIDE, WAIT_FOR_SLOT};

@@ -2,6 +2,9 @@
 //!
 //! The count comes from the two topics alone, so it covers every task, process and command. They are read
 //! once, and then from the last offsets. Only a deletion makes the monitor read them again in full.
+//!
+//! Records that were lost while no process ran cannot be counted. The only sign of such a loss is an audit
+//! topic without its dead-letter topic, which causes a warning.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,6 +1,9 @@
 //! Recognizes dead letters whose event has been published in another way.
 //!
 //! This needs `mark.unsent.condition` and unique event ids. Otherwise a duplicate is better than a loss.
+//!
+//! Dead letters with one id count as copies only if their table name, key columns and Kafka record are
+//! equal.
 
 use std::collections::HashMap;
 

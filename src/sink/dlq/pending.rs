@@ -3,6 +3,9 @@
 //! Kafka and Postgres share no transaction, so either can be ahead. A block whose dead letter is settled
 //! or lost is released. A dead letter without a block gets one, unless the inbox has its event or the sink
 //! has yet to read it.
+//!
+//! If Kafka loses a pending record, its key stays blocked until the next start, replay or discard, which
+//! warns with the event's id.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //! With `order=aggregate`, a pass applies each key's selected records up to the first one that is not
 //! selected or is rejected again. The running sink may have added records to a key meanwhile, so further
 //! passes apply those while the sink waits.
+//!
+//! If two replays, or a replay and a discard, select the same record, the first one settles it. A replay
+//! that loses exits with code 2.
 
 use std::collections::HashSet;
 use std::sync::Arc;

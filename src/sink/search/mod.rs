@@ -5,6 +5,12 @@
 //! remembered timestamps on that is not a remembered one, or earlier if the inbox lacks one: a
 //! match may be a resent event, and timestamps may go back. Within a topic, offset and leader epoch
 //! serve as ids. A copy without ids needs a unique match.
+//!
+//! After a truncation, the sink rewinds to where the logs diverge. A copy without ids stops it with exit
+//! code 3 if the copy has the remembered records twice, or may end before them. Without ids, a recreated
+//! topic counts as a copy if it has records from the time that the sink had applied. A dead-lettered or
+//! skipped event among the offsets that are compared with the inbox is tried again, unless it precedes all
+//! applied ones.
 
 mod finding;
 

@@ -3,6 +3,14 @@
 //! A table was published late if its row in `pg_publication_rel` has another `xmin` than its
 //! creation, unless [`Catalog::may_have_missed_rows`] finds that both are of one transaction. A start
 //! reports the rows that are newer than the slot's `catalog_xmin`.
+//!
+//! A restart can repeat the warning. So can a change of the table's column list or row filter,
+//! which loses nothing. Savepoints and exception blocks in the creating transaction are recognized only if
+//! the connector's role has `SELECT` on the table.
+//!
+//! The first rows of an empty table can be missed if they are inserted while a migration of many statements
+//! publishes it, and walpost has not run since the table's creation. That migration looks like a subtransaction of
+//! the creating transaction.
 
 use std::collections::HashMap;
 

@@ -13,6 +13,12 @@
 //!
 //! Written catalog rows show in their `xmin`, and deleted ones in the index entries that Postgres keeps for the
 //! slot. Postgres does not promise to keep those, so major versions above `NEWEST_TESTED_MAJOR` use version 1.
+//!
+//! A transaction falls back if it overlaps or closely follows a change to the publication, or to a
+//! published table or its partitions, types or schema. The removal of any table from a publication, or of
+//! any partition from its parent, counts too. On a replica, large transactions keep falling back after any
+//! partition was dropped. A commit that waits more than 20 s for a synchronous replica also falls back, and
+//! later events wait meanwhile.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Reuses the role of an earlier run. Only a login with its stored password proves that a role is `init`'s.
+//!
+//! The password must be in a connector's `.secret` file in the output's directory. Otherwise `init` creates
+//! `walpost_2`, or resets the password if the user chooses that at a terminal.
 
 use std::path::{Path, PathBuf};
 
