@@ -6,6 +6,7 @@ mod layers;
 mod links;
 mod messages;
 mod procedures;
+mod recipes;
 pub(crate) mod references;
 mod regressions;
 mod samples;

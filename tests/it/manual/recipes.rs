@@ -1,0 +1,111 @@
+//! The recipes for CloudEvents headers and for the copy of a table, with the samples of their pages.
+
+use super::read;
+use crate::changes;
+use crate::sink::sink;
+use crate::support::scene::file;
+use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
+
+/// The contents of the code blocks between `heading` and the next heading.
+fn code_blocks<const N: usize>(page: &str, heading: &str) -> [String; N] {
+    let page = read(page);
+    let (_, rest) = page.split_once(&format!("# {heading}\n")).unwrap();
+    let section = rest.split("\n#").next().unwrap();
+    let blocks = section.split("```").skip(1).step_by(2);
+    let contents: Vec<String> = blocks
+        .map(|block| block.split_once('\n').unwrap().1.to_owned())
+        .collect();
+    contents.try_into().unwrap()
+}
+
+#[test]
+fn an_outbox_event_gets_cloudevents_headers() {
+    const ID: &str = "0192f0c1-5a3b-7e10-9d2f-3f1f6f1c7a01";
+    let [add_column, properties] = code_blocks::<2>("docs/routing.md", "CloudEvents headers");
+    let mut scene = Scene::bare("cloudevents", Postgres::shared(), Kafka::shared());
+    scene.sql(&file("outbox.sql"));
+    scene.sql(&add_column);
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
+    let mut connector = scene.connector();
+    for line in properties.lines() {
+        let (name, value) = line.split_once('=').unwrap();
+        connector = connector.set(name, value);
+    }
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    scene.sql(&format!(
+        "INSERT INTO outbox (id, aggregatetype, aggregateid, type, payload, created_at)
+         VALUES ('{ID}', 'order', '4711', 'OrderPaid', jsonb_build_object('n', 1),
+                 '2026-01-02 03:04:05.678901+02')"
+    ));
+
+    let mut tail = scene.tail("order");
+    let record = &tail.at_least(1)[0];
+    assert_eq!(record.value_text(), r#"{"n": 1}"#);
+    for (name, value) in [
+        ("id", ID),
+        ("ce_id", ID),
+        ("ce_specversion", "1.0"),
+        ("ce_source", "/shop"),
+        ("ce_type", "OrderPaid"),
+        ("ce_time", "2026-01-02T01:04:05.678901Z"),
+        ("content-type", "application/json"),
+    ] {
+        assert_eq!(record.header(name), Some(value), "{name}");
+    }
+    walpost.stop();
+}
+
+fn wait_for_equal_copy(scene: &mut Scene, after: &str) {
+    const DIFFERENCES: &str = "SELECT count(*) FROM (
+        (TABLE customers EXCEPT TABLE customers_copy)
+        UNION ALL (TABLE customers_copy EXCEPT TABLE customers)) differences";
+    let what = format!("the copy equals its table after {after}");
+    wait::until(&what, wait::SOON, || scene.number(DIFFERENCES) == Some(0));
+}
+
+#[test]
+fn a_sink_copies_a_table_from_change_events() {
+    let [set_identity, create_copy, statement] =
+        code_blocks::<3>("docs/sink.md", "Copy a table from change events");
+    let mut scene = Scene::bare("copy", Postgres::shared(), Kafka::shared());
+    // Without compression, Ann's email address is a TOAST value.
+    scene.sql(
+        "CREATE TABLE customers (id int PRIMARY KEY, name text, email text);
+         ALTER TABLE customers ALTER email SET STORAGE EXTERNAL;
+         INSERT INTO customers VALUES (1, 'Ann', repeat('x', 5000)), (2, 'Bob', NULL)",
+    );
+    scene.sql(&set_identity);
+    scene.sql(&file("inbox.sql"));
+    scene.sql(&create_copy);
+    let topic = changes::topic(&scene, "customers");
+    scene.kafka.create_topic(&topic, 1, &[]);
+    let source = changes::connector(&scene).set("table.include.list", "public.customers");
+    let copy = sink(&scene, &statement).set("topics", &topic);
+    let mut walpost = Walpost::start(&scene.worker(), &[&source, &copy]);
+    walpost.wait_ready();
+    wait_for_equal_copy(&mut scene, "the snapshot");
+
+    for change in [
+        "INSERT INTO customers VALUES (3, 'Cy', 'cy@example.com')",
+        "UPDATE customers SET name = 'Anne' WHERE id = 1",
+        "DELETE FROM customers WHERE id = 2",
+        "UPDATE customers SET id = 4 WHERE id = 1",
+    ] {
+        scene.sql(change);
+        wait_for_equal_copy(&mut scene, change);
+    }
+
+    // A source that has crashed repeats the changes after its offset.
+    let mut tail = changes::tail(&scene, "customers");
+    let records = tail.at_least(9);
+    assert_eq!(changes::summary(records), "r1 r2 c3 u1 d2 -2 d1 -1 c4");
+    for record in &records[2..] {
+        let value = record.value.is_some().then(|| record.value_text());
+        consumer::write(&scene.kafka.bootstrap(), &topic, record.key_text(), value);
+    }
+    // The topic has one partition, so this row is applied after the duplicates.
+    scene.sql("INSERT INTO customers VALUES (5, 'Di', NULL)");
+    wait_for_equal_copy(&mut scene, "the duplicates");
+    walpost.stop();
+}
