@@ -1,4 +1,7 @@
 //! What makes a record the record of a row, and a set of millions of those in 7 bytes each.
+//!
+//! A row is mistaken for an earlier event if it reuses a UUID, or another id with the same key and payload. So is a
+//! row whose sequence id and key another producer writes to the topic while the row's transaction is open.
 
 use std::hash::BuildHasher as _;
 

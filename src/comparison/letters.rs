@@ -1,4 +1,7 @@
 //! The events that went to the dead-letter queue.
+//!
+//! A resent row is mistaken for its dead letter if the table has no time column. With a `timestamp` column, the
+//! same holds for a resend within 14 hours, if the dead letter lacks that column.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher as _;

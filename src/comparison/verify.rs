@@ -1,4 +1,8 @@
 //! Verifies that the rows of a period are in Kafka.
+//!
+//! Without a time column, commit timestamps or the stored horizons select the period, and all rows are compared if
+//! neither reaches back far enough. Rows whose time is NULL are always compared. A `timestamp` column has no time
+//! zone, so the period then begins 14 hours earlier.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,6 +10,12 @@
 //! 5. Fold each key, and compare it unless it has a later record (`fold`).
 //!
 //! A key without a later record has not changed between steps 1 and 3, so a difference is real.
+//!
+//! Step 2 is needed because Postgres streams a commit before queries see it. Of a key with later records, only the
+//! TOAST values that all those records omit are compared.
+//!
+//! Kafka can remove records during step 3. Records below the final log start offset are therefore ignored, and the
+//! record of each orphaned key is read again, because compaction may have removed it together with its tombstone.
 
 mod cells;
 mod decoder;

@@ -8,6 +8,10 @@
 //!   their commit order and their deleted rows.
 //! - Such a recovery is postponed while the role cannot read every outbox table, because waiting for the grant
 //!   would stop the other tables.
+//!
+//! The old offset gets a mark that preserves the gap's cause, which the new slot would hide. An existing slot is
+//! dropped only if it is invalidated, because Patroni would recreate it. Otherwise a temporary slot provides the
+//! snapshot, and the stream skips to its LSN.
 
 use std::collections::BTreeMap;
 

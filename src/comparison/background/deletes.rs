@@ -3,6 +3,8 @@
 //! Deletes in the statistics are explained only by as many settled rows that have gone in the same interval.
 //! Statistics miss a truncation or a dropped partition, and a restart can reset them. Rows are then assumed to be
 //! deleted oldest first, as in a recovery.
+//!
+//! Without `verify.interval.ms`, a cause stays for any table with deletes that no cutoff of `cleanup.sql` explains.
 
 use super::snapshot::{Part, Snapshot};
 use super::standing::Start;

@@ -1,4 +1,16 @@
 //! Follows the topics that rows need, and notices a log that has lost records which were read before.
+//!
+//! The rows of such a log are compared again. A verified row is then missing if it is within the topic's retention,
+//! or on a compacted topic, if its key has no record as new. The cause of loss is cleared if every verified event
+//! is found or missing, or if the log is a complete copy, which has the last records that were read at other
+//! offsets. Otherwise the remaining rows are listed as `log_lost`. A restart then clears the cause, and moves the
+//! beginning of the verified period past them.
+//!
+//! What retention has deleted is noted beforehand, since a copy starts at offset 0. If `retention.bytes` deletes
+//! records and the topic is replaced before a run has seen that, their rows count as missing.
+//!
+//! Beyond its read positions, the offset has the ids of 32 further topics, which show a replacement but no
+//! truncation. After a restart, any other topic is watched only from its next event on.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 

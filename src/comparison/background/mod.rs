@@ -15,6 +15,17 @@
 //! - Rows that the records since the last run do not match are searched for in batches.
 //! - Missing events are not searched for by every run, since a repair appends a record that the next run reads.
 //!   `walpost verify` reads them from the offset, so that a repair publishes what a run has found.
+//!
+//! The position is a transaction id, because a time or sequence column can be backdated or commit late.
+//! Verification begins before the first event is delivered, so the routing of every covered row is known. Verdicts
+//! are final because evidence about a row only gets weaker. A topic is read from its start before a row is called
+//! missing.
+//!
+//! A restore from a disk snapshot looks like a restart, but keeps everything before a row that is unchanged. After
+//! a restart or failover, a run therefore also compares the rows after the newest verified row that is unchanged.
+//!
+//! `walpost verify` judges rows of any age and therefore needs clocks, so the two share only the rules for dead
+//! letters and dropped events.
 
 mod absence;
 mod beginning;

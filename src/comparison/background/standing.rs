@@ -2,6 +2,18 @@
 //!
 //! An update or a rewrite *renews* a row: it gives the row a new `xmin`, and so moves it into the window again.
 //! Its record may have expired, or differ from the row. Only a row that is provably new can therefore be missing.
+//!
+//! A row is provably new if the stream has just delivered it, if every verified row still has its `xmin`, if its
+//! time is later than that of all verified rows, if the server has counted no update, or if an old row would still
+//! have a record with its id. Other rows count as renewed if their time is old, or if they are as many as have lost
+//! their `xmin` and nothing was deleted.
+//!
+//! A lost row can therefore pass for a renewed one, and is then normally listed as not verified. It is not listed
+//! if its time column dates it more than a minute back, and as many old rows were deleted or dropped since the last
+//! run. A replica has no statistics, so a delete there has the effect of an update.
+//!
+//! Conversely, an updated row can count as missing. That happens without a time column if Postgres crashes before a
+//! run has seen the update, or if the update makes a row publishable that `errors.tolerance=all` has skipped.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,8 @@
 //! Which rows of a table a gap may contain, and whether the table can still have all of them.
+//!
+//! The time column is assumed to hold the time of the insert. That matters only where no horizon can date a row:
+//! the offset has none, or the table was rewritten, restored from a dump or updated. Without a horizon, no
+//! transaction is assumed to have been open for more than an hour.
 
 use std::time::{Duration, UNIX_EPOCH};
 

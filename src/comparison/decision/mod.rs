@@ -3,6 +3,11 @@
 //! The order of harm, worst first: lose an event or overwrite newer state, reorder a key unannounced,
 //! stop for an operator, publish a duplicate. Exactly-once delivery stops rather than risk a duplicate.
 //! A row is therefore left out only on proof. A hint only chooses between publishing and stopping.
+//!
+//! A recovery needs `--force` for a row that could overwrite any producer's newer record on a compacted topic, or
+//! whose compacted key has several rows to publish and no known last event. It also needs it for a row that
+//! `snapshot.mode=no_data` may have skipped, that has the id and key of a record with another value, or that has
+//! the id of a discarded dead letter which Kafka has deleted.
 
 mod dates;
 mod gap;

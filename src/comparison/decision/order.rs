@@ -4,6 +4,15 @@
 //! since it is drawn before the commit. Nor do versions, which start again when an aggregate is recreated,
 //! and may be those of the payload's schema. Versions that agree with the order of the inserts choose among
 //! rows that are all published, but never leave a row out.
+//!
+//! Without commit timestamps, distinct versions that rise with each insert of a key are assumed to be in commit
+//! order. That holds if the application locks the aggregate, unless a version drops while two transactions or
+//! subtransactions of the key overlap. The versions must be in one table, and agree with its sequence column, or
+//! without one, with its time column and transaction ids.
+//!
+//! Commit timestamps and statements prove nothing once rows of the table were updated or rewritten, or if the
+//! offset is Debezium's. An update can go unnoticed if the table has no time column and Postgres has reset its
+//! statistics.
 
 use std::cmp::Ordering::{self, Equal};
 use std::collections::{HashMap, HashSet};

@@ -7,6 +7,10 @@
 //!
 //! A log that starts at offset 0 may be a copy without the expired records, so it proves a loss
 //! only within retention.
+//!
+//! Telling a loss from `records_deleted` takes an older record in the partition, or the end offsets that the
+//! horizon has for up to 16 topics and 100 partitions. With `table.field.event.timestamp`, only the end offsets
+//! count. An expired event stays missing if it belongs to a gap.
 
 use std::cmp::Ordering;
 

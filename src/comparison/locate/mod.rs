@@ -1,4 +1,7 @@
 //! Finds the events with an id or a key: their rows, their records and their dead-letter records.
+//!
+//! A topic that no row uses is skipped with a warning if the `Read` ACL is missing. If a sequence has reused an id
+//! and its record has expired, a sink's inbox row of the earlier event counts as that of the later one.
 
 mod search;
 

@@ -2,6 +2,9 @@
 //!
 //! Without `verify.interval.ms`, it runs only while a cause of a possible loss waits for a comparison, or
 //! events are missing.
+//!
+//! A failed run is repeated within 5 s, and reported if it fails again. A result may be up to 20 s late if a
+//! recovery is about to publish the rows, or if Postgres may not have counted an update or a delete yet.
 
 use std::sync::Arc;
 use std::time::Duration;

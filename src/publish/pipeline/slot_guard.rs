@@ -5,6 +5,9 @@
 //! Postgres has said that this process still has the slot, and are discarded otherwise.
 //!
 //! Discarding leaves no offset inside a transaction, so a large one stores its delivered part every second.
+//!
+//! The guard cannot stop records that were sent since its last check, or that the Kafka client or the kernel
+//! already has.
 
 use std::time::Duration;
 

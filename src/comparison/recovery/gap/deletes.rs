@@ -1,4 +1,15 @@
 //! Evidence that a table still has the rows of a gap.
+//!
+//! The witness's row must still exist, or be older than the recorded cutoff. In both cases, a cutoff must not be
+//! later than the start of the gap's oldest transaction. A table without a delivered event must not have been
+//! truncated, and the statistics must count no deletes in it that a cutoff does not explain.
+//!
+//! An offset without a horizon has no witness. If a table is empty or has had deletes, or if its cutoff may have
+//! passed the offset, one of its rows must be in Kafka, and the newest record of the topics must have its row.
+//!
+//! The statistics are weak evidence. They count no dropped partition, and nothing on a replica. They lag by up to
+//! ten seconds, for which a recovery that relies on a cutoff waits, and on Postgres 13 and 14 until an idle
+//! session's next transaction. That lag or a reset can hide the deletes of a table without a delivered event.
 
 use std::collections::HashMap;
 use std::time::Duration;

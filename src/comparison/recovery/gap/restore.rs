@@ -3,6 +3,10 @@
 //!
 //! The evidence is a transaction id that went back, or a lost witness whose predecessor exists.
 //! Deletes can imitate the latter, so it never gives up the intact slot of a table with deletes.
+//!
+//! If the backup contains the slot and the table has had deletes, a restore is therefore detected only while the
+//! server's transaction ids are below the offset's horizon. Conversely, a crash resets the statistics, after which
+//! rows that the application has deleted at once can look like a restore.
 
 use super::is_same_row;
 use crate::common::error::Failure;

@@ -2,6 +2,10 @@
 //!
 //! A role cannot see when other roles' transactions began, so these are dated by the last sample
 //! without their lock in `pg_locks`.
+//!
+//! The oldest open transaction's id and start time are read before the insert LSN. Once the offset reaches that
+//! LSN, all earlier transactions are delivered. An event's own id or time would not do, because both follow its
+//! transaction's start, and so are not in commit order.
 
 use std::collections::{HashMap, VecDeque};
 

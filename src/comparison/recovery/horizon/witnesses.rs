@@ -1,4 +1,7 @@
 //! Remembers the last event of each outbox table, as the witness of the offset that includes it.
+//!
+//! A recovery trusts that no event committed after the witness was delivered. It does not trust that after an
+//! interrupted recovery, or if the slot is ahead, since the offset may then be an old copy.
 
 use std::sync::Arc;
 
