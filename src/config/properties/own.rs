@@ -91,7 +91,7 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Flag,
             "true",
             "Receive [large transactions](postgres.md#large-transactions) while they run, with pgoutput \
-             protocol version 2, so that they do not delay other events.",
+             protocol version 2, so that they delay other events less.",
         ),
         works(
             "offset.gap.strategy",
