@@ -3,7 +3,7 @@
 use super::report::{KeyStatus, Report, TableReport};
 use super::units::Unit;
 use crate::common::lsn::Lsn;
-use crate::observability::{Evidence, TableResult, TableVersion};
+use crate::publish::requests::{Evidence, TableResult, TableVersion};
 use crate::source::incremental::{CapturedTables, PartitionedTable};
 
 /// A partitioned table none of whose former partitions has left a topic behind.

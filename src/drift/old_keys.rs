@@ -18,7 +18,7 @@ use crate::common::error::Failure;
 use crate::common::record::{Header, Record};
 use crate::config::key_list::DEFAULT_MAX_DELETES;
 use crate::kafka::{ScanStart, TopicReader};
-use crate::observability::OldKeyDeletion;
+use crate::publish::requests::OldKeyDeletion;
 
 /// How many tombstones may wait for the stream.
 const BUFFERED_TOMBSTONES: usize = 1_024;

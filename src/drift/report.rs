@@ -6,7 +6,8 @@ use super::evidence::ComparedRoot;
 use super::old_keys::OldKeys;
 use super::risks::{Risk, Risks};
 use super::subjects::Subject;
-use crate::observability::{ComparisonVerdict as Verdict, TableVersion};
+use crate::observability::ComparisonVerdict as Verdict;
+use crate::publish::requests::TableVersion;
 use crate::source::incremental::Key;
 
 /// How many keys of each state a table's report lists.

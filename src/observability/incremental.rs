@@ -1,14 +1,13 @@
 //! Incremental snapshots: each table's progress, and the way of a request to the running connector.
 
+use std::sync::{Arc, Weak};
+
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
 
 use super::board::Board;
 use super::status::Role;
 use super::telemetry::Reporter;
-use super::{ComparisonResult, MarkStatus, MarkedTable, Observability, TableVersion, Telemetry};
-use crate::common::record::Record;
-use crate::config::SnapshotRequest;
+use super::{MarkStatus, Telemetry};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -56,54 +55,18 @@ pub(crate) struct TableSnapshot {
     pub(crate) waiting_seconds: Option<f64>,
 }
 
-/// The tables that a request was applied to, once that is stored with the offset.
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct SnapshotReceipt {
-    pub(crate) tables: Vec<String>,
-    /// The tables that are unknown or have no usable key, each as `table: cause`.
-    pub(crate) refused: Vec<String>,
-    /// After a comparison: the tables that are still marked.
-    pub(crate) marked: Vec<MarkedTable>,
-}
-
-/// What a client asks of a stream of change events.
-#[derive(Debug)]
-pub(crate) enum StreamRequest {
-    Snapshot(SnapshotRequest),
-    /// Removes the warning that topics may differ from their tables; with an id, only if it still has that id.
-    /// Without an id, it also dismisses all marks.
-    ClearDrift(Option<String>),
-    /// Clears the marks of the tables that match.
-    DismissMarks(SnapshotRequest),
-    Comparison(ComparisonResult),
-    DeleteOldKeys(OldKeyDeletion),
-}
-
-/// The old keys of one topic, as a comparison in the connector's own process has found them.
-#[derive(Debug)]
-pub(crate) struct OldKeyDeletion {
-    /// The table, or its merged partitions.
-    pub(crate) tables: Vec<TableVersion>,
-    pub(crate) has_several_partitions: bool,
-    /// The snapshot starts once this channel is closed.
-    pub(crate) tombstones: mpsc::Receiver<Record<'static>>,
-}
-
-pub(crate) type StreamCall = (StreamRequest, oneshot::Sender<SnapshotReceipt>);
-
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     tables: Vec<TableSnapshot>,
     marks: MarkStatus,
-    /// Closed while the connector does not stream.
-    calls: Option<mpsc::Sender<StreamCall>>,
+    /// A reference to the [`StreamingGuard`], which is alive while the connector streams.
+    stream: Weak<()>,
 }
 
-impl Snapshots {
-    fn open_calls(&self) -> Option<&mpsc::Sender<StreamCall>> {
-        self.calls.as_ref().filter(|calls| !calls.is_closed())
-    }
-}
+/// Tells the status that a stream of change events is running. Once the guard is dropped,
+/// unfinished incremental snapshots are shown as waiting.
+#[derive(Debug, Default)]
+pub(crate) struct StreamingGuard(Arc<()>);
 
 impl Reporter {
     /// A standby has none, because the active process may have cleared them.
@@ -121,7 +84,7 @@ impl Reporter {
         }
         let snapshots = self.snapshots();
         let mut tables = snapshots.tables.clone();
-        if snapshots.open_calls().is_none() {
+        if snapshots.stream.strong_count() == 0 {
             for table in tables.iter_mut().filter(|it| !it.state.has_ended()) {
                 table.state = SnapshotPhase::Waiting;
                 table.cause = Some("the connector is not streaming".to_owned());
@@ -132,17 +95,19 @@ impl Reporter {
 }
 
 impl Telemetry {
-    /// The stream takes requests until it drops the receiver. Also returns the snapshots that have ended
-    /// without a failure; the offset has the others.
-    pub(crate) fn accept_snapshots(&self) -> (mpsc::Receiver<StreamCall>, Vec<TableSnapshot>) {
-        let (sender, receiver) = mpsc::channel(16);
-        let mut snapshots = self.reporter.snapshots();
-        snapshots.calls = Some(sender);
-        let ended = snapshots
-            .tables
-            .iter()
-            .filter(|it| matches!(it.state, SnapshotPhase::Completed | SnapshotPhase::Stopped));
-        (receiver, ended.cloned().collect())
+    /// Reports that the connector streams change events, until the returned guard is dropped.
+    pub(crate) fn streams_changes(&self) -> StreamingGuard {
+        let guard = StreamingGuard::default();
+        self.reporter.snapshots().stream = Arc::downgrade(&guard.0);
+        guard
+    }
+
+    /// Returns the completed and stopped incremental snapshots that earlier streams have reported,
+    /// so that a new stream can keep listing them. The stored offset has all other snapshots.
+    pub(crate) fn ended_snapshots(&self) -> Vec<TableSnapshot> {
+        let mut tables = self.reporter.snapshots().tables.clone();
+        tables.retain(|it| matches!(it.state, SnapshotPhase::Completed | SnapshotPhase::Stopped));
+        tables
     }
 
     pub(crate) fn marks(&self, marks: MarkStatus) {
@@ -151,14 +116,5 @@ impl Telemetry {
 
     pub(crate) fn table_snapshots(&self, tables: Vec<TableSnapshot>) {
         self.reporter.snapshots().tables = tables;
-    }
-}
-
-impl Observability {
-    /// `None` unless this process streams the change events of connector `name`.
-    pub(crate) fn snapshot_calls(&self, name: &str) -> Option<mpsc::Sender<StreamCall>> {
-        let reporters = self.connectors();
-        let mut own = reporters.iter().filter(|it| it.about.name == name);
-        own.find_map(|reporter| reporter.snapshots().open_calls().cloned())
     }
 }

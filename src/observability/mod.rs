@@ -45,19 +45,15 @@ pub(crate) use concerns::{Concern, ConcernKind};
 pub(crate) use exposition::Format;
 pub(crate) use familiar::Standing;
 pub(crate) use health::{Health, summary};
-// Public only for the binary.
-pub(crate) use incremental::{
-    OldKeyDeletion, SnapshotPhase, SnapshotReceipt, StreamCall, StreamRequest, TableSnapshot,
-};
+pub(crate) use incremental::{SnapshotPhase, StreamingGuard, TableSnapshot};
 pub(crate) use log_codes::log_fatal;
-#[doc(hidden)]
+#[doc(hidden)] // public for the binary
 pub use log_queue::{flush_log, queue_logs, write_log};
 pub use loggers::{Logger, loggers, set_logger};
 pub use logging::{LogFormat, init_logging};
 pub(crate) use marking::MarkProgress;
 pub(crate) use marks::{
-    ComparisonResult, ComparisonVerdict, Evidence, LastComparison, MarkCause, MarkKind, MarkStatus,
-    MarkedTable, RepairObstacle, TableResult, TableVersion,
+    ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle,
 };
 pub(crate) use metrics::render;
 pub(crate) use obstacles::UNCOVERED_TABLES;
@@ -155,15 +151,6 @@ impl Observability {
         } else {
             Role::None
         })
-    }
-
-    /// See [`Telemetry::request_verification`].
-    pub(crate) fn request_verification(&self, name: &str) {
-        let reporters = self.connectors();
-        let own = reporters
-            .iter()
-            .filter(|reporter| reporter.about.name == name);
-        own.for_each(|reporter| reporter.verification_request.notify_one());
     }
 
     /// How often connector `name` has reported [`Telemetry::assigned`].

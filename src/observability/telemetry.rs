@@ -5,8 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::sync::Notify;
-
 use super::board::{Board, Reconciled};
 use super::clock::{Now, seconds};
 use super::comparisons::Comparisons;
@@ -356,15 +354,6 @@ impl Telemetry {
         self.reporter.comparisons().loss_causes = causes;
     }
 
-    /// Asks the connector to verify now, or right after its present run.
-    pub(crate) fn request_verification(&self) {
-        self.reporter.verification_request.notify_one();
-    }
-
-    pub(crate) async fn verification_requested(&self) {
-        self.reporter.verification_request.notified().await;
-    }
-
     /// How far the snapshot has come; `None` once it is over. What is delivered meanwhile is of it.
     pub fn snapshot(&self, progress: Option<SnapshotView>) {
         let of_snapshot = &self.reporter.in_snapshot;
@@ -451,7 +440,6 @@ pub(super) struct Reporter {
     board: Mutex<Board>,
     comparisons: Mutex<Comparisons>,
     snapshots: Mutex<Snapshots>,
-    pub(super) verification_request: Notify,
     topics: Mutex<BTreeMap<String, Arc<TopicTotals>>>,
     /// Empty unless the connector publishes change events.
     operations: Mutex<BTreeMap<&'static str, u64>>,
@@ -491,7 +479,6 @@ impl Reporter {
             board: Mutex::new(Board::new(now)),
             comparisons: Mutex::default(),
             snapshots: Mutex::default(),
-            verification_request: Notify::new(),
             topics: Mutex::default(),
             operations: Mutex::default(),
             dropped: Mutex::default(),

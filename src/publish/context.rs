@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::incremental::SnapshotHandover;
 use super::observers::Observers;
 use super::publication::TableLog;
+use super::requests::SourceRequests;
 use super::retry::RetryPlan;
 use super::slot_monitor::{MonitorHandle, SlotMonitor};
 use crate::common::control::Control;
@@ -38,6 +39,7 @@ pub(crate) struct Context {
     pub(super) monitor: MonitorHandle,
     /// Shutdown and pause requests.
     pub(super) control: Control,
+    pub(super) requests: SourceRequests,
     shutdown_deadline: OnceLock<Instant>,
     /// The pid of the connector's latest walsender; 0 before the first stream.
     pub(super) walsender: AtomicI32,
@@ -80,6 +82,7 @@ impl Context {
         definition: Definition,
         telemetry: Telemetry,
         control: Control,
+        requests: SourceRequests,
     ) -> (Self, Learned, SlotMonitor) {
         let learned = Learned {
             has_streamed: false,
@@ -99,7 +102,7 @@ impl Context {
             telemetry.clone(),
             control.stop.clone(),
         );
-        let observers = Observers::new(&telemetry);
+        let observers = Observers::new(&telemetry, &requests);
         let context = Self {
             worker,
             credentials_in_use,
@@ -110,6 +113,7 @@ impl Context {
             telemetry,
             monitor: handle,
             control,
+            requests,
             shutdown_deadline: OnceLock::new(),
             walsender: AtomicI32::new(0),
             unfenced_standby_warning: Once::new(),

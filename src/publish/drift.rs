@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use crate::common::record::wall_clock_ms;
 use crate::comparison::recovery::Facts;
-use crate::observability::{LossCause, SnapshotReceipt, Telemetry};
+use crate::observability::{LossCause, Telemetry};
 use crate::offset::{Decision, DriftCause, OffsetStore, Policy, SlotFate, SnapshotState};
+use crate::publish::requests::SnapshotReceipt;
 
 const GAP: &str =
     "deletes may be missing, because the connector has continued after a gap in its changes";

@@ -24,6 +24,7 @@ pub(crate) mod produce;
 mod progress;
 mod publication;
 mod recovery;
+pub(crate) mod requests;
 mod retry;
 mod slot_creation;
 mod slot_monitor;

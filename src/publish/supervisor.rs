@@ -14,6 +14,7 @@ use super::attempt::{self, AttemptEnd};
 use super::context::{Context, Learned};
 use super::observers::Observers;
 use super::outage;
+use super::requests::SourceRequests;
 use super::retry::{Next, Reason, Remedy, Situation, decide};
 use super::slot_monitor::{DropOutcome, SlotMonitor};
 use super::slot_owner;
@@ -53,9 +54,10 @@ pub(crate) async fn run(
     definition: Definition,
     telemetry: Telemetry,
     control: Control,
+    requests: SourceRequests,
 ) -> Result<(), Failure> {
     let (mut context, mut learned, monitor) =
-        Context::new(worker, connector, definition, telemetry, control);
+        Context::new(worker, connector, definition, telemetry, control, requests);
     Observers::start(&mut context)?;
     let outcome = supervise(&mut context, &mut learned, monitor).await;
     context
@@ -82,8 +84,14 @@ pub(crate) async fn recover(
     );
     let worker = Arc::new(worker.clone());
     let connector = Arc::new(connector);
-    let (mut context, mut learned, _) =
-        Context::new(worker, connector, definition.clone(), telemetry, control);
+    let (mut context, mut learned, _) = Context::new(
+        worker,
+        connector,
+        definition.clone(),
+        telemetry,
+        control,
+        SourceRequests::default(),
+    );
     context.recover_once = Some(options);
     Observers::start(&mut context)?;
     let outcome = run_attempts(&mut context, &mut learned).await;

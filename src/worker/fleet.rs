@@ -21,6 +21,7 @@ use crate::config::Worker;
 use crate::config::internal::{Config, Connector, Definition};
 use crate::observability::{Observability, Role, Telemetry};
 use crate::publish;
+use crate::publish::requests::{SourceRequests, StreamCall};
 use crate::reconcile::schedule;
 use crate::sink;
 
@@ -67,6 +68,7 @@ struct Member {
     name: String,
     state: watch::Receiver<RunState>,
     commands: mpsc::Sender<(LifecycleCommand, oneshot::Sender<()>)>,
+    requests: SourceRequests,
 }
 
 impl Fleet {
@@ -106,6 +108,7 @@ impl Fleet {
             name,
             state: supervisor.state.subscribe(),
             commands,
+            requests: supervisor.requests.clone(),
         });
         self.runtime.spawn(supervisor.run(receiver));
         Ok(())
@@ -127,6 +130,19 @@ impl Fleet {
     /// unknown.
     pub(crate) fn role(&self, name: &str) -> Option<Role> {
         self.observability.role(name)
+    }
+
+    /// Returns the channel for requests to the stream of connector `name`, or `None` unless this
+    /// process streams that connector's change events.
+    pub(crate) fn stream_calls(&self, name: &str) -> Option<mpsc::Sender<StreamCall>> {
+        self.member(name)?.requests.stream_calls()
+    }
+
+    /// Asks connector `name` to run a background verification, if the fleet has that connector.
+    pub(crate) fn request_verification(&self, name: &str) {
+        if let Some(member) = self.member(name) {
+            member.requests.request_verification();
+        }
     }
 
     /// The registry to which the fleet's connectors report their status and metrics.
@@ -205,15 +221,16 @@ impl Fleet {
 
     async fn send_command(&self, name: &str, command: LifecycleCommand) -> Result<(), Failure> {
         let none = || Failure::config(format!("there is no connector {name:?}"));
-        let member = self
-            .members()
-            .into_iter()
-            .find(|member| member.name == name);
+        let member = self.member(name);
         let (done, answer) = oneshot::channel();
         let commands = member.ok_or_else(none)?.commands;
         // A concurrent request may have removed the connector.
         commands.send((command, done)).await.map_err(|_| none())?;
         answer.await.map_err(|_| none())
+    }
+
+    fn member(&self, name: &str) -> Option<Member> {
+        self.members().into_iter().find(|it| it.name == name)
     }
 
     fn members(&self) -> Vec<Member> {
@@ -248,6 +265,7 @@ struct Supervisor {
     members: Arc<Mutex<Vec<Member>>>,
     observability: Observability,
     telemetry: Telemetry,
+    requests: SourceRequests,
     /// Counts pending dead-letter records, also while the connector is stopped or has failed.
     dlq_monitor: Option<Monitor>,
     /// Cancelled when the process shuts down.
@@ -271,6 +289,7 @@ impl Supervisor {
         let mut supervisor = Self {
             dlq_monitor: assignment.monitor_dlq(&telemetry),
             telemetry,
+            requests: SourceRequests::default(),
             assignment,
             members: Arc::clone(&fleet.members),
             observability: fleet.observability.clone(),
@@ -340,6 +359,7 @@ impl Supervisor {
                 self.observability.forget(&self.telemetry);
                 self.telemetry = assignment.report_to(&self.observability);
                 self.dlq_monitor = assignment.monitor_dlq(&self.telemetry);
+                self.requests.discard_verification_request();
                 self.assignment = *assignment;
                 if !stopped {
                     self.start();
@@ -363,10 +383,11 @@ impl Supervisor {
         let (sender, ended) = oneshot::channel();
         let assignment = self.assignment.clone();
         let telemetry = self.telemetry.clone();
+        let requests = self.requests.clone();
         let name = assignment.connector.name().to_owned();
         let work = move || {
             // The supervisor may already have been dropped.
-            let _ = sender.send(assignment.run_blocking(telemetry, control));
+            let _ = sender.send(assignment.run_blocking(telemetry, control, requests));
         };
         let spawned = thread::Builder::new()
             .name(format!("connector {name}"))
@@ -462,7 +483,12 @@ impl ConnectorAssignment {
 
     /// Runs the connector until it ends, on the calling thread. Each connector has its own runtime,
     /// so a connector that sleeps to let its socket buffer fill delays no other.
-    fn run_blocking(self, telemetry: Telemetry, control: Control) -> Result<(), Failure> {
+    fn run_blocking(
+        self,
+        telemetry: Telemetry,
+        control: Control,
+        requests: SourceRequests,
+    ) -> Result<(), Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -474,7 +500,15 @@ impl ConnectorAssignment {
             tokio::spawn(telemetry.clone().beating());
             match self.connector {
                 Connector::Source(source) => {
-                    publish::run(self.worker, source, self.definition, telemetry, control).await
+                    publish::run(
+                        self.worker,
+                        source,
+                        self.definition,
+                        telemetry,
+                        control,
+                        requests,
+                    )
+                    .await
                 }
                 Connector::Sink(sink) => {
                     sink::run(self.worker, sink, self.definition, telemetry, control).await

@@ -4,7 +4,7 @@
 
 use tokio::sync::oneshot;
 
-use crate::observability::SnapshotReceipt;
+use crate::publish::requests::SnapshotReceipt;
 
 /// Stands for the number of the snapshot queue's next checkpoint, until that checkpoint is taken.
 const NEXT: u64 = u64::MAX;

@@ -12,7 +12,8 @@ use super::queue::Job;
 use super::{IncrementalSnapshots, SnapshotCall};
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::record::TableIndex;
-use crate::observability::{SnapshotPhase, StreamRequest};
+use crate::observability::SnapshotPhase;
+use crate::publish::requests::StreamRequest;
 use crate::source::incremental::Wanted;
 
 /// How long snapshots pause, while streaming continues, after a chunk's topic or schema was unavailable.

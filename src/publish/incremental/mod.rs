@@ -32,7 +32,7 @@ mod rewrites;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tracing::info;
 
@@ -47,8 +47,9 @@ use crate::common::record::Record;
 use crate::comparison::recovery::Facts;
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, SnapshotRequest};
-use crate::observability::{MarkedTable, SnapshotReceipt, StreamCall, StreamRequest, Telemetry};
+use crate::observability::{MarkedTable, Telemetry};
 use crate::offset::{OffsetStore, Ownership};
+use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamCallReceiver, StreamRequest};
 use crate::records::route_table;
 use crate::source::LastListing;
 use crate::source::incremental::{
@@ -287,7 +288,7 @@ impl CatalogWatch {
 
 /// The requests that clients have sent to the running connector, and that it has not applied yet.
 struct ClientCalls {
-    incoming: mpsc::Receiver<StreamCall>,
+    incoming: StreamCallReceiver,
     /// The requests to start or stop a snapshot that wait for a listing of the catalog.
     waiting: Vec<SnapshotCall>,
 }
@@ -335,7 +336,9 @@ impl IncrementalSnapshots {
             route_table,
             max_rows,
         );
-        let (incoming, ended) = context.telemetry.accept_snapshots();
+        let streaming = context.telemetry.streams_changes();
+        let incoming = context.requests.accept_stream_calls(streaming);
+        let ended = context.telemetry.ended_snapshots();
         store.snapshots().start_at(at);
         let mut snapshots = Self {
             connector: Arc::clone(connector),

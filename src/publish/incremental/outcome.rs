@@ -1,7 +1,7 @@
 //! The result of a request to start or stop snapshots, as a reply to the client or as warnings in the log.
 
 use crate::common::log::{LogCode, warn};
-use crate::observability::SnapshotReceipt;
+use crate::publish::requests::SnapshotReceipt;
 
 const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
 

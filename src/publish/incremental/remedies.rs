@@ -11,9 +11,8 @@ use tracing::info;
 use super::IncrementalSnapshots;
 use super::migrations::strategy;
 use crate::config::{MigrationStrategy, SnapshotRequest};
-use crate::observability::{
-    ComparisonResult, MarkKind, MarkStatus, RepairObstacle, SnapshotPhase, SnapshotReceipt,
-};
+use crate::observability::{MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
+use crate::publish::requests::{ComparisonResult, SnapshotReceipt};
 use crate::records::RecordShape;
 use crate::source::incremental::{CapturedTables, Range, Wanted};
 use crate::source::row::Change;

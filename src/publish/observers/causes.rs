@@ -12,6 +12,7 @@ use crate::common::error::{Class, Failure};
 use crate::comparison::{Finished, TableDoubts};
 use crate::observability::{LossCause, Telemetry};
 use crate::offset::{HorizonTracker, OpenCause};
+use crate::publish::requests::SourceRequests;
 use crate::source::Coverage;
 
 /// The offset is written many times a second.
@@ -34,6 +35,7 @@ pub(in crate::publish) struct LossCauses {
     state: Arc<Mutex<State>>,
     horizon: HorizonTracker,
     telemetry: Telemetry,
+    requests: SourceRequests,
 }
 
 #[derive(Default)]
@@ -139,12 +141,17 @@ impl State {
 }
 
 impl LossCauses {
-    pub(in crate::publish) fn new(horizon: HorizonTracker, telemetry: Telemetry) -> Self {
+    pub(in crate::publish) fn new(
+        horizon: HorizonTracker,
+        telemetry: Telemetry,
+        requests: SourceRequests,
+    ) -> Self {
         telemetry.loss_causes(Vec::new());
         Self {
             state: Arc::default(),
             horizon,
             telemetry,
+            requests,
         }
     }
 
@@ -302,7 +309,7 @@ impl LossCauses {
             .iter()
             .any(|cause| cause.is_due() && cause.xmax.is_none())
         {
-            self.telemetry.request_verification();
+            self.requests.request_verification();
         }
     }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 use super::context::Context;
+use super::requests::SourceRequests;
 use super::startup::{Prepared, Start};
 use crate::common::error::Failure;
 use crate::mark::{MarkQueue, Marker, MarkerOptions, Target};
@@ -35,10 +36,10 @@ pub(crate) struct Observers {
 }
 
 impl Observers {
-    pub(super) fn new(telemetry: &Telemetry) -> Self {
+    pub(super) fn new(telemetry: &Telemetry, requests: &SourceRequests) -> Self {
         let horizon = HorizonTracker::default();
         Self {
-            causes: LossCauses::new(horizon.clone(), telemetry.clone()),
+            causes: LossCauses::new(horizon.clone(), telemetry.clone(), requests.clone()),
             horizon,
             verifier: Arc::default(),
             marker: None,

@@ -23,6 +23,7 @@ use crate::config::internal::SourceConnector;
 use crate::observability::{Proof, Telemetry, Unproven};
 use crate::offset::{HorizonTracker, Unverified, Verified};
 use crate::publish::context::Context;
+use crate::publish::requests::SourceRequests;
 use crate::source::SessionFactory;
 
 /// The longest delay of the first run, so that restarts do not postpone it forever.
@@ -56,6 +57,7 @@ struct Verifier {
     horizon: HorizonTracker,
     causes: LossCauses,
     telemetry: Telemetry,
+    requests: SourceRequests,
     state: Arc<Mutex<VerifierState>>,
     /// The attempt has ended, and the horizon may be the next one's.
     ended: CancellationToken,
@@ -73,6 +75,7 @@ pub(super) fn start(context: &Context, has_run: Arc<Notify>) -> DropGuard {
         horizon: context.observers.horizon.clone(),
         causes: context.observers.causes.clone(),
         telemetry: context.telemetry.clone(),
+        requests: context.requests.clone(),
         state: Arc::clone(&context.observers.verifier),
         ended: ended.clone(),
         has_run,
@@ -104,7 +107,7 @@ impl Verifier {
         if self.interval.is_none() && !self.horizon.current().1.verified.is_some_and(has_missing) {
             self.horizon.update(|horizon| horizon.verified = None);
             while !self.causes.is_due() {
-                self.telemetry.verification_requested().await;
+                self.requests.verification_requested().await;
             }
         }
         let causes = self.causes.clone();
@@ -132,7 +135,7 @@ impl Verifier {
             let due = state.due.unwrap_or_else(Instant::now);
             let is_requested = tokio::select! {
                 biased;
-                () = self.telemetry.verification_requested() => true,
+                () = self.requests.verification_requested() => true,
                 () = sleep_until(due), if self.has_work(state) => false,
             };
             if self.has_work(state) {

@@ -17,7 +17,7 @@ use super::{Herder, Refusal};
 use crate::common::error::Failure;
 use crate::config::internal::Definition;
 use crate::drift::Comparison;
-use crate::observability::{StreamCall, StreamRequest};
+use crate::publish::requests::{StreamCall, StreamRequest};
 
 /// The most recent deletion of old record keys, by connector name. Finding the keys can take hours,
 /// so the client polls for the result.

@@ -40,7 +40,7 @@ impl Herder {
             Refusal::Exists("a repair of this connector is already running".to_owned())
         })?;
         let name = name.to_owned();
-        let observability = self.observability().clone();
+        let fleet = self.fleet.clone();
         let repairing = run_local_on_thread(move || async move {
             let _claim = claim;
             let verified = async { verify(&resolved(&definition).await?, None, true).await };
@@ -59,7 +59,7 @@ impl Herder {
                 ),
                 Err(failure) => warn!(failure.code(), connector = name, by, "repair: {failure}"),
             }
-            observability.request_verification(&name);
+            fleet.request_verification(&name);
             repair
         });
         timeout(REQUEST_TIMEOUT, repairing).await.ok().transpose()

@@ -10,9 +10,8 @@ use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::named_keys::{KeyOptions, Lookup, look_up};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Connector;
-use crate::observability::{
-    ComparisonResult, MarkedTable, SnapshotReceipt, StreamCall, StreamRequest,
-};
+use crate::observability::MarkedTable;
+use crate::publish::requests::{ComparisonResult, SnapshotReceipt, StreamCall, StreamRequest};
 
 impl Herder {
     /// Returns the id of the worker that runs connector `name`, or `None` if this worker runs it.
@@ -20,8 +19,7 @@ impl Herder {
         let status = self.status(name)?;
         let task = status.tasks.first().map(|task| &task.standing);
         let worker = &task.unwrap_or(&status.connector).worker_id;
-        let is_here =
-            worker == self.worker_id() || self.observability().snapshot_calls(name).is_some();
+        let is_here = worker == self.worker_id() || self.fleet.stream_calls(name).is_some();
         Ok((!is_here).then(|| worker.clone()))
     }
 
@@ -29,7 +27,7 @@ impl Herder {
         &self,
         name: &str,
     ) -> Result<mpsc::Sender<StreamCall>, Refusal> {
-        let Some(calls) = self.observability().snapshot_calls(name) else {
+        let Some(calls) = self.fleet.stream_calls(name) else {
             return Err(match self.connector(name).await?.1 {
                 Connector::Source(source) if source.change_events.is_some() => Refusal::Exists(
                     "this process does not stream the connector: it is a standby, or the connector is \

@@ -20,7 +20,7 @@ use crate::config::SnapshotRequest;
 use crate::config::key_list::{
     DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
 };
-use crate::observability::{ComparisonResult, SnapshotReceipt};
+use crate::publish::requests::{ComparisonResult, SnapshotReceipt};
 use crate::worker::herder::{Herder, Refusal};
 
 const TOO_MANY_KEYS: &str = "it has more than 1,000 keys, or more than 48 KiB of them";

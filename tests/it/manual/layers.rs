@@ -71,6 +71,18 @@ fn the_architecture_page_has_the_same_layers() {
     assert_eq!(documented, layers());
 }
 
+/// A connector is an async task, so a command needs a channel, a notification or a token to wake it.
+#[test]
+fn observability_carries_no_commands_to_connectors() {
+    let channel = Regex::new(r"\b(tokio::sync|mpsc|oneshot|Notify|CancellationToken)\b").unwrap();
+    let mut strays = files(root().join("src/observability"));
+    strays.retain(|file| channel.is_match(&read(file)).unwrap());
+    assert!(
+        strays.is_empty(),
+        "see Status in docs/architecture.md: {strays:?}"
+    );
+}
+
 #[test]
 fn queries_are_not_methods_of_the_session() {
     let (src, block) = (

@@ -10,7 +10,8 @@ use crate::common::record::wall_clock_ms;
 use crate::config::MigrationStrategy;
 use crate::config::internal::SourceConnector;
 use crate::drift::{Comparison, Report};
-use crate::observability::{ComparisonResult, LastComparison, MarkedTable};
+use crate::observability::{LastComparison, MarkedTable};
+use crate::publish::requests::ComparisonResult;
 
 /// The connector's marks after a comparison.
 pub(super) struct Marks {

@@ -25,9 +25,8 @@ use super::published::PublishedTables;
 use crate::common::lsn::Lsn;
 use crate::config::MigrationStrategy;
 use crate::config::internal::SourceConnector;
-use crate::observability::{
-    ComparisonResult, Evidence, LastComparison, MarkCause, MarkKind, MarkedTable,
-};
+use crate::observability::{LastComparison, MarkCause, MarkKind, MarkedTable};
+use crate::publish::requests::{ComparisonResult, Evidence};
 use crate::source::incremental::CapturedTable;
 use crate::source::row::Change;
 pub(super) use facts::ColumnMark;

@@ -2,7 +2,8 @@ use serde_json::json;
 
 use super::facts::{ColumnFact, ColumnType};
 use super::*;
-use crate::observability::{ComparisonVerdict, TableResult, TableVersion};
+use crate::observability::ComparisonVerdict;
+use crate::publish::requests::{TableResult, TableVersion};
 
 const OID: u32 = 7;
 

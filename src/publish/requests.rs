@@ -1,0 +1,191 @@
+//! The requests that a worker sends to a running source connector, and the channels that carry them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio::sync::{Notify, mpsc, oneshot};
+
+use crate::common::record::Record;
+use crate::config::SnapshotRequest;
+use crate::observability::{LastComparison, MarkKind, MarkedTable, StreamingGuard};
+
+/// The number of requests that can wait for a stream before their senders have to wait too.
+const QUEUED_CALLS: usize = 16;
+
+/// The request channels of one source connector, which outlast its restarts. Clones share the
+/// channels.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SourceRequests {
+    stream: Arc<Mutex<Option<mpsc::Sender<StreamCall>>>>,
+    verification: Arc<Notify>,
+}
+
+impl SourceRequests {
+    /// Returns the channel to the connector's stream of change events, or `None` while this process
+    /// has no such stream.
+    pub(crate) fn stream_calls(&self) -> Option<mpsc::Sender<StreamCall>> {
+        self.stream().clone().filter(|calls| !calls.is_closed())
+    }
+
+    /// Opens the request channel for a new stream of change events. The receiver holds `streaming`
+    /// for as long as it accepts requests.
+    pub(super) fn accept_stream_calls(&self, streaming: StreamingGuard) -> StreamCallReceiver {
+        let (sender, calls) = mpsc::channel(QUEUED_CALLS);
+        *self.stream() = Some(sender);
+        StreamCallReceiver {
+            calls,
+            streaming: Some(streaming),
+        }
+    }
+
+    /// Asks the connector to run a background verification now, or right after the current one.
+    pub(crate) fn request_verification(&self) {
+        self.verification.notify_one();
+    }
+
+    /// Discards a request for a background verification that the connector has not yet received.
+    pub(crate) fn discard_verification_request(&self) {
+        // Enabling the future consumes a stored notification.
+        std::pin::pin!(self.verification.notified()).enable();
+    }
+
+    pub(super) async fn verification_requested(&self) {
+        self.verification.notified().await;
+    }
+
+    fn stream(&self) -> MutexGuard<'_, Option<mpsc::Sender<StreamCall>>> {
+        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Receives the requests to one stream of change events.
+#[derive(Debug)]
+pub(super) struct StreamCallReceiver {
+    calls: mpsc::Receiver<StreamCall>,
+    streaming: Option<StreamingGuard>,
+}
+
+impl StreamCallReceiver {
+    /// Waits for the next request to the stream. This method is cancel-safe.
+    pub(super) async fn recv(&mut self) -> Option<StreamCall> {
+        self.calls.recv().await
+    }
+
+    pub(super) fn try_recv(&mut self) -> Result<StreamCall, TryRecvError> {
+        self.calls.try_recv()
+    }
+
+    /// Refuses further requests, and reports that the stream has ended. Queued requests can still
+    /// be received.
+    pub(super) fn close(&mut self) {
+        self.calls.close();
+        drop(self.streaming.take());
+    }
+}
+
+/// What a client asks of a stream of change events.
+#[derive(Debug)]
+pub(crate) enum StreamRequest {
+    Snapshot(SnapshotRequest),
+    /// Removes the warning that topics may differ from their tables; with an id, only if it still has that id.
+    /// Without an id, it also dismisses all marks.
+    ClearDrift(Option<String>),
+    /// Clears the marks of the tables that match.
+    DismissMarks(SnapshotRequest),
+    Comparison(ComparisonResult),
+    DeleteOldKeys(OldKeyDeletion),
+}
+
+pub(crate) type StreamCall = (StreamRequest, oneshot::Sender<SnapshotReceipt>);
+
+/// The tables that a request was applied to, once that is stored with the offset.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct SnapshotReceipt {
+    pub(crate) tables: Vec<String>,
+    /// The tables that are unknown or have no usable key, each as `table: cause`.
+    pub(crate) refused: Vec<String>,
+    /// After a comparison: the tables that are still marked.
+    pub(crate) marked: Vec<MarkedTable>,
+}
+
+/// The old keys of one topic, as a comparison in the connector's own process has found them.
+#[derive(Debug)]
+pub(crate) struct OldKeyDeletion {
+    /// The table, or its merged partitions.
+    pub(crate) tables: Vec<TableVersion>,
+    pub(crate) has_several_partitions: bool,
+    /// The snapshot starts once this channel is closed.
+    pub(crate) tombstones: mpsc::Receiver<Record<'static>>,
+}
+
+/// What `walpost verify` sends to the connector.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ComparisonResult {
+    pub(crate) summary: LastComparison,
+    pub(crate) is_repair: bool,
+    pub(crate) tables: Vec<TableResult>,
+}
+
+/// A table as it was when its comparison began.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct TableVersion {
+    pub(crate) oid: u32,
+    pub(crate) checksum: u32,
+    /// The end of the WAL.
+    pub(crate) lsn: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TableResult {
+    pub(crate) version: TableVersion,
+    pub(crate) stale_values: Evidence,
+    pub(crate) leftover_rows: Evidence,
+    pub(crate) old_keys: Evidence,
+}
+
+/// Whether a topic has one [`MarkKind`] of difference.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Evidence {
+    Absent,
+    Unknown,
+    Found,
+}
+
+impl TableResult {
+    pub(crate) fn evidence(&self, kind: MarkKind) -> Evidence {
+        match kind {
+            MarkKind::StaleValues => self.stale_values,
+            MarkKind::LeftoverRows => self.leftover_rows,
+            MarkKind::OldKeys => self.old_keys,
+            MarkKind::DeletedRows => Evidence::Unknown,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_is_reachable_until_it_closes_its_receiver() {
+        let requests = SourceRequests::default();
+        assert!(requests.stream_calls().is_none());
+        let mut receiver = requests.accept_stream_calls(StreamingGuard::default());
+        assert!(requests.stream_calls().is_some());
+        receiver.close();
+        assert!(requests.stream_calls().is_none());
+    }
+
+    #[test]
+    fn a_verification_request_waits_until_it_is_received_or_discarded() {
+        let requests = SourceRequests::default();
+        let receive = || std::pin::pin!(requests.verification.notified()).enable();
+        requests.request_verification();
+        assert!(receive());
+        requests.request_verification();
+        requests.discard_verification_request();
+        assert!(!receive());
+    }
+}
