@@ -1,4 +1,8 @@
 use super::*;
+use crate::common::lsn::Lsn;
+use crate::observability::ServerHealth;
+use crate::observability::clock::micros;
+use crate::observability::source_board::{Lag, MARKS_MAX};
 
 const COMMIT_US: i64 = 1_800_000_000_000_000;
 
@@ -71,9 +75,9 @@ fn nothing_is_known_before_anything_was_told() {
     let clock = Clock::new();
     let board = Board::new(clock.now());
     for stage in Stage::ALL {
-        assert_eq!(board.lag(stage, clock.now()), Lag::default());
+        assert_eq!(board.source.lag(stage, clock.now()), Lag::default());
     }
-    assert!(board.server_position(clock.now()).is_none());
+    assert!(board.source.server_position(clock.now()).is_none());
 }
 
 #[test]
@@ -83,20 +87,20 @@ fn idle_and_caught_up_is_zero_however_long_it_lasts() {
     board.progress(&idle_at(1_000), 0, clock.now());
     for _ in 0..120 {
         clock.pass(5);
-        board.server(sample(1_000, &clock), clock.now());
+        board.source.server(sample(1_000, &clock), clock.now());
     }
     for stage in Stage::ALL {
-        let lag = board.lag(stage, clock.now());
+        let lag = board.source.lag(stage, clock.now());
         assert_eq!((lag.bytes, lag.seconds), (Some(0), Some(0.0)), "{stage:?}");
     }
-    assert_eq!(board.starved_for(clock.now()), Duration::ZERO);
+    assert_eq!(board.source.starved_for(clock.now()), Duration::ZERO);
 }
 
 #[test]
 fn lag_rises_with_the_clock_while_kafka_is_frozen() {
     let mut clock = Clock::new();
     let mut board = Board::new(clock.now());
-    board.server(sample(1_000, &clock), clock.now());
+    board.source.server(sample(1_000, &clock), clock.now());
     let progress = Progress {
         received: Some(lsn(1_000)),
         delivered: Some(lsn(400)),
@@ -110,8 +114,8 @@ fn lag_rises_with_the_clock_while_kafka_is_frozen() {
     };
     board.progress(&progress, 0, clock.now());
     clock.pass(300);
-    board.server(sample(1_500, &clock), clock.now());
-    let lag = board.lag(Stage::Delivered, clock.now());
+    board.source.server(sample(1_500, &clock), clock.now());
+    let lag = board.source.lag(Stage::Delivered, clock.now());
     assert_eq!(lag.bytes, Some(1_100));
     assert_eq!(lag.seconds, Some(300.0));
 }
@@ -121,7 +125,7 @@ fn lag_rises_with_the_clock_while_kafka_is_frozen() {
 fn a_transaction_that_is_being_read_is_as_old_as_its_commit() {
     let mut clock = Clock::new();
     let mut board = Board::new(clock.now());
-    board.server(sample(1_000, &clock), clock.now());
+    board.source.server(sample(1_000, &clock), clock.now());
     let progress = Progress {
         receiving_since_us: Some(clock.server_us()),
         ..idle_at(1_000)
@@ -130,14 +134,14 @@ fn a_transaction_that_is_being_read_is_as_old_as_its_commit() {
     clock.pass(1);
     for stage in Stage::ALL {
         assert_eq!(
-            board.lag(stage, clock.now()).seconds,
+            board.source.lag(stage, clock.now()).seconds,
             Some(1.0),
             "{stage:?}"
         );
     }
     board.progress(&idle_at(400), 0, clock.now());
     assert_eq!(
-        board.lag(Stage::Delivered, clock.now()).seconds,
+        board.source.lag(Stage::Delivered, clock.now()).seconds,
         Some(1.0),
         "read again from the stored position"
     );
@@ -147,10 +151,10 @@ fn a_transaction_that_is_being_read_is_as_old_as_its_commit() {
 fn a_start_behind_the_server_has_a_lag_before_anything_arrives() {
     let mut clock = Clock::new();
     let mut board = Board::new(clock.now());
-    board.server(sample(2_000, &clock), clock.now());
+    board.source.server(sample(2_000, &clock), clock.now());
     board.progress(&idle_at(1_000), 0, clock.now());
     clock.pass(5);
-    let lag = board.lag(Stage::Delivered, clock.now());
+    let lag = board.source.lag(Stage::Delivered, clock.now());
     assert_eq!((lag.bytes, lag.seconds), (Some(1_000), Some(5.0)));
 }
 
@@ -159,15 +163,17 @@ fn lag_rises_while_the_stream_is_frozen_and_nothing_is_known_to_be_pending() {
     let mut clock = Clock::new();
     let mut board = Board::new(clock.now());
     board.progress(&idle_at(1_000), 0, clock.now());
-    board.server(sample(1_000, &clock), clock.now());
+    board.source.server(sample(1_000, &clock), clock.now());
     for step in 1..=60 {
         clock.pass(5);
-        board.server(sample(1_000 + step * 10, &clock), clock.now());
+        board
+            .source
+            .server(sample(1_000 + step * 10, &clock), clock.now());
     }
-    let lag = board.lag(Stage::Delivered, clock.now());
+    let lag = board.source.lag(Stage::Delivered, clock.now());
     assert_eq!(lag.bytes, Some(600));
     assert_eq!(lag.seconds, Some(300.0));
-    assert!(board.starved_for(clock.now()) >= Duration::from_secs(290));
+    assert!(board.source.starved_for(clock.now()) >= Duration::from_secs(290));
 }
 
 #[test]
@@ -175,13 +181,22 @@ fn a_stale_or_missing_sample_makes_lag_unknown_not_zero_and_not_the_last_value()
     let mut clock = Clock::new();
     let mut board = Board::new(clock.now());
     board.progress(&idle_at(1_000), 0, clock.now());
-    board.server(sample(1_000, &clock), clock.now());
+    board.source.server(sample(1_000, &clock), clock.now());
     clock.pass(16);
-    assert_eq!(board.lag(Stage::Confirmed, clock.now()), Lag::default());
-    board.server(sample(1_000, &clock), clock.now());
-    assert_eq!(board.lag(Stage::Confirmed, clock.now()).bytes, Some(0));
-    board.server(None, clock.now());
-    assert_eq!(board.lag(Stage::Confirmed, clock.now()), Lag::default());
+    assert_eq!(
+        board.source.lag(Stage::Confirmed, clock.now()),
+        Lag::default()
+    );
+    board.source.server(sample(1_000, &clock), clock.now());
+    assert_eq!(
+        board.source.lag(Stage::Confirmed, clock.now()).bytes,
+        Some(0)
+    );
+    board.source.server(None, clock.now());
+    assert_eq!(
+        board.source.lag(Stage::Confirmed, clock.now()),
+        Lag::default()
+    );
 }
 
 #[test]
@@ -194,7 +209,7 @@ fn what_is_known_to_be_pending_keeps_its_age_without_a_sample() {
     };
     board.progress(&progress, 0, clock.now());
     clock.pass(42);
-    let lag = board.lag(Stage::Delivered, clock.now());
+    let lag = board.source.lag(Stage::Delivered, clock.now());
     assert_eq!((lag.bytes, lag.seconds), (None, Some(42.0)));
 }
 
@@ -202,7 +217,7 @@ fn what_is_known_to_be_pending_keeps_its_age_without_a_sample() {
 fn a_backlog_is_as_old_as_the_commits_that_arrive() {
     let mut clock = Clock::new();
     let mut board = Board::new(clock.now());
-    board.server(sample(1_000_000, &clock), clock.now());
+    board.source.server(sample(1_000_000, &clock), clock.now());
     let a_day_us = 86_400_000_000;
     let progress = Progress {
         received_commit_us: Some(clock.server_us() - a_day_us),
@@ -210,7 +225,7 @@ fn a_backlog_is_as_old_as_the_commits_that_arrive() {
     };
     board.progress(&progress, 0, clock.now());
     assert_eq!(
-        board.lag(Stage::Received, clock.now()).seconds,
+        board.source.lag(Stage::Received, clock.now()).seconds,
         Some(86_400.0)
     );
     clock.pass(1);
@@ -219,7 +234,10 @@ fn a_backlog_is_as_old_as_the_commits_that_arrive() {
         ..idle_at(1_000_000)
     };
     board.progress(&caught_up, 0, clock.now());
-    assert_eq!(board.lag(Stage::Received, clock.now()).seconds, Some(0.0));
+    assert_eq!(
+        board.source.lag(Stage::Received, clock.now()).seconds,
+        Some(0.0)
+    );
 }
 
 /// While nobody says what waits, something may; afterwards it is known.
@@ -240,14 +258,14 @@ fn our_own_clock_being_wrong_changes_no_lag() {
         let mut clock = Clock::new();
         clock.wrong_by_us = wrong_by_us;
         let mut board = Board::new(clock.now());
-        board.server(sample(1_000, &clock), clock.now());
+        board.source.server(sample(1_000, &clock), clock.now());
         let progress = Progress {
             undelivered_since_us: Some(clock.server_us()),
             ..idle_at(1_000)
         };
         board.progress(&progress, 0, clock.now());
         clock.pass(2);
-        let lag = board.lag(Stage::Delivered, clock.now());
+        let lag = board.source.lag(Stage::Delivered, clock.now());
         assert_eq!(lag.seconds, Some(2.0), "off by {wrong_by_us}");
     }
 }
@@ -267,9 +285,9 @@ fn a_restart_from_the_stored_position_does_not_forget_what_was_undelivered() {
     };
     board.progress(&progress, 0, clock.now());
     clock.pass(60);
-    board.server(sample(2_000, &clock), clock.now());
+    board.source.server(sample(2_000, &clock), clock.now());
     board.progress(&idle_at(400), 0, clock.now());
-    let lag = board.lag(Stage::Delivered, clock.now());
+    let lag = board.source.lag(Stage::Delivered, clock.now());
     assert_eq!(lag.seconds, Some(60.0));
 }
 
@@ -277,15 +295,21 @@ fn a_restart_from_the_stored_position_does_not_forget_what_was_undelivered() {
 fn a_position_newer_than_the_sample_is_not_a_negative_lag() {
     let clock = Clock::new();
     let mut board = Board::new(clock.now());
-    board.server(sample(1_000, &clock), clock.now());
+    board.source.server(sample(1_000, &clock), clock.now());
     let progress = Progress {
         delivered: Some(lsn(1_100)),
         ..idle_at(1_500)
     };
     board.progress(&progress, 0, clock.now());
-    assert_eq!(board.server_position(clock.now()), Some(lsn(1_500)));
-    assert_eq!(board.lag(Stage::Received, clock.now()).bytes, Some(0));
-    assert_eq!(board.lag(Stage::Delivered, clock.now()).bytes, Some(400));
+    assert_eq!(board.source.server_position(clock.now()), Some(lsn(1_500)));
+    assert_eq!(
+        board.source.lag(Stage::Received, clock.now()).bytes,
+        Some(0)
+    );
+    assert_eq!(
+        board.source.lag(Stage::Delivered, clock.now()).bytes,
+        Some(400)
+    );
 }
 
 #[test]
@@ -317,9 +341,12 @@ fn a_delivered_position_that_cannot_be_stored_is_noticed() {
     board.progress(&progress, 0, clock.now());
     clock.pass(31);
     board.progress(&progress, 0, clock.now());
-    assert_eq!(board.unstored_for(clock.now()), Duration::from_secs(31));
+    assert_eq!(
+        board.source.unstored_for(clock.now()),
+        Duration::from_secs(31)
+    );
     board.progress(&idle_at(1_000), 0, clock.now());
-    assert_eq!(board.unstored_for(clock.now()), Duration::ZERO);
+    assert_eq!(board.source.unstored_for(clock.now()), Duration::ZERO);
 }
 
 #[test]
@@ -329,9 +356,11 @@ fn memory_for_a_frozen_stream_is_bounded() {
     board.progress(&idle_at(1), 0, clock.now());
     for step in 0..10_000 {
         clock.pass(5);
-        board.server(sample(1_000 + step, &clock), clock.now());
+        board
+            .source
+            .server(sample(1_000 + step, &clock), clock.now());
     }
-    assert!(board.marks.len() <= MARKS_MAX);
+    assert!(board.source.marks.len() <= MARKS_MAX);
 }
 
 proptest::proptest! {
@@ -348,7 +377,7 @@ proptest::proptest! {
         if let Some(told) = &mut told {
             told.clock_us = Some(clock_us);
         }
-        board.server(told, clock.now());
+        board.source.server(told, clock.now());
         let progress = Progress {
             received_commit_us: Some(commit_us),
             undelivered_since_us: Some(commit_us),
@@ -356,7 +385,7 @@ proptest::proptest! {
         };
         board.progress(&progress, 0, clock.now());
         for stage in Stage::ALL {
-            if let Some(seconds) = board.lag(stage, clock.now()).seconds {
+            if let Some(seconds) = board.source.lag(stage, clock.now()).seconds {
                 proptest::prop_assert!(seconds.is_finite() && seconds >= 0.0);
             }
         }
@@ -374,15 +403,15 @@ fn a_process_that_becomes_a_standby_forgets_its_lag() {
     };
     board.progress(&pending, 0, clock.now());
     clock.pass(100);
-    board.server(sample(200, &clock), clock.now());
+    board.source.server(sample(200, &clock), clock.now());
     assert_eq!(
-        board.lag(Stage::Delivered, clock.now()).seconds,
+        board.source.lag(Stage::Delivered, clock.now()).seconds,
         Some(100.0)
     );
     let holder = "another".to_owned();
     board.state(State::Standby { holder }, clock.now());
     for stage in Stage::ALL {
-        assert_eq!(board.lag(stage, clock.now()), Lag::default());
+        assert_eq!(board.source.lag(stage, clock.now()), Lag::default());
     }
     assert_eq!(board.undelivered_for(clock.now()), Duration::ZERO);
 }

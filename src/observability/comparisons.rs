@@ -3,18 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::clock::{Now, seconds};
 use super::marking::MarkProgress;
-use super::proof::{LossCause, Proof, ProofStatus};
-use super::recent::Recent;
+use super::proof::{LossCause, Proof, Unproven, UnprovenStatus, timestamp};
 use super::reports::State;
 use super::status::Role;
 use crate::common::redact::redact;
 
 /// A verification that has no result this long after it was due counts as failing.
 const OVERDUE_AFTER: Duration = Duration::from_secs(15 * 60);
+
+/// The maximum number of ids of missing events that `/status` lists for a connector.
+const LISTED_IDS: usize = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Comparisons {
@@ -26,16 +28,16 @@ pub(super) struct Comparisons {
     pub(super) drift_causes: Vec<LossCause>,
     /// `None` until this process has begun to mark rows.
     pub(super) marking: Option<MarkProgress>,
-    pub(super) recent: Recent,
 }
 
 /// Since the process started.
-#[derive(Debug, Clone, Default, Serialize)]
-pub(super) struct Recoveries {
-    pub(super) causes: BTreeMap<&'static str, u64>,
-    pub(super) published_rows: u64,
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Recoveries {
+    pub(crate) causes: BTreeMap<String, u64>,
+    pub(crate) published_rows: u64,
     /// Events in Kafka whose rows a failover or restore has removed.
-    pub(super) removed_rows: u64,
+    pub(crate) removed_rows: u64,
+    #[serde(skip_deserializing)]
     last: Option<LastRecovery>,
 }
 
@@ -60,16 +62,25 @@ struct Verification {
     error: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct VerificationStatus {
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct VerificationStatus {
     /// Zero only while it is current. A loss stays until a run shows that it is over.
-    pub(super) missing_events: Option<u64>,
+    pub(crate) missing_events: Option<u64>,
     /// Why verification is failing.
-    pub(super) error: Option<String>,
-    last_success_seconds_ago: Option<f64>,
-    interval_seconds: Option<f64>,
-    #[serde(flatten)]
-    pub(super) proof: ProofStatus,
+    pub(crate) error: Option<String>,
+    pub(crate) last_success_seconds_ago: Option<f64>,
+    /// The interval of background verification; `None` if it runs only after a possible loss.
+    pub(crate) interval_seconds: Option<f64>,
+    /// The number of verified events; `None` in the status of a worker before release 0.4.0.
+    pub(crate) verified_events: Option<u64>,
+    pub(crate) verified_from_timestamp_seconds: Option<f64>,
+    pub(crate) verified_through_timestamp_seconds: Option<f64>,
+    /// The ids of some of the events that are missing from Kafka.
+    pub(crate) missing_ids: Vec<String>,
+    pub(crate) unverified: Vec<UnprovenStatus>,
+    /// The topics on which background verification lacks the `Read` ACL.
+    pub(crate) unreadable_topics: Vec<String>,
     #[serde(skip)]
     pub(super) last_success_us: Option<i64>,
 }
@@ -81,11 +92,8 @@ impl Comparisons {
         published_rows: u64,
         removed_rows: u64,
     ) {
-        let text = format!("{cause}; rows published: {published_rows}");
-        self.recent
-            .add("recovery", &text, "docs/recovery.md#automatic-recovery");
         let recoveries = &mut self.recoveries;
-        *recoveries.causes.entry(cause).or_default() += 1;
+        *recoveries.causes.entry(cause.to_owned()).or_default() += 1;
         recoveries.published_rows += published_rows;
         recoveries.removed_rows += removed_rows;
         recoveries.last = Some(LastRecovery {
@@ -107,6 +115,10 @@ impl Comparisons {
         });
     }
 
+    pub(super) fn is_verifying(&self) -> bool {
+        self.verification.is_some()
+    }
+
     pub(super) fn all_loss_causes(&self) -> Vec<LossCause> {
         [&self.loss_causes[..], &self.drift_causes].concat()
     }
@@ -121,32 +133,12 @@ impl Comparisons {
             self.loss_causes.retain(|cause| !cause.is_clearable);
             self.drift_causes.clear();
         }
-        match state {
-            State::Retrying { error, .. } => self.recent.add_error(None, error),
-            State::Stopped {
-                class,
-                error: Some(error),
-            } => self.recent.add_error(*class, error),
-            _ => {}
-        }
     }
 
     pub(super) fn verified(&mut self, proof: Result<Proof, &str>, now: Now) {
         let Some(verification) = &mut self.verification else {
             return;
         };
-        let (text, runbook) = match proof.as_ref().map(|proof| proof.missing) {
-            Ok(0) => ("no event is missing".to_owned(), "docs/recovery.md#verify"),
-            Ok(events) => (
-                format!("missing events: {events}"),
-                "docs/alerts.md#walposteventsmissing",
-            ),
-            Err(error) => (
-                (*error).to_owned(),
-                "docs/alerts.md#walpostverificationfails",
-            ),
-        };
-        self.recent.add("verification", &text, runbook);
         verification.since = now.monotonic;
         verification.error = proof.as_ref().err().map(|error| redact(error).into_owned());
         if let Ok(proof) = proof {
@@ -176,7 +168,12 @@ impl Comparisons {
         Some(VerificationStatus {
             missing_events: (proof.missing > 0 || is_current).then_some(proof.missing),
             interval_seconds: interval.map(|interval| interval.as_secs_f64()),
-            proof: proof.status(),
+            verified_events: Some(proof.events),
+            verified_from_timestamp_seconds: proof.from_ms.map(timestamp),
+            verified_through_timestamp_seconds: proof.through_ms.map(timestamp),
+            missing_ids: proof.missing_ids.iter().take(LISTED_IDS).cloned().collect(),
+            unverified: proof.unverified.iter().map(Unproven::status).collect(),
+            unreadable_topics: proof.unreadable_topics.clone(),
             error,
             last_success_seconds_ago: last_success_us.map(|us| seconds(now.unix_us - us)),
             last_success_us,

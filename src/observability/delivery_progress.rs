@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::board::Lag;
 use super::clock::Now;
 use super::reports::{Progress, Queue};
+use super::source_board::Lag;
 use crate::common::lsn::Lsn;
 
 /// The time that a transaction gets for its first acknowledgement, however old it is.

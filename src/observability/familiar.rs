@@ -3,10 +3,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::board::Stage;
 use super::clock::{Now, seconds};
 use super::exposition::{Families, Labels, MetricValue, Sample};
 use super::reports::State;
+use super::source_board::Stage;
 use super::status::Role;
 use super::telemetry::Reporter;
 use crate::common::state::ConnectorState;
@@ -96,7 +96,7 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
         "debezium_metrics_MilliSecondsBehindSource",
         "Age of the oldest commit that Kafka has not acknowledged; 0 when there is none",
         "streaming",
-        board.lag(Stage::Delivered, now).seconds.map(millis),
+        board.source.lag(Stage::Delivered, now).seconds.map(millis),
     );
     let since = |last_us| millis(seconds(now.unix_us - last_us));
     add(
@@ -106,7 +106,7 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
         reporter.last_delivered_us().map(since),
     );
     let all = &reporter.delivered;
-    let of_snapshots = &reporter.snapshotted;
+    let of_snapshots = &reporter.source.snapshotted;
     let of_snapshots = of_snapshots.load(Relaxed);
     let streamed = all.load(Relaxed).saturating_sub(of_snapshots);
     for (context, events) in [("streaming", streamed), ("snapshot", of_snapshots)] {
@@ -123,11 +123,11 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
         ("delete", "debezium_metrics_TotalNumberOfDeleteEventsSeen"),
     ] {
         let help = "Change events of this operation that Kafka acknowledged since the start";
-        let count = reporter.operations().get(operation).copied();
+        let count = reporter.change_events().operations.get(operation).copied();
         add(name, help, "streaming", count.map(MetricValue::from));
     }
-    let running = board.snapshot_now().is_some();
-    let completed = !running && reporter.snapshot_completed.load(Relaxed);
+    let running = board.source.snapshot_now().is_some();
+    let completed = !running && reporter.source.snapshot_completed.load(Relaxed);
     add(
         "debezium_metrics_SnapshotRunning",
         "Whether a snapshot is running",

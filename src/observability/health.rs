@@ -156,18 +156,18 @@ pub(crate) fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
         }
         State::Standby { .. } => {}
         State::Reconciling => {}
-        State::Paused => reasons.extend(board.known_troubles().map(str::to_owned)),
+        State::Paused => reasons.extend(board.source.known_troubles().map(str::to_owned)),
         State::Snapshotting | State::Streaming => {
             stalls(&board, now, &mut reasons);
             let unresolved = board.unresolved.as_ref();
             reasons.extend(unresolved.map(|it| format!("no progress since: {}", it.error)));
         }
-        State::Starting if board.waits_for_table() => {
+        State::Starting if board.source.waits_for_table() => {
             reasons.push("waiting for a table that can be published".to_owned());
         }
         State::Starting => {
             reasons.push(starting(reporter, &board));
-            reasons.extend(board.known_troubles().map(str::to_owned));
+            reasons.extend(board.source.known_troubles().map(str::to_owned));
         }
         State::Retrying { error, attempt, .. } => {
             reasons.push(format!("waiting for attempt {attempt} after: {error}"));
@@ -183,7 +183,7 @@ pub(crate) fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
 
 /// Whom a start waits for, and what ended the attempt before.
 fn starting(reporter: &Reporter, board: &Board) -> String {
-    let whom = match board.awaited() {
+    let whom = match board.source.awaited() {
         Awaited::Postgres => "postgres",
         Awaited::Offsets => &format!("the stored offset ({})", reporter.about.offsets),
         Awaited::Kafka => "kafka",
@@ -208,6 +208,7 @@ fn finished(reporter: &Reporter) -> bool {
 /// A sink is ready as long as what waits is being applied, whatever it struggles with.
 fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
     let lasting = board
+        .sink
         .stalls
         .iter()
         .filter(|it| it.is_certain || now.since(it.since) > STALL_MAX);
@@ -223,7 +224,7 @@ fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
     if waited > STALL_MAX {
         let error = board.last_error().and_then(|last| last.text.as_deref());
         let error = error.map_or(String::new(), |text| format!(": {text}"));
-        let what = match board.backlog_now() {
+        let what = match board.sink.backlog_now() {
             Some(_) => "records are pending",
             None => "consumer lag is unknown",
         };
@@ -236,7 +237,7 @@ fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
 
 /// A sink whose lag measurement hangs knows nothing about pending records, so it needs recent commits.
 fn unmeasured(reporter: &Reporter, board: &Board, now: Now) -> Option<String> {
-    let age = now.since(board.backlog_at?);
+    let age = now.since(board.sink.backlog_at?);
     let applied_us = reporter.last_delivered_us();
     let is_applying = applied_us.is_some_and(|us| now.unix_us - us < micros(STALL_MAX));
     (age > STALL_MAX && !is_applying).then(|| {
@@ -249,7 +250,7 @@ fn unmeasured(reporter: &Reporter, board: &Board, now: Now) -> Option<String> {
 
 /// A lag that only grows, whatever the cause.
 fn growing_lag(board: &Board, now: Now) -> Option<String> {
-    let progress = &board.delivery_progress;
+    let progress = &board.source.delivery_progress;
     if let Some(attempts) = progress.repeated_attempts(STALL_MAX, board.state_age(now), now) {
         return Some(format!(
             "{attempts} attempts have sent records and failed without advancing the offset"
@@ -260,7 +261,7 @@ fn growing_lag(board: &Board, now: Now) -> Option<String> {
             "the lag keeps growing: events are written faster than they are delivered".to_owned(),
         );
     }
-    let lag = progress.stalled_lag(STALL_MAX, board.server_clock_us(now), now);
+    let lag = progress.stalled_lag(STALL_MAX, board.source.server_clock_us(now), now);
     let lag = lag.filter(|_| board.waits_for_kafka())?;
     Some(format!(
         "the oldest undelivered transaction is {} s old, and its records get no acknowledgement from kafka",
@@ -270,13 +271,13 @@ fn growing_lag(board: &Board, now: Now) -> Option<String> {
 
 fn stalls(board: &Board, now: Now, reasons: &mut Vec<String>) {
     let waited = board.undelivered_for(now);
-    if waited > STALL_MAX && !board.waits_for_registry {
+    if waited > STALL_MAX && !board.source.waits_for_registry {
         reasons.push(format!(
             "records have waited {} s without an acknowledgement from kafka",
             waited.as_secs()
         ));
     }
-    let waited = board.unstored_for(now);
+    let waited = board.source.unstored_for(now);
     if waited > STALL_MAX {
         reasons.push(format!(
             "an offset has waited {} s to be stored",
@@ -284,19 +285,20 @@ fn stalls(board: &Board, now: Now, reasons: &mut Vec<String>) {
         ));
     }
     // While records wait for Kafka it is we who may not be reading.
-    let waited = board.starved_for(now);
+    let waited = board.source.starved_for(now);
     if waited > STALL_MAX && !board.waits_for_kafka() && reasons.is_empty() {
         reasons.push(format!(
             "the server is ahead, and nothing has arrived from it for {} s",
             waited.as_secs()
         ));
-        reasons.extend(board.standby_wait.clone());
+        reasons.extend(board.source.standby_wait.clone());
     }
-    reasons.extend(board.known_troubles().map(str::to_owned));
+    reasons.extend(board.source.known_troubles().map(str::to_owned));
     if reasons.is_empty() {
         reasons.extend(growing_lag(board, now));
     }
     if let Some(sample) = board
+        .source
         .fresh_sample(now)
         .filter(|sample| sample.is_slot_lost())
     {

@@ -147,7 +147,7 @@ fn a_start_says_whom_it_waits_for_and_what_went_wrong_before() {
     );
     reporter.board().state(retrying(5), now);
     reporter.board().state(State::Starting, now);
-    reporter.board().awaits(Awaited::Offsets);
+    reporter.board().source.awaits(Awaited::Offsets);
     let expected = "starting, waiting for the stored offset (file /tmp/offsets); the last attempt: \
                     connect to db:5432";
     assert_eq!(not_ready(&reporter, now), [expected]);
@@ -160,7 +160,7 @@ fn idle_is_ready_for_ever() {
     reporter.board().progress(&at(1_000), 0, now);
     for step in 1..=10 {
         let now = later(now, step * 5);
-        reporter.board().server(sample(1_000, now), now);
+        reporter.board().source.server(sample(1_000, now), now);
         assert!(not_ready(&reporter, now).is_empty());
     }
 }
@@ -174,6 +174,7 @@ fn a_server_ahead_of_a_silent_stream_makes_it_unready() {
         let now = later(now, step * 5);
         reporter
             .board()
+            .source
             .server(sample(1_000 + step * 100, now), now);
     }
     let reasons = not_ready(&reporter, later(now, 40));
@@ -189,7 +190,7 @@ fn a_record_of_an_unfinished_transaction_that_waits_is_the_reason() {
     reporter.board().queue(waiting(), 0, now);
     for step in 1..=8 {
         let now = later(now, step * 5);
-        reporter.board().server(sample(2_000, now), now);
+        reporter.board().source.server(sample(2_000, now), now);
         let reasons = not_ready(&reporter, now);
         assert!(
             reasons.iter().all(|text| text.contains("acknowledgement")),
@@ -261,7 +262,7 @@ fn a_source_that_delivers_is_unready_while_its_lag_grows_in_bytes_and_seconds() 
             ..at(second * 100)
         };
         let mut board = reporter.board();
-        board.server(sample(second.min(150) * 200, now), now);
+        board.source.server(sample(second.min(150) * 200, now), now);
         board.progress(&progress, second, now);
         let reason = growing_lag(&board, now);
         assert_eq!(
@@ -283,7 +284,7 @@ fn a_source_that_catches_up_with_a_burst_is_ready_despite_the_wal_of_other_table
             undelivered_since_us: Some(start.unix_us),
             ..at(second * 100)
         };
-        board.server(sample(second * 200, now), now);
+        board.source.server(sample(second * 200, now), now);
         board.progress(&progress, second, now);
         assert_eq!(growing_lag(&board, now), None, "{second}");
     }
@@ -336,7 +337,7 @@ fn lost_connections_of_an_idle_source_with_heartbeats_are_no_retry_loop() {
         reporter.board().state(retrying(0), now);
         now = later(now, 1);
         reporter.board().state(State::Streaming, now);
-        reporter.board().server(sample(1_000, now), now);
+        reporter.board().source.server(sample(1_000, now), now);
         reporter.board().progress(&at(1_000), heartbeats - 1, now);
         reporter.board().queue(Queue::default(), heartbeats, now);
         assert_eq!(not_ready(&reporter, now), [""; 0]);
@@ -349,7 +350,7 @@ fn a_server_that_was_ahead_and_no_longer_answers_makes_it_unready() {
     let (reporter, now) = reporter();
     reporter.board().state(State::Streaming, now);
     reporter.board().progress(&at(1_000), 0, now);
-    reporter.board().server(sample(2_000, now), now);
+    reporter.board().source.server(sample(2_000, now), now);
     assert!(not_ready(&reporter, later(now, 31))[0].contains("nothing has arrived"));
 }
 
@@ -378,7 +379,7 @@ fn a_lost_slot_makes_it_unready() {
     if let Some(told) = &mut told {
         told.wal_status = Some("lost".to_owned());
     }
-    reporter.board().server(told, now);
+    reporter.board().source.server(told, now);
     assert_eq!(not_ready(&reporter, now).len(), 1);
 }
 
@@ -387,11 +388,17 @@ fn a_known_trouble_makes_it_unready_until_it_is_over_or_a_new_attempt_begins() {
     let (reporter, now) = reporter();
     let trouble = || Some("the publication does not publish inserts".to_owned());
     reporter.board().state(State::Streaming, now);
-    reporter.board().trouble(Trouble::Publication, trouble());
+    reporter
+        .board()
+        .source
+        .trouble(Trouble::Publication, trouble());
     assert_eq!(not_ready(&reporter, now), Vec::from_iter(trouble()));
-    reporter.board().trouble(Trouble::Publication, None);
+    reporter.board().source.trouble(Trouble::Publication, None);
     assert!(not_ready(&reporter, now).is_empty());
-    reporter.board().trouble(Trouble::Publication, trouble());
+    reporter
+        .board()
+        .source
+        .trouble(Trouble::Publication, trouble());
     reporter.board().state(State::Starting, now);
     reporter.board().state(State::Streaming, now);
     assert!(not_ready(&reporter, now).is_empty());
@@ -402,7 +409,7 @@ fn a_wait_for_the_registry_is_not_blamed_on_kafka() {
     let (reporter, now) = reporter();
     reporter.board().state(State::Streaming, now);
     reporter.board().queue(waiting(), 0, now);
-    reporter.board().waits_for_registry = true;
+    reporter.board().source.waits_for_registry = true;
     assert_eq!(
         not_ready(&reporter, later(now, 31)),
         ["waiting for the schema registry"]
@@ -459,7 +466,7 @@ fn a_cause_stays_until_delivery_makes_progress_or_nothing_is_left() {
             is_named
         };
         reporter.board().state(State::Streaming, start);
-        reporter.board().server(sample(1_000, start), start);
+        reporter.board().source.server(sample(1_000, start), start);
         reporter.board().progress(&at(1_000), 0, start);
         for state in [failure.clone(), State::Starting, State::Streaming] {
             reporter.board().state(state, start);
@@ -467,7 +474,7 @@ fn a_cause_stays_until_delivery_makes_progress_or_nothing_is_left() {
         }
         let now = later(start, age);
         if let Some(server) = server {
-            reporter.board().server(sample(server, now), now);
+            reporter.board().source.server(sample(server, now), now);
         }
         if waits {
             reporter.board().queue(waiting(), 0, now);

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::clock::Now;
 use crate::common::redact::redact;
@@ -17,12 +17,14 @@ pub(crate) struct MarkProgress {
     pub(crate) error: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct MarkingStatus {
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct MarkingStatus {
+    #[serde(skip_deserializing)]
     pub(super) marked_rows: u64,
+    #[serde(skip_deserializing)]
     pub(super) queued_rows: u64,
-    pub(super) lag_seconds: f64,
-    pub(super) error: Option<String>,
+    pub(crate) lag_seconds: f64,
+    pub(crate) error: Option<String>,
 }
 
 impl MarkProgress {

@@ -148,7 +148,8 @@ pub(crate) struct LastComparison {
 }
 
 /// The members of a connector in `/status`.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct MarkStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) marked_tables: Vec<MarkedTable>,

@@ -5,17 +5,13 @@ use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Observability;
-use super::board::{Board, Stage};
+use super::board::Board;
 use super::clock::Now;
-use super::comparisons::{Comparisons, VerificationStatus};
 use super::exposition::{Families, Format, MetricValue, Sample};
 use super::familiar::{self, Standing};
-use super::marking::MarkingStatus;
-use super::proof::ProofStatus;
 use super::status::{Role, state_label};
 use super::telemetry::Reporter;
 use crate::common::error::Class;
-use crate::common::lsn::Lsn;
 use crate::outbound::traces;
 
 /// Every value of `walpost_state`'s label.
@@ -30,9 +26,6 @@ const STATES: [&str; 9] = [
     "stopping",
     "stopped",
 ];
-
-/// Every value that Postgres gives `wal_status`.
-const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// All metrics as text. With `standings`, those of Connect's connectors in this process, also under the
 /// names that [`familiar`] has.
@@ -67,7 +60,7 @@ fn process(families: &mut Families, observability: &Observability) {
         "process_start_time_seconds",
         "When the process started, seconds since the Unix epoch",
         Vec::new(),
-        Sample::Gauge(seconds(observability.process.started_unix_us)),
+        Sample::Gauge(timestamp(observability.process.started_unix_us)),
     );
     families.add(
         "walpost_dropped_log_lines",
@@ -100,25 +93,20 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
     series.state(&board);
     series.dead_letters(&board);
     if reporter.about.slot.is_none() {
-        return series.sink(reporter, &board, now);
+        series.sink(reporter, &board.sink, now);
+    } else {
+        series.source(reporter, &board, now);
     }
-    series.operations(reporter);
-    series.incremental_snapshots(reporter, &board);
-    series.marks(reporter, &board);
-    series.positions(&board, now);
-    series.slot(&board, now);
-    series.work(&board);
-    series.comparisons(&reporter.comparisons(), &board, now);
 }
 
 /// Adds samples of one connector.
-struct Series<'a> {
-    families: &'a mut Families,
-    connector: &'a str,
+pub(super) struct Series<'a> {
+    pub(super) families: &'a mut Families,
+    pub(super) connector: &'a str,
 }
 
 impl Series<'_> {
-    fn counter(
+    pub(super) fn counter(
         &mut self,
         name: &'static str,
         help: &'static str,
@@ -128,7 +116,7 @@ impl Series<'_> {
         self.sample(name, help, label, Sample::Counter(value));
     }
 
-    fn gauge(
+    pub(super) fn gauge(
         &mut self,
         name: &'static str,
         help: &'static str,
@@ -152,7 +140,7 @@ impl Series<'_> {
         self.families.add(name, help, labels, sample);
     }
 
-    fn one_hot<'v>(
+    pub(super) fn one_hot<'v>(
         &mut self,
         name: &'static str,
         help: &'static str,
@@ -208,16 +196,16 @@ impl Series<'_> {
             "walpost_ignored_rows",
             "Rows that were read but are not events, by reason",
             Some(("reason", "other_table")),
-            reporter.other_table_rows.load(Relaxed),
+            reporter.source.other_table_rows.load(Relaxed),
         );
         self.counter(
             "walpost_late_tables",
             "Tables whose earlier events were not streamed, so that they need a recovery or, with \
              change events, an incremental snapshot",
             None,
-            reporter.late_tables.load(Relaxed),
+            reporter.source.late_tables.load(Relaxed),
         );
-        for (what, count) in reporter.replaced().iter() {
+        for (what, count) in reporter.source.replaced().iter() {
             self.counter(
                 "walpost_replaced_values",
                 "Timestamps and values that were replaced, and fields that were omitted",
@@ -244,13 +232,13 @@ impl Series<'_> {
             "walpost_unconfirmed_records",
             "Records that Kafka acknowledged without an offset, and that were therefore sent again",
             None,
-            reporter.unconfirmed.load(Relaxed),
+            reporter.source.unconfirmed.load(Relaxed),
         );
         self.counter(
             "walpost_possible_reorderings",
             "Incidents in which a record may have overtaken an earlier one of its partition",
             None,
-            reporter.reorderings.load(Relaxed),
+            reporter.source.reorderings.load(Relaxed),
         );
         self.counter(
             "walpost_reconnects",
@@ -262,57 +250,8 @@ impl Series<'_> {
             "walpost_last_delivered_timestamp_seconds",
             "When Kafka last acknowledged an event, seconds since the Unix epoch",
             None,
-            reporter.last_delivered_us().map(seconds),
+            reporter.last_delivered_us().map(timestamp),
         );
-    }
-
-    fn operations(&mut self, reporter: &Reporter) {
-        for (operation, count) in reporter.operations().iter() {
-            self.counter(
-                "walpost_change_events",
-                "Records of change events that Kafka acknowledged, by operation",
-                Some(("operation", operation)),
-                *count,
-            );
-        }
-    }
-
-    fn marks(&mut self, reporter: &Reporter, board: &Board) {
-        self.gauge(
-            "walpost_marked_tables",
-            "Tables whose change events may differ from their rows after a migration or a truncate",
-            None,
-            Some(reporter.marks(board).marked_tables.len() as u64),
-        );
-    }
-
-    fn incremental_snapshots(&mut self, reporter: &Reporter, board: &Board) {
-        for snapshot in reporter.table_snapshots(board) {
-            let table = Some(("table", snapshot.table.as_str()));
-            self.gauge(
-                "walpost_incremental_snapshot_rows",
-                "Rows that the table's current or last incremental snapshot has published",
-                table,
-                Some(snapshot.rows),
-            );
-            self.gauge(
-                "walpost_incremental_snapshot_estimated_rows",
-                "Rows that the incremental snapshot will read, by the server's statistics",
-                table,
-                snapshot.estimated_rows,
-            );
-            let labels = vec![
-                ("connector", self.connector.to_owned()),
-                ("table", snapshot.table),
-                ("state", snapshot.state.label().to_owned()),
-            ];
-            self.families.add(
-                "walpost_incremental_snapshot_state",
-                "1 for the state of the table's current or last incremental snapshot",
-                labels,
-                Sample::Gauge(1_u64.into()),
-            );
-        }
     }
 
     fn delays(&mut self, reporter: &Reporter) {
@@ -324,88 +263,6 @@ impl Series<'_> {
             None,
             Sample::Histogram(reporter.delays.distribution()),
         );
-    }
-
-    fn positions(&mut self, board: &Board, now: Now) {
-        for stage in Stage::ALL {
-            let lag = board.lag(stage, now);
-            let label = Some(("stage", stage.label()));
-            self.gauge(
-                "walpost_lag_bytes",
-                "WAL between the server's current position and this stage's",
-                label,
-                lag.bytes,
-            );
-            self.gauge(
-                "walpost_lag_seconds",
-                "Age of the oldest commit that is not past this stage; 0 when there is none",
-                label,
-                lag.seconds,
-            );
-            self.gauge(
-                "walpost_position_bytes",
-                "Position of this stage in the WAL, as a number of bytes",
-                label,
-                stage.position(board.positions()).map(Lsn::as_u64),
-            );
-        }
-        self.gauge(
-            "walpost_server_position_bytes",
-            "The server's current position in the WAL, as a number of bytes",
-            None,
-            board.server_position(now).map(Lsn::as_u64),
-        );
-    }
-
-    fn slot(&mut self, board: &Board, now: Now) {
-        let Some(sample) = board.fresh_sample(now) else {
-            return;
-        };
-        self.gauge(
-            "walpost_synchronous_standby",
-            "Whether synchronous_standby_names matches the replication connection",
-            None,
-            Some(u64::from(board.synchronous_standby)),
-        );
-        self.gauge(
-            "walpost_slot_retained_bytes",
-            "WAL retained by the replication slot",
-            None,
-            sample.retained_bytes,
-        );
-        self.gauge(
-            "walpost_slot_safe_wal_bytes",
-            "WAL that may still be written before the slot is at risk; absent without a limit",
-            None,
-            sample.safe_wal_size,
-        );
-        self.gauge(
-            "walpost_slot_seconds_to_limit",
-            "Seconds until the slot reaches its WAL retention limit at the current rate",
-            None,
-            sample.seconds_to_limit,
-        );
-        self.gauge(
-            "walpost_slot_inactive_seconds",
-            "Time the replication slot has been inactive; absent while it is active",
-            None,
-            sample.inactive_seconds,
-        );
-        if let Some(status) = &sample.wal_status {
-            self.gauge(
-                "walpost_slot_invalidated",
-                "Whether the replication slot is invalidated",
-                None,
-                Some(u64::from(sample.is_slot_lost())),
-            );
-            self.one_hot(
-                "walpost_slot_wal_status",
-                "The slot's wal_status; 1 for the current status",
-                "status",
-                WAL_STATUSES,
-                status,
-            );
-        }
     }
 
     fn state(&mut self, board: &Board) {
@@ -424,153 +281,6 @@ impl Series<'_> {
             "role",
             [Role::Active.label(), Role::Standby.label()],
             role.label(),
-        );
-    }
-
-    fn sink(&mut self, reporter: &Reporter, board: &Board, now: Now) {
-        self.gauge(
-            "walpost_stalled_seconds",
-            "Duration of the longest stall of a partition or task; /status lists each with its cause",
-            None,
-            Some(board.stalls.first().map_or(0, |stall| now.since(stall.since).as_secs())),
-        );
-        self.counter(
-            "walpost_duplicate_events",
-            "Duplicate or outdated events that the sink skipped",
-            None,
-            reporter.repeated.load(Relaxed),
-        );
-        let Some(backlog) = board.backlog_now() else {
-            return;
-        };
-        for (topic, records) in &backlog.records {
-            self.gauge(
-                "walpost_lag_records",
-                "Records of this process's partitions that are not applied yet",
-                Some(("topic", topic)),
-                Some(*records),
-            );
-        }
-        self.gauge(
-            "walpost_waiting_events",
-            "Events that wait for an earlier version of their aggregate",
-            None,
-            Some(backlog.events),
-        );
-        self.gauge(
-            "walpost_oldest_waiting_seconds",
-            "Longest current wait for an earlier version; 0 if no event is waiting",
-            None,
-            Some(backlog.oldest.as_secs()),
-        );
-    }
-
-    fn comparisons(&mut self, comparisons: &Comparisons, board: &Board, now: Now) {
-        let recoveries = &comparisons.recoveries;
-        for (cause, count) in &recoveries.causes {
-            self.counter(
-                "walpost_recoveries",
-                "Gaps that were recovered from the outbox table, by cause",
-                Some(("cause", cause)),
-                *count,
-            );
-        }
-        self.counter(
-            "walpost_recovered_rows",
-            "Rows that recoveries have published",
-            None,
-            recoveries.published_rows,
-        );
-        self.counter(
-            "walpost_recovery_removed_rows",
-            "Events in Kafka whose rows a failover or restore has removed, as found by recoveries; an upper bound on a shared topic",
-            None,
-            recoveries.removed_rows,
-        );
-        if let Some(marking) = &comparisons.marking {
-            self.marking(&marking.status(now));
-        }
-        self.gauge(
-            "walpost_loss_causes",
-            "Causes that may have lost events, and that no comparison has cleared",
-            None,
-            Some(comparisons.all_loss_causes().len() as u64),
-        );
-        if let Some(verification) = comparisons.verification(board.current_state(), now) {
-            self.verification(&verification);
-            self.proof(&verification.proof);
-        }
-    }
-
-    fn proof(&mut self, proof: &ProofStatus) {
-        self.gauge(
-            "walpost_verified_through_timestamp_seconds",
-            "Every row that was committed before this time has been compared with Kafka, seconds since the Unix epoch",
-            None,
-            proof.verified_through_timestamp_seconds,
-        );
-        self.gauge(
-            "walpost_verified_events",
-            "Events that background verification has found published, dead-lettered or dropped",
-            None,
-            Some(proof.verified_events),
-        );
-        for one in &proof.unverified {
-            self.gauge(
-                "walpost_unverified_rows",
-                "Rows that background verification could not verify, by reason; a reason stays for 24 hours",
-                Some(("reason", &one.reason)),
-                one.rows,
-            );
-        }
-        let periods = proof.unverified.iter().filter(|one| one.rows.is_none());
-        self.gauge(
-            "walpost_unverified_periods",
-            "Periods of the last 24 hours with events that background verification could not compare",
-            None,
-            Some(periods.count() as u64),
-        );
-    }
-
-    fn verification(&mut self, verification: &VerificationStatus) {
-        self.gauge(
-            "walpost_missing_events",
-            "Events that must be in Kafka and are not, according to background verification",
-            None,
-            verification.missing_events,
-        );
-        self.gauge(
-            "walpost_verify_failing",
-            "Whether the last background verification failed, or the next one is overdue",
-            None,
-            Some(u64::from(verification.error.is_some())),
-        );
-        self.gauge(
-            "walpost_verify_last_success_timestamp_seconds",
-            "When a background verification last succeeded, seconds since the Unix epoch",
-            None,
-            verification.last_success_us.map(seconds),
-        );
-    }
-
-    fn marking(&mut self, marking: &MarkingStatus) {
-        self.counter(
-            "walpost_marked_rows",
-            "Rows that mark.sent.statement has changed",
-            None,
-            marking.marked_rows,
-        );
-        self.gauge(
-            "walpost_mark_lag_seconds",
-            "How long the oldest delivered row has waited to be marked as sent",
-            None,
-            Some(marking.lag_seconds),
-        );
-        self.gauge(
-            "walpost_mark_failing",
-            "Whether an error keeps delivered rows from being marked as sent",
-            None,
-            Some(u64::from(marking.error.is_some())),
         );
     }
 
@@ -602,78 +312,10 @@ impl Series<'_> {
             blocked.map(|blocked| blocked.letters),
         );
     }
-
-    fn work(&mut self, board: &Board) {
-        let queue = board.queue_now();
-        self.gauge(
-            "walpost_queue_records",
-            "Records handed to Kafka and not acknowledged",
-            None,
-            Some(queue.records),
-        );
-        self.gauge(
-            "walpost_queue_bytes",
-            "Bytes handed to Kafka and not acknowledged",
-            None,
-            Some(queue.bytes),
-        );
-        self.gauge(
-            "walpost_queue_fill_ratio",
-            "Fill ratio of the producer queue, 0 to 1; reading from Postgres pauses at 1",
-            None,
-            Some(queue.fill_ratio),
-        );
-        self.gauge(
-            "walpost_renamed_tables",
-            "Outbox tables that table.include.list names under a former name",
-            None,
-            Some(board.renamed_tables),
-        );
-        if let Some(reconciled) = &board.reconciled {
-            for (class, count) in &reconciled.findings {
-                self.gauge(
-                    "walpost_reconcile_findings",
-                    "Keys that the last comparison found to differ, by class",
-                    Some(("class", class)),
-                    Some(*count),
-                );
-            }
-            self.gauge(
-                "walpost_reconcile_last_run_timestamp_seconds",
-                "When the last comparison was finished, seconds since the Unix epoch",
-                None,
-                Some(seconds(reconciled.at_us)),
-            );
-        }
-        let Some(snapshot) = board.snapshot_now() else {
-            return;
-        };
-        let mut gauge = |name, help, value: Option<u64>| self.gauge(name, help, None, value);
-        gauge(
-            "walpost_snapshot_rows",
-            "Rows read by the snapshot that is running",
-            Some(snapshot.rows),
-        );
-        gauge(
-            "walpost_snapshot_estimated_rows",
-            "Rows that the snapshot will read, by the server's statistics",
-            snapshot.estimated_rows,
-        );
-        gauge(
-            "walpost_snapshot_tables_done",
-            "Tables that the snapshot has finished",
-            Some(snapshot.tables_done as u64),
-        );
-        gauge(
-            "walpost_snapshot_tables",
-            "Tables that the snapshot reads",
-            Some(snapshot.tables as u64),
-        );
-    }
 }
 
 #[allow(clippy::cast_precision_loss, reason = "times since 1970 in seconds")]
-fn seconds(us: i64) -> MetricValue {
+pub(super) fn timestamp(us: i64) -> MetricValue {
     MetricValue::Real(us as f64 / 1e6)
 }
 

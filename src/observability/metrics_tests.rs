@@ -1,6 +1,7 @@
 use std::time::{Duration, Instant};
 
 use super::*;
+use crate::common::lsn::Lsn;
 use crate::observability::{
     About, Direction, Progress, Queue, ServerHealth, SnapshotView, State, Telemetry,
 };

@@ -9,6 +9,7 @@
 //! progress or nothing is left to deliver. Standbys are ready, or a rolling update would deadlock.
 
 mod board;
+mod change_events;
 mod clock;
 mod comparisons;
 mod concerns;
@@ -18,7 +19,6 @@ mod exposition;
 mod familiar;
 mod health;
 mod history;
-mod incremental;
 mod log_codes;
 mod log_queue;
 mod log_targets;
@@ -30,7 +30,13 @@ mod metrics;
 mod obstacles;
 mod proof;
 mod recent;
+mod reconciliation;
 mod reports;
+mod sink;
+mod source_board;
+mod source_metrics;
+mod source_reports;
+mod source_status;
 mod stalls;
 mod status;
 mod telemetry;
@@ -40,31 +46,33 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-pub use board::Stage;
+pub(crate) use change_events::{SnapshotPhase, StreamingGuard, TableSnapshot};
+pub(crate) use comparisons::{Recoveries, VerificationStatus};
 pub(crate) use concerns::{Concern, ConcernKind};
 pub(crate) use exposition::Format;
 pub(crate) use familiar::Standing;
 pub(crate) use health::{Health, summary};
-pub(crate) use incremental::{SnapshotPhase, StreamingGuard, TableSnapshot};
 pub(crate) use log_codes::log_fatal;
 #[doc(hidden)] // public for the binary
 pub use log_queue::{flush_log, queue_logs, write_log};
 pub use loggers::{Logger, loggers, set_logger};
 pub use logging::{LogFormat, init_logging};
-pub(crate) use marking::MarkProgress;
+pub(crate) use marking::{MarkProgress, MarkingStatus};
 pub(crate) use marks::{
     ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle,
 };
 pub(crate) use metrics::render;
-pub(crate) use obstacles::UNCOVERED_TABLES;
-pub(crate) use proof::{LossCause, Proof, Unproven};
+pub(crate) use obstacles::Obstacle;
+pub(crate) use proof::{LossCause, LossCauseStatus, Proof, Unproven};
 pub(crate) use recent::Activity;
 pub use reports::{
-    About, Awaited, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
+    About, Awaited, Backlog, Direction, Progress, Queue, SAMPLE_INTERVAL, ServerHealth,
+    SnapshotView, State, Trouble,
 };
+pub use source_board::Stage;
 pub(crate) use stalls::Stall;
-pub(crate) use status::{Role, Status};
-pub use telemetry::{SAMPLE_INTERVAL, Telemetry, TopicCounter};
+pub(crate) use status::{ConnectorStatus, DeadLetterStatus, ProcessStatus, Role};
+pub use telemetry::{Telemetry, TopicCounter};
 
 use clock::Now;
 use telemetry::Reporter;

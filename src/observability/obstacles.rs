@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::board::{Board, REGISTRY_WAIT};
+use super::board::Board;
 use super::clock::Now;
 use super::reports::{Awaited, State, Trouble};
+use super::source_board::REGISTRY_WAIT;
 use super::telemetry::Reporter;
 use super::unresolved::SETTLED;
 use crate::common::error::Class;
@@ -41,7 +42,7 @@ const OF_SINK_TOPIC: &str = "create the topic, or correct its name in topics or 
 
 /// The one obstacle that concerns only some changes, while the stream continues. Every release reports it with
 /// these words, so they also identify it in the status of another worker.
-pub(crate) const UNCOVERED_TABLES: &str = "the publication does not cover the selected tables";
+const UNCOVERED_TABLES: &str = "the publication does not cover the selected tables";
 const OF_TABLES: &str = "this does not stop the stream, but changes may be missing until you apply the \
                          remedy that the warning names; a fix in the database is noticed within 10 s, \
                          and a changed connector file needs a restart of the process";
@@ -61,16 +62,16 @@ const SPECIFIC: [(&str, &str); 3] = [
 ];
 
 /// Something without which a connector does not go on, or soon will not.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct Obstacle {
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Obstacle {
     /// What does not move.
-    what: String,
+    pub(crate) what: String,
     /// For how long.
-    seconds: Option<f64>,
+    pub(crate) seconds: Option<f64>,
     /// Why, in the words of the log.
-    cause: Option<String>,
+    pub(crate) cause: Option<String>,
     /// What helps.
-    remedy: &'static str,
+    pub(crate) remedy: String,
 }
 
 impl Obstacle {
@@ -79,8 +80,12 @@ impl Obstacle {
             what: what.to_owned(),
             seconds: Some(lasted.as_secs_f64()),
             cause: cause.map(str::to_owned),
-            remedy,
+            remedy: remedy.to_owned(),
         }
+    }
+
+    pub(crate) fn blocks_delivery(&self) -> bool {
+        self.what != UNCOVERED_TABLES
     }
 
     /// For an obstacle that the connector retries by itself.
@@ -97,7 +102,7 @@ pub(super) fn stuck(silence: String) -> Obstacle {
         what: silence,
         seconds: None,
         cause: None,
-        remedy: "restart the process; nothing is lost",
+        remedy: "restart the process; nothing is lost".to_owned(),
     }
 }
 
@@ -123,7 +128,7 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
                 error,
             ));
         }
-        State::Starting if board.waits_for_table() => {}
+        State::Starting if board.source.waits_for_table() => {}
         State::Starting => {
             let is_new = board.unresolved.is_none() || board.state_age(now) > SETTLED;
             found.extend(starting(reporter, board, now).filter(|_| is_new));
@@ -131,13 +136,14 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
         }
         State::Snapshotting | State::Streaming if reporter.about.slot.is_none() => {
             found.extend(unapplied(board, now).or_else(|| unresolved(board, now)));
-            found.extend(board.missing_topics.iter().map(|cause| Obstacle {
+            found.extend(board.sink.missing_topics.iter().map(|cause| Obstacle {
                 what: "a topic is missing".to_owned(),
                 seconds: None,
                 cause: Some(cause.clone()),
-                remedy: OF_SINK_TOPIC,
+                remedy: OF_SINK_TOPIC.to_owned(),
             }));
-            found.extend(board.stalls.iter().take(super::stalls::SHOWN).map(|stall| {
+            let stalls = board.sink.stalls.iter().take(super::stalls::SHOWN);
+            found.extend(stalls.map(|stall| {
                 Obstacle::new(
                     &stall.subject(),
                     now.since(stall.since),
@@ -187,7 +193,7 @@ fn after(class: Option<Class>) -> &'static str {
 
 fn starting(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     let lasted = board.interrupted_for(now);
-    let (what, remedy) = match board.awaited() {
+    let (what, remedy) = match board.source.awaited() {
         Awaited::Postgres => ("starting, waiting for postgres", OF_POSTGRES),
         Awaited::Kafka => ("starting, waiting for kafka", OF_KAFKA),
         Awaited::Offsets if reporter.about.offsets.starts_with("topic") => (
@@ -207,7 +213,7 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
         .filter(|last| now.since(last.at) <= lasted);
     let unresolved = board.unresolved.as_ref().map(|it| it.error.as_str());
     let cause = recent.and_then(|last| last.text.as_deref()).or(unresolved);
-    let (what, remedy) = match board.backlog_now() {
+    let (what, remedy) = match board.sink.backlog_now() {
         Some(_) => ("records are pending, and none is being applied", OF_SINK),
         None => (
             "consumer lag is unknown, and no record is being applied",
@@ -219,7 +225,7 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
 
 /// The first thing that a source waits for; the others follow from it.
 fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
-    if board.waits_for_registry {
+    if board.source.waits_for_registry {
         return Some(Obstacle::new(
             REGISTRY_WAIT,
             board.undelivered_for(now),
@@ -227,12 +233,13 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
             OF_REGISTRY,
         ));
     }
-    let kafka = board.trouble_with(Trouble::Kafka).map(without_time);
+    let kafka = board.source.trouble_with(Trouble::Kafka).map(without_time);
     // Without an error of its own, a young attempt most likely waits for what ended the last one.
     if kafka.is_none() && board.unresolved.is_some() && board.state_age(now) <= SETTLED {
         return None;
     }
     let lookup = board
+        .source
         .awaited_topic
         .as_ref()
         .map(|topic| format!("topic {topic:?} has not been found yet"));
@@ -245,7 +252,7 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     } else {
         ("waiting for the offset to be stored", None, OF_OFFSETS)
     };
-    let starved = match board.standby_wait.as_deref() {
+    let starved = match board.source.standby_wait.as_deref() {
         Some(cause) => ("postgres waits for a standby", Some(cause), OF_STANDBY),
         None => (
             "postgres is ahead, and nothing arrives from it",
@@ -255,8 +262,8 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     };
     let candidates = [
         (board.undelivered_for(now), delivery),
-        (board.unstored_for(now), stored),
-        (board.starved_for(now), starved),
+        (board.source.unstored_for(now), stored),
+        (board.source.starved_for(now), starved),
     ];
     let mut lasting = candidates
         .into_iter()
@@ -285,18 +292,19 @@ fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
         Some(Obstacle {
             what: what.to_owned(),
             seconds: None,
-            cause: Some(board.trouble_with(trouble)?.to_owned()),
-            remedy,
+            cause: Some(board.source.trouble_with(trouble)?.to_owned()),
+            remedy: remedy.to_owned(),
         })
     });
-    let sample = board.fresh_sample(now);
+    let sample = board.source.fresh_sample(now);
     let lost = sample
         .filter(|sample| sample.is_slot_lost())
         .map(|sample| Obstacle {
             what: "the replication slot is lost".to_owned(),
             seconds: None,
             cause: sample.invalidation_reason.clone(),
-            remedy: "events may be missing; see docs/troubleshooting.md#gaps-exit-code-3",
+            remedy: "events may be missing; see docs/troubleshooting.md#gaps-exit-code-3"
+                .to_owned(),
         });
     lost.into_iter().chain(known).collect()
 }

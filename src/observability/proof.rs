@@ -2,13 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::clock::{Now, seconds};
 use crate::common::redact::redact;
 
-/// The most entries of a list in the status.
-const LISTED_IDS: usize = 100;
+/// The maximum number of causes of a possible loss that `/status` lists for a connector.
 const LISTED_CAUSES: usize = 10;
 
 /// The state of verification after a run, or as the stored offset has it. Times are the server's.
@@ -51,54 +50,42 @@ pub(crate) struct LossCause {
     pub(crate) why_not: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct ProofStatus {
-    pub(super) verified_events: u64,
-    verified_from_timestamp_seconds: Option<f64>,
-    pub(super) verified_through_timestamp_seconds: Option<f64>,
-    missing_ids: Vec<String>,
-    pub(super) unverified: Vec<UnprovenStatus>,
-    unreadable_topics: Vec<String>,
-}
-
-#[derive(Debug, Serialize)]
-pub(super) struct UnprovenStatus {
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct UnprovenStatus {
+    #[serde(skip_deserializing)]
     pub(super) reason: String,
-    explanation: String,
-    pub(super) rows: Option<u64>,
+    pub(crate) explanation: String,
+    pub(crate) rows: Option<u64>,
+    #[serde(skip_deserializing)]
     from_timestamp_seconds: Option<f64>,
+    #[serde(skip_deserializing)]
     until_timestamp_seconds: f64,
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct LossCauseStatus {
-    cause: String,
-    seconds: f64,
-    is_current: bool,
-    clearable: bool,
-    why_not: Option<String>,
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LossCauseStatus {
+    pub(crate) cause: String,
+    pub(crate) seconds: f64,
+    pub(crate) is_current: bool,
+    /// Whether a comparison of the outbox with Kafka can show if this cause has lost events.
+    pub(crate) clearable: bool,
+    /// Why no comparison can clear this cause of a possible loss, or why the last one has failed.
+    pub(crate) why_not: Option<String>,
 }
 
-fn timestamp(ms: i64) -> f64 {
+pub(super) fn timestamp(ms: i64) -> f64 {
     seconds(ms.saturating_mul(1_000))
 }
 
-impl Proof {
-    pub(super) fn status(&self) -> ProofStatus {
-        let unproven = |one: &Unproven| UnprovenStatus {
-            reason: one.reason.clone(),
-            explanation: one.explanation.clone(),
-            rows: one.rows,
-            from_timestamp_seconds: one.from_ms.map(timestamp),
-            until_timestamp_seconds: timestamp(one.until_ms),
-        };
-        ProofStatus {
-            verified_events: self.events,
-            verified_from_timestamp_seconds: self.from_ms.map(timestamp),
-            verified_through_timestamp_seconds: self.through_ms.map(timestamp),
-            missing_ids: self.missing_ids.iter().take(LISTED_IDS).cloned().collect(),
-            unverified: self.unverified.iter().map(unproven).collect(),
-            unreadable_topics: self.unreadable_topics.clone(),
+impl Unproven {
+    pub(super) fn status(&self) -> UnprovenStatus {
+        UnprovenStatus {
+            reason: self.reason.clone(),
+            explanation: self.explanation.clone(),
+            rows: self.rows,
+            from_timestamp_seconds: self.from_ms.map(timestamp),
+            until_timestamp_seconds: timestamp(self.until_ms),
         }
     }
 }

@@ -6,6 +6,8 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::clock::Now;
+use super::proof::Proof;
+use super::reports::State;
 use crate::common::error::Class;
 use crate::common::redact::redact;
 
@@ -26,7 +28,7 @@ pub(super) struct Recent(VecDeque<(Instant, Activity)>);
 
 impl Recent {
     /// Replaces an equal entry, so that retries and periodic results do not displace the others.
-    pub(super) fn add(&mut self, kind: &str, text: &str, runbook: &str) {
+    fn add(&mut self, kind: &str, text: &str, runbook: &str) {
         let activity = Activity {
             kind: kind.to_owned(),
             text: redact(text).into_owned(),
@@ -40,13 +42,45 @@ impl Recent {
         self.0.truncate(MAX_ENTRIES);
     }
 
-    pub(super) fn add_error(&mut self, class: Option<Class>, text: &str) {
+    fn add_error(&mut self, class: Option<Class>, text: &str) {
         let runbook = match class {
             Some(Class::Poison) => "docs/troubleshooting.md#poison-events-exit-code-4",
             Some(Class::Gap) => "docs/troubleshooting.md#gaps-exit-code-3",
             _ => "docs/troubleshooting.md#symptoms",
         };
         self.add("error", text, runbook);
+    }
+
+    /// Adds the error that has put a connector into `state`, if there is one.
+    pub(super) fn add_error_of(&mut self, state: &State) {
+        match state {
+            State::Retrying { error, .. } => self.add_error(None, error),
+            State::Stopped {
+                class,
+                error: Some(error),
+            } => self.add_error(*class, error),
+            _ => {}
+        }
+    }
+
+    pub(super) fn add_recovery(&mut self, cause: &str, published_rows: u64) {
+        let text = format!("{cause}; rows published: {published_rows}");
+        self.add("recovery", &text, "docs/recovery.md#automatic-recovery");
+    }
+
+    pub(super) fn add_verification(&mut self, proof: &Result<Proof, &str>) {
+        let (text, runbook) = match proof.as_ref().map(|proof| proof.missing) {
+            Ok(0) => ("no event is missing".to_owned(), "docs/recovery.md#verify"),
+            Ok(events) => (
+                format!("missing events: {events}"),
+                "docs/alerts.md#walposteventsmissing",
+            ),
+            Err(error) => (
+                (*error).to_owned(),
+                "docs/alerts.md#walpostverificationfails",
+            ),
+        };
+        self.add("verification", &text, runbook);
     }
 
     pub(super) fn list(&self, now: Now) -> Vec<Activity> {

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::common::error::Class;
 use crate::common::lsn::Lsn;
 
+/// How often the server is asked for a [`ServerHealth`]. One that is three times older
+/// counts as unknown.
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+
 /// What a connector is there for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -23,7 +23,7 @@ pub(crate) struct Stall {
 }
 
 /// A stall in `/status`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(super) struct StallStatus {
     topic: Option<String>,
     partition: Option<i32>,

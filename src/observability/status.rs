@@ -1,29 +1,31 @@
-//! `/status`: all that is known, as JSON for people and scripts.
+//! The JSON document of `/status`, with the members that all kinds of connector share.
+//!
+//! The same types read the `/status` of other workers, which may run an older release, so a new
+//! member needs a default. Members that only this directory can access are written but not read.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::board::{Board, Stage};
+use super::board::Board;
+use super::change_events::ChangeEventStatus;
 use super::clock::{Now, seconds};
-use super::comparisons::{Recoveries, VerificationStatus};
 use super::health::Health;
 use super::history::{POINT, Point};
-use super::marking::MarkingStatus;
 use super::obstacles::{Obstacle, obstacles, stuck};
-use super::proof::{LossCauseStatus, list_causes};
-use super::reports::{Direction, SnapshotView, State};
+use super::reconciliation::ReconciliationStatus;
+use super::reports::{Direction, State};
+use super::sink::SinkStatus;
+use super::source_status::SourceStatus;
 use super::telemetry::Reporter;
 use super::{Observability, health};
 use crate::common::error::Class;
-use crate::common::lsn::Lsn;
 use crate::common::redact::redact;
 
 /// Whether a connector has the slot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// It has the slot.
     Active,
@@ -72,161 +74,105 @@ pub(crate) fn state_label(state: &State) -> &'static str {
 
 /// The whole page.
 #[derive(Debug, Serialize)]
-pub(crate) struct Status {
+pub(crate) struct ProcessStatus {
     version: &'static str,
     uptime_seconds: f64,
     live: bool,
     ready: bool,
-    connectors: Vec<ConnectorStatus>,
+    pub(crate) connectors: Vec<ConnectorStatus>,
 }
 
-#[derive(Debug, Serialize)]
-struct ConnectorStatus {
-    name: String,
-    direction: Direction,
+/// One connector in `/status`, as this process reports it or as it was read from another worker.
+/// The parts for other kinds of connector are empty.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ConnectorStatus {
+    pub(crate) name: String,
+    pub(crate) direction: Direction,
+    #[serde(skip_deserializing)]
     database: String,
-    role: Role,
-    state: &'static str,
+    pub(crate) role: String,
+    pub(crate) state: String,
+    #[serde(skip_deserializing)]
     state_seconds: f64,
     #[serde(flatten)]
-    detail: Detail,
+    pub(crate) detail: Detail,
+    #[serde(skip_deserializing)]
     ready: bool,
-    reasons: Vec<String>,
-    obstacles: Vec<Obstacle>,
-    events_per_second: f64,
-    last_delivered_seconds_ago: Option<f64>,
+    /// The reasons why the connector fails the readiness check.
+    pub(crate) reasons: Vec<String>,
+    pub(crate) obstacles: Vec<Obstacle>,
+    pub(crate) events_per_second: f64,
+    pub(crate) last_delivered_seconds_ago: Option<f64>,
+    #[serde(flatten, skip_serializing_if = "SourceStatus::is_absent")]
+    pub(crate) source: SourceStatus,
+    #[serde(flatten, skip_serializing_if = "SinkStatus::is_absent")]
+    pub(crate) sink: SinkStatus,
+    pub(crate) offsets: String,
+    pub(crate) topics: BTreeMap<String, TopicStatus>,
     #[serde(flatten)]
-    way: Way,
-    offsets: String,
-    topics: BTreeMap<String, TopicStatus>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    operations: BTreeMap<&'static str, u64>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    incremental_snapshots: Vec<super::TableSnapshot>,
-    #[serde(flatten)]
-    marks: super::MarkStatus,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    concerns: Vec<super::Concern>,
+    pub(crate) change_events: ChangeEventStatus,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) concerns: Vec<super::Concern>,
+    #[serde(flatten, skip_deserializing)]
+    counters: Counters,
+    pub(crate) dead_letters: DeadLetterStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reconciliation: Option<ReconciliationStatus>,
+    #[serde(default)]
+    pub(crate) skipped_events: u64,
+    #[serde(skip_deserializing)]
+    last_error: Option<ErrorStatus>,
+    #[serde(default)]
+    pub(crate) recent: Vec<super::Activity>,
+    pub(crate) history: HistoryStatus,
+}
+
+/// A connector's counts of errors, retries, dropped events and replaced values in `/status`.
+#[derive(Debug, Clone, Default, Serialize)]
+struct Counters {
     errors: BTreeMap<&'static str, u64>,
     retries: u64,
     reconnects: u64,
     dropped: BTreeMap<&'static str, u64>,
     replaced: BTreeMap<&'static str, u64>,
-    dead_letters: DeadLetterStatus,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reconciliation: Option<ReconciliationStatus>,
-    skipped_events: u64,
-    last_error: Option<ErrorStatus>,
-    recent: Vec<super::Activity>,
-    history: HistoryStatus,
-}
-
-/// What only one of the two directions has.
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-enum Way {
-    Source {
-        positions: BTreeMap<&'static str, Option<Position>>,
-        lag: BTreeMap<&'static str, LagStatus>,
-        slot: Box<SlotStatus>,
-        queue: QueueStatus,
-        snapshot: Option<SnapshotStatus>,
-        renamed_tables: usize,
-        recoveries: Box<Recoveries>,
-        verification: Option<Box<VerificationStatus>>,
-        loss_causes: Vec<LossCauseStatus>,
-        marking: Option<Box<MarkingStatus>>,
-    },
-    Sink {
-        lag_records: Option<BTreeMap<String, u64>>,
-        waiting_events: Option<u64>,
-        oldest_waiting_seconds: Option<u64>,
-        duplicate_events: u64,
-        stalls: Vec<super::stalls::StallStatus>,
-        warnings: Vec<String>,
-    },
 }
 
 /// What only some states have.
-#[derive(Debug, Default, Serialize)]
-struct Detail {
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Detail {
     #[serde(skip_serializing_if = "Option::is_none")]
-    holder: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) holder: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     next_attempt: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     next_attempt_in_seconds: Option<f64>,
 }
 
-#[derive(Debug, Serialize)]
-struct Position {
-    lsn: String,
-    bytes: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct LagStatus {
-    bytes: Option<u64>,
-    seconds: Option<f64>,
-}
-
-#[derive(Debug, Serialize)]
-struct SlotStatus {
-    name: String,
-    wal_status: Option<String>,
-    retained_bytes: Option<u64>,
-    safe_wal_bytes: Option<i64>,
-    limit_bytes: Option<u64>,
-    seconds_to_limit: Option<u64>,
-    inactive_seconds: Option<u64>,
-    invalidation_reason: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct QueueStatus {
-    records: usize,
-    bytes: usize,
-    fill_ratio: f64,
-}
-
-#[derive(Debug, Serialize)]
-struct TopicStatus {
-    events: u64,
-    bytes: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct SnapshotStatus {
-    rows: u64,
-    estimated_rows: Option<u64>,
-    tables_done: usize,
-    tables: usize,
-    rows_per_second: f64,
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct TopicStatus {
+    pub(crate) events: u64,
+    pub(crate) bytes: u64,
 }
 
 /// What went to the dead-letter topic, and what waits there; aggregates are data and not named.
-#[derive(Debug, Serialize)]
-struct DeadLetterStatus {
-    topic: Option<String>,
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct DeadLetterStatus {
+    pub(crate) topic: Option<String>,
+    #[serde(skip_deserializing)]
     written: BTreeMap<&'static str, u64>,
-    blocked_aggregates: Option<usize>,
-    blocking_letters: Option<usize>,
-    pending: Option<u64>,
-    pending_error: Option<String>,
-    counting: bool,
-    lost: u64,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    replay_may_reorder: bool,
+    pub(crate) blocked_aggregates: Option<u64>,
+    pub(crate) blocking_letters: Option<u64>,
+    pub(crate) pending: Option<u64>,
+    pub(crate) pending_error: Option<String>,
+    #[serde(default)]
+    pub(crate) counting: bool,
+    #[serde(default)]
+    pub(crate) lost: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replay_may_reorder: bool,
 }
 
-/// The last comparison.
-#[derive(Debug, Serialize)]
-struct ReconciliationStatus {
-    findings: BTreeMap<&'static str, u64>,
-    seconds_ago: f64,
-}
-
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 struct ErrorStatus {
     class: Option<&'static str>,
     error: Option<String>,
@@ -234,20 +180,20 @@ struct ErrorStatus {
 }
 
 /// The last hour, the newest last; `null` where nothing is known.
-#[derive(Debug, Serialize)]
-struct HistoryStatus {
-    seconds_per_value: u64,
-    events: Vec<Option<u64>>,
-    lag_seconds: Vec<Option<f64>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct HistoryStatus {
+    pub(crate) seconds_per_value: u64,
+    pub(crate) events: Vec<Option<u64>>,
+    pub(crate) lag_seconds: Vec<Option<f64>>,
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     lag_bytes: Option<Vec<Option<u64>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    lag_records: Option<Vec<Option<u64>>>,
+    pub(crate) lag_records: Option<Vec<Option<u64>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    retained_bytes: Option<Vec<Option<u64>>>,
+    pub(crate) retained_bytes: Option<Vec<Option<u64>>>,
 }
 
-impl Status {
+impl ProcessStatus {
     pub(crate) fn new(observability: &Observability) -> Self {
         let now = Now::read();
         let reporters = observability.connectors();
@@ -270,7 +216,7 @@ impl ConnectorStatus {
         // Takes the board's lock itself, so before ours.
         let reasons = health::not_ready(reporter, now);
         let silence = health::not_live(reporter, now).into_iter().map(stuck);
-        let recent = reporter.comparisons().recent.list(now);
+        let recent = reporter.recent().list(now);
         let board = reporter.board();
         let state = board.current_state();
         let delivered = reporter.delivered.load(Relaxed);
@@ -278,8 +224,8 @@ impl ConnectorStatus {
             name: reporter.about.name.clone(),
             direction: reporter.about.direction,
             database: redact(&reporter.about.database).into_owned(),
-            role: Role::of(state),
-            state: state_label(state),
+            role: Role::of(state).label().to_owned(),
+            state: state_label(state).to_owned(),
             state_seconds: board.state_age(now).as_secs_f64(),
             detail: Detail::new(state, board.state_age(now)),
             ready: reasons.is_empty(),
@@ -289,38 +235,15 @@ impl ConnectorStatus {
             last_delivered_seconds_ago: reporter
                 .last_delivered_us()
                 .map(|at_us| seconds(now.unix_us - at_us)),
-            way: Way::new(reporter, &board, now),
+            source: SourceStatus::new(reporter, &board, now),
+            sink: SinkStatus::new(reporter, &board.sink, now),
             offsets: redact(&reporter.about.offsets).into_owned(),
             topics: topics(reporter),
-            operations: reporter.operations().clone(),
-            incremental_snapshots: reporter.table_snapshots(&board),
-            marks: reporter.marks(&board),
-            concerns: board.concerns.listed(),
-            errors: Class::ALL
-                .into_iter()
-                .map(Class::label)
-                .zip(reporter.errors.iter().map(|count| count.load(Relaxed)))
-                .collect(),
-            retries: reporter.retries.load(Relaxed),
-            reconnects: reporter.reconnects.load(Relaxed),
-            dropped: reporter.dropped().clone(),
-            replaced: reporter.replaced().clone(),
-            dead_letters: DeadLetterStatus {
-                topic: reporter.about.dead_letters.clone(),
-                written: reporter.dead_letters().clone(),
-                blocked_aggregates: board.blocked_now().map(|blocked| blocked.aggregates),
-                blocking_letters: board.blocked_now().map(|blocked| blocked.letters),
-                pending: board.dead_letter_count.pending,
-                pending_error: board.dead_letter_count.error.clone(),
-                counting: reporter.about.dead_letters.is_some()
-                    && board.dead_letter_count.is_outdated(now),
-                lost: board.dead_letter_count.lost,
-                replay_may_reorder: board.dead_letter_count.replay_may_reorder,
-            },
-            reconciliation: board.reconciled.as_ref().map(|last| ReconciliationStatus {
-                findings: last.findings.iter().copied().collect(),
-                seconds_ago: seconds(now.unix_us - last.at_us),
-            }),
+            change_events: ChangeEventStatus::new(reporter, &board),
+            concerns: board.source.concerns.listed(),
+            counters: Counters::new(reporter),
+            dead_letters: DeadLetterStatus::new(reporter, &board, now),
+            reconciliation: board.reconciled.as_ref().map(|last| last.status(now)),
             last_error: board.last_error().map(|last| ErrorStatus {
                 class: last.class.map(Class::label),
                 error: last.text.clone(),
@@ -331,42 +254,76 @@ impl ConnectorStatus {
             history: HistoryStatus::new(reporter.about.direction, &board, now),
         }
     }
+
+    /// Adds the same connector's figures from another worker. A sink runs in every worker, and a source
+    /// may have skipped or lost events before it became a standby.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.skipped_events += other.skipped_events;
+        self.source
+            .loss_causes
+            .extend_from_slice(&other.source.loss_causes);
+        self.dead_letters.lost = self.dead_letters.lost.max(other.dead_letters.lost);
+        if self.direction != Direction::Sink {
+            return;
+        }
+        self.events_per_second += other.events_per_second;
+        self.reasons.extend_from_slice(&other.reasons);
+        for obstacle in &other.obstacles {
+            let is_same = |own: &Obstacle| own.what == obstacle.what && own.cause == obstacle.cause;
+            if !self.obstacles.iter().any(is_same) {
+                self.obstacles.push(obstacle.clone());
+            }
+        }
+        self.sink.merge(&other.sink);
+    }
+
+    pub(crate) fn has_change_events(&self) -> bool {
+        !self.change_events.operations.is_empty()
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.role == Role::Standby.label()
+    }
+
+    /// Differences that the last comparison is sure of.
+    pub(crate) fn differences(&self) -> u64 {
+        let findings = self.reconciliation.iter().flat_map(|last| &last.findings);
+        findings
+            .filter(|(class, _)| *class != "IN_FLIGHT")
+            .map(|(_, count)| count)
+            .sum()
+    }
 }
 
-impl Way {
+impl Counters {
+    fn new(reporter: &Reporter) -> Self {
+        Self {
+            errors: Class::ALL
+                .into_iter()
+                .map(Class::label)
+                .zip(reporter.errors.iter().map(|count| count.load(Relaxed)))
+                .collect(),
+            retries: reporter.retries.load(Relaxed),
+            reconnects: reporter.reconnects.load(Relaxed),
+            dropped: reporter.dropped().clone(),
+            replaced: reporter.source.replaced().clone(),
+        }
+    }
+}
+
+impl DeadLetterStatus {
     fn new(reporter: &Reporter, board: &Board, now: Now) -> Self {
-        let Some(slot) = &reporter.about.slot else {
-            let backlog = board.backlog_now();
-            return Way::Sink {
-                lag_records: backlog.map(|backlog| backlog.records.clone()),
-                waiting_events: backlog.map(|backlog| backlog.events),
-                oldest_waiting_seconds: backlog.map(|backlog| backlog.oldest.as_secs()),
-                duplicate_events: reporter.repeated.load(Relaxed),
-                stalls: board.stalls.iter().map(|stall| stall.status(now)).collect(),
-                warnings: board
-                    .warnings
-                    .iter()
-                    .map(|it| redact(it).into_owned())
-                    .collect(),
-            };
-        };
-        let comparisons = reporter.comparisons();
-        Way::Source {
-            positions: positions(board, now),
-            lag: lag(board, now),
-            slot: Box::new(SlotStatus::new(slot, board, now)),
-            queue: QueueStatus::new(board),
-            snapshot: board.snapshot_now().map(SnapshotStatus::from),
-            renamed_tables: board.renamed_tables,
-            recoveries: Box::new(comparisons.recoveries.clone()),
-            verification: comparisons
-                .verification(board.current_state(), now)
-                .map(Box::new),
-            loss_causes: list_causes(&comparisons.all_loss_causes(), now),
-            marking: comparisons
-                .marking
-                .as_ref()
-                .map(|marking| Box::new(marking.status(now))),
+        Self {
+            topic: reporter.about.dead_letters.clone(),
+            written: reporter.dead_letters().clone(),
+            blocked_aggregates: board.blocked_now().map(|blocked| blocked.aggregates as u64),
+            blocking_letters: board.blocked_now().map(|blocked| blocked.letters as u64),
+            pending: board.dead_letter_count.pending,
+            pending_error: board.dead_letter_count.error.clone(),
+            counting: reporter.about.dead_letters.is_some()
+                && board.dead_letter_count.is_outdated(now),
+            lost: board.dead_letter_count.lost,
+            replay_may_reorder: board.dead_letter_count.replay_may_reorder,
         }
     }
 }
@@ -386,33 +343,6 @@ impl Detail {
                 ..Self::default()
             },
             _ => Self::default(),
-        }
-    }
-}
-
-impl SlotStatus {
-    fn new(name: &str, board: &Board, now: Now) -> Self {
-        let sample = board.fresh_sample(now);
-        Self {
-            name: name.to_owned(),
-            wal_status: sample.and_then(|sample| sample.wal_status.clone()),
-            retained_bytes: sample.and_then(|sample| sample.retained_bytes),
-            safe_wal_bytes: sample.and_then(|sample| sample.safe_wal_size),
-            limit_bytes: sample.and_then(|sample| sample.limit_bytes),
-            seconds_to_limit: sample.and_then(|sample| sample.seconds_to_limit),
-            inactive_seconds: sample.and_then(|sample| sample.inactive_seconds),
-            invalidation_reason: sample.and_then(|sample| sample.invalidation_reason.clone()),
-        }
-    }
-}
-
-impl QueueStatus {
-    fn new(board: &Board) -> Self {
-        let queue = board.queue_now();
-        Self {
-            records: queue.records,
-            bytes: queue.bytes,
-            fill_ratio: queue.fill_ratio,
         }
     }
 }
@@ -447,57 +377,9 @@ impl HistoryStatus {
     }
 }
 
-impl From<SnapshotView> for SnapshotStatus {
-    fn from(view: SnapshotView) -> Self {
-        Self {
-            rows: view.rows,
-            estimated_rows: view.estimated_rows,
-            tables_done: view.tables_done,
-            tables: view.tables,
-            rows_per_second: view.rows_per_second,
-        }
-    }
-}
-
-impl From<Lsn> for Position {
-    fn from(lsn: Lsn) -> Self {
-        Self {
-            lsn: lsn.to_string(),
-            bytes: lsn.as_u64(),
-        }
-    }
-}
-
 /// To the millisecond, or a thousandth of an event: the rest is noise.
 fn rounded(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
-}
-
-fn positions(board: &Board, now: Now) -> BTreeMap<&'static str, Option<Position>> {
-    let server = ("server", board.server_position(now).map(Position::from));
-    let stages = Stage::ALL.into_iter().map(|stage| {
-        (
-            stage.label(),
-            stage.position(board.positions()).map(Position::from),
-        )
-    });
-    stages.chain([server]).collect()
-}
-
-fn lag(board: &Board, now: Now) -> BTreeMap<&'static str, LagStatus> {
-    Stage::ALL
-        .into_iter()
-        .map(|stage| {
-            let lag = board.lag(stage, now);
-            (
-                stage.label(),
-                LagStatus {
-                    bytes: lag.bytes,
-                    seconds: lag.seconds,
-                },
-            )
-        })
-        .collect()
 }
 
 fn topics(reporter: &Reporter) -> BTreeMap<String, TopicStatus> {

@@ -1,26 +1,22 @@
-//! The writing side: one cheap handle per connector, through which a connector reports.
+//! The handle through which a connector reports, with the reports that all kinds of connector
+//! share. The module of each kind adds its own methods to [`Telemetry`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::board::{Board, Reconciled};
+use super::board::Board;
+use super::change_events::ChangeEventReports;
 use super::clock::{Now, seconds};
-use super::comparisons::Comparisons;
 use super::concerns::ConcernKind;
 use super::delays::Delays;
-use super::incremental::Snapshots;
-use super::proof::{LossCause, Proof};
-use super::reports::{
-    About, Awaited, Backlog, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
-};
+use super::recent::Recent;
+use super::reports::{About, State};
+use super::sink::SinkReports;
+use super::source_reports::SourceReports;
 use crate::common::error::Class;
 use crate::common::log::{LogCode, error, warn};
-
-/// How often the server is asked for a [`ServerHealth`]. One that is three times older
-/// counts as unknown.
-pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 const BEAT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -50,7 +46,8 @@ impl Telemetry {
 
     /// The connector is now doing this.
     pub fn state(&self, state: State) {
-        self.reporter.comparisons().enter(&state);
+        self.reporter.source.comparisons().enter(&state);
+        self.reporter.recent().add_error_of(&state);
         self.reporter.board().state(state, Now::read());
         self.beat();
     }
@@ -93,55 +90,9 @@ impl Telemetry {
         }
     }
 
-    /// While it starts: whom it waits for now. At first that is Postgres.
-    pub fn awaits(&self, whom: Awaited) {
-        self.reporter.board().awaits(whom);
-    }
-
-    /// How far each stage has come.
-    pub fn progress(&self, progress: &Progress) {
-        let delivered = self.reporter.delivered.load(Ordering::Relaxed);
-        self.reporter
-            .board()
-            .progress(progress, delivered, Now::read());
-    }
-
-    /// What the server says; `None` when it cannot be asked. What is unknown is absent from
-    /// metrics and `null` in the status, never 0 and never the last good value.
-    pub fn server(&self, sample: Option<ServerHealth>) {
-        self.reporter.board().server(sample, Now::read());
-    }
-
-    /// What waits between us and Kafka.
-    pub fn queue(&self, queue: Queue) {
-        let delivered = self.reporter.delivered.load(Ordering::Relaxed);
-        self.reporter.board().queue(queue, delivered, Now::read());
-    }
-
-    /// What a sink has before it; `None` when nobody can be asked.
-    pub fn backlog(&self, backlog: Option<Backlog>) {
-        let applied = self.reporter.delivered.load(Ordering::Relaxed);
-        let repeated = self.reporter.repeated.load(Ordering::Relaxed);
-        let skipped: u64 = self.reporter.dropped().values().sum();
-        let dead_lettered: u64 = self.reporter.dead_letters().values().sum();
-        let done = applied + repeated + skipped + dead_lettered;
-        self.reporter.board().backlog(backlog, done, Now::read());
-    }
-
-    /// The stalled partitions and tasks of a sink.
-    pub(crate) fn stalls(&self, mut stalls: Vec<super::Stall>) {
-        stalls.sort_by_key(|stall| stall.since);
-        self.reporter.board().stalls = stalls;
-    }
-
-    /// Why a sink's read model may be wrong although its events apply.
-    pub(crate) fn warnings(&self, warnings: Vec<String>) {
-        self.reporter.board().warnings = warnings;
-    }
-
     /// Asks for attention, and warns the first time.
     pub(crate) fn add_concern(&self, kind: ConcernKind, cause: String) {
-        let is_new = self.reporter.board().concerns.add(kind, &cause);
+        let is_new = self.reporter.board().source.concerns.add(kind, &cause);
         if is_new {
             warn!(kind.code(), "{cause}");
         }
@@ -152,38 +103,16 @@ impl Telemetry {
         for cause in &causes {
             self.add_concern(kind, cause.clone());
         }
-        self.reporter.board().concerns.retain(kind, &causes);
-    }
-
-    /// Asks for attention until [`Telemetry::has_table`] or the next change of state.
-    pub(crate) fn waits_for_table(&self, cause: String) {
-        self.set_concerns(ConcernKind::AwaitedTable, BTreeSet::from([cause]));
-    }
-
-    pub(crate) fn has_table(&self) {
-        self.reporter.board().end_table_wait(Now::read());
-    }
-
-    pub(crate) fn missing_topics(&self, cause: Option<String>) {
-        self.reporter.board().missing_topics = cause;
-    }
-
-    pub(crate) fn awaits_topic(&self, topic: Option<&str>) {
-        self.reporter.board().awaited_topic = topic.map(str::to_owned);
+        self.reporter.board().source.concerns.retain(kind, &causes);
     }
 
     /// Events have reached their end just now: so many for each time at which they began.
     pub fn arrived(&self, events: impl Iterator<Item = (i64, u64)>) {
-        let now_us = self.reporter.board().server_clock_us(Now::read());
+        let now_us = self.reporter.board().source.server_clock_us(Now::read());
         for (began_us, count) in events {
             let took = seconds(now_us.saturating_sub(began_us));
             self.reporter.delays.add(took, count);
         }
-    }
-
-    /// `n` events came that had taken effect before.
-    pub fn repeated(&self, n: u64) {
-        self.reporter.repeated.fetch_add(n, Ordering::Relaxed);
     }
 
     /// An error of `class` arose and was handled.
@@ -192,31 +121,9 @@ impl Telemetry {
         self.reporter.board().error(class, Now::read());
     }
 
-    /// A condition that is no error of the running stream but keeps events from flowing: the
-    /// connector is not ready, for this reason, until `None` or the next start.
-    pub fn trouble(&self, with: Trouble, text: Option<String>) {
-        self.reporter.board().trouble(with, text);
-    }
-
-    /// Whether a record has waited unusually long for a schema id. The connector is not ready meanwhile.
-    pub(crate) fn waits_for_registry(&self, waits: bool) {
-        self.reporter.board().waits_for_registry = waits;
-    }
-
     /// One more attempt after a retriable error.
     pub fn retry(&self) {
         self.reporter.retries.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Counts records whose delivery report had no offset.
-    pub(crate) fn unconfirmed(&self, records: u64) {
-        let unconfirmed = &self.reporter.unconfirmed;
-        unconfirmed.fetch_add(records, Ordering::Relaxed);
-    }
-
-    /// Counts an incident in which a record may have overtaken an earlier one of its partition.
-    pub(crate) fn possible_reordering(&self) {
-        self.reporter.reorderings.fetch_add(1, Ordering::Relaxed);
     }
 
     /// A connection to Postgres was opened again after it had been lost.
@@ -231,31 +138,6 @@ impl Telemetry {
         if matches!(reason, "poison" | "not_routed") {
             self.reporter.skipped.fetch_add(n, Ordering::Relaxed);
         }
-    }
-
-    /// Adds acknowledged change events by operation (a fixed word, never data).
-    pub(crate) fn change_events(&self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
-        let mut operations = self.reporter.operations();
-        for (operation, count) in counts {
-            *operations.entry(operation).or_default() += count;
-        }
-    }
-
-    /// Counts changes of published tables that are not outbox tables. They are not events, and alerts
-    /// on [`Telemetry::dropped`] must not fire for them.
-    pub(crate) fn other_table_rows(&self, rows: u64) {
-        let counter = &self.reporter.other_table_rows;
-        counter.fetch_add(rows, Ordering::Relaxed);
-    }
-
-    /// Counts a table whose earlier changes the stream has not sent.
-    pub(crate) fn late_table(&self) {
-        self.reporter.late_tables.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// `n` values were published otherwise than they stand in the row; `what` is a fixed word.
-    pub fn replaced(&self, what: &'static str, n: u64) {
-        *self.reporter.replaced().entry(what).or_default() += n;
     }
 
     /// An event went to the dead-letter topic, for `cause` (a fixed word, never data).
@@ -296,76 +178,8 @@ impl Telemetry {
         self.reporter.board().blocked(aggregates, letters);
     }
 
-    /// So many outbox tables have another name by now than the file says.
-    pub fn renamed_tables(&self, tables: usize) {
-        self.reporter.board().renamed_tables = tables;
-    }
-
-    /// Why Postgres withholds changes until a standby has them, if it does.
-    pub(crate) fn standby_wait(&self, cause: Option<String>) {
-        self.reporter.board().standby_wait = cause;
-    }
-
-    /// Whether `synchronous_standby_names` matches the replication connection.
-    pub(crate) fn synchronous_standby(&self, matches: bool) {
-        self.reporter.board().synchronous_standby = matches;
-    }
-
-    /// What a comparison has found, as many of each class (a fixed word, never data).
-    pub fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
-        self.reporter.board().reconciled = Some(Reconciled {
-            findings,
-            at_us: Now::read().unix_us,
-        });
-    }
-
-    /// Counts a finished recovery; `cause` is a fixed word.
-    pub(crate) fn recovered(&self, cause: &'static str, published_rows: u64, removed_rows: u64) {
-        self.reporter
-            .comparisons()
-            .recovered(cause, published_rows, removed_rows);
-    }
-
-    pub(crate) fn marking(&self, progress: super::MarkProgress) {
-        self.reporter.comparisons().marking = Some(progress);
-    }
-
-    /// This process verifies delivery, until it becomes a standby or stops. The offset has `stored`.
-    pub(crate) fn verifies(&self, interval: Option<Duration>, stored: Proof) {
-        self.reporter
-            .comparisons()
-            .start_verifying(interval, stored, Now::read());
-    }
-
-    /// The result of a verification, or its error.
-    pub(crate) fn verified(&self, proof: Result<Proof, &str>) {
-        self.reporter.comparisons().verified(proof, Now::read());
-    }
-
     pub(crate) fn forget_skipped_events(&self) {
         self.reporter.skipped.store(0, Ordering::Relaxed);
-    }
-
-    pub(crate) fn drift_causes(&self, causes: Vec<LossCause>) {
-        self.reporter.comparisons().drift_causes = causes;
-    }
-
-    pub(crate) fn loss_causes(&self, causes: Vec<LossCause>) {
-        self.reporter.comparisons().loss_causes = causes;
-    }
-
-    /// How far the snapshot has come; `None` once it is over. What is delivered meanwhile is of it.
-    pub fn snapshot(&self, progress: Option<SnapshotView>) {
-        let of_snapshot = &self.reporter.in_snapshot;
-        of_snapshot.store(progress.is_some(), Ordering::Relaxed);
-        self.reporter.board().snapshot(progress, Now::read());
-    }
-
-    /// The snapshot is over because Kafka has all of it.
-    pub fn snapshot_completed(&self) {
-        self.reporter
-            .snapshot_completed
-            .store(true, Ordering::Relaxed);
     }
 
     /// The loop is alive; without a beat for 60 s `/health/live` fails.
@@ -400,8 +214,9 @@ impl TopicCounter {
         self.reporter
             .delivered
             .fetch_add(records, Ordering::Relaxed);
-        if self.reporter.in_snapshot.load(Ordering::Relaxed) {
+        if self.reporter.source.in_snapshot.load(Ordering::Relaxed) {
             self.reporter
+                .source
                 .snapshotted
                 .fetch_add(records, Ordering::Relaxed);
         }
@@ -412,7 +227,7 @@ impl TopicCounter {
 
     /// Adds an acknowledged heartbeat. It is no progress while an event waits, since it bypasses events.
     pub(crate) fn add_heartbeat(&self, bytes: u64) {
-        if !self.reporter.board().queue_now().waits_for_kafka {
+        if !self.reporter.board().source.queue_now().waits_for_kafka {
             return self.add(1, bytes);
         }
         self.totals.events.fetch_add(1, Ordering::Relaxed);
@@ -438,37 +253,26 @@ pub(super) struct Reporter {
     pub(super) about: About,
     born: Instant,
     board: Mutex<Board>,
-    comparisons: Mutex<Comparisons>,
-    snapshots: Mutex<Snapshots>,
     topics: Mutex<BTreeMap<String, Arc<TopicTotals>>>,
-    /// Empty unless the connector publishes change events.
-    operations: Mutex<BTreeMap<&'static str, u64>>,
     dropped: Mutex<BTreeMap<&'static str, u64>>,
-    replaced: Mutex<BTreeMap<&'static str, u64>>,
     dead_letters: Mutex<BTreeMap<&'static str, u64>>,
     pub(super) errors: [AtomicU64; Class::ALL.len()],
     /// Events that were skipped since the last restart.
     pub(super) skipped: AtomicU64,
     pub(super) retries: AtomicU64,
     pub(super) reconnects: AtomicU64,
-    pub(super) unconfirmed: AtomicU64,
-    pub(super) reorderings: AtomicU64,
-    pub(super) other_table_rows: AtomicU64,
-    pub(super) late_tables: AtomicU64,
     /// Calls of [`Telemetry::assigned`].
     pub(super) assignments: AtomicU64,
     /// Records acknowledged, or events applied, over all topics.
     pub(super) delivered: AtomicU64,
-    /// Those of them that a snapshot read.
-    pub(super) snapshotted: AtomicU64,
-    in_snapshot: AtomicBool,
-    pub(super) snapshot_completed: AtomicBool,
     pub(super) delays: Delays,
-    /// Events that had taken effect before.
-    pub(super) repeated: AtomicU64,
     last_delivered_us: AtomicI64,
     /// Milliseconds from `born` to the last beat.
     last_beat_ms: AtomicU64,
+    recent: Mutex<Recent>,
+    pub(super) source: SourceReports,
+    change_events: Mutex<ChangeEventReports>,
+    pub(super) sink: SinkReports,
 }
 
 impl Reporter {
@@ -477,30 +281,22 @@ impl Reporter {
             about,
             born: now.monotonic,
             board: Mutex::new(Board::new(now)),
-            comparisons: Mutex::default(),
-            snapshots: Mutex::default(),
             topics: Mutex::default(),
-            operations: Mutex::default(),
             dropped: Mutex::default(),
-            replaced: Mutex::default(),
             dead_letters: Mutex::default(),
             errors: Default::default(),
             retries: AtomicU64::default(),
             skipped: AtomicU64::default(),
             reconnects: AtomicU64::default(),
-            unconfirmed: AtomicU64::default(),
-            reorderings: AtomicU64::default(),
-            other_table_rows: AtomicU64::default(),
-            late_tables: AtomicU64::default(),
             assignments: AtomicU64::default(),
             delivered: AtomicU64::default(),
-            snapshotted: AtomicU64::default(),
-            in_snapshot: AtomicBool::default(),
-            snapshot_completed: AtomicBool::default(),
             delays: Delays::default(),
-            repeated: AtomicU64::default(),
             last_delivered_us: AtomicI64::default(),
             last_beat_ms: AtomicU64::default(),
+            recent: Mutex::default(),
+            source: SourceReports::default(),
+            change_events: Mutex::default(),
+            sink: SinkReports::default(),
         }
     }
 
@@ -509,34 +305,22 @@ impl Reporter {
         self.board.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn comparisons(&self) -> MutexGuard<'_, Comparisons> {
-        self.comparisons
+    pub(super) fn change_events(&self) -> MutexGuard<'_, ChangeEventReports> {
+        self.change_events
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
-        self.snapshots
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn recent(&self) -> MutexGuard<'_, Recent> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn topics(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TopicTotals>>> {
         self.topics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn operations(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
-        self.operations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn dropped(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
         self.dropped.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn replaced(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
-        self.replaced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn dead_letters(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {

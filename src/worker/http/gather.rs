@@ -7,9 +7,9 @@ use axum::http::HeaderValue;
 use tokio::task::JoinSet;
 
 use super::peers::{PeerError, Peers};
+use crate::observability::ConnectorStatus;
 use crate::worker::herder::{Herder, Refusal, Status};
-use crate::worker::verdict::figures::{self, Figures};
-use crate::worker::verdict::{ConfigFiles, Seen};
+use crate::worker::verdict::{ConfigFiles, Seen, figures};
 
 pub(super) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
     let names = herder.names()?.into_iter();
@@ -65,7 +65,7 @@ fn config_files(herder: &Herder, name: &str) -> ConfigFiles {
     files.unwrap_or_default()
 }
 
-type PeerFigures = Result<Vec<Figures>, PeerError>;
+type PeerFigures = Result<Vec<ConnectorStatus>, PeerError>;
 type Told = BTreeMap<String, PeerFigures>;
 
 async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> (String, PeerFigures) {
@@ -78,7 +78,7 @@ async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> (Strin
 
 /// Returns the statistics that `worker` has reported for connector `name`, merged with those of the
 /// other workers. The error explains to the user why they are unavailable.
-fn of(told: &Told, worker: &str, name: &str) -> Result<Figures, String> {
+fn of(told: &Told, worker: &str, name: &str) -> Result<ConnectorStatus, String> {
     let all = told
         .get(worker)
         .unwrap_or(&Err(PeerError::Unreachable))

@@ -31,7 +31,7 @@ async fn list(
     let login = headers.get(header::AUTHORIZATION).cloned();
     let mut seen = see(&herder, vec![herder.status(&name)?], &peers, login).await;
     let figures = seen.remove(0).figures.map_err(Refusal::Failed)?;
-    let found = figures.verification.unwrap_or_default();
+    let found = figures.source.verification.unwrap_or_default();
     Ok(Json(
         json!({ "missing": found.missing_events, "events": found.missing_ids }),
     ))

@@ -29,7 +29,7 @@ pub use listeners::Listeners;
 pub use probe::probe;
 
 use crate::config::{Login, Writers};
-use crate::observability::{Format, Health, Observability, Status};
+use crate::observability::{Format, Health, Observability, ProcessStatus};
 use crate::worker::herder::{Away, Herder};
 use crate::worker::verdict::{self, Verdict};
 use peers::Peers;
@@ -106,7 +106,7 @@ async fn status(
         #[serde(skip_serializing_if = "Option::is_none")]
         verdict: Option<Verdict>,
         #[serde(flatten)]
-        status: Status,
+        status: ProcessStatus,
     }
     let has = |parameter: &str| {
         query
@@ -129,7 +129,7 @@ async fn status(
         }
         Err(refusal) => Some(Verdict::new(Err(&refusal), None)),
     };
-    let status = Status::new(herder.observability());
+    let status = ProcessStatus::new(herder.observability());
     Json(WithVerdict { verdict, status }).into_response()
 }
 

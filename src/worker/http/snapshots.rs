@@ -75,7 +75,9 @@ async fn list(
     let login = headers.get(header::AUTHORIZATION).cloned();
     let mut seen = see(&herder, vec![herder.status(&name)?], &peers, login).await;
     let figures = seen.remove(0).figures.map_err(Refusal::Failed)?;
-    Ok(Json(json!({ "snapshots": figures.incremental_snapshots })))
+    Ok(Json(
+        json!({ "snapshots": figures.change_events.incremental_snapshots }),
+    ))
 }
 
 async fn change<const IS_STOP: bool>(

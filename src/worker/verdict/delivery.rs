@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::Seen;
-use super::figures::{Figures, Verification};
 use super::marks::comparison_text;
 use super::words::{duration, many, some_of, timestamp};
-use crate::observability::Direction;
+use crate::observability::{ConnectorStatus, Direction, VerificationStatus};
 
 /// More reasons why delivery is not verified are only counted.
 const SHOWN_REASONS: usize = 3;
@@ -14,7 +13,7 @@ const SHOWN_REASONS: usize = 3;
 /// It claims nothing that one of the connectors does not know.
 pub(super) fn summary(seen: &[Seen]) -> String {
     let connectors = super::figures(seen);
-    let (standbys, mut active): (Vec<&Figures>, Vec<&Figures>) =
+    let (standbys, mut active): (Vec<&ConnectorStatus>, Vec<&ConnectorStatus>) =
         connectors.iter().partition(|it| it.is_standby());
     active.retain(|it| it.direction != Direction::Reconciliation);
     let mut sentences = Vec::new();
@@ -41,12 +40,17 @@ pub(super) fn summary(seen: &[Seen]) -> String {
     }
 }
 
-fn lag(connectors: &[&Figures], subject: &str) -> String {
+fn lag(connectors: &[&ConnectorStatus], subject: &str) -> String {
     let mut seconds = 0.0_f64;
     let mut records = 0;
     for figures in connectors {
-        match (figures.delivered().seconds, &figures.lag_records) {
-            _ if figures.snapshot.is_some() => return "A snapshot is in progress.".to_owned(),
+        match (
+            figures.source.delivered_lag().seconds,
+            &figures.sink.lag_records,
+        ) {
+            _ if figures.source.snapshot.is_some() => {
+                return "A snapshot is in progress.".to_owned();
+            }
             (Some(lag), _) => seconds = seconds.max(lag),
             (_, Some(lags)) => records += lags.values().sum::<u64>(),
             (None, None) => return "Nothing needs attention.".to_owned(),
@@ -60,7 +64,7 @@ fn lag(connectors: &[&Figures], subject: &str) -> String {
 }
 
 /// What the sources among `active` have verified, and then what they have not.
-fn proof(active: &[&Figures], all: &[Seen]) -> Vec<String> {
+fn proof(active: &[&ConnectorStatus], all: &[Seen]) -> Vec<String> {
     let sources = active.iter().filter(|it| it.direction == Direction::Source);
     let sources: Vec<_> = sources
         .map(|it| (it.name.as_str(), Proof::of(it)))
@@ -80,7 +84,9 @@ fn proof(active: &[&Figures], all: &[Seen]) -> Vec<String> {
     let verified = verified.reduce(|one, other| (one.0 + other.0, one.1.min(other.1)));
     // A standby knows nothing of its events, and nothing compares those of a sink.
     let is_complete = reasons.is_empty() && sources.len() == all.len();
-    let verifications = active.iter().filter_map(|it| it.verification.as_ref());
+    let verifications = active
+        .iter()
+        .filter_map(|it| it.source.verification.as_ref());
     let from = verifications.filter_map(|it| it.verified_from_timestamp_seconds);
     let compared = match from.reduce(f64::max) {
         Some(at) => format!(
@@ -122,19 +128,19 @@ struct Proof {
 }
 
 impl Proof {
-    fn of(figures: &Figures) -> Self {
+    fn of(figures: &ConnectorStatus) -> Self {
         const OFF: &str = "verification is off; set verify.interval.ms to turn it on";
-        if let Some(last) = &figures.last_comparison {
+        if let Some(last) = &figures.change_events.marks.last_comparison {
             return Self {
                 verified: None,
                 reasons: vec![comparison_text(last)],
             };
         }
-        let why = match &figures.verification {
+        let why = match &figures.source.verification {
             _ if figures.has_change_events() => {
                 "change events are compared with their tables by “walpost verify”"
             }
-            None if figures.snapshot.is_some() => "the snapshot is not complete",
+            None if figures.source.snapshot.is_some() => "the snapshot is not complete",
             None if figures.state == "stopped" => "the connector has stopped",
             None => OFF,
             Some(it) if it.verified_events.is_none() => "its worker runs a release before 0.4.0",
@@ -150,7 +156,7 @@ impl Proof {
         }
     }
 
-    fn through(verification: &Verification, through: f64) -> Self {
+    fn through(verification: &VerificationStatus, through: f64) -> Self {
         let events = verification.verified_events.unwrap_or_default();
         let reasons = verification.unverified.iter().map(|it| {
             let what = match (it.rows, events) {

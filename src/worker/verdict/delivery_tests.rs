@@ -1,19 +1,18 @@
 use serde_json::{Value, json};
 
 use super::Verdict;
-use super::figures::{Figures, LossCause};
 use super::notes::Level;
 use super::tests::{seen, working};
-use crate::observability::Direction;
+use crate::observability::{ConnectorStatus, Direction, LossCauseStatus};
 use crate::worker::herder::State;
 
 /// A source that has caught up, with this `verification` in its status.
-fn source(name: &str, verification: Value) -> Figures {
+fn source(name: &str, verification: Value) -> ConnectorStatus {
     let mut figures = working(Direction::Source);
     name.clone_into(&mut figures.name);
-    let lag = figures.lag.as_mut().unwrap().get_mut("delivered").unwrap();
+    let lag = figures.source.lag.get_mut("delivered").unwrap();
     lag.seconds = Some(0.0);
-    figures.verification = serde_json::from_value(verification).unwrap();
+    figures.source.verification = serde_json::from_value(verification).unwrap();
     figures
 }
 
@@ -29,8 +28,8 @@ fn verified(changes: Value) -> Value {
     verification
 }
 
-fn verdict(connectors: &[&Figures]) -> Verdict {
-    let one = |it: &&Figures| seen(&it.name, State::Running, (*it).clone());
+fn verdict(connectors: &[&ConnectorStatus]) -> Verdict {
+    let one = |it: &&ConnectorStatus| seen(&it.name, State::Running, (*it).clone());
     Verdict::new(Ok(&connectors.iter().map(one).collect::<Vec<_>>()), None)
 }
 
@@ -171,10 +170,10 @@ fn a_cause_needs_attention_and_says_what_clears_it() {
         // The process that has seen the cause may be a standby by now.
         let mut active = source("a", verified(json!({})));
         let mut former = source("a", Value::Null);
-        former.loss_causes.push(LossCause {
+        former.source.loss_causes.push(LossCauseStatus {
             clearable,
             why_not: why_not.map(str::to_owned),
-            ..LossCause::default()
+            ..LossCauseStatus::default()
         });
         active.merge(&former);
         let verdict = verdict(&[&active]);

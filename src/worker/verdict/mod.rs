@@ -15,10 +15,9 @@ pub(super) mod words;
 
 use serde::Serialize;
 
-use crate::observability::Direction;
+use crate::observability::{ConnectorStatus, Direction};
 use crate::worker::herder::{Away, Refusal, State, Status};
 pub(crate) use commands::ConfigFiles;
-use figures::Figures;
 use notes::{Level, Note, STALL_SECONDS, notes};
 use words::{duration, lasting, many, rate, sentence};
 
@@ -29,7 +28,7 @@ pub(super) const NOTICEABLE: f64 = 3.0;
 #[derive(Debug)]
 pub(crate) struct Seen {
     pub(crate) status: Status,
-    pub(crate) figures: Result<Figures, String>,
+    pub(crate) figures: Result<ConnectorStatus, String>,
     /// Its worker, if there are several.
     pub(crate) worker: Option<String>,
     pub(crate) is_from_file: bool,
@@ -183,7 +182,7 @@ fn headline(worst: &ConnectorVerdict, all: &[ConnectorVerdict], seen: &[Seen]) -
     }
 }
 
-fn figures(seen: &[Seen]) -> Vec<&Figures> {
+fn figures(seen: &[Seen]) -> Vec<&ConnectorStatus> {
     seen.iter().flat_map(|one| &one.figures).collect()
 }
 
@@ -208,12 +207,12 @@ fn kafka_outage(away: Away) -> Option<Note> {
     })
 }
 
-fn progress(figures: &Figures) -> String {
-    let lag = match &figures.lag_records {
+fn progress(figures: &ConnectorStatus) -> String {
+    let lag = match &figures.sink.lag_records {
         _ if figures.direction == Direction::Reconciliation => return String::new(),
         _ if figures.is_standby() => return String::new(),
         Some(lags) => Some(many(lags.values().sum(), "record")),
-        None => figures.delivered().seconds.map(duration),
+        None => figures.source.delivered_lag().seconds.map(duration),
     };
     let lag = lag.as_deref().unwrap_or("unknown");
     format!("{} events/s, lag {lag}", rate(figures.events_per_second))

@@ -2,10 +2,12 @@
 
 use serde::Serialize;
 
-use super::figures::{DeadLetters, Figures, LossCause, Marking, Obstacle};
 use super::words::{lasting, many, sentence, some_of};
 use super::{Seen, marks};
-use crate::observability::{Concern, ConcernKind, Direction, SnapshotPhase, TableSnapshot};
+use crate::observability::{
+    Concern, ConcernKind, ConnectorStatus, DeadLetterStatus, Direction, LossCauseStatus,
+    MarkingStatus, Obstacle, SnapshotPhase, TableSnapshot,
+};
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Kind, State};
 
@@ -112,15 +114,16 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
     notes.extend(losses(figures));
     notes.extend(figures.concerns.iter().map(concern));
     notes.extend(pending_dead_letters(&figures.dead_letters));
-    notes.extend(figures.warnings.iter().map(read_model_at_risk));
+    notes.extend(figures.sink.warnings.iter().map(read_model_at_risk));
     notes.extend(verification(figures));
     notes.extend(unreadable_topics(figures));
-    let is_shown = |it: &&LossCause| it.is_current && !figures.obstacles.is_empty();
-    let causes = figures.loss_causes.iter().filter(|it| !is_shown(it));
+    let is_shown = |it: &&LossCauseStatus| it.is_current && !figures.obstacles.is_empty();
+    let causes = figures.source.loss_causes.iter().filter(|it| !is_shown(it));
     notes.extend(causes.map(|cause| loss_cause(cause, figures)));
-    notes.extend(figures.marking.as_ref().and_then(marking));
-    notes.extend(figures.incremental_snapshots.iter().filter_map(snapshot));
-    notes.extend(marks::notes(seen, &figures.marked_tables));
+    notes.extend(figures.source.marking.as_ref().and_then(marking));
+    let changes = &figures.change_events;
+    notes.extend(changes.incremental_snapshots.iter().filter_map(snapshot));
+    notes.extend(marks::notes(seen, &changes.marks.marked_tables));
     notes.extend(delays(figures));
     notes.extend(paused);
     notes
@@ -245,7 +248,7 @@ fn failure(seen: &Seen) -> Option<Note> {
 }
 
 /// Readiness has rules of its own, and a connector that fails them is never well.
-fn not_ready(figures: &Figures) -> Option<Note> {
+fn not_ready(figures: &ConnectorStatus) -> Option<Note> {
     let is_wait = |it: &Concern| it.kind == ConcernKind::AwaitedTable;
     let note = match figures.state.as_str() {
         // The wait has a note of its own.
@@ -270,7 +273,7 @@ fn not_ready(figures: &Figures) -> Option<Note> {
     (!figures.reasons.is_empty()).then(|| note.caused_by(Some(&figures.reasons.join("; "))))
 }
 
-fn obstacle(figures: &Figures, obstacle: &Obstacle) -> Note {
+fn obstacle(figures: &ConnectorStatus, obstacle: &Obstacle) -> Note {
     let level = match (figures.state.as_str(), obstacle.seconds) {
         ("stopped", _) => Level::Failed,
         _ if !obstacle.blocks_delivery() => Level::Attention,
@@ -297,7 +300,7 @@ fn obstacle(figures: &Figures, obstacle: &Obstacle) -> Note {
 }
 
 /// Events that no longer wait anywhere. Only a person can decide that they are dealt with.
-fn losses(figures: &Figures) -> impl Iterator<Item = Note> {
+fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = Note> {
     const CAVEAT: &str = "A resent event can overwrite the newer state of its key.";
     let skipped = figures.skipped_events;
     let lost = figures.dead_letters.lost;
@@ -323,7 +326,7 @@ fn losses(figures: &Figures) -> impl Iterator<Item = Note> {
     skipped.into_iter().chain(lost)
 }
 
-fn pending_dead_letters(letters: &DeadLetters) -> Option<Note> {
+fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<Note> {
     const RUNBOOK: &str = "alerts.md#walpostdeadletters";
     // Without a count, the connector still knows its blocking records.
     // The same holds for a topic that was deleted before the first count.
@@ -364,7 +367,7 @@ fn read_model_at_risk(warning: &String) -> Note {
     .caused_by(Some(warning))
 }
 
-fn marking(marking: &Marking) -> Option<Note> {
+fn marking(marking: &MarkingStatus) -> Option<Note> {
     (marking.error.is_some() || marking.lag_seconds > LATE).then(|| {
         Note::new(
             "Delivered rows are not marked as sent",
@@ -375,8 +378,8 @@ fn marking(marking: &Marking) -> Option<Note> {
     })
 }
 
-fn verification(figures: &Figures) -> impl Iterator<Item = Note> {
-    let missing = figures.missing().map(|(events, ids)| {
+fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = Note> {
+    let missing = figures.source.missing().map(|(events, ids)| {
         let named = (!ids.is_empty()).then(|| format!("no record has the id {}", some_of(ids, events)));
         Note::new(
             &format!("{} missing from Kafka", many(events, "event")),
@@ -387,6 +390,7 @@ fn verification(figures: &Figures) -> impl Iterator<Item = Note> {
         .caused_by(named.as_ref())
     });
     let error = figures
+        .source
         .verification
         .as_ref()
         .and_then(|it| it.error.as_ref());
@@ -401,8 +405,8 @@ fn verification(figures: &Figures) -> impl Iterator<Item = Note> {
     missing.into_iter().chain(failing)
 }
 
-fn unreadable_topics(figures: &Figures) -> Option<Note> {
-    let topics = &figures.verification.as_ref()?.unreadable_topics;
+fn unreadable_topics(figures: &ConnectorStatus) -> Option<Note> {
+    let topics = &figures.source.verification.as_ref()?.unreadable_topics;
     (!topics.is_empty()).then(|| {
         let remedy = format!(
             "A loss would go unnoticed. Grant the connector's principal the Read ACL on {}. The next \
@@ -413,13 +417,15 @@ fn unreadable_topics(figures: &Figures) -> Option<Note> {
     })
 }
 
-fn loss_cause(cause: &LossCause, figures: &Figures) -> Note {
+fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> Note {
     const COMPARES: &str = "The connector compares the outbox with Kafka, and then clears this or \
                             reports the missing events.";
     if figures.has_change_events() {
         let title = "Topics may differ from their tables";
         let note = Note::new(title, VERIFY, "verify-changes.md#after-a-lost-slot");
-        return note.caused_by(Some(&cause.cause)).since(cause.seconds);
+        return note
+            .caused_by(Some(&cause.cause))
+            .since(Some(cause.seconds));
     }
     let why = cause.why_not.as_deref();
     let remedy = match (cause.clearable, why) {
@@ -437,13 +443,17 @@ fn loss_cause(cause: &LossCause, figures: &Figures) -> Note {
         "alerts.md#walposteventsmaybemissing",
     )
     .caused_by(Some(&cause.cause))
-    .since(cause.seconds)
+    .since(Some(cause.seconds))
 }
 
 /// Problems of a connector that still makes progress.
-fn delays(figures: &Figures) -> Vec<Note> {
+fn delays(figures: &ConnectorStatus) -> Vec<Note> {
     let mut notes = Vec::new();
-    let late = figures.delivered().seconds.filter(|lag| *lag > LATE);
+    let late = figures
+        .source
+        .delivered_lag()
+        .seconds
+        .filter(|lag| *lag > LATE);
     let is_blocked = figures.obstacles.iter().any(Obstacle::blocks_delivery);
     if late.is_some() && !is_blocked && figures.state != "paused" {
         let remedy = if figures.events_per_second > 0.0 {
@@ -453,8 +463,9 @@ fn delays(figures: &Figures) -> Vec<Note> {
         };
         notes.push(Note::new("Events are late", remedy, "alerts.md#walpostlate").since(late));
     }
-    if let Some(slot) = &figures.slot {
-        let near = slot.seconds_to_limit.filter(|left| *left < NEAR);
+    if let Some(slot) = &figures.source.slot {
+        let left = slot.seconds_to_limit.map(|left| left as f64);
+        let near = left.filter(|left| *left < NEAR);
         if near.is_some() || slot.wal_status.as_deref() == Some("unreserved") {
             let left = near.map_or(String::new(), |left| format!(" in {}", lasting(left)));
             notes.push(Note::new(
@@ -465,8 +476,9 @@ fn delays(figures: &Figures) -> Vec<Note> {
             ));
         }
     }
-    let oldest = figures.oldest_waiting_seconds.filter(|age| *age > LATE);
-    if let (Some(_), Some(events)) = (oldest, figures.waiting_events) {
+    let oldest = figures.sink.oldest_waiting_seconds.map(|age| age as f64);
+    let oldest = oldest.filter(|age| *age > LATE);
+    if let (Some(_), Some(events)) = (oldest, figures.sink.waiting_events) {
         let note = Note::new(
             &format!("Waiting for an earlier version: {}", many(events, "event")),
             "The earlier event was lost or dead-lettered. Replay or resend it.",

@@ -1,7 +1,10 @@
-use super::figures::{Figures, Obstacle, own};
+use super::figures::{own, parse};
 use super::notes::Level;
 use super::{ConnectorVerdict, Seen, Verdict};
-use crate::observability::{About, Backlog, Direction, Observability, State as Doing, Trouble};
+use crate::observability::{
+    About, Backlog, ConnectorStatus, Direction, Observability, Obstacle, ProcessStatus,
+    State as Doing, Trouble,
+};
 use crate::worker::herder::{Away, Kind, Standing, State, Status};
 
 fn about(name: &str, direction: Direction) -> About {
@@ -17,16 +20,17 @@ fn about(name: &str, direction: Direction) -> About {
 }
 
 /// What a connector that works says of itself.
-pub(crate) fn working(direction: Direction) -> Figures {
+pub(crate) fn working(direction: Direction) -> ConnectorStatus {
     let observability = Observability::new();
     let telemetry = observability.connector(about("orders", direction));
     telemetry.state(Doing::Streaming);
     telemetry.backlog(Some(Backlog::default()));
     telemetry.reconciled(vec![("LOST", 0)]);
-    own(&observability).remove(0)
+    let status = serde_json::to_vec(&ProcessStatus::new(&observability)).unwrap();
+    parse(&status).unwrap().remove(0)
 }
 
-pub(crate) fn seen(name: &str, state: State, figures: Figures) -> Seen {
+pub(crate) fn seen(name: &str, state: State, figures: ConnectorStatus) -> Seen {
     let connector = Standing {
         state,
         worker_id: "here:8083".to_owned(),
@@ -47,7 +51,7 @@ pub(crate) fn seen(name: &str, state: State, figures: Figures) -> Seen {
     }
 }
 
-fn level(figures: &Figures) -> Level {
+fn level(figures: &ConnectorStatus) -> Level {
     ConnectorVerdict::new(&seen("orders", State::Running, figures.clone())).level
 }
 
@@ -61,6 +65,30 @@ fn what_status_says_of_each_kind_of_connector_can_be_read() {
         let figures = working(direction);
         assert_eq!(figures.direction, direction);
         assert_eq!(level(&figures), Level::Well, "{figures:?}");
+    }
+}
+
+#[test]
+fn each_kind_of_connector_has_its_released_members_in_order() {
+    let with_slot = "positions lag slot queue snapshot renamed_tables recoveries verification \
+                     loss_causes marking";
+    let of_sink =
+        "lag_records waiting_events oldest_waiting_seconds duplicate_events stalls warnings";
+    for (direction, specific) in [
+        (Direction::Source, with_slot),
+        (Direction::Sink, of_sink),
+        (Direction::Reconciliation, with_slot),
+    ] {
+        let observability = Observability::new();
+        observability.connector(about("orders", direction));
+        let status = serde_json::to_value(own(&observability)).unwrap();
+        let members = Vec::from_iter(status[0].as_object().unwrap().keys().cloned());
+        let expected = format!(
+            "name direction database role state state_seconds ready reasons obstacles \
+             events_per_second last_delivered_seconds_ago {specific} offsets topics errors retries \
+             reconnects dropped replaced dead_letters skipped_events last_error recent history"
+        );
+        assert_eq!(members.join(" "), expected);
     }
 }
 
@@ -108,7 +136,7 @@ fn an_unpublished_table_needs_attention_and_hides_no_other_problem() {
     telemetry.trouble(Trouble::Publication, Some("public.scratch".to_owned()));
     let mut figures = own(&observability).remove(0);
     assert_eq!(figures.reasons, ["public.scratch"]);
-    let lag = figures.lag.as_mut().unwrap().get_mut("delivered").unwrap();
+    let lag = figures.source.lag.get_mut("delivered").unwrap();
     lag.seconds = Some(61.0);
     let verdict = ConnectorVerdict::new(&seen("orders", State::Running, figures));
     assert_eq!(verdict.level, Level::Attention);
@@ -131,6 +159,8 @@ fn the_repair_command_omits_tables_that_cannot_be_compared() {
             "table": table, "causes": ["column_renamed"], "awaits_snapshot": false, "no_repair": no_repair
         });
         figures
+            .change_events
+            .marks
             .marked_tables
             .push(serde_json::from_value(mark).unwrap());
     }
@@ -148,7 +178,7 @@ fn the_repair_command_omits_tables_that_cannot_be_compared() {
 #[test]
 fn late_events_differences_and_blocked_aggregates_are_worth_a_look() {
     let mut late = working(Direction::Source);
-    let lag = late.lag.as_mut().unwrap().get_mut("delivered").unwrap();
+    let lag = late.source.lag.get_mut("delivered").unwrap();
     lag.seconds = Some(61.0);
     let mut blocked = working(Direction::Source);
     blocked.dead_letters.blocked_aggregates = Some(1);
@@ -171,7 +201,7 @@ fn late_events_differences_and_blocked_aggregates_are_worth_a_look() {
 
 #[test]
 fn all_is_well_only_if_nothing_waits_for_a_person() {
-    type Change = fn(&mut Figures);
+    type Change = fn(&mut ConnectorStatus);
     let cases: [(Change, State, &str); 8] = [
         (
             |_| {},
@@ -285,7 +315,7 @@ fn all_is_not_well_before_the_latest_dead_letter_can_have_been_counted() {
 
 #[test]
 fn a_sink_has_the_problems_of_all_its_workers() {
-    let merged = |change: fn(&mut Figures)| {
+    let merged = |change: fn(&mut ConnectorStatus)| {
         let mut own = working(Direction::Sink);
         let mut other = working(Direction::Sink);
         change(&mut other);
@@ -294,7 +324,7 @@ fn a_sink_has_the_problems_of_all_its_workers() {
     };
     assert_eq!(merged(|_| {}), Level::Well);
     assert_eq!(merged(|it| it.skipped_events = 1), Level::Attention);
-    let stall = |it: &mut Figures| {
+    let stall = |it: &mut ConnectorStatus| {
         it.obstacles.push(Obstacle {
             what: "a partition is stalled".to_owned(),
             seconds: Some(31.0),

@@ -73,7 +73,7 @@ fn pause(seen: &Seen) -> String {
                 .figures
                 .as_ref()
                 .ok()
-                .and_then(|figures| figures.slot.as_ref());
+                .and_then(|figures| figures.source.slot.as_ref());
             let held = slot.and_then(|slot| slot.retained_bytes).map(bytes);
             let limit = slot.and_then(|slot| slot.limit_bytes).map(bytes);
             let held = match (held, limit) {
@@ -94,7 +94,7 @@ fn resume(seen: &Seen, state: State) -> String {
         .figures
         .as_ref()
         .ok()
-        .and_then(|figures| figures.delivered().seconds);
+        .and_then(|figures| figures.source.delivered_lag().seconds);
     let behind = lag.filter(|lag| *lag > 1.0).map(duration);
     let behind = behind.map_or(String::new(), |lag| format!(" Its lag is {lag}."));
     let begins = match state {

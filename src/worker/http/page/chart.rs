@@ -1,7 +1,6 @@
 //! A connector's history as charts. The SVG stretches to any width, so the template sets the labels as HTML.
 
-use super::figures::Figures;
-use crate::observability::Direction;
+use crate::observability::{ConnectorStatus, Direction};
 
 /// The SVG's `viewBox` is a square of this size.
 const SIZE: f64 = 100.0;
@@ -33,35 +32,54 @@ pub(super) struct Chart {
     pub(super) peak: Option<String>,
 }
 
+fn floats(counts: &[Option<u64>]) -> Vec<Option<f64>> {
+    counts
+        .iter()
+        .map(|it| it.map(|count| count as f64))
+        .collect()
+}
+
 impl Chart {
-    pub(super) fn all(figures: &Figures) -> Vec<Self> {
+    pub(super) fn all(figures: &ConnectorStatus) -> Vec<Self> {
         if figures.direction == Direction::Reconciliation {
             return Vec::new();
         }
         let history = &figures.history;
-        let step = figures.history.seconds_per_value;
-        let rates = history.events.iter().map(|events| Some((*events)? / step));
+        let step = figures.history.seconds_per_value as f64;
+        let rates = history
+            .events
+            .iter()
+            .map(|events| Some((*events)? as f64 / step));
         let mut rates: Vec<_> = rates.collect();
         // The newest interval is incomplete, and would always look like a drop.
         if let Some(Some(newest)) = rates.last_mut() {
             *newest = newest.max(figures.events_per_second);
         }
         let throughput = Self::new(("Throughput", "events per second"), &rates, step, &RATE);
-        let retained = history
-            .retained_bytes
-            .as_ref()
-            .map(|bytes| Self::new(("Retained WAL", "held by the slot"), bytes, step, &BYTES));
+        let retained = history.retained_bytes.as_ref().map(|bytes| {
+            Self::new(
+                ("Retained WAL", "held by the slot"),
+                &floats(bytes),
+                step,
+                &BYTES,
+            )
+        });
         [throughput, Self::lag(figures)]
             .into_iter()
             .chain(retained)
             .collect()
     }
 
-    pub(super) fn lag(figures: &Figures) -> Self {
+    pub(super) fn lag(figures: &ConnectorStatus) -> Self {
         let history = &figures.history;
-        let step = figures.history.seconds_per_value;
+        let step = figures.history.seconds_per_value as f64;
         match &history.lag_records {
-            Some(records) => Self::new(("Lag", "records to apply"), records, step, &RECORDS),
+            Some(records) => Self::new(
+                ("Lag", "records to apply"),
+                &floats(records),
+                step,
+                &RECORDS,
+            ),
             None => Self::new(
                 ("Lag", "commit to Kafka"),
                 &history.lag_seconds,

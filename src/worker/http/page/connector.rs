@@ -11,14 +11,13 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::chart::Chart;
-use super::figures::Figures;
 use super::view::Row;
 use super::words::{bytes, count, lasting, many, sentence};
 use super::{Fleet, TWO_UP, Text, html};
 use crate::common::redact::redact;
 use crate::config::internal::{Connector, Database};
 use crate::config::{EffectiveConfig, Topics};
-use crate::observability::{Direction, MarkedTable, SnapshotPhase, TableSnapshot};
+use crate::observability::{ConnectorStatus, Direction, MarkedTable, SnapshotPhase, TableSnapshot};
 use crate::worker::herder::{Herder, Refusal};
 use crate::worker::http::access::MayWrite;
 use crate::worker::http::connect::{PathParams, encoded};
@@ -61,8 +60,8 @@ struct Missing<'a> {
 }
 
 impl<'a> Missing<'a> {
-    fn of(figures: &'a Figures) -> Option<Self> {
-        let (events, ids) = figures.missing()?;
+    fn of(figures: &'a ConnectorStatus) -> Option<Self> {
+        let (events, ids) = figures.source.missing()?;
         let mut summary = format!("Kafka lacks {} of the outbox", many(events, "event"));
         summary += &match ids.len() as u64 {
             0 => "; “walpost verify --all” lists the ids.".to_owned(),
@@ -144,7 +143,7 @@ pub(super) async fn page(
         row,
         charts: figures.map(Chart::all).unwrap_or_default(),
         has_events: figures.is_none_or(|it| it.direction != Direction::Reconciliation),
-        has_change_events: figures.is_some_and(Figures::has_change_events)
+        has_change_events: figures.is_some_and(ConnectorStatus::has_change_events)
             || matches!(&connector, Some(Connector::Source(it)) if it.change_events.is_some()),
         pending: figures
             .and_then(|it| it.dead_letters.pending)
@@ -157,12 +156,12 @@ pub(super) async fn page(
         operations: figures.map(operations).unwrap_or_default(),
         snapshots: Snapshots::of(
             &row.name,
-            figures.map_or(&[][..], |it| &it.incremental_snapshots[..]),
+            figures.map_or(&[][..], |it| &it.change_events.incremental_snapshots[..]),
         ),
         last_comparison: figures
-            .and_then(|it| it.last_comparison.as_ref())
+            .and_then(|it| it.change_events.marks.last_comparison.as_ref())
             .map(comparison_text),
-        marked: figures.map_or(&[][..], |it| &it.marked_tables[..]),
+        marked: figures.map_or(&[][..], |it| &it.change_events.marks.marked_tables[..]),
         config: folds(config, fleet.may_write),
     })
 }
@@ -192,7 +191,7 @@ async fn resolve(herder: Herder, name: String) -> Option<Connector> {
 fn setup(
     connector: Option<&Connector>,
     config: &EffectiveConfig,
-    figures: Option<&Figures>,
+    figures: Option<&ConnectorStatus>,
 ) -> Vec<(&'static str, String)> {
     let database = |db: &Database| {
         let hosts: Vec<_> = db.hosts.iter().map(ToString::to_string).collect();
@@ -232,6 +231,7 @@ fn setup(
     }
     if let Some(figures) = figures {
         let status = figures
+            .source
             .slot
             .as_ref()
             .and_then(|slot| slot.wal_status.clone());
@@ -263,8 +263,8 @@ fn tables(config: &EffectiveConfig) -> String {
     text
 }
 
-fn topics(figures: &Figures) -> Pairs {
-    if let Some(lags) = &figures.lag_records {
+fn topics(figures: &ConnectorStatus) -> Pairs {
+    if let Some(lags) = &figures.sink.lag_records {
         let behind = |(topic, lag): (&String, &u64)| {
             (topic.clone(), format!("{} behind", many(*lag, "record")))
         };
@@ -281,12 +281,17 @@ fn topics(figures: &Figures) -> Pairs {
         .collect()
 }
 
-fn operations(figures: &Figures) -> Pairs {
+fn operations(figures: &ConnectorStatus) -> Pairs {
     let counted = |(operation, count): (&String, &u64)| (operation.clone(), many(*count, "record"));
-    figures.operations.iter().map(counted).collect()
+    figures
+        .change_events
+        .operations
+        .iter()
+        .map(counted)
+        .collect()
 }
 
-fn activity(figures: &Figures) -> Vec<Activity> {
+fn activity(figures: &ConnectorStatus) -> Vec<Activity> {
     let entry = |one: &crate::observability::Activity| Activity {
         ago: lasting(one.seconds_ago),
         title: sentence(&one.kind).trim_end_matches('.').to_owned(),

@@ -28,7 +28,7 @@ use super::gather::{see, statuses};
 use super::peers::Peers;
 use super::{error, not_found};
 use crate::worker::herder::{Herder, Refusal, Status};
-use crate::worker::verdict::{Seen, Verdict, figures, notes, words};
+use crate::worker::verdict::{Seen, Verdict, notes, words};
 use view::Row;
 
 /// The web UI's content security policy, which forbids other origins, inline scripts and styles,

@@ -2,10 +2,9 @@
 
 use super::actions::{Action, actions};
 use super::chart::Chart;
-use super::figures::{Figures, Recoveries, Verification};
 use super::notes::{Level, Note};
 use super::words::{bytes, count, duration, lasting, many, rate, timestamp};
-use crate::observability::Direction;
+use crate::observability::{ConnectorStatus, Direction, Recoveries, VerificationStatus};
 use crate::worker::herder::Kind;
 use crate::worker::http::connect::encoded;
 use crate::worker::verdict::{ConnectorVerdict, Seen};
@@ -74,7 +73,7 @@ fn about(seen: &Seen) -> String {
     };
     let mut parts = vec![way.to_owned()];
     if let Ok(figures) = &seen.figures {
-        match (figures.role.as_str(), &figures.holder) {
+        match (figures.role.as_str(), &figures.detail.holder) {
             ("standby", Some(holder)) => parts.push(format!("standby, {holder} has the slot")),
             ("active", _) if figures.direction == Direction::Source => {
                 parts.insert(0, "active".to_owned());
@@ -87,7 +86,7 @@ fn about(seen: &Seen) -> String {
 }
 
 /// Formats the statistics of a connector's row in a fixed order, so that they line up across rows.
-fn figures(figures: &Figures) -> Vec<Figure> {
+fn figures(figures: &ConnectorStatus) -> Vec<Figure> {
     if let Some(last) = &figures.reconciliation {
         let found = last.findings.iter().filter(|(_, count)| **count > 0);
         let found: Vec<_> = found
@@ -122,9 +121,10 @@ fn figures(figures: &Figures) -> Vec<Figure> {
         figure("Last event", last, String::new()),
         behind(figures),
     ];
-    shown.extend(figures.slot.as_ref().map(|slot| {
+    shown.extend(figures.source.slot.as_ref().map(|slot| {
         let limit = slot.limit_bytes.map(|limit| format!("of {}", bytes(limit)));
-        let left = slot.seconds_to_limit.filter(|left| *left < FORESEEABLE);
+        let left = slot.seconds_to_limit.map(|left| left as f64);
+        let left = left.filter(|left| *left < FORESEEABLE);
         let left = left.map(|left| format!("full in {}", lasting(left)));
         let detail: Vec<_> = limit.into_iter().chain(left).collect();
         figure(
@@ -135,13 +135,14 @@ fn figures(figures: &Figures) -> Vec<Figure> {
     }));
     if figures.direction == Direction::Sink {
         let oldest = figures
+            .sink
             .oldest_waiting_seconds
-            .filter(|oldest| *oldest > 0.0);
+            .filter(|oldest| *oldest > 0);
         shown.push(figure(
             "Waiting",
-            figures.waiting_events.map_or_else(unknown, count),
+            figures.sink.waiting_events.map_or_else(unknown, count),
             oldest.map_or(String::new(), |oldest| {
-                format!("oldest {}", lasting(oldest))
+                format!("oldest {}", lasting(oldest as f64))
             }),
         ));
     }
@@ -149,9 +150,9 @@ fn figures(figures: &Figures) -> Vec<Figure> {
         let pending = figures.dead_letters.pending.map_or_else(unknown, count);
         shown.push(figure("Dead letters", pending, "pending".to_owned()));
     }
-    shown.extend(figures.verification.as_ref().and_then(verified));
-    shown.extend(figures.verification.as_ref().map(missing_events));
-    let recoveries = figures.recoveries.as_ref();
+    shown.extend(figures.source.verification.as_ref().and_then(verified));
+    shown.extend(figures.source.verification.as_ref().map(missing_events));
+    let recoveries = figures.source.recoveries.as_ref();
     shown.extend(
         recoveries
             .filter(|all| !all.causes.is_empty())
@@ -160,7 +161,7 @@ fn figures(figures: &Figures) -> Vec<Figure> {
     shown
 }
 
-fn verified(verification: &Verification) -> Option<Figure> {
+fn verified(verification: &VerificationStatus) -> Option<Figure> {
     let through = timestamp(verification.verified_through_timestamp_seconds?);
     let events = count(verification.verified_events?);
     Some(figure(
@@ -170,7 +171,7 @@ fn verified(verification: &Verification) -> Option<Figure> {
     ))
 }
 
-fn missing_events(verification: &Verification) -> Figure {
+fn missing_events(verification: &VerificationStatus) -> Figure {
     let ago = verification.last_success_seconds_ago;
     figure(
         "Missing events",
@@ -196,8 +197,8 @@ fn recovered(recoveries: &Recoveries) -> Figure {
     )
 }
 
-fn behind(figures: &Figures) -> Figure {
-    if let Some(snapshot) = &figures.snapshot {
+fn behind(figures: &ConnectorStatus) -> Figure {
+    if let Some(snapshot) = &figures.source.snapshot {
         let of = snapshot
             .estimated_rows
             .map(|rows| format!("of about {}", count(rows)));
@@ -207,11 +208,11 @@ fn behind(figures: &Figures) -> Figure {
             of.unwrap_or_default(),
         );
     }
-    match &figures.lag_records {
+    match &figures.sink.lag_records {
         Some(lag) => figure("Lag", many(lag.values().sum(), "record"), String::new()),
         None if figures.direction == Direction::Sink => figure("Lag", unknown(), String::new()),
         None => {
-            let lag = figures.delivered();
+            let lag = figures.source.delivered_lag();
             let detail = lag.bytes.map_or(String::new(), bytes);
             figure("Lag", lag.seconds.map_or_else(unknown, duration), detail)
         }

@@ -1,0 +1,215 @@
+//! Incremental snapshots: each table's progress, and the way of a request to the running connector.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use serde::{Deserialize, Serialize};
+
+use super::board::Board;
+use super::exposition::Sample;
+use super::metrics::Series;
+use super::status::Role;
+use super::telemetry::Reporter;
+use super::{MarkStatus, Telemetry};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum SnapshotPhase {
+    Queued,
+    Running,
+    /// It goes on by itself once its cause is gone.
+    Waiting,
+    /// Kafka has all rows, and the offset says so.
+    Completed,
+    Stopped,
+    Failed,
+}
+
+impl SnapshotPhase {
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Queued => "queued",
+            Self::Running => "running",
+            Self::Waiting => "waiting",
+            Self::Completed => "completed",
+            Self::Stopped => "stopped",
+            Self::Failed => "failed",
+        }
+    }
+
+    pub(crate) fn has_ended(self) -> bool {
+        matches!(self, Self::Completed | Self::Stopped | Self::Failed)
+    }
+}
+
+/// The current or last snapshot of a table.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct TableSnapshot {
+    pub(crate) table: String,
+    pub(crate) state: SnapshotPhase,
+    pub(crate) rows: u64,
+    /// Of named keys without a row.
+    #[serde(default)]
+    pub(crate) deletes: u64,
+    pub(crate) estimated_rows: Option<u64>,
+    /// Why it waits or has failed.
+    pub(crate) cause: Option<String>,
+    /// For how long its queries have failed.
+    pub(crate) waiting_seconds: Option<f64>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ChangeEventReports {
+    /// Empty unless the connector publishes change events.
+    pub(super) operations: BTreeMap<&'static str, u64>,
+    tables: Vec<TableSnapshot>,
+    marks: MarkStatus,
+    /// A reference to the [`StreamingGuard`], which is alive while the connector streams.
+    stream: Weak<()>,
+}
+
+/// Tells the status that a stream of change events is running. Once the guard is dropped,
+/// unfinished incremental snapshots are shown as waiting.
+#[derive(Debug, Default)]
+pub(crate) struct StreamingGuard(Arc<()>);
+
+/// The members in `/status` that only a source of change events has.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ChangeEventStatus {
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) operations: BTreeMap<String, u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) incremental_snapshots: Vec<TableSnapshot>,
+    #[serde(flatten)]
+    pub(crate) marks: MarkStatus,
+}
+
+impl ChangeEventStatus {
+    pub(super) fn new(reporter: &Reporter, board: &Board) -> Self {
+        let operations = reporter.change_events().operations.clone();
+        Self {
+            operations: operations
+                .into_iter()
+                .map(|(operation, count)| (operation.to_owned(), count))
+                .collect(),
+            incremental_snapshots: reporter.table_snapshots(board),
+            marks: reporter.marks(board),
+        }
+    }
+}
+
+impl Reporter {
+    /// A standby has none, because the active process may have cleared them.
+    fn marks(&self, board: &Board) -> MarkStatus {
+        if matches!(Role::of(board.current_state()), Role::Standby) {
+            return MarkStatus::default();
+        }
+        self.change_events().marks.clone()
+    }
+
+    /// A standby has none: what it knew as the active process is outdated.
+    fn table_snapshots(&self, board: &Board) -> Vec<TableSnapshot> {
+        if matches!(Role::of(board.current_state()), Role::Standby) {
+            return Vec::new();
+        }
+        let snapshots = self.change_events();
+        let mut tables = snapshots.tables.clone();
+        if snapshots.stream.strong_count() == 0 {
+            for table in tables.iter_mut().filter(|it| !it.state.has_ended()) {
+                table.state = SnapshotPhase::Waiting;
+                table.cause = Some("the connector is not streaming".to_owned());
+            }
+        }
+        tables
+    }
+}
+
+impl Telemetry {
+    /// Adds acknowledged change events by operation (a fixed word, never data).
+    pub(crate) fn change_events(&self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
+        let operations = &mut self.reporter.change_events().operations;
+        for (operation, count) in counts {
+            *operations.entry(operation).or_default() += count;
+        }
+    }
+
+    /// Reports that the connector streams change events, until the returned guard is dropped.
+    pub(crate) fn streams_changes(&self) -> StreamingGuard {
+        let guard = StreamingGuard::default();
+        self.reporter.change_events().stream = Arc::downgrade(&guard.0);
+        guard
+    }
+
+    /// Returns the completed and stopped incremental snapshots that earlier streams have reported,
+    /// so that a new stream can keep listing them. The stored offset has all other snapshots.
+    pub(crate) fn ended_snapshots(&self) -> Vec<TableSnapshot> {
+        let mut tables = self.reporter.change_events().tables.clone();
+        tables.retain(|it| matches!(it.state, SnapshotPhase::Completed | SnapshotPhase::Stopped));
+        tables
+    }
+
+    pub(crate) fn marks(&self, marks: MarkStatus) {
+        self.reporter.change_events().marks = marks;
+    }
+
+    pub(crate) fn table_snapshots(&self, tables: Vec<TableSnapshot>) {
+        self.reporter.change_events().tables = tables;
+    }
+}
+
+impl Series<'_> {
+    pub(super) fn change_events(&mut self, reporter: &Reporter, board: &Board) {
+        self.operations(reporter);
+        self.incremental_snapshots(reporter, board);
+        self.marks(reporter, board);
+    }
+
+    fn operations(&mut self, reporter: &Reporter) {
+        for (operation, count) in reporter.change_events().operations.iter() {
+            self.counter(
+                "walpost_change_events",
+                "Records of change events that Kafka acknowledged, by operation",
+                Some(("operation", operation)),
+                *count,
+            );
+        }
+    }
+
+    fn incremental_snapshots(&mut self, reporter: &Reporter, board: &Board) {
+        for snapshot in reporter.table_snapshots(board) {
+            let table = Some(("table", snapshot.table.as_str()));
+            self.gauge(
+                "walpost_incremental_snapshot_rows",
+                "Rows that the table's current or last incremental snapshot has published",
+                table,
+                Some(snapshot.rows),
+            );
+            self.gauge(
+                "walpost_incremental_snapshot_estimated_rows",
+                "Rows that the incremental snapshot will read, by the server's statistics",
+                table,
+                snapshot.estimated_rows,
+            );
+            let labels = vec![
+                ("connector", self.connector.to_owned()),
+                ("table", snapshot.table),
+                ("state", snapshot.state.label().to_owned()),
+            ];
+            self.families.add(
+                "walpost_incremental_snapshot_state",
+                "1 for the state of the table's current or last incremental snapshot",
+                labels,
+                Sample::Gauge(1_u64.into()),
+            );
+        }
+    }
+
+    fn marks(&mut self, reporter: &Reporter, board: &Board) {
+        self.gauge(
+            "walpost_marked_tables",
+            "Tables whose change events may differ from their rows after a migration or a truncate",
+            None,
+            Some(reporter.marks(board).marked_tables.len() as u64),
+        );
+    }
+}
