@@ -3,17 +3,17 @@
 
 use std::time::{Duration, Instant};
 
-use super::clock::{Now, Wait};
+use super::clock::{Now, StallTimer};
 use super::concerns::ConcernKind;
-use super::history::{Behind, History};
-use super::reconciliation::Reconciled;
+use super::history::{History, LagPoint};
+use super::reconciliation::ReconciliationRun;
 use super::reports::{Backlog, DeadLetterCount, Progress, Queue, State};
 use super::sink::SinkBoard;
 use super::source_board::{SourceBoard, Stage};
-use super::unresolved::{Attempt, Unresolved};
+use super::unresolved::{Attempt, UnresolvedError};
 use crate::common::error::Class;
 
-/// The last error, for the status page.
+/// A connector's most recent error, as `/status` shows it.
 #[derive(Debug, Clone)]
 pub(super) struct LastError {
     pub(super) class: Option<Class>,
@@ -21,30 +21,33 @@ pub(super) struct LastError {
     pub(super) at: Instant,
 }
 
-/// What one connector last told.
+/// The latest values that one connector has reported. The parts for other kinds of connector stay
+/// empty.
 #[derive(Debug)]
 pub(super) struct Board {
     state: State,
     state_since: Instant,
-    /// Since when it has been starting, or between attempts, without having worked meanwhile.
+    /// When the connector's current series of starts and retries began; `None` in all other states.
     interrupted_since: Option<Instant>,
-    /// Records acknowledged in all, when last told.
+    /// The total of records that Kafka has acknowledged, or that a sink has processed, at the last
+    /// report.
     acknowledged: u64,
-    delivery: Wait,
+    delivery: StallTimer,
     last_error: Option<LastError>,
-    pub(super) unresolved: Option<Unresolved>,
-    blocked: Option<Blocked>,
+    pub(super) unresolved: Option<UnresolvedError>,
+    blocked: Option<BlockedAggregates>,
     pub(super) dead_letter_count: DeadLetterCount,
     pub(super) source: SourceBoard,
     pub(super) sink: SinkBoard,
-    /// The last comparison, of whoever compares.
-    pub(super) reconciled: Option<Reconciled>,
+    /// The result of a reconciliation connector's last run.
+    pub(super) reconciled: Option<ReconciliationRun>,
     pub(super) history: History,
 }
 
-/// What dead letters hold back; known only where they keep an order.
+/// The number of aggregates whose later events are held back to keep their order, and of the
+/// pending dead-letter records that block them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Blocked {
+pub(super) struct BlockedAggregates {
     pub(super) aggregates: usize,
     pub(super) letters: usize,
 }
@@ -56,7 +59,7 @@ impl Board {
             state_since: now.monotonic,
             interrupted_since: Some(now.monotonic),
             acknowledged: 0,
-            delivery: Wait::default(),
+            delivery: StallTimer::default(),
             last_error: None,
             unresolved: None,
             blocked: None,
@@ -70,24 +73,24 @@ impl Board {
 
     pub(super) fn state(&mut self, state: State, now: Now) {
         if state == self.state {
-            return; // told again: since when does not change
+            return; // A repeated report must not reset the state's age.
         }
         match &state {
-            State::Retrying { error, .. } => self.explain(None, error, now),
+            State::Retrying { error, .. } => self.set_last_error(None, error, now),
             State::Stopped {
                 class,
                 error: Some(error),
-            } => self.explain(*class, error, now),
+            } => self.set_last_error(*class, error, now),
             _ => {}
         }
-        self.carry_cause(&state, now);
+        self.track_unresolved_error(&state, now);
         self.end_table_wait(now);
         let lasted = self.state_age(now);
         self.source.change_state(&self.state, lasted, &state, now);
         match state {
             State::Starting => self.blocked = None,
             // The active process delivers what was pending here.
-            State::Standby { .. } => self.delivery = Wait::default(),
+            State::Standby { .. } => self.delivery = StallTimer::default(),
             State::Stopped { .. } => self.sink.stop(),
             _ => {}
         }
@@ -97,7 +100,7 @@ impl Board {
             }
             _ => None,
         };
-        // A sink's records wait through all attempts: they fail on the one side that there is to wait for.
+        // A sink's stall timer keeps running across retries, because its records stay pending.
         let trying = |state: &State| matches!(state, State::Streaming | State::Retrying { .. });
         if self.sink.backlog_now().is_none() || !trying(&self.state) || !trying(&state) {
             self.delivery.pause(now);
@@ -106,7 +109,8 @@ impl Board {
         self.state = state;
     }
 
-    /// Withdraws the wait for a table, whose time must not make the rest of the start look stalled.
+    /// Ends a source's wait for a table that it can publish, and restarts the startup timer, so
+    /// that the wait does not make the rest of the startup look stalled.
     pub(super) fn end_table_wait(&mut self, now: Now) {
         if self.source.waits_for_table() {
             self.source
@@ -116,12 +120,14 @@ impl Board {
         }
     }
 
-    /// Keeps the error of an attempt that was delivering. A failed start needs no record: it is resolved by a start.
-    fn carry_cause(&mut self, next: &State, now: Now) {
+    /// Keeps the error that interrupts streaming or a snapshot as unresolved, and drops it when the
+    /// connector stops or becomes a standby. Startup errors are not kept, because a successful
+    /// start resolves them.
+    fn track_unresolved_error(&mut self, next: &State, now: Now) {
         match (&self.state, next) {
             (State::Streaming | State::Snapshotting, State::Retrying { error, .. }) => {
                 let earlier = self.unresolved.take();
-                self.unresolved = Some(Unresolved {
+                self.unresolved = Some(UnresolvedError {
                     error: error.clone(),
                     since: earlier.map_or(now.monotonic, |earlier| earlier.since),
                     at: now.monotonic,
@@ -135,24 +141,25 @@ impl Board {
     }
 
     pub(super) fn blocked(&mut self, aggregates: usize, letters: usize) {
-        self.blocked = Some(Blocked {
+        self.blocked = Some(BlockedAggregates {
             aggregates,
             letters,
         });
     }
 
-    pub(super) fn blocked_now(&self) -> Option<Blocked> {
+    pub(super) fn blocked_now(&self) -> Option<BlockedAggregates> {
         self.blocked
     }
 
-    /// `done` counts events that were applied or found to have been.
+    /// Records a sink's backlog, and updates its stall timer. `done` is the total of events that
+    /// the sink has applied, skipped or dead-lettered.
     pub(super) fn backlog(&mut self, backlog: Option<Backlog>, done: u64, now: Now) {
-        // While nobody can be asked, something is taken to wait.
+        // An unknown backlog counts as pending work.
         let waits = backlog
             .as_ref()
             .is_none_or(|backlog| backlog.records.values().any(|records| *records > 0));
         let before = std::mem::replace(&mut self.acknowledged, done);
-        // Where nothing is left, nothing has waited in vain either.
+        // An empty backlog resets the stall timer, as progress does.
         self.delivery.observe(waits, done != before || !waits, now);
         if done != before || !waits {
             self.unresolved = None;
@@ -168,8 +175,9 @@ impl Board {
         });
     }
 
-    /// The text belongs to the class counted just before, if no text has taken it yet.
-    fn explain(&mut self, class: Option<Class>, text: &str, now: Now) {
+    /// Records `text` as the connector's last error. Without a `class`, the error takes the class
+    /// of a preceding [`Board::error`] call that has no text yet.
+    fn set_last_error(&mut self, class: Option<Class>, text: &str, now: Now) {
         let counted = self
             .last_error
             .as_ref()
@@ -216,14 +224,15 @@ impl Board {
         self.observe_delivery(false, acknowledged, now);
     }
 
-    /// Takes a sample for the history, when `total` events are done.
-    pub(super) fn remember(&mut self, total: u64, now: Now) {
+    /// Adds the current lag and throughput to the history charts. `total` is the number of events
+    /// delivered so far.
+    pub(super) fn sample_history(&mut self, total: u64, now: Now) {
         let lag = self.source.lag(Stage::Delivered, now);
         let records = self
             .sink
             .backlog_now()
             .map(|backlog| backlog.records.values().sum());
-        let behind = Behind {
+        let behind = LagPoint {
             seconds: lag.seconds,
             amount: lag.bytes.or(records),
             retained_bytes: self
@@ -231,21 +240,22 @@ impl Board {
                 .fresh_sample(now)
                 .and_then(|it| it.retained_bytes),
         };
-        self.history.remember(total, behind, now);
+        self.history.add_sample(total, behind, now);
     }
 
-    /// How long it has not worked, over all attempts since.
+    /// How long the connector has been starting or retrying, over all consecutive attempts.
     pub(super) fn interrupted_for(&self, now: Now) -> Duration {
         let since = self.interrupted_since;
         since.map_or(Duration::ZERO, |since| now.since(since))
     }
 
-    /// How long records have waited for Kafka without one being acknowledged.
+    /// How long records have been pending without Kafka acknowledging one or, for a sink, without
+    /// one being processed.
     pub(super) fn undelivered_for(&self, now: Now) -> Duration {
         self.delivery.duration(now)
     }
 
-    /// Whether something waits for Kafka now.
+    /// Whether a source currently has records that wait for Kafka.
     pub(super) fn waits_for_kafka(&self) -> bool {
         self.delivery.is_running()
     }

@@ -2,7 +2,7 @@ use super::*;
 use crate::common::lsn::Lsn;
 use crate::observability::ServerHealth;
 use crate::observability::clock::micros;
-use crate::observability::source_board::{Lag, MARKS_MAX};
+use crate::observability::source_board::{Lag, WAL_SAMPLES_MAX};
 
 const COMMIT_US: i64 = 1_800_000_000_000_000;
 
@@ -58,7 +58,7 @@ fn sample(position: u64, clock: &Clock) -> Option<ServerHealth> {
     })
 }
 
-/// All four stages at `position`, nothing pending.
+/// Returns the progress of an idle source, whose four stages are all at the LSN `position`.
 fn idle_at(position: u64) -> Progress {
     let at = Some(lsn(position));
     Progress {
@@ -120,7 +120,7 @@ fn lag_rises_with_the_clock_while_kafka_is_frozen() {
     assert_eq!(lag.seconds, Some(300.0));
 }
 
-/// Rows of a large transaction pour in for seconds before its commit does.
+/// The rows of a large transaction arrive for seconds before its commit message does.
 #[test]
 fn a_transaction_that_is_being_read_is_as_old_as_its_commit() {
     let mut clock = Clock::new();
@@ -240,7 +240,8 @@ fn a_backlog_is_as_old_as_the_commits_that_arrive() {
     );
 }
 
-/// While nobody says what waits, something may; afterwards it is known.
+/// A sink's stall timer runs while its consumer lag is unknown, and is reset once the lag is known
+/// to be zero.
 #[test]
 fn an_idle_sink_has_waited_for_nothing_once_kafka_is_back() {
     let mut clock = Clock::new();
@@ -360,7 +361,7 @@ fn memory_for_a_frozen_stream_is_bounded() {
             .source
             .server(sample(1_000 + step, &clock), clock.now());
     }
-    assert!(board.source.marks.len() <= MARKS_MAX);
+    assert!(board.source.unreached.len() <= WAL_SAMPLES_MAX);
 }
 
 proptest::proptest! {

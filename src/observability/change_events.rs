@@ -1,4 +1,6 @@
-//! Incremental snapshots: each table's progress, and the way of a request to the running connector.
+//! Everything that only a source of change events reports, with its members in `/status` and its
+//! metrics: counts by operation, incremental snapshots, and tables that may differ from their
+//! topics.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -8,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::board::Board;
 use super::exposition::Sample;
 use super::metrics::Series;
-use super::status::Role;
+use super::status::SlotRole;
 use super::telemetry::Reporter;
 use super::{MarkStatus, Telemetry};
 
@@ -17,9 +19,9 @@ use super::{MarkStatus, Telemetry};
 pub(crate) enum SnapshotPhase {
     Queued,
     Running,
-    /// It goes on by itself once its cause is gone.
+    /// The incremental snapshot is held up, and continues automatically once the cause is gone.
     Waiting,
-    /// Kafka has all rows, and the offset says so.
+    /// Kafka has all rows of the incremental snapshot, and the stored offset records that.
     Completed,
     Stopped,
     Failed,
@@ -42,25 +44,26 @@ impl SnapshotPhase {
     }
 }
 
-/// The current or last snapshot of a table.
+/// The progress of a table's current or last incremental snapshot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct TableSnapshot {
     pub(crate) table: String,
     pub(crate) state: SnapshotPhase,
     pub(crate) rows: u64,
-    /// Of named keys without a row.
+    /// The number of deletes that the snapshot has published for requested keys that have no row.
     #[serde(default)]
     pub(crate) deletes: u64,
     pub(crate) estimated_rows: Option<u64>,
-    /// Why it waits or has failed.
+    /// Why the incremental snapshot is waiting or has failed.
     pub(crate) cause: Option<String>,
-    /// For how long its queries have failed.
+    /// How long the queries of the incremental snapshot have been failing.
     pub(crate) waiting_seconds: Option<f64>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ChangeEventReports {
-    /// Empty unless the connector publishes change events.
+    /// The number of acknowledged records by operation, such as `create`. The map is empty unless
+    /// the connector publishes change events.
     pub(super) operations: BTreeMap<&'static str, u64>,
     tables: Vec<TableSnapshot>,
     marks: MarkStatus,
@@ -99,17 +102,19 @@ impl ChangeEventStatus {
 }
 
 impl Reporter {
-    /// A standby has none, because the active process may have cleared them.
+    /// Returns the tables that may differ from their topics, and the last comparison. A standby
+    /// reports neither, because the active process may have changed them.
     fn marks(&self, board: &Board) -> MarkStatus {
-        if matches!(Role::of(board.current_state()), Role::Standby) {
+        if matches!(SlotRole::of(board.current_state()), SlotRole::Standby) {
             return MarkStatus::default();
         }
         self.change_events().marks.clone()
     }
 
-    /// A standby has none: what it knew as the active process is outdated.
+    /// Returns the progress of each table's incremental snapshot. A standby reports none, because
+    /// what it knew as the active process is outdated.
     fn table_snapshots(&self, board: &Board) -> Vec<TableSnapshot> {
-        if matches!(Role::of(board.current_state()), Role::Standby) {
+        if matches!(SlotRole::of(board.current_state()), SlotRole::Standby) {
             return Vec::new();
         }
         let snapshots = self.change_events();
@@ -125,7 +130,8 @@ impl Reporter {
 }
 
 impl Telemetry {
-    /// Adds acknowledged change events by operation (a fixed word, never data).
+    /// Counts change events that Kafka has acknowledged, by operation. The operation becomes a
+    /// metric label.
     pub(crate) fn change_events(&self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
         let operations = &mut self.reporter.change_events().operations;
         for (operation, count) in counts {

@@ -1,19 +1,20 @@
-//! The two clocks that lag and stalls are measured with.
+//! A stall timer, and conversions between units of time.
 
 use std::time::{Duration, Instant};
 
 pub(super) use crate::common::record::Now;
 
-/// For how long something has waited without moving, over all attempts: a new one has moved nothing
-/// yet. The time between two attempts does not count, since it may be another side that was away.
+/// A stall timer, which measures how long pending work has made no progress. It keeps its value
+/// across retries, but can be paused between them, when a different server may be the cause.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Wait {
+pub(super) struct StallTimer {
     before: Duration,
     since: Option<Instant>,
 }
 
-impl Wait {
-    /// `waiting`: there is something to do. `moved`: some of it was done just now.
+impl StallTimer {
+    /// Updates the stall timer. It is reset if work has just `moved`, and runs only while work is
+    /// `waiting`.
     pub(super) fn observe(&mut self, waiting: bool, moved: bool, now: Now) {
         if moved {
             *self = Self::default();
@@ -25,7 +26,7 @@ impl Wait {
         }
     }
 
-    /// Nobody waits for it now.
+    /// Stops the stall timer, and keeps the time that it has measured.
     pub(super) fn pause(&mut self, now: Now) {
         self.before = self.duration(now);
         self.since = None;
@@ -41,12 +42,12 @@ impl Wait {
     }
 }
 
-/// As a difference of times.
+/// Converts a duration to microseconds, saturating at `i64::MAX`.
 pub(super) fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Never negative: clocks may disagree by a little.
+/// Converts microseconds to seconds. A negative value, which clock skew can cause, becomes 0.
 #[allow(
     clippy::cast_precision_loss,
     reason = "a lag of 285 years is off by a microsecond"

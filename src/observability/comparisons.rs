@@ -1,4 +1,5 @@
-//! What a source's recoveries, background verifications and marking have found.
+//! The results of a source's recoveries and background verifications, and its progress in marking
+//! outbox rows as sent.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::clock::{Now, seconds};
 use super::marking::MarkProgress;
-use super::proof::{LossCause, Proof, Unproven, UnprovenStatus, timestamp};
+use super::proof::{LossCause, UnverifiedReport, UnverifiedStatus, VerificationReport, timestamp};
 use super::reports::State;
-use super::status::Role;
+use super::status::SlotRole;
 use crate::common::redact::redact;
 
 /// A verification that has no result this long after it was due counts as failing.
@@ -21,16 +22,18 @@ const LISTED_IDS: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct Comparisons {
     pub(super) recoveries: Recoveries,
-    /// `None` unless this process is the one that verifies.
+    /// The state of background verification; `None` unless this process verifies the connector.
     verification: Option<Verification>,
     pub(super) loss_causes: Vec<LossCause>,
-    /// Those of change events, which the offset has.
+    /// The reasons why topics of change events may differ from their tables, as stored with the
+    /// offset.
     pub(super) drift_causes: Vec<LossCause>,
-    /// `None` until this process has begun to mark rows.
+    /// The progress of marking outbox rows as sent; `None` until this process has begun to mark
+    /// rows.
     pub(super) marking: Option<MarkProgress>,
 }
 
-/// Since the process started.
+/// The totals of a connector's recoveries from its outbox table since this process began to run it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Recoveries {
     pub(crate) causes: BTreeMap<String, u64>,
@@ -51,21 +54,23 @@ struct LastRecovery {
 
 #[derive(Debug)]
 struct Verification {
-    /// `None` if it runs only for the causes of a possible loss.
+    /// The interval of background verification; `None` if it runs only after a possible loss.
     interval: Option<Duration>,
-    proof: Proof,
-    /// The end of the last run, or the start of verification.
+    proof: VerificationReport,
+    /// When the last verification run ended or, before the first run, when verification was
+    /// started.
     since: Instant,
-    /// The end of the last successful run.
+    /// When the last successful verification run ended, in microseconds since the Unix epoch.
     success_us: Option<i64>,
-    /// Of the last run.
+    /// The error of the last verification run, if that run has failed.
     error: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct VerificationStatus {
-    /// Zero only while it is current. A loss stays until a run shows that it is over.
+    /// The number of outbox events that Kafka lacks. Zero is reported only while verification is up
+    /// to date, whereas a loss stays until a run no longer finds it.
     pub(crate) missing_events: Option<u64>,
     /// Why verification is failing.
     pub(crate) error: Option<String>,
@@ -78,7 +83,7 @@ pub(crate) struct VerificationStatus {
     pub(crate) verified_through_timestamp_seconds: Option<f64>,
     /// The ids of some of the events that are missing from Kafka.
     pub(crate) missing_ids: Vec<String>,
-    pub(crate) unverified: Vec<UnprovenStatus>,
+    pub(crate) unverified: Vec<UnverifiedStatus>,
     /// The topics on which background verification lacks the `Read` ACL.
     pub(crate) unreadable_topics: Vec<String>,
     #[serde(skip)]
@@ -104,8 +109,14 @@ impl Comparisons {
         });
     }
 
-    /// Keeps the results of an earlier attempt.
-    pub(super) fn start_verifying(&mut self, interval: Option<Duration>, stored: Proof, now: Now) {
+    /// Starts to show background verification, with the results in the `stored` offset. Results
+    /// from an earlier attempt of this process take precedence.
+    pub(super) fn start_verifying(
+        &mut self,
+        interval: Option<Duration>,
+        stored: VerificationReport,
+        now: Now,
+    ) {
         self.verification.get_or_insert(Verification {
             interval,
             since: now.monotonic,
@@ -123,7 +134,9 @@ impl Comparisons {
         [&self.loss_causes[..], &self.drift_causes].concat()
     }
 
-    /// Forgets the verification once another process may be the one that verifies.
+    /// Discards the verification results when the connector stops or becomes a standby, because
+    /// another process may verify from then on. A standby also discards the causes of loss that the
+    /// offset stores.
     pub(super) fn enter(&mut self, state: &State) {
         if matches!(state, State::Standby { .. } | State::Stopped { .. }) {
             self.verification = None;
@@ -135,7 +148,7 @@ impl Comparisons {
         }
     }
 
-    pub(super) fn verified(&mut self, proof: Result<Proof, &str>, now: Now) {
+    pub(super) fn verified(&mut self, proof: Result<VerificationReport, &str>, now: Now) {
         let Some(verification) = &mut self.verification else {
             return;
         };
@@ -154,7 +167,7 @@ impl Comparisons {
         if interval.is_none() && proof.missing == 0 {
             return None;
         }
-        let is_active = Role::of(state) == Role::Active;
+        let is_active = SlotRole::of(state) == SlotRole::Active;
         let silence = now.since(verification.since);
         let delay = interval.unwrap_or_default().max(proof.pause);
         let is_overdue = is_active && silence > delay.saturating_add(OVERDUE_AFTER);
@@ -172,7 +185,11 @@ impl Comparisons {
             verified_from_timestamp_seconds: proof.from_ms.map(timestamp),
             verified_through_timestamp_seconds: proof.through_ms.map(timestamp),
             missing_ids: proof.missing_ids.iter().take(LISTED_IDS).cloned().collect(),
-            unverified: proof.unverified.iter().map(Unproven::status).collect(),
+            unverified: proof
+                .unverified
+                .iter()
+                .map(UnverifiedReport::status)
+                .collect(),
             unreadable_topics: proof.unreadable_topics.clone(),
             error,
             last_success_seconds_ago: last_success_us.map(|us| seconds(now.unix_us - us)),
@@ -190,9 +207,9 @@ mod tests {
         let mut comparisons = Comparisons::default();
         let start = Now::read();
         let missing = |missing| {
-            Ok(Proof {
+            Ok(VerificationReport {
                 missing,
-                ..Proof::default()
+                ..VerificationReport::default()
             })
         };
         let shown = |comparisons: &Comparisons, state: State, minutes: u64| {
@@ -202,7 +219,11 @@ mod tests {
             Some((status.missing_events, status.error.is_some()))
         };
         assert_eq!(shown(&comparisons, State::Streaming, 0), None);
-        comparisons.start_verifying(Some(Duration::from_secs(600)), Proof::default(), start);
+        comparisons.start_verifying(
+            Some(Duration::from_secs(600)),
+            VerificationReport::default(),
+            start,
+        );
         assert_eq!(
             shown(&comparisons, State::Streaming, 0),
             Some((None, false))

@@ -1,5 +1,5 @@
-//! What a source needs a person for, although it has not failed, such as values that may not stay hidden,
-//! and what it withholds to keep them hidden.
+//! Conditions of a source connector that need an operator although it has not failed, such as a
+//! masked column that is published after all.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::common::log::LogCode;
 use crate::common::redact::redact;
 
-/// How many concerns are kept. Further ones are only logged.
+/// The maximum number of concerns that a connector keeps in memory. Further concerns are only
+/// logged.
 const KEPT: usize = 1_000;
 
 /// How many concerns of each kind the status lists.
@@ -17,21 +18,25 @@ const LISTED: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ConcernKind {
-    /// A column is published although a rule means to hide it.
+    /// A column's values are published although the configuration is meant to mask or exclude them.
     ExposedColumn,
-    /// The changes of a table were skipped, although it may have been a partition.
+    /// The changes of an unknown table were skipped, although it may have been a partition of a
+    /// selected table.
     UnknownTable,
-    /// A table has lost a rule, column list or row filter, so it is not added to the publication.
+    /// A table is not added to the publication, because a mask, column list or row filter no longer
+    /// applies to it.
     WithheldTable,
-    /// The same for a published table, which gets no snapshot.
+    /// A published table gets no snapshot, because a mask, column list or row filter no longer
+    /// applies to it.
     WithheldSnapshot,
     /// Postgres 14 may not send the changes of an attached partition.
     UnsentPartition,
     /// Postgres rejects the updates and deletes of a published table, which has no replica identity.
     RejectedWrites,
-    /// A first start waits for a table that it can publish.
+    /// A connector that starts for the first time is waiting for a table that it can publish.
     AwaitedTable,
-    /// An outbox may have lost rows before the connector, which had waited for it, created its slot.
+    /// Rows may have been deleted from a new outbox table before the waiting connector created its
+    /// slot.
     DeletedBeforePublication,
 }
 
@@ -52,7 +57,7 @@ impl ConcernKind {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Concern {
     pub(crate) kind: ConcernKind,
-    /// With its remedy, as in the log.
+    /// The text of the logged warning, which includes the remedy.
     pub(crate) cause: String,
 }
 

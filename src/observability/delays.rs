@@ -1,11 +1,11 @@
-//! How long events took, counted by size.
+//! The histogram of delivery latency.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::exposition::Distribution;
 
-/// Upper bounds in seconds. Below a millisecond clocks of two machines say nothing, and what takes longer
-/// than an hour was an outage.
+/// The upper bounds of the latency histogram's buckets, in seconds. The clocks of two machines
+/// cannot measure less than a millisecond, and more than an hour means an outage.
 const BOUNDS: [f64; 21] = [
     0.001,
     0.0025,
@@ -30,15 +30,15 @@ const BOUNDS: [f64; 21] = [
     f64::INFINITY,
 ];
 
-/// Written by one thread or several, read by another.
+/// A histogram of delivery latency, which several threads can update without a lock.
 #[derive(Debug, Default)]
-pub(super) struct Delays {
+pub(super) struct LatencyHistogram {
     buckets: [AtomicU64; BOUNDS.len()],
     sum_us: AtomicU64,
 }
 
-impl Delays {
-    /// `events` took so long each.
+impl LatencyHistogram {
+    /// Adds a number of `events` to the histogram, each with a latency of `seconds`.
     pub(super) fn add(&self, seconds: f64, events: u64) {
         let bucket = BOUNDS.partition_point(|bound| *bound < seconds);
         self.buckets[bucket].fetch_add(events, Relaxed);

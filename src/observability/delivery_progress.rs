@@ -8,59 +8,65 @@ use super::reports::{Progress, Queue};
 use super::source_board::Lag;
 use crate::common::lsn::Lsn;
 
-/// The time that a transaction gets for its first acknowledgement, however old it is.
+/// How long the oldest undelivered transaction may wait for its first acknowledgement before it can
+/// count as stalled, however old its commit is.
 const FIRST_ACK: Duration = Duration::from_secs(3);
 
-/// A lag above this is sampled at this interval.
+/// Both the lag above which its growth is tracked, and the minimum interval between two samples of
+/// that lag.
 const LAG_PERIOD: Duration = Duration::from_secs(30);
 
 /// The oldest undelivered transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Oldest {
+struct OldestTransaction {
     delivered: Option<Lsn>,
     commit_us: i64,
-    /// All its records are queued.
+    /// Whether all records of the transaction have been handed to the producer.
     is_complete: bool,
 }
 
 /// Consecutive attempts that had records acknowledged, and failed without advancing the delivered position.
 #[derive(Debug, Clone, Copy)]
-struct Repeats {
+struct RepeatedAttempts {
     attempts: u32,
     since: Instant,
     longest: Duration,
 }
 
-/// The lag just after a delivery. At other times it always grows.
+/// The replication lag just after a transaction was delivered. Between deliveries, the lag always
+/// grows.
 #[derive(Debug, Clone, Copy)]
 struct LagSample {
     at: Instant,
     bytes: u64,
     seconds: f64,
-    /// The lag has grown from sample to sample since then.
+    /// The time since which each sample of the lag has been higher than the one before.
     growing_since: Instant,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct DeliveryProgress {
-    /// With the time since which it has been waiting in this state of the connector.
-    oldest: Option<(Oldest, Instant)>,
-    /// An upper bound on its unacknowledged records, once it is complete. Further acknowledgements are for
-    /// other partitions.
+    /// The oldest undelivered transaction, and when it began to wait in the connector's current
+    /// state.
+    oldest: Option<(OldestTransaction, Instant)>,
+    /// An upper bound on the unacknowledged records of the oldest undelivered transaction, known
+    /// once all of them are queued. Acknowledgements beyond this number belong to later
+    /// transactions.
     outstanding: Option<u64>,
-    /// The last acknowledgement that may have been for the oldest transaction.
+    /// When Kafka last acknowledged a record that may belong to the oldest undelivered transaction.
     acknowledged_at: Option<Instant>,
-    /// Acknowledged and queued records at the last report.
+    /// The total of acknowledged records and the length of the producer queue, at the last report.
     counts: (u64, u64),
     /// This attempt has had records acknowledged since the delivered position last advanced.
     has_unfinished_work: bool,
-    repeats: Option<Repeats>,
+    repeats: Option<RepeatedAttempts>,
     lag: Option<LagSample>,
 }
 
 impl DeliveryProgress {
-    /// `advanced`: the delivered position is higher than ever. `is_reading`: the source is reading from Postgres,
-    /// and nothing waits for Kafka.
+    /// Tracks the oldest undelivered transaction in `progress`. `advanced` means that the delivered
+    /// LSN is higher than ever, and `is_reading` that the source reads from Postgres while nothing
+    /// waits for Kafka.
     pub(super) fn positions(
         &mut self,
         progress: &Progress,
@@ -75,7 +81,7 @@ impl DeliveryProgress {
         let commit_us = progress
             .undelivered_since_us
             .or(progress.receiving_since_us);
-        let oldest = commit_us.map(|commit_us| Oldest {
+        let oldest = commit_us.map(|commit_us| OldestTransaction {
             delivered: progress.delivered,
             commit_us,
             is_complete: progress.undelivered_since_us.is_some(),
@@ -86,8 +92,9 @@ impl DeliveryProgress {
         }
     }
 
-    /// Takes the lag after a delivery. The lag in seconds alone also grows while a backlog that was written in a
-    /// burst shrinks, and the lag in bytes alone also grows with the WAL of other tables.
+    /// Samples the lag after a delivery. It counts as growing only if both its seconds and its
+    /// bytes grow: the seconds also grow while a burst is caught up with, and the bytes with the
+    /// WAL of other tables.
     pub(super) fn delivered(&mut self, lag: Lag, now: Now) {
         let high = lag
             .seconds
@@ -109,14 +116,16 @@ impl DeliveryProgress {
         });
     }
 
-    /// Whether the lag still grows although the backlog from the start of its growth is delivered. Until then it may
-    /// be a burst that is being caught up with, beside the WAL of other tables.
+    /// Whether the lag is still growing after everything that was pending when the growth began has
+    /// been delivered. Until then, the source may merely be catching up with a burst.
     pub(super) fn is_falling_behind(&self) -> bool {
         self.lag
             .is_some_and(|lag| (lag.at - lag.growing_since).as_secs_f64() > lag.seconds)
     }
 
-    /// With exactly-once delivery `acknowledged` rises only at a commit, so a shrinking queue counts too.
+    /// Derives new acknowledgements from the producer queue and the total of `acknowledged`
+    /// records. A shrinking queue counts too, because with exactly-once delivery the total rises
+    /// only at a commit.
     pub(super) fn queue(&mut self, queue: Queue, acknowledged: u64, now: Now) {
         let queued = queue.records as u64;
         let (was_acknowledged, was_queued) =
@@ -134,8 +143,8 @@ impl DeliveryProgress {
         }
     }
 
-    /// The connector has changed its state. `failed_after` is the duration of the attempt, if it has failed with
-    /// undelivered events.
+    /// Resets the tracking of the oldest transaction when the connector changes its state.
+    /// `failed_after` is the duration of the attempt, if it has failed with undelivered events.
     pub(super) fn interrupted(&mut self, failed_after: Option<Duration>, now: Now) {
         self.oldest = None;
         self.outstanding = None;
@@ -144,7 +153,7 @@ impl DeliveryProgress {
         self.counts.1 = 0;
         let had_work = std::mem::take(&mut self.has_unfinished_work);
         if let Some(lasted) = failed_after.filter(|_| had_work) {
-            let repeats = self.repeats.get_or_insert(Repeats {
+            let repeats = self.repeats.get_or_insert(RepeatedAttempts {
                 attempts: 0,
                 since: now.monotonic.checked_sub(lasted).unwrap_or(now.monotonic),
                 longest: lasted,
@@ -170,8 +179,9 @@ impl DeliveryProgress {
         is_stalled.then_some(age)
     }
 
-    /// How many attempts have repeated the same records, if that has lasted for `limit`. An attempt that is
-    /// clearly older than all of them has passed the point at which they failed.
+    /// Returns how many attempts have sent records and failed without advancing the offset, if that
+    /// has gone on for longer than `limit`. Returns `None` once the current attempt has clearly
+    /// outlasted all failed ones.
     pub(super) fn repeated_attempts(
         &self,
         limit: Duration,

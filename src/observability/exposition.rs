@@ -1,4 +1,4 @@
-//! Metric families as text, in either of the two formats that scrapers read. Knows no metric.
+//! Encodes metric families in the text formats of Prometheus and OpenMetrics.
 
 use std::fmt;
 
@@ -10,15 +10,16 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-/// A text format, as agreed with the scraper.
+/// The text format of `/metrics`, which the scraper selects with its `Accept` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum MetricsFormat {
     Prometheus,
     OpenMetrics,
 }
 
-impl Format {
-    /// OpenMetrics for whoever asks for it by name, Prometheus' own format for all others.
+impl MetricsFormat {
+    /// Chooses OpenMetrics if the `Accept` header names it, and otherwise the Prometheus text
+    /// format.
     pub(crate) fn negotiate(accept: Option<&str>) -> Self {
         let asked = accept.is_some_and(|accept| {
             accept.split(',').any(|entry| {
@@ -28,23 +29,26 @@ impl Format {
             })
         });
         if asked {
-            Format::OpenMetrics
+            MetricsFormat::OpenMetrics
         } else {
-            Format::Prometheus
+            MetricsFormat::Prometheus
         }
     }
 
     pub(crate) fn content_type(self) -> &'static str {
         match self {
-            Format::Prometheus => prometheus_text::CONTENT_TYPE,
-            Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            MetricsFormat::Prometheus => prometheus_text::CONTENT_TYPE,
+            MetricsFormat::OpenMetrics => {
+                "application/openmetrics-text; version=1.0.0; charset=utf-8"
+            }
         }
     }
 }
 
 pub(super) type Labels = Vec<(&'static str, String)>;
 
-/// Whole numbers stay exact, also beyond 2^53.
+/// The numeric value of a metric. Integers are not converted to floats, so they stay exact beyond
+/// 2^53.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum MetricValue {
     Whole(u64),
@@ -86,21 +90,22 @@ impl EncodeGaugeValue for MetricValue {
     }
 }
 
-/// Observations by size.
+/// The buckets and the sum of a histogram.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Distribution {
     pub(super) sum: f64,
-    /// Upper bounds, the last of them infinite, and how many observations are in each bucket alone.
+    /// Each histogram bucket's upper bound and its count, which is not cumulative. The last bound
+    /// is infinite.
     pub(super) buckets: Vec<(f64, u64)>,
 }
 
-/// One series' value, which says what its family is.
+/// The value of one time series. The variant determines the type of its metric family.
 #[derive(Debug)]
 pub(super) enum Sample {
     Counter(u64),
     Gauge(MetricValue),
     Histogram(Distribution),
-    /// What exporters say of a value whose nature nobody told them.
+    /// A value without a metric type, as the JMX exporter reports Debezium's metrics.
     Untyped(MetricValue),
 }
 
@@ -130,19 +135,19 @@ impl Sample {
 struct MetricFamily {
     name: &'static str,
     help: &'static str,
-    /// Never empty.
+    /// The time series of the metric family, of which there is at least one.
     samples: Vec<(Labels, Sample)>,
 }
 
-/// Families in the order in which they first got a value.
+/// The metric families of one scrape, in the order of their first samples.
 #[derive(Debug, Default)]
 pub(super) struct Families {
     list: Vec<MetricFamily>,
 }
 
 impl Families {
-    /// Adds one sample; the family exists from its first on. A counter is named without `_total`,
-    /// which the formats add.
+    /// Adds a sample to the metric family `name`, and creates the family if needed. Name a counter
+    /// without `_total`, which the encoder adds.
     pub(super) fn add(
         &mut self,
         name: &'static str,
@@ -161,14 +166,14 @@ impl Families {
         }
     }
 
-    /// All families as text.
-    pub(crate) fn render(self, format: Format) -> Result<String, fmt::Error> {
+    /// Encodes all metric families as the body of `/metrics`.
+    pub(crate) fn render(self, format: MetricsFormat) -> Result<String, fmt::Error> {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
         let mut page = String::new();
         match format {
-            Format::Prometheus => prometheus_text::encode(&mut page, &registry)?,
-            Format::OpenMetrics => text::encode(&mut page, &registry)?,
+            MetricsFormat::Prometheus => prometheus_text::encode(&mut page, &registry)?,
+            MetricsFormat::OpenMetrics => text::encode(&mut page, &registry)?,
         }
         Ok(page)
     }

@@ -1,5 +1,5 @@
-//! The same under names that others gave: what Debezium's and Strimzi's published rules for the JMX
-//! exporter make of a Debezium connector on Kafka Connect, so that their boards and alerts go on working.
+//! Metrics under the names that Debezium's and Strimzi's rules for the JMX exporter produce, so
+//! that existing dashboards and alerts keep working.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -7,24 +7,26 @@ use super::clock::{Now, seconds};
 use super::exposition::{Families, Labels, MetricValue, Sample};
 use super::reports::State;
 use super::source_board::Stage;
-use super::status::Role;
+use super::status::SlotRole;
 use super::telemetry::Reporter;
 use crate::common::state::ConnectorState;
 
-/// How a connector of this process stands in Connect's terms.
+/// The Kafka Connect states of a connector and its tasks, as far as this process reports them in
+/// metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct ConnectStates {
     pub(crate) connector: String,
-    /// `None`: it is another process that speaks for the connector.
+    /// The connector's state in Kafka Connect; `None` if another worker reports that state.
     pub(crate) state: Option<ConnectorState>,
-    /// Its tasks in this process.
+    /// The id and the state of each of the connector's tasks that run in this process.
     pub(crate) tasks: Vec<(u32, ConnectorState)>,
 }
 
-/// As Strimzi's rules write it: the state is a label, and only the current one has a series.
-pub(super) fn connect(families: &mut Families, standing: &Standing) {
+/// Adds a connector's `kafka_connect_*` metrics in Strimzi's format, in which the state is a label
+/// and only the current state has a series.
+pub(super) fn connect(families: &mut Families, states: &ConnectStates) {
     let mut add = |name, help, labels: &[(&'static str, &str)], value: u64| {
-        let mut all: Labels = vec![("connector", standing.connector.clone())];
+        let mut all: Labels = vec![("connector", states.connector.clone())];
         all.extend(
             labels
                 .iter()
@@ -32,7 +34,7 @@ pub(super) fn connect(families: &mut Families, standing: &Standing) {
         );
         families.add(name, help, all, Sample::Gauge(value.into()));
     };
-    if let Some(state) = standing.state {
+    if let Some(state) = states.state {
         add(
             "kafka_connect_connector_status",
             "The connector's state in Connect's terms; always 1",
@@ -40,7 +42,7 @@ pub(super) fn connect(families: &mut Families, standing: &Standing) {
             1,
         );
     }
-    for (task, state) in &standing.tasks {
+    for (task, state) in &states.tasks {
         add(
             "kafka_connect_connector_task_status",
             "The task's state in Connect's terms; always 1. Errors are reported on the task",
@@ -48,8 +50,8 @@ pub(super) fn connect(families: &mut Families, standing: &Standing) {
             1,
         );
     }
-    if !standing.tasks.is_empty() {
-        let failed = standing
+    if !states.tasks.is_empty() {
+        let failed = states
             .tasks
             .iter()
             .filter(|(_, state)| *state == ConnectorState::Failed);
@@ -62,8 +64,8 @@ pub(super) fn connect(families: &mut Families, standing: &Standing) {
     }
 }
 
-/// As Debezium's rules write it. Only of a source, and only where it is meant to run: a standby is not
-/// disconnected.
+/// Adds a source connector's `debezium_metrics_*`. A standby or a cleanly stopped connector has
+/// none, so that it does not look disconnected.
 pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
     let Some(prefix) = &reporter.about.topic_prefix else {
         return;
@@ -90,7 +92,7 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
         "debezium_metrics_Connected",
         "Whether the connector has its slot",
         "streaming",
-        Some(u64::from(Role::of(state) == Role::Active).into()),
+        Some(u64::from(SlotRole::of(state) == SlotRole::Active).into()),
     );
     add(
         "debezium_metrics_MilliSecondsBehindSource",

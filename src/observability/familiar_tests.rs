@@ -1,7 +1,7 @@
 use super::*;
 use crate::common::error::Class;
 use crate::observability::{
-    About, Direction, Format, Observability, SnapshotView, Telemetry, render,
+    About, Direction, MetricsFormat, Observability, SnapshotView, Telemetry, render,
 };
 
 const TOTAL: &str = "debezium_metrics_TotalNumberOfEventsSeen";
@@ -20,7 +20,7 @@ fn source(observability: &Observability) -> Telemetry {
 
 /// The value of a series of Debezium's.
 fn value(observability: &Observability, name: &str, context: &str) -> Option<f64> {
-    let page = render(observability, Format::Prometheus, Some(&[])).unwrap();
+    let page = render(observability, MetricsFormat::Prometheus, Some(&[])).unwrap();
     let series = format!("{name}{{plugin=\"postgres\",name=\"shop\",context=\"{context}\"}} ");
     let mut lines = page.lines();
     lines.find_map(|line| line.strip_prefix(&series)?.parse().ok())
@@ -94,25 +94,30 @@ fn only_who_is_meant_to_be_connected_can_be_disconnected() {
 #[test]
 fn states_are_labels_as_the_exporters_rules_write_them() {
     use crate::common::state::ConnectorState;
-    let standing = |connector: &str, state, tasks: &[(u32, ConnectorState)]| Standing {
+    let states = |connector: &str, state, tasks: &[(u32, ConnectorState)]| ConnectStates {
         connector: connector.to_owned(),
         state,
         tasks: tasks.to_vec(),
     };
-    let standings = [
-        standing(
+    let connect_states = [
+        states(
             "a",
             Some(ConnectorState::Running),
             &[(0, ConnectorState::Failed)],
         ),
-        standing("b", Some(ConnectorState::Stopped), &[]),
-        standing(
+        states("b", Some(ConnectorState::Stopped), &[]),
+        states(
             "c",
             None,
             &[(0, ConnectorState::Running), (1, ConnectorState::Running)],
         ),
     ];
-    let page = render(&Observability::new(), Format::Prometheus, Some(&standings)).unwrap();
+    let page = render(
+        &Observability::new(),
+        MetricsFormat::Prometheus,
+        Some(&connect_states),
+    )
+    .unwrap();
     let mut ours: Vec<_> = page
         .lines()
         .filter(|line| line.starts_with("kafka_"))
@@ -136,6 +141,6 @@ fn states_are_labels_as_the_exporters_rules_write_them() {
 fn who_turns_them_off_sees_none() {
     let observability = Observability::new();
     source(&observability).state(State::Streaming);
-    let page = render(&observability, Format::Prometheus, None).unwrap();
+    let page = render(&observability, MetricsFormat::Prometheus, None).unwrap();
     assert!(!page.contains("debezium_"), "{page}");
 }

@@ -1,8 +1,9 @@
-//! The two verdicts, as lists of reasons against; empty is good.
+//! The liveness and readiness checks. Each returns its reasons for failing, and passes if it has
+//! none.
 //!
-//! *Live*: our own loop can still make progress by itself. Postgres or Kafka being away does not
-//! count: restarting us would not bring them back. *Ready*: streaming, reading the snapshot or
-//! standing by, and nothing stands still that should move.
+//! A connector is *live* while its thread responds. An outage of Postgres or Kafka does not count,
+//! because a restart would not end it. A connector is *ready* if it has started or is a standby,
+//! and no pending work is stalled.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,13 +19,13 @@ use super::reports::{Awaited, State};
 use super::status::state_label;
 use super::telemetry::Reporter;
 
-/// Without a beat for this long the loop counts as stuck.
+/// A connector's thread fails the liveness check after this long without a heartbeat.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Work that has not moved for this long is reported.
+/// A connector fails the readiness check once pending work has made no progress for this long.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// A verdict over all connectors of the process.
+/// The result of a liveness or readiness check over all connectors of the process.
 #[derive(Debug, Serialize)]
 pub(crate) struct Health {
     status: &'static str,
@@ -39,7 +40,7 @@ struct Reason {
 }
 
 impl Health {
-    /// Every loop can make progress by itself.
+    /// Checks that the thread of every connector responds.
     pub(crate) fn live(observability: &Observability) -> Self {
         let now = Now::read();
         let mut reasons = Vec::new();
@@ -49,8 +50,8 @@ impl Health {
         Self::new(reasons)
     }
 
-    /// Every connector does what it is there for. One that finished its work or was told to stop does
-    /// not count. In a Connect cluster see [`Observability::serves_cluster`].
+    /// Checks that every connector is ready, except those that have stopped without an error. A
+    /// worker that has joined its cluster is always ready; see [`Observability::serves_cluster`].
     pub(crate) fn ready(observability: &Observability) -> Self {
         if observability.process.serves_cluster.load(Ordering::Relaxed) {
             return Self::new(Vec::new());
@@ -84,8 +85,9 @@ impl Health {
     }
 }
 
-/// Readiness in one line: what is wrong, or how many connectors are in which state.
-pub(crate) fn summary(observability: &Observability) -> String {
+/// Describes the readiness of the process in one line: why it is not ready, or how many connectors
+/// are in each state.
+pub(crate) fn readiness_summary(observability: &Observability) -> String {
     let reasons = Health::ready(observability).reasons;
     if !reasons.is_empty() {
         let reasons: Vec<_> = reasons.iter().map(ToString::to_string).collect();
@@ -127,7 +129,7 @@ impl Reason {
     }
 }
 
-/// Why the connector's loop cannot make progress by itself.
+/// Returns the reasons why a connector fails the liveness check, or none if its thread responds.
 pub(super) fn not_live(reporter: &Reporter, now: Now) -> Vec<String> {
     let allowed = match reporter.board().current_state() {
         State::Stopped { .. } => return Vec::new(),
@@ -145,7 +147,7 @@ pub(super) fn not_live(reporter: &Reporter, now: Now) -> Vec<String> {
     }
 }
 
-/// Why the connector does not do what it is there for.
+/// Returns the reasons why a connector fails the readiness check, or none if it is ready.
 pub(crate) fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
     let mut reasons = not_live(reporter, now);
     let board = reporter.board();
@@ -181,20 +183,20 @@ pub(crate) fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
     reasons
 }
 
-/// Whom a start waits for, and what ended the attempt before.
+/// Describes which system a starting connector waits for, and the error of its previous attempt.
 fn starting(reporter: &Reporter, board: &Board) -> String {
-    let whom = match board.source.awaited() {
+    let awaited = match board.source.awaited() {
         Awaited::Postgres => "postgres",
         Awaited::Offsets => &format!("the stored offset ({})", reporter.about.offsets),
         Awaited::Kafka => "kafka",
     };
     let before = board.last_error().and_then(|last| last.text.as_deref());
     let before = before.map_or(String::new(), |text| format!("; the last attempt: {text}"));
-    format!("starting, waiting for {whom}{before}")
+    format!("starting, waiting for {awaited}{before}")
 }
 
-/// Whether the connector ended without an error. It then has nothing to be ready for, and does not
-/// make its neighbours in the process unready.
+/// Whether the connector has stopped without an error, in which case it does not affect the
+/// readiness of the process.
 fn finished(reporter: &Reporter) -> bool {
     matches!(
         reporter.board().current_state(),
@@ -205,7 +207,8 @@ fn finished(reporter: &Reporter) -> bool {
     )
 }
 
-/// A sink is ready as long as what waits is being applied, whatever it struggles with.
+/// Adds the reasons why a sink is not ready: stalled partitions, or pending records of which none
+/// is applied. Errors alone do not make a sink unready.
 fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
     let lasting = board
         .sink
@@ -235,7 +238,8 @@ fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
     }
 }
 
-/// A sink whose lag measurement hangs knows nothing about pending records, so it needs recent commits.
+/// Returns a reason for failing readiness if a sink has recently neither measured its consumer lag
+/// nor applied an event.
 fn unmeasured(reporter: &Reporter, board: &Board, now: Now) -> Option<String> {
     let age = now.since(board.sink.backlog_at?);
     let applied_us = reporter.last_delivered_us();
@@ -248,7 +252,8 @@ fn unmeasured(reporter: &Reporter, board: &Board, now: Now) -> Option<String> {
     })
 }
 
-/// A lag that only grows, whatever the cause.
+/// Returns a reason for failing readiness if a source's lag only grows: its attempts keep failing
+/// at one offset, it cannot keep up, or its oldest transaction is not acknowledged.
 fn growing_lag(board: &Board, now: Now) -> Option<String> {
     let progress = &board.source.delivery_progress;
     if let Some(attempts) = progress.repeated_attempts(STALL_MAX, board.state_age(now), now) {
@@ -284,7 +289,7 @@ fn stalls(board: &Board, now: Now, reasons: &mut Vec<String>) {
             waited.as_secs()
         ));
     }
-    // While records wait for Kafka it is we who may not be reading.
+    // While records wait for Kafka, backpressure may be the reason why nothing is read.
     let waited = board.source.starved_for(now);
     if waited > STALL_MAX && !board.waits_for_kafka() && reasons.is_empty() {
         reasons.push(format!(

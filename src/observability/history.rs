@@ -1,60 +1,63 @@
-//! What a connector did in the last hour, as points of a chart, and how much flows through it now.
+//! A connector's throughput and lag over the last hour, for charts, and its current event rate.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::clock::Now;
 
-/// One point of the chart stands for so long.
+/// The interval that one point of a history chart covers.
 pub(super) const POINT: Duration = Duration::from_secs(30);
 
-/// An hour of them.
+/// The number of points that a history chart keeps, which cover one hour.
 const POINTS_MAX: usize = 120;
 
-/// Events a second are counted over so long: what is shorter jumps, what is longer lags behind.
+/// The window over which the current event rate is averaged. A shorter window is noisy, and a
+/// longer one reacts slowly.
 const RATE_SPAN: Duration = Duration::from_secs(10);
 
-/// How far a connector was behind at one moment; `None` is "cannot be known".
+/// A sample of a connector's lag and retained WAL, in which unknown values are `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub(super) struct Behind {
+pub(super) struct LagPoint {
     pub(super) seconds: Option<f64>,
-    /// Bytes of a source, records of a sink.
+    /// The lag in bytes of WAL for a source, or in records for a sink.
     pub(super) amount: Option<u64>,
     /// The WAL that a source's slot retains.
     pub(super) retained_bytes: Option<u64>,
 }
 
-/// The worst of half a minute, and the events in it.
+/// One interval of a history chart, with the number of delivered events and the highest lag.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(super) struct Point {
     pub(super) events: u64,
-    pub(super) behind: Behind,
+    pub(super) behind: LagPoint,
 }
 
-/// See the module. Memory is bounded; nothing is known of the time in which nobody remembered.
+/// A connector's throughput and lag over the last hour, in bounded memory. Intervals without a
+/// sample are unknown.
 #[derive(Debug)]
 pub(super) struct History {
-    born: Instant,
-    /// Numbered since `born`; times without a point are left out.
+    created_at: Instant,
+    /// The chart's points, each with the number of its interval since the history began. Intervals
+    /// without a sample are omitted.
     points: VecDeque<(u64, Point)>,
-    /// Totals of the last seconds.
+    /// Recent samples of the total of delivered events, from which the current rate is computed.
     totals: VecDeque<(Instant, u64)>,
 }
 
 impl History {
     pub(super) fn new(now: Now) -> Self {
         Self {
-            born: now.monotonic,
+            created_at: now.monotonic,
             points: VecDeque::new(),
             totals: VecDeque::new(),
         }
     }
 
-    /// `total` events are done by now.
-    pub(super) fn remember(&mut self, total: u64, behind: Behind, now: Now) {
+    /// Adds a sample to the history. `total` is the number of events delivered so far.
+    pub(super) fn add_sample(&mut self, total: u64, behind: LagPoint, now: Now) {
         let before = self.totals.back().map_or(0, |(_, total)| *total);
         self.totals.push_back((now.monotonic, total));
-        // One that is older stays, so that the span is covered.
+        // One older sample stays, so that the samples cover the whole window.
         while self
             .totals
             .get(1)
@@ -78,10 +81,11 @@ impl History {
         }
     }
 
-    /// Events a second now, when `total` are done.
+    /// Returns the current number of events per second. `total` is the number of events delivered
+    /// so far.
     #[allow(clippy::cast_precision_loss, reason = "a rate, for people")]
     pub(super) fn rate(&self, total: u64, now: Now) -> f64 {
-        // Nobody remembers for one that has ended, and nothing flows.
+        // A stopped connector takes no samples, and its rate is 0.
         let recent = |(at, _): &&(Instant, u64)| now.since(*at) <= 2 * RATE_SPAN;
         let Some((since, before)) = self.totals.iter().find(recent) else {
             return 0.0;
@@ -90,7 +94,8 @@ impl History {
         total.saturating_sub(*before) as f64 / span.as_secs_f64()
     }
 
-    /// The points of the last hour, or since the start if that is later; the newest comes last.
+    /// Returns up to an hour of chart points, oldest first, with `None` for an interval without a
+    /// sample.
     pub(super) fn points(&self, now: Now) -> Vec<Option<Point>> {
         let last = self.number(now);
         let first = last.saturating_sub(POINTS_MAX as u64 - 1);
@@ -109,7 +114,7 @@ impl History {
     }
 
     fn number(&self, now: Now) -> u64 {
-        now.since(self.born).as_secs() / POINT.as_secs()
+        now.since(self.created_at).as_secs() / POINT.as_secs()
     }
 }
 
@@ -124,10 +129,10 @@ mod tests {
         }
     }
 
-    fn behind(seconds: f64) -> Behind {
-        Behind {
+    fn behind(seconds: f64) -> LagPoint {
+        LagPoint {
             seconds: Some(seconds),
-            ..Behind::default()
+            ..LagPoint::default()
         }
     }
 
@@ -136,7 +141,7 @@ mod tests {
         let now = Now::read();
         let mut history = History::new(now);
         for (at, total, seconds) in [(0, 0, 1.0), (5, 10, 7.0), (10, 30, 2.0), (95, 100, 0.0)] {
-            history.remember(total, behind(seconds), later(now, at));
+            history.add_sample(total, behind(seconds), later(now, at));
         }
         let points = history.points(later(now, 100));
         assert_eq!(points.len(), 4);
@@ -151,7 +156,7 @@ mod tests {
         let now = Now::read();
         let mut history = History::new(now);
         for at in (0..3 * 3600).step_by(5) {
-            history.remember(at, Behind::default(), later(now, at));
+            history.add_sample(at, LagPoint::default(), later(now, at));
         }
         let points = history.points(later(now, 3 * 3600 - 1));
         assert_eq!(points.len(), POINTS_MAX);
@@ -165,7 +170,7 @@ mod tests {
         let now = Now::read();
         let mut history = History::new(now);
         for at in (0..=60).step_by(5) {
-            history.remember(at * 100, Behind::default(), later(now, at));
+            history.add_sample(at * 100, LagPoint::default(), later(now, at));
         }
         let rate = |total, at| history.rate(total, later(now, at));
         assert!((rate(6_200, 62) - 100.0).abs() < 1.0, "{}", rate(6_200, 62));

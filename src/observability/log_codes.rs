@@ -1,5 +1,5 @@
-//! Gives a code to the lines that do not come from our macros: those of libraries, panics, and the error
-//! that ends the process.
+//! Adds a log code to the lines that do not come from walpost's logging macros: those of libraries,
+//! panics, and the error that ends the process.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -48,7 +48,7 @@ fn fatal_entry(format: LogFormat, code: LogCode, text: &str) -> String {
     with_code(format, code, &format!("{entry}\n"))
 }
 
-/// Adds the field at the end of the first line of `entry`.
+/// Appends `code` as a field to the first line of a formatted log `entry`.
 fn with_code(format: LogFormat, code: LogCode, entry: &str) -> String {
     let name = code.name();
     match format {
@@ -57,7 +57,7 @@ fn with_code(format: LogFormat, code: LogCode, entry: &str) -> String {
     }
 }
 
-/// Formats events as `inner` does, and adds a code to a warning or an error that has none.
+/// Wraps a `tracing` formatter, and adds a log code to each warning or error that has none.
 pub(super) struct LibraryCodes<F> {
     pub(super) inner: F,
     pub(super) format: LogFormat,

@@ -19,19 +19,21 @@ use crate::common::log::{LogCode, warn};
 
 const QUEUE_BYTES: usize = 4 << 20;
 
-/// What is kept for a reader that is too slow for the whole queue at exit.
+/// How many bytes of the newest log lines are kept at exit if stderr is too slow for the whole
+/// queue.
 const LAST_BYTES: usize = 16 << 10;
 
 /// `PIPE_BUF`: writes up to this size are not interleaved with those of other processes.
 const WRITE_BYTES: usize = 4096;
 
-/// A flush ends when no write has completed for this long.
+/// Flushing the log gives up when no write to stderr has completed for this long.
 const FLUSH_IDLE: Duration = Duration::from_secs(1);
 
 /// The pause after a write to a full, non-blocking pipe.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// Set once the writer thread runs. Until then, lines are written directly.
+/// The queue of log lines, which is set once the writer thread runs. Until then, lines go directly
+/// to stderr.
 static QUEUE: OnceLock<&LogQueue> = OnceLock::new();
 
 thread_local! {
@@ -120,7 +122,8 @@ impl LogQueue {
         }
     }
 
-    /// Returns whether `limit` was too short, rather than stderr blocked.
+    /// Waits up to `limit` for the queued log lines to be written. Returns `true` if the time ran
+    /// out although stderr was not blocked.
     fn flush(&self, limit: Duration) -> bool {
         let began = Instant::now();
         let mut state = self.state();
@@ -178,7 +181,8 @@ pub fn write_log(lines: &[u8]) {
     }
 }
 
-/// From now on a separate thread writes the log, including panics. Call [`flush_log`] before exiting.
+/// Starts a thread that writes the log from now on, including panics. Call [`flush_log`] before
+/// exiting.
 ///
 /// # Errors
 /// `Internal`: the thread cannot be started.
@@ -203,7 +207,7 @@ pub fn flush_log(limit: Duration) {
     }
 }
 
-/// Replaces the default hook, which would block on stderr.
+/// Logs a panic through the log queue, because the default panic hook would block on a full stderr.
 fn log_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let backtrace = Backtrace::capture();
@@ -221,7 +225,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     }
 }
 
-/// Lines that were never written.
+/// Returns the number of log lines that were dropped because stderr was blocked or has failed.
 pub(super) fn dropped_lines() -> u64 {
     QUEUE.get().map_or(0, |queue| queue.state().dropped)
 }

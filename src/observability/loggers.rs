@@ -1,4 +1,4 @@
-//! Log levels that change while we run, under the names that Kafka Connect's tools give to loggers.
+//! Changes log levels at runtime, under the logger names of Kafka Connect's `/admin/loggers`.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -9,14 +9,14 @@ use tracing_subscriber::EnvFilter;
 use super::clock::Now;
 use super::log_targets::parse_filter;
 
-/// There is one log in a process.
+/// The log levels of the process, which are available once logging is initialized.
 static LOGGERS: OnceLock<Loggers> = OnceLock::new();
 
-/// Puts another filter in the place of the one that holds.
+/// A function that replaces the active log filter.
 type Reload = Box<dyn Fn(EnvFilter) + Send + Sync>;
 
 struct Loggers {
-    /// What the process was started with.
+    /// The log filter with which the process was started.
     filter: String,
     reload: Reload,
     set: Mutex<BTreeMap<String, Logger>>,
@@ -26,11 +26,13 @@ struct Loggers {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Logger {
     level: String,
-    /// In milliseconds; `None` since the start.
+    /// When the logger's level was last changed, in milliseconds since the Unix epoch; `None` if it
+    /// is unchanged since startup.
     last_modified: Option<i64>,
 }
 
-/// `filter` holds, until `reload` is called with another.
+/// Enables changes of log levels at runtime. `filter` is the initial log filter, and `reload`
+/// installs a new one.
 pub(super) fn begin(filter: &EnvFilter, reload: Reload) {
     let level = filter.max_level_hint().map(|level| level.to_string());
     let root = Logger {
@@ -53,8 +55,8 @@ pub fn loggers() -> BTreeMap<String, Logger> {
         .unwrap_or_default()
 }
 
-/// Sets the level of the logger called `name` and of those below it. Gives the names of those that had
-/// another; `None` when there is no such level.
+/// Sets the level of the logger `name` and its descendants. Returns the names of the loggers that
+/// have changed, or `None` if `level` is invalid.
 pub fn set_logger(name: &str, level: &str) -> Option<Vec<String>> {
     let level = level.trim().to_uppercase();
     word(&level)?;
@@ -84,7 +86,8 @@ fn change(set: &mut BTreeMap<String, Logger>, name: &str, level: &str, now_ms: i
     changed
 }
 
-/// Whether the logger is `name` or below it, by Java's way to write names or by ours.
+/// Whether `logger` is `name` or one of its descendants, as a Java package or as a Rust module
+/// path.
 fn is_within(logger: &str, name: &str) -> bool {
     let rest = logger.strip_prefix(name);
     name == "root" || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', ':']))
@@ -96,7 +99,8 @@ impl Loggers {
     }
 }
 
-/// The filter with the levels that were set since; the root first, so that others except themselves.
+/// Extends the initial log `filter` with the levels that were `set` at runtime. The root logger
+/// comes first, so that the others override it.
 fn with(filter: &str, set: &BTreeMap<String, Logger>) -> String {
     let changed = |root: bool| {
         let changed = set.iter().filter(move |(name, logger)| {
@@ -112,7 +116,8 @@ fn with(filter: &str, set: &BTreeMap<String, Logger>) -> String {
     std::iter::once(filter.to_owned()).chain(changes).collect()
 }
 
-/// Which of our log targets a logger of Connect, Debezium or Kafka's clients stands for.
+/// Maps the name of a logger of Kafka Connect, Debezium or the Kafka clients to walpost's log
+/// targets.
 fn targets(name: &str) -> Vec<String> {
     let is_own = name
         .bytes()
@@ -128,7 +133,7 @@ fn targets(name: &str) -> Vec<String> {
     }
 }
 
-/// Java's level in the words of our filter.
+/// Translates a Java log level to its name in a `tracing` filter; `None` if the level is unknown.
 fn word(level: &str) -> Option<&'static str> {
     Some(match level {
         "OFF" => "off",

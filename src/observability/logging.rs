@@ -19,7 +19,8 @@ use crate::common::error::Failure;
 use crate::common::redact::{RedactedLines, redact};
 use crate::common::text::escape_line;
 
-/// Holds a filter in the syntax of `tracing`; wins over `--log-level`.
+/// The environment variable for a log filter in the syntax of `tracing`. It overrides
+/// `--log-level`.
 const FILTER_VARIABLE: &str = "WALPOST_LOG";
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -98,8 +99,9 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// A bare level concerns our own lines and librdkafka's; libraries below stay at `warn`, since
-/// their debug output describes bytes rather than events.
+/// Builds the log filter from `WALPOST_LOG` (`variable`), or else from `level`. A bare level
+/// applies to walpost and librdkafka; other libraries stay at `warn`, because their debug output is
+/// too detailed.
 fn filter(level: Option<&str>, variable: Option<&str>) -> Result<EnvFilter, Failure> {
     if let Some(text) = variable.filter(|text| !text.trim().is_empty()) {
         return parse_filter(text).map_err(|error| {
@@ -125,8 +127,8 @@ fn filter(level: Option<&str>, variable: Option<&str>) -> Result<EnvFilter, Fail
         .map_err(|error| Failure::internal("build the log filter").caused_by(error))
 }
 
-/// The Postgres client writes statement parameters at debug and server notices at info; either can
-/// carry row data, so no filter may let them through.
+/// Whether a log event may be written, whatever the filter. The Postgres client's lines below
+/// `warn` may not, because its statement parameters and server notices can contain row data.
 fn may_be_shown(metadata: &Metadata<'_>) -> bool {
     // It logs URLs and responses of credential endpoints; its errors reach us as values.
     if metadata.target().starts_with("reqsign") {

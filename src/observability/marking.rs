@@ -1,4 +1,4 @@
-//! How far the marking of delivered rows has come.
+//! The progress of marking delivered outbox rows as sent, with `mark.sent.statement`.
 
 use std::time::Instant;
 
@@ -9,10 +9,10 @@ use crate::common::redact::redact;
 
 #[derive(Debug, Clone)]
 pub(crate) struct MarkProgress {
-    /// Since the process started.
+    /// The number of outbox rows that this process has marked as sent.
     pub(crate) marked_rows: u64,
     pub(crate) queued_rows: u64,
-    /// Since when a delivered row may be waiting to be marked.
+    /// The earliest time since which a delivered outbox row may be waiting to be marked as sent.
     pub(crate) oldest: Option<Instant>,
     pub(crate) error: Option<String>,
 }

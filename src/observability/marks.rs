@@ -1,8 +1,10 @@
-//! The tables whose topics may differ from them, and what a comparison tells the connector about that.
+//! Marked tables, whose topics of change events may differ from their rows, and the last comparison
+//! of both.
 
 use serde::{Deserialize, Serialize};
 
-/// Why a table is marked. Offsets store the numbers.
+/// Why a table is marked as possibly differing from its topic. Offsets store the discriminants, so
+/// they must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum MarkCause {
@@ -23,13 +25,15 @@ pub(crate) enum MarkCause {
     RowsUnsent = 14,
 }
 
-/// What a cause does to the topic, and thus what clears it.
+/// The way in which a topic may differ from its table, which determines what clears the table's
+/// mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MarkKind {
     StaleValues,
     LeftoverRows,
     OldKeys,
-    /// A consumer may have applied the tombstone of an old key to a live row. No topic shows that.
+    /// After a change of the table's key, a consumer may have applied the tombstone of an old key
+    /// to a live row. Comparing the topic with the table cannot detect that.
     DeletedRows,
 }
 
@@ -98,15 +102,17 @@ impl MarkCause {
 pub(crate) struct MarkedTable {
     pub(crate) table: String,
     pub(crate) causes: Vec<MarkCause>,
-    /// Why `migration.strategy=snapshot` takes no snapshot for its stale values.
+    /// Why `migration.strategy=snapshot` takes no snapshot to replace the stale values in the
+    /// table's topic.
     pub(crate) no_snapshot: Option<String>,
-    /// A snapshot is due or running that clears its stale values.
+    /// Whether a snapshot that replaces the stale values in the table's topic is due or running.
     pub(crate) awaits_snapshot: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) no_repair: Option<RepairObstacle>,
 }
 
-/// Why a marked table cannot be compared until an operator has changed it or the configuration.
+/// Why a table cannot be compared with its topic, or repaired, until an operator changes the table
+/// or the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RepairObstacle {
@@ -137,17 +143,19 @@ pub(crate) enum ComparisonVerdict {
     Verified,
 }
 
-/// The last `walpost verify` that has reached the connector. It is stored with the offset.
+/// A summary of the last `walpost verify` that has reported its result to the connector. It is
+/// stored with the offset.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LastComparison {
     pub(crate) timestamp_seconds: i64,
     pub(crate) verdict: ComparisonVerdict,
     pub(crate) tables: u64,
-    /// It ran without `--table`.
+    /// Whether `walpost verify` has compared all tables, because it ran without `--table`.
     pub(crate) all_tables: bool,
 }
 
-/// The members of a connector in `/status`.
+/// The members of `/status` that list the tables that may differ from their topics, and the last
+/// `walpost verify`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MarkStatus {

@@ -1,5 +1,5 @@
-//! The metrics, gathered anew at each scrape. A family without a known value is left out whole:
-//! unknown is absent, never 0.
+//! Collects the metrics at each scrape, and defines those that all kinds of connector share. An
+//! unknown value is omitted, and never reported as 0.
 
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Observability;
 use super::board::Board;
 use super::clock::Now;
-use super::exposition::{Families, Format, MetricValue, Sample};
-use super::familiar::{self, Standing};
-use super::status::{Role, state_label};
+use super::exposition::{Families, MetricValue, MetricsFormat, Sample};
+use super::familiar::{self, ConnectStates};
+use super::status::{SlotRole, state_label};
 use super::telemetry::Reporter;
 use crate::common::error::Class;
 use crate::outbound::traces;
@@ -27,24 +27,24 @@ const STATES: [&str; 9] = [
     "stopped",
 ];
 
-/// All metrics as text. With `standings`, those of Connect's connectors in this process, also under the
-/// names that [`familiar`] has.
+/// Returns the body of `/metrics`. With `connect_states`, it also has the metrics of Kafka Connect
+/// and Debezium that [`familiar`] defines.
 pub(crate) fn render(
     observability: &Observability,
-    format: Format,
-    standings: Option<&[Standing]>,
+    format: MetricsFormat,
+    connect_states: Option<&[ConnectStates]>,
 ) -> Result<String, fmt::Error> {
     let now = Now::read();
     let mut families = Families::default();
     process(&mut families, observability);
     for reporter in observability.connectors() {
         connector(&mut families, &reporter, now);
-        if standings.is_some() {
+        if connect_states.is_some() {
             familiar::debezium(&mut families, &reporter, now);
         }
     }
-    for standing in standings.unwrap_or_default() {
-        familiar::connect(&mut families, standing);
+    for states in connect_states.unwrap_or_default() {
+        familiar::connect(&mut families, states);
     }
     families.render(format)
 }
@@ -99,7 +99,7 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
     }
 }
 
-/// Adds samples of one connector.
+/// Adds metric samples that carry the `connector` label of one connector.
 pub(super) struct Series<'a> {
     pub(super) families: &'a mut Families,
     pub(super) connector: &'a str,
@@ -274,12 +274,12 @@ impl Series<'_> {
             STATES,
             state_label(state),
         );
-        let role = Role::of(state);
+        let role = SlotRole::of(state);
         self.one_hot(
             "walpost_role",
             "Connector role, active or standby; 0 for both if it is neither",
             "role",
-            [Role::Active.label(), Role::Standby.label()],
+            [SlotRole::Active.label(), SlotRole::Standby.label()],
             role.label(),
         );
     }

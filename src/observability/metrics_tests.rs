@@ -19,7 +19,7 @@ fn connector(observability: &Observability) -> Telemetry {
 }
 
 fn page(observability: &Observability) -> String {
-    render(observability, Format::Prometheus, None).unwrap()
+    render(observability, MetricsFormat::Prometheus, None).unwrap()
 }
 
 /// The value of the one series that begins with `series`.
@@ -296,18 +296,25 @@ fn several_connectors_share_each_family() {
 fn open_metrics_comes_only_on_request() {
     let prometheus =
         "application/openmetrics-text;version=1.0.0;q=0.6,text/plain;version=0.0.4;q=0.5";
-    assert_eq!(Format::negotiate(Some(prometheus)), Format::OpenMetrics);
+    assert_eq!(
+        MetricsFormat::negotiate(Some(prometheus)),
+        MetricsFormat::OpenMetrics
+    );
     for accept in [
         None,
         Some("*/*"),
         Some("text/plain"),
         Some("application/openmetrics-text;q=0"),
     ] {
-        assert_eq!(Format::negotiate(accept), Format::Prometheus, "{accept:?}");
+        assert_eq!(
+            MetricsFormat::negotiate(accept),
+            MetricsFormat::Prometheus,
+            "{accept:?}"
+        );
     }
     let observability = Observability::new();
     connector(&observability);
-    let page = render(&observability, Format::OpenMetrics, None).unwrap();
+    let page = render(&observability, MetricsFormat::OpenMetrics, None).unwrap();
     assert!(page.ends_with("# EOF\n"), "{page}");
     assert!(page.contains("# TYPE walpost_errors counter\n"), "{page}");
     assert!(page.contains("walpost_errors_total{"), "{page}");
@@ -327,7 +334,10 @@ fn delays_are_counted_by_size() {
         (ago(-500_000), 1),
     ];
     telemetry.arrived(events.into_iter());
-    for (format, le_one) in [(Format::Prometheus, "1"), (Format::OpenMetrics, "1.0")] {
+    for (format, le_one) in [
+        (MetricsFormat::Prometheus, "1"),
+        (MetricsFormat::OpenMetrics, "1.0"),
+    ] {
         let page = render(&observability, format, None).unwrap();
         let type_line = "# TYPE walpost_delivery_seconds histogram\n";
         assert!(page.contains(type_line), "{page}");
@@ -355,7 +365,7 @@ fn delays_are_counted_by_size() {
     }
 }
 
-/// It reads, and moves nothing.
+/// A reconciliation only reads, so it has no delivery latency.
 #[test]
 fn a_reconciliation_delivers_nothing() {
     let observability = Observability::new();

@@ -1,12 +1,12 @@
-//! Logs, metrics, health and status: what an operator sees from outside.
+//! Logs, metrics, health checks and `/status`.
 //!
-//! Owns: the log format, the names of all metrics, the verdicts "live" and
-//! "ready". It is told through [`Telemetry`] and never asks: nothing here touches Postgres, Kafka
-//! or the loop, so a probe answers at once whatever else is stuck. Never: a payload, a key, a
-//! secret; no function here takes one.
+//! Connectors report through [`Telemetry`], and receive no commands from this module. It never
+//! waits for Postgres, Kafka or a connector, so a probe is answered even if they hang. No function
+//! takes a payload, a key or a secret.
 //!
-//! Lag uses the server's clock, and stall timers survive retries. So does an error, until delivery makes
-//! progress or nothing is left to deliver. Standbys are ready, or a rolling update would deadlock.
+//! Lag uses the clock of Postgres, and stall timers survive retries. So does an error, until
+//! delivery makes progress or nothing is left to deliver. Standbys are ready, or a rolling update
+//! would deadlock.
 
 mod board;
 mod change_events;
@@ -49,9 +49,9 @@ use std::time::Instant;
 pub(crate) use change_events::{SnapshotPhase, StreamingGuard, TableSnapshot};
 pub(crate) use comparisons::{Recoveries, VerificationStatus};
 pub(crate) use concerns::{Concern, ConcernKind};
-pub(crate) use exposition::Format;
-pub(crate) use familiar::Standing;
-pub(crate) use health::{Health, summary};
+pub(crate) use exposition::MetricsFormat;
+pub(crate) use familiar::ConnectStates;
+pub(crate) use health::{Health, readiness_summary};
 pub(crate) use log_codes::log_fatal;
 #[doc(hidden)] // public for the binary
 pub use log_queue::{flush_log, queue_logs, write_log};
@@ -63,21 +63,22 @@ pub(crate) use marks::{
 };
 pub(crate) use metrics::render;
 pub(crate) use obstacles::Obstacle;
-pub(crate) use proof::{LossCause, LossCauseStatus, Proof, Unproven};
-pub(crate) use recent::Activity;
+pub(crate) use proof::{LossCause, LossCauseStatus, UnverifiedReport, VerificationReport};
+pub(crate) use recent::RecentActivity;
 pub use reports::{
     About, Awaited, Backlog, Direction, Progress, Queue, SAMPLE_INTERVAL, ServerHealth,
     SnapshotView, State, Trouble,
 };
 pub use source_board::Stage;
-pub(crate) use stalls::Stall;
-pub(crate) use status::{ConnectorStatus, DeadLetterStatus, ProcessStatus, Role};
+pub(crate) use stalls::SinkStall;
+pub(crate) use status::{ConnectorStatus, DeadLetterStatus, ProcessStatus, SlotRole};
 pub use telemetry::{Telemetry, TopicCounter};
 
 use clock::Now;
 use telemetry::Reporter;
 
-/// What the process shows of itself: its connectors and when it started. Cheap to clone.
+/// The registry of this process's connectors, from which metrics, health checks and `/status` are
+/// derived. Clones share the registry.
 #[derive(Debug, Clone)]
 pub struct Observability {
     process: Arc<Process>,
@@ -88,7 +89,7 @@ struct Process {
     started: Instant,
     started_unix_us: i64,
     connectors: Mutex<Vec<Arc<Reporter>>>,
-    /// See [`Observability::serves_cluster`].
+    /// Whether the worker answers REST requests for its whole cluster, which makes it always ready.
     serves_cluster: AtomicBool,
 }
 
@@ -99,7 +100,7 @@ impl Default for Observability {
 }
 
 impl Observability {
-    /// No connectors yet. The process counts as started now.
+    /// Creates a registry without connectors. The uptime of the process counts from this call.
     pub fn new() -> Self {
         let now = Now::read();
         Self {
@@ -112,13 +113,14 @@ impl Observability {
         }
     }
 
-    /// The process knows its cluster's connectors and answers for all of them. From here on it is ready
-    /// whatever they do: nobody could mend one that failed through a process that gets no requests.
+    /// Records that the worker answers REST requests for its whole cluster. It then stays ready
+    /// even if connectors fail, because an operator needs the REST API to fix them.
     pub(crate) fn serves_cluster(&self) {
         self.process.serves_cluster.store(true, Ordering::Relaxed);
     }
 
-    /// Makes the connector visible and returns the handle through which it reports.
+    /// Adds a connector to the metrics, health checks and status, and returns the handle through
+    /// which it reports.
     pub fn connector(&self, about: About) -> Telemetry {
         let reporter = Arc::new(Reporter::new(about, Now::read()));
         self.process
@@ -129,7 +131,8 @@ impl Observability {
         Telemetry::new(reporter)
     }
 
-    /// The connector that reports through `telemetry` is no longer to be seen.
+    /// Removes the connector that reports through `telemetry` from the metrics, health checks and
+    /// status.
     pub fn forget(&self, telemetry: &Telemetry) {
         self.process
             .connectors
@@ -148,20 +151,22 @@ impl Observability {
             .collect()
     }
 
-    /// Whether connector `name` has its slot. Of those without one several may work at once.
-    pub(crate) fn role(&self, name: &str) -> Option<Role> {
+    /// Whether connector `name` holds its replication slot in this process; `None` if the name is
+    /// unknown. A sink has the role [`SlotRole::None`], because several processes run it at once.
+    pub(crate) fn role(&self, name: &str) -> Option<SlotRole> {
         let reporters = self.connectors();
         let own = reporters
             .iter()
             .find(|reporter| reporter.about.name == name)?;
         Some(if own.about.slot.is_some() {
-            Role::of(own.board().current_state())
+            SlotRole::of(own.board().current_state())
         } else {
-            Role::None
+            SlotRole::None
         })
     }
 
-    /// How often connector `name` has reported [`Telemetry::assigned`].
+    /// How often connector `name` has taken on work through a consumer group rebalance or a
+    /// reconciliation run.
     pub(crate) fn assignments(&self, name: &str) -> u64 {
         let reporters = self.connectors();
         let own = reporters

@@ -1,5 +1,5 @@
-//! What stands in a connector's way, from the first seconds on: for people who look. Readiness, which wakes
-//! them, is more patient.
+//! The conditions that hold up a connector, for `/status` and the web UI. They appear within
+//! seconds, whereas the readiness check, which can page an operator, waits longer.
 
 use std::time::Duration;
 
@@ -13,43 +13,44 @@ use super::telemetry::Reporter;
 use super::unresolved::SETTLED;
 use crate::common::error::Class;
 
-/// Shorter waits are part of the work.
+/// The shortest wait that the status shows as an obstacle. Shorter waits are normal.
 const NOTICEABLE: Duration = Duration::from_secs(3);
 
-/// Without it nothing is lost, and nobody has to start anything again.
-const OF_KAFKA: &str = "events stay in postgres, and delivery resumes automatically; check the \
+/// The remedy that the status shows while a source waits for Kafka.
+const KAFKA_REMEDY: &str = "events stay in postgres, and delivery resumes automatically; check the \
                         brokers in bootstrap.servers and the network";
-const OF_REGISTRY: &str = "events stay in postgres, and delivery resumes automatically; check the \
+const REGISTRY_REMEDY: &str = "events stay in postgres, and delivery resumes automatically; check the \
                            schema registry and the network";
-const OF_POSTGRES: &str = "resumes automatically; check the database server and the network";
-const OF_STANDBY: &str = "start the standby, or remove its slot from synchronized_standby_slots and \
+const POSTGRES_REMEDY: &str = "resumes automatically; check the database server and the network";
+const STANDBY_REMEDY: &str = "start the standby, or remove its slot from synchronized_standby_slots and \
                           reload the server; delivery then resumes automatically";
-const OF_OFFSETS: &str = "resumes once the offset can be stored; until then a restart causes \
+const OFFSETS_REMEDY: &str = "resumes once the offset can be stored; until then a restart causes \
                           duplicates";
-const OF_SINK: &str = "nothing is lost: records stay in kafka, and are applied once the database \
+const SINK_REMEDY: &str = "nothing is lost: records stay in kafka, and are applied once the database \
                        is available";
-const OF_ANSWERS: &str = "nothing is lost: records stay in kafka; check the brokers in \
+const ANSWERS_REMEDY: &str = "nothing is lost: records stay in kafka; check the brokers in \
                           bootstrap.servers, the database and the network";
-const OF_ATTEMPT: &str =
+const ATTEMPT_REMEDY: &str =
     "nothing is lost: the connector retries until the reported problem is fixed";
 
-const OF_TOPIC: &str = "create the topic, and delivery resumes automatically; or set \
+const TOPIC_REMEDY: &str = "create the topic, and delivery resumes automatically; or set \
                         topic.creation.default.partitions and topic.creation.default.replication.factor, \
                         and restart the process if they are in a file";
-const OF_LOOKUP: &str = "if the topic does not exist, create it or set topic.creation.*; otherwise \
+const LOOKUP_REMEDY: &str = "if the topic does not exist, create it or set topic.creation.*; otherwise \
                          check the brokers in bootstrap.servers";
-const OF_SINK_TOPIC: &str = "create the topic, or correct its name in topics or topics.regex; a source may also create it with its first event";
+const SINK_TOPIC_REMEDY: &str = "create the topic, or correct its name in topics or topics.regex; a source may also create it with its first event";
 
-/// The one obstacle that concerns only some changes, while the stream continues. Every release reports it with
-/// these words, so they also identify it in the status of another worker.
+/// The title of the only obstacle that does not block delivery. The text must not change, because
+/// it also identifies the obstacle in the status of a worker that runs another release.
 const UNCOVERED_TABLES: &str = "the publication does not cover the selected tables";
-const OF_TABLES: &str = "this does not stop the stream, but changes may be missing until you apply the \
+const TABLES_REMEDY: &str = "this does not stop the stream, but changes may be missing until you apply the \
                          remedy that the warning names; a fix in the database is noticed within 10 s, \
                          and a changed connector file needs a restart of the process";
 
-/// Remedies that replace the general one, by a phrase of the cause.
+/// Pairs of a phrase and a remedy. If an obstacle's cause contains the phrase, that remedy replaces
+/// the general one.
 const SPECIFIC: [(&str, &str); 3] = [
-    ("create the topic, set topic.creation", OF_TOPIC),
+    ("create the topic, set topic.creation", TOPIC_REMEDY),
     (
         "; grant ",
         "grant the permission that the error names; delivery then resumes automatically",
@@ -61,16 +62,16 @@ const SPECIFIC: [(&str, &str); 3] = [
     ),
 ];
 
-/// Something without which a connector does not go on, or soon will not.
+/// A condition that keeps a connector from delivering events, or soon will, as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Obstacle {
-    /// What does not move.
+    /// The title of the obstacle, such as "waiting for kafka".
     pub(crate) what: String,
-    /// For how long.
+    /// How long the obstacle has lasted, if that is known.
     pub(crate) seconds: Option<f64>,
-    /// Why, in the words of the log.
+    /// The error or warning behind the obstacle, as it was logged.
     pub(crate) cause: Option<String>,
-    /// What helps.
+    /// What an operator can do about the obstacle.
     pub(crate) remedy: String,
 }
 
@@ -88,7 +89,8 @@ impl Obstacle {
         self.what != UNCOVERED_TABLES
     }
 
-    /// For an obstacle that the connector retries by itself.
+    /// Creates an obstacle that the connector retries automatically. It gets the `general` remedy
+    /// unless [`SPECIFIC`] has one for `cause`.
     fn retried(what: &str, lasted: Duration, cause: Option<&str>, general: &'static str) -> Self {
         let mut specific = SPECIFIC.iter();
         let specific = specific.find(|(phrase, _)| cause.is_some_and(|it| it.contains(phrase)));
@@ -96,7 +98,8 @@ impl Obstacle {
     }
 }
 
-/// The connector's own thread is stuck, as `silence` says.
+/// Creates the obstacle for an unresponsive connector thread. `silence` is the message of the
+/// liveness check.
 pub(super) fn stuck(silence: String) -> Obstacle {
     Obstacle {
         what: silence,
@@ -106,7 +109,7 @@ pub(super) fn stuck(silence: String) -> Obstacle {
     }
 }
 
-/// All that stands in the way now, the worst first.
+/// Returns the conditions that currently hold up a connector, the most severe first.
 pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obstacle> {
     let mut found = Vec::new();
     match board.current_state() {
@@ -115,7 +118,12 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
             error: Some(error),
         } => {
             let lasted = board.state_age(now);
-            found.push(Obstacle::new("stopped", lasted, Some(error), after(*class)));
+            found.push(Obstacle::new(
+                "stopped",
+                lasted,
+                Some(error),
+                remedy_after_failure(*class),
+            ));
         }
         State::Stopped { .. } | State::Standby { .. } | State::Stopping | State::Reconciling => {
             return found;
@@ -140,7 +148,7 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
                 what: "a topic is missing".to_owned(),
                 seconds: None,
                 cause: Some(cause.clone()),
-                remedy: OF_SINK_TOPIC.to_owned(),
+                remedy: SINK_TOPIC_REMEDY.to_owned(),
             }));
             let stalls = board.sink.stalls.iter().take(super::stalls::SHOWN);
             found.extend(stalls.map(|stall| {
@@ -148,7 +156,7 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
                     &stall.subject(),
                     now.since(stall.since),
                     Some(&stall.cause),
-                    OF_ATTEMPT,
+                    ATTEMPT_REMEDY,
                 )
             }));
         }
@@ -163,7 +171,7 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
 }
 
 fn interrupted(lasted: Duration, error: &str) -> Obstacle {
-    Obstacle::retried("interrupted", lasted, Some(error), OF_ATTEMPT)
+    Obstacle::retried("interrupted", lasted, Some(error), ATTEMPT_REMEDY)
 }
 
 fn unresolved(board: &Board, now: Now) -> Option<Obstacle> {
@@ -171,8 +179,8 @@ fn unresolved(board: &Board, now: Now) -> Option<Obstacle> {
     Some(interrupted(unresolved.age(now), &unresolved.error))
 }
 
-/// What helps one that an error has stopped.
-fn after(class: Option<Class>) -> &'static str {
+/// Returns the remedy for a connector that an error of `class` has stopped.
+fn remedy_after_failure(class: Option<Class>) -> &'static str {
     match class {
         Some(Class::Retriable) => {
             "retries are exhausted: fix the reported problem, then restart the connector"
@@ -194,13 +202,13 @@ fn after(class: Option<Class>) -> &'static str {
 fn starting(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     let lasted = board.interrupted_for(now);
     let (what, remedy) = match board.source.awaited() {
-        Awaited::Postgres => ("starting, waiting for postgres", OF_POSTGRES),
-        Awaited::Kafka => ("starting, waiting for kafka", OF_KAFKA),
+        Awaited::Postgres => ("starting, waiting for postgres", POSTGRES_REMEDY),
+        Awaited::Kafka => ("starting, waiting for kafka", KAFKA_REMEDY),
         Awaited::Offsets if reporter.about.offsets.starts_with("topic") => (
             "starting, waiting for kafka to return the stored offset",
-            OF_KAFKA,
+            KAFKA_REMEDY,
         ),
-        Awaited::Offsets => ("starting, waiting for the stored offset", OF_OFFSETS),
+        Awaited::Offsets => ("starting, waiting for the stored offset", OFFSETS_REMEDY),
     };
     let cause = board.last_error().and_then(|last| last.text.as_deref());
     (lasted >= NOTICEABLE).then(|| Obstacle::retried(what, lasted, cause, remedy))
@@ -214,23 +222,27 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
     let unresolved = board.unresolved.as_ref().map(|it| it.error.as_str());
     let cause = recent.and_then(|last| last.text.as_deref()).or(unresolved);
     let (what, remedy) = match board.sink.backlog_now() {
-        Some(_) => ("records are pending, and none is being applied", OF_SINK),
+        Some(_) => (
+            "records are pending, and none is being applied",
+            SINK_REMEDY,
+        ),
         None => (
             "consumer lag is unknown, and no record is being applied",
-            OF_ANSWERS,
+            ANSWERS_REMEDY,
         ),
     };
     (lasted >= NOTICEABLE).then(|| Obstacle::retried(what, lasted, cause, remedy))
 }
 
-/// The first thing that a source waits for; the others follow from it.
+/// Returns what a running source is waiting for: the schema registry, Kafka, the offset store or
+/// Postgres. Only the first of these waits is reported, because it causes the later ones.
 fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     if board.source.waits_for_registry {
         return Some(Obstacle::new(
             REGISTRY_WAIT,
             board.undelivered_for(now),
             None,
-            OF_REGISTRY,
+            REGISTRY_REMEDY,
         ));
     }
     let kafka = board.source.trouble_with(Trouble::Kafka).map(without_time);
@@ -244,20 +256,20 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
         .as_ref()
         .map(|topic| format!("topic {topic:?} has not been found yet"));
     let delivery = match (kafka, lookup.as_deref()) {
-        (None, Some(lookup)) => ("waiting for kafka", Some(lookup), OF_LOOKUP),
-        _ => ("waiting for kafka", kafka, OF_KAFKA),
+        (None, Some(lookup)) => ("waiting for kafka", Some(lookup), LOOKUP_REMEDY),
+        _ => ("waiting for kafka", kafka, KAFKA_REMEDY),
     };
     let stored = if reporter.about.offsets.starts_with("topic") {
-        ("waiting for kafka to store the offset", kafka, OF_KAFKA)
+        ("waiting for kafka to store the offset", kafka, KAFKA_REMEDY)
     } else {
-        ("waiting for the offset to be stored", None, OF_OFFSETS)
+        ("waiting for the offset to be stored", None, OFFSETS_REMEDY)
     };
     let starved = match board.source.standby_wait.as_deref() {
-        Some(cause) => ("postgres waits for a standby", Some(cause), OF_STANDBY),
+        Some(cause) => ("postgres waits for a standby", Some(cause), STANDBY_REMEDY),
         None => (
             "postgres is ahead, and nothing arrives from it",
             None,
-            OF_POSTGRES,
+            POSTGRES_REMEDY,
         ),
     };
     let candidates = [
@@ -272,21 +284,26 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     Some(Obstacle::retried(what, lasted, cause, remedy))
 }
 
-/// It says for how long, too, which is shown already.
+/// Removes the suffix " (for …)" from a Kafka error, because an obstacle shows its duration
+/// separately.
 fn without_time(text: &str) -> &str {
     text.rsplit_once(" (for ").map_or(text, |(text, _)| text)
 }
 
-/// What was told of slot and publication.
+/// Returns the obstacles that concern a source's replication slot or publication.
 fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
     let known = [
-        (Trouble::Publication, UNCOVERED_TABLES, OF_TABLES),
+        (Trouble::Publication, UNCOVERED_TABLES, TABLES_REMEDY),
         (
             Trouble::Slot,
             "the slot retains too much wal",
             "restore delivery, or raise the retention limit before it is reached",
         ),
-        (Trouble::SetUp, "the slot cannot be set up yet", OF_ATTEMPT),
+        (
+            Trouble::SetUp,
+            "the slot cannot be set up yet",
+            ATTEMPT_REMEDY,
+        ),
     ];
     let known = known.into_iter().filter_map(|(trouble, what, remedy)| {
         Some(Obstacle {

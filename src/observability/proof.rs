@@ -10,26 +10,28 @@ use crate::common::redact::redact;
 /// The maximum number of causes of a possible loss that `/status` lists for a connector.
 const LISTED_CAUSES: usize = 10;
 
-/// The state of verification after a run, or as the stored offset has it. Times are the server's.
+/// The results of background verification, after a run or from the stored offset. Its times are
+/// from the clock of Postgres.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Proof {
+pub(crate) struct VerificationReport {
     pub(crate) events: u64,
-    /// `None` unless an earlier period without proof is no longer listed.
+    /// The Unix time at which the verified period begins. It is set only if an earlier unverified
+    /// period is no longer listed.
     pub(crate) from_ms: Option<i64>,
     pub(crate) through_ms: Option<i64>,
     pub(crate) missing: u64,
     pub(crate) missing_ids: Vec<String>,
-    pub(crate) unverified: Vec<Unproven>,
+    pub(crate) unverified: Vec<UnverifiedReport>,
     /// Topics on which verification lacks the `Read` ACL.
     pub(crate) unreadable_topics: Vec<String>,
-    /// The time until the next run, if that exceeds the interval.
+    /// The time until the next verification run, if that exceeds the configured interval.
     pub(crate) pause: Duration,
 }
 
-/// Rows or a period without proof.
+/// Outbox rows, or a period of time, that background verification could not compare with Kafka.
 #[derive(Debug, Clone)]
-pub(crate) struct Unproven {
-    /// A fixed word.
+pub(crate) struct UnverifiedReport {
+    /// An identifier of the reason why rows are unverified, which becomes a metric label.
     pub(crate) reason: String,
     pub(crate) explanation: String,
     pub(crate) rows: Option<u64>,
@@ -37,21 +39,23 @@ pub(crate) struct Unproven {
     pub(crate) until_ms: i64,
 }
 
-/// Something that may have lost events.
+/// An incident that may have lost events, such as a table that was missing from the publication.
 #[derive(Debug, Clone)]
 pub(crate) struct LossCause {
     pub(crate) text: String,
     pub(crate) noticed: Instant,
-    /// It is still going on, and is also reported as an obstacle.
+    /// Whether the cause of a possible loss still persists, in which case it is also reported as an
+    /// obstacle.
     pub(crate) is_current: bool,
-    /// Otherwise it stays until a restart.
+    /// Whether a comparison with Kafka can clear this cause of a possible loss. If not, the cause
+    /// stays until the connector is restarted.
     pub(crate) is_clearable: bool,
-    /// Why no comparison has cleared it.
+    /// Why no comparison with Kafka has cleared this cause of a possible loss.
     pub(crate) why_not: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct UnprovenStatus {
+pub(crate) struct UnverifiedStatus {
     #[serde(skip_deserializing)]
     pub(super) reason: String,
     pub(crate) explanation: String,
@@ -78,9 +82,9 @@ pub(super) fn timestamp(ms: i64) -> f64 {
     seconds(ms.saturating_mul(1_000))
 }
 
-impl Unproven {
-    pub(super) fn status(&self) -> UnprovenStatus {
-        UnprovenStatus {
+impl UnverifiedReport {
+    pub(super) fn status(&self) -> UnverifiedStatus {
+        UnverifiedStatus {
             reason: self.reason.clone(),
             explanation: self.explanation.clone(),
             rows: self.rows,

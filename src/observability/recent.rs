@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::clock::Now;
-use super::proof::Proof;
+use super::proof::VerificationReport;
 use super::reports::State;
 use crate::common::error::Class;
 use crate::common::redact::redact;
@@ -14,22 +14,23 @@ use crate::common::redact::redact;
 const MAX_ENTRIES: usize = 20;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Activity {
-    /// `error`, `recovery` or `verification`.
+pub(crate) struct RecentActivity {
+    /// The kind of activity: `error`, `recovery` or `verification`.
     pub(crate) kind: String,
     pub(crate) text: String,
     pub(crate) runbook: String,
     pub(crate) seconds_ago: f64,
 }
 
-/// The newest first.
+/// A bounded list of a connector's latest errors, recoveries and verifications, the newest first.
 #[derive(Debug, Default)]
-pub(super) struct Recent(VecDeque<(Instant, Activity)>);
+pub(super) struct ActivityLog(VecDeque<(Instant, RecentActivity)>);
 
-impl Recent {
-    /// Replaces an equal entry, so that retries and periodic results do not displace the others.
+impl ActivityLog {
+    /// Adds an entry to the recent activity. Unless it is a recovery, it replaces an entry with the
+    /// same text, so that retries and periodic results do not displace the others.
     fn add(&mut self, kind: &str, text: &str, runbook: &str) {
-        let activity = Activity {
+        let activity = RecentActivity {
             kind: kind.to_owned(),
             text: redact(text).into_owned(),
             runbook: runbook.to_owned(),
@@ -68,7 +69,7 @@ impl Recent {
         self.add("recovery", &text, "docs/recovery.md#automatic-recovery");
     }
 
-    pub(super) fn add_verification(&mut self, proof: &Result<Proof, &str>) {
+    pub(super) fn add_verification(&mut self, proof: &Result<VerificationReport, &str>) {
         let (text, runbook) = match proof.as_ref().map(|proof| proof.missing) {
             Ok(0) => ("no event is missing".to_owned(), "docs/recovery.md#verify"),
             Ok(events) => (
@@ -83,8 +84,8 @@ impl Recent {
         self.add("verification", &text, runbook);
     }
 
-    pub(super) fn list(&self, now: Now) -> Vec<Activity> {
-        let aged = |(at, activity): &(Instant, Activity)| Activity {
+    pub(super) fn list(&self, now: Now) -> Vec<RecentActivity> {
+        let aged = |(at, activity): &(Instant, RecentActivity)| RecentActivity {
             seconds_ago: now.since(*at).as_secs_f64(),
             ..activity.clone()
         };
@@ -98,12 +99,12 @@ mod tests {
 
     #[test]
     fn repeated_errors_are_listed_once_and_the_list_is_bounded() {
-        let mut recent = Recent::default();
+        let mut recent = ActivityLog::default();
         recent.add("recovery", "slot_missing", "docs/recovery.md");
         for _ in 0..100 {
             recent.add_error(None, "refused");
         }
-        let texts = |recent: &Recent| -> Vec<String> {
+        let texts = |recent: &ActivityLog| -> Vec<String> {
             let list = recent.list(Now::read()).into_iter();
             list.map(|activity| activity.text).collect()
         };

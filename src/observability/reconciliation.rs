@@ -8,14 +8,14 @@ use super::clock::{Now, seconds};
 use super::metrics::{Series, timestamp};
 use super::telemetry::Telemetry;
 
-/// What a comparison has found, and when by our clock.
+/// The number of keys in each class of finding of a reconciliation run, and when the run ended.
 #[derive(Debug, Clone)]
-pub(super) struct Reconciled {
+pub(super) struct ReconciliationRun {
     findings: Vec<(&'static str, u64)>,
     at_us: i64,
 }
 
-/// The last comparison.
+/// The findings and the age of the last reconciliation run, in `/status`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ReconciliationStatus {
     pub(crate) findings: BTreeMap<String, u64>,
@@ -23,16 +23,17 @@ pub(crate) struct ReconciliationStatus {
 }
 
 impl Telemetry {
-    /// What a comparison has found, as many of each class (a fixed word, never data).
+    /// Reports a finished reconciliation run, with the number of keys in each class of finding. The
+    /// class becomes a metric label.
     pub fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
-        self.reporter.board().reconciled = Some(Reconciled {
+        self.reporter.board().reconciled = Some(ReconciliationRun {
             findings,
             at_us: Now::read().unix_us,
         });
     }
 }
 
-impl Reconciled {
+impl ReconciliationRun {
     pub(super) fn status(&self, now: Now) -> ReconciliationStatus {
         let findings = self.findings.iter();
         ReconciliationStatus {
@@ -45,7 +46,7 @@ impl Reconciled {
 }
 
 impl Series<'_> {
-    pub(super) fn reconciliation(&mut self, reconciled: &Reconciled) {
+    pub(super) fn reconciliation(&mut self, reconciled: &ReconciliationRun) {
         for (class, count) in &reconciled.findings {
             self.gauge(
                 "walpost_reconcile_findings",

@@ -1,4 +1,4 @@
-//! What a connector can say of itself.
+//! The types in which a connector reports its identity, state and progress.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,28 +8,28 @@ use serde::{Deserialize, Serialize};
 use crate::common::error::Class;
 use crate::common::lsn::Lsn;
 
-/// How often the server is asked for a [`ServerHealth`]. One that is three times older
-/// counts as unknown.
+/// How often a source queries Postgres for a [`ServerHealth`] sample. A sample expires after three
+/// intervals.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What a connector is there for.
+/// The kind of a connector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
-    /// Into Kafka.
+    /// A connector that publishes from Postgres to Kafka.
     Source,
-    /// Out of Kafka.
+    /// A connector that applies events from Kafka to Postgres.
     Sink,
-    /// It moves nothing, but compares.
+    /// A connector that compares business rows, events and a read model.
     Reconciliation,
 }
 
-/// What does not change about a connector while it runs.
+/// The static description of a connector, for its status and metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct About {
     /// Connector name.
     pub name: String,
-    /// What it is there for.
+    /// Whether the connector is a source, a sink or a reconciliation.
     pub direction: Direction,
     /// Name of the replication slot; a sink has none.
     pub slot: Option<String>,
@@ -37,94 +37,99 @@ pub struct About {
     pub topic_prefix: Option<String>,
     /// Name of the database.
     pub database: String,
-    /// Where positions are kept, for people: `topic connect-offsets`, `file /var/lib/…`.
+    /// A description of where the connector stores its offsets, such as `topic connect-offsets` or
+    /// `file /var/lib/…`.
     pub offsets: String,
     /// The dead-letter topic, if there is one.
     pub dead_letters: Option<String>,
 }
 
 impl About {
-    /// Whether it is a source or a sink; a reconciliation only looks.
+    /// Whether the connector delivers events, as sources and sinks do and reconciliations do not.
     pub(super) fn moves_events(&self) -> bool {
         self.direction != Direction::Reconciliation
     }
 }
 
-/// What a connector is doing.
+/// The phase of its lifecycle that a connector is in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
-    /// Connecting and deciding where to begin.
+    /// The connector is connecting, and deciding from which position to start.
     Starting,
-    /// Ready to take over; another process has the slot.
+    /// Another process holds the replication slot, and this connector is ready to take over.
     Standby {
-        /// Who has it, as far as the server says: a process id, an address.
+        /// The client that holds the replication slot, as far as Postgres shows it: a process id
+        /// and an address.
         holder: String,
     },
-    /// Reading the rows that existed before the slot.
+    /// The source is publishing its initial snapshot: the rows that existed before its slot.
     Snapshotting,
-    /// Reading the slot.
+    /// A source is reading its replication slot, or a sink is consuming its topics.
     Streaming,
-    /// Comparing the two ends from time to time.
+    /// The reconciliation connector is running its periodic comparisons.
     Reconciling,
-    /// Told to wait; it keeps the slot.
+    /// An operator has paused the connector. A paused source keeps its replication slot.
     Paused,
-    /// A retriable error ended the last attempt; waiting for the next.
+    /// A retriable error has ended the connector's last attempt, and it is waiting for the next.
     Retrying {
-        /// What went wrong.
+        /// The message of the error that has ended the last attempt.
         error: String,
-        /// Number of the attempt to come.
+        /// The number of the connector's next attempt.
         attempt: u32,
-        /// Wait before it.
+        /// The backoff delay before the connector's next attempt.
         next_in: Duration,
     },
-    /// Told to stop, finishing what is in flight.
+    /// The connector was asked to stop, and is finishing the work in flight.
     Stopping,
-    /// Ended; nothing more will come from it.
+    /// The connector has finished, failed or been stopped.
     Stopped {
-        /// Class of the error that ended it; `None` when it was told to stop or had finished.
+        /// The class of the error that has stopped the connector; `None` if it has finished or was
+        /// asked to stop.
         class: Option<Class>,
-        /// Text of that error.
+        /// The message of the error that has stopped the connector, if any.
         error: Option<String>,
     },
 }
 
-/// Whose answer a connector that is [starting](State::Starting) needs next.
+/// The system that a [starting](State::Starting) connector is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Awaited {
-    /// The database's.
+    /// The starting connector is waiting for Postgres.
     Postgres,
-    /// That of whoever keeps the stored position.
+    /// The starting connector is waiting for its stored offset, from a topic or a file.
     Offsets,
-    /// Kafka's.
+    /// The starting connector is waiting for Kafka.
     Kafka,
 }
 
-/// What a known trouble is with.
+/// The subject of a problem that makes a source unready without stopping it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trouble {
-    /// The publication does not serve our tables.
+    /// The publication does not cover the connector's tables.
     Publication,
-    /// The Kafka client retries something by itself.
+    /// The Kafka client has reported an error that it retries internally.
     Kafka,
-    /// The slot holds back more WAL than it should.
+    /// The replication slot retains too much WAL.
     Slot,
-    /// The slot cannot be set up yet.
+    /// The replication slot cannot be set up yet.
     SetUp,
 }
 
-/// How far each stage has come. The four positions are four different things.
+/// The LSNs that a source has received, delivered, stored and confirmed, and the commit times of
+/// its pending transactions. Times are microseconds since the Unix epoch, on the clock of Postgres.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// Up to here Postgres has sent everything to us.
+    /// The LSN up to which the connector has received all changes from Postgres.
     pub received: Option<Lsn>,
-    /// Up to here Kafka has acknowledged everything.
+    /// The LSN up to which Kafka has acknowledged all records.
     pub delivered: Option<Lsn>,
-    /// Up to here a restart repeats nothing.
+    /// The LSN of the stored offset, from which a restart resumes.
     pub stored: Option<Lsn>,
-    /// Up to here Postgres was told that it may forget.
+    /// The LSN that was confirmed to the replication slot, so that Postgres may release earlier
+    /// WAL.
     pub confirmed: Option<Lsn>,
-    /// Commit time of the newest transaction received. As every time here: microseconds since the
-    /// Unix epoch, on the server's clock.
+    /// The commit time of the newest received transaction, in microseconds since the Unix epoch on
+    /// the clock of Postgres.
     pub received_commit_us: Option<i64>,
     /// Commit time of the transaction that is being read.
     pub receiving_since_us: Option<i64>,
@@ -136,95 +141,102 @@ pub struct Progress {
     pub unconfirmed_since_us: Option<i64>,
 }
 
-/// What waits between us and Kafka.
+/// The state of a source's producer queue, whose records Kafka has not yet acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Queue {
-    /// Records handed over and not acknowledged.
+    /// The number of records that were handed to the producer, and that Kafka has not acknowledged.
     pub records: usize,
-    /// Their bytes.
+    /// The total size of the unacknowledged records in the producer queue.
     pub bytes: usize,
-    /// How full that makes the queue, 0 to 1.
+    /// How full the producer queue is, from 0 to 1.
     pub fill_ratio: f64,
-    /// Something waits for Kafka: one of these records, or one whose topic is still looked up.
+    /// Whether a record is waiting for Kafka, either for its acknowledgement or for the lookup of
+    /// its topic.
     pub waits_for_kafka: bool,
 }
 
-/// What the server said about itself and the slot, asked on a connection of its own.
+/// A sample of the WAL position of Postgres and the state of the replication slot, which is queried
+/// on a separate connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerHealth {
-    /// Its current write position.
+    /// The current WAL position of the Postgres server.
     pub wal_position: Lsn,
-    /// Its clock, microseconds since the Unix epoch. With it lag does not depend on our own clock.
+    /// The time on the Postgres server, in microseconds since the Unix epoch. It makes the lag
+    /// independent of the local clock.
     pub clock_us: Option<i64>,
     /// `wal_status` of the slot: reserved, extended, unreserved, lost.
     pub wal_status: Option<String>,
     /// `safe_wal_size` of the slot: bytes that may still be written before it is at risk.
     pub safe_wal_size: Option<i64>,
-    /// WAL that the slot holds back.
+    /// The amount of WAL that the replication slot retains.
     pub retained_bytes: Option<u64>,
-    /// Why the server gave the slot up, once it has.
+    /// Why Postgres has invalidated the replication slot, if it has.
     pub invalidation_reason: Option<String>,
-    /// For how many seconds nobody has used the slot, by the server's clock.
+    /// How long the replication slot has been inactive, by the clock of Postgres.
     pub inactive_seconds: Option<u64>,
-    /// Seconds until the slot holds back as much as it may, at the rate of the last minute; `None`
-    /// without a limit, and while what it holds back does not grow.
+    /// The time until the slot reaches its WAL retention limit, at the rate of the last minute;
+    /// `None` without a limit, or while the retained WAL does not grow.
     pub seconds_to_limit: Option<u64>,
-    /// How much that is.
+    /// The maximum amount of WAL that the replication slot may retain; `None` without a limit.
     pub limit_bytes: Option<u64>,
-    /// When it was taken.
+    /// When this sample of the server and its slot was taken.
     pub at: Instant,
 }
 
 impl ServerHealth {
-    /// Whether the server has given the slot up.
+    /// Whether Postgres has invalidated the replication slot.
     pub(super) fn is_slot_lost(&self) -> bool {
         self.invalidation_reason.is_some() || self.wal_status.as_deref() == Some("lost")
     }
 }
 
-/// What a sink has before it.
+/// The records and events that a sink has yet to apply.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Backlog {
-    /// Records not applied yet, by topic.
+    /// The sink's consumer lag: the number of records that it has not yet applied, by topic.
     pub records: BTreeMap<String, u64>,
-    /// Events that wait for an earlier version.
+    /// The number of events that wait for an earlier version of their aggregate.
     pub events: u64,
-    /// For how long the oldest of them does.
+    /// The longest current wait of an event for an earlier version of its aggregate.
     pub oldest: Duration,
 }
 
-/// How far the snapshot has come.
+/// The progress of a source's initial snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct SnapshotView {
-    /// Rows read so far, all tables.
+    /// The number of rows that the snapshot has read so far, from all tables.
     pub rows: u64,
-    /// Rows expected, from the server's statistics.
+    /// The number of rows that the snapshot will read, according to the statistics of Postgres.
     pub estimated_rows: Option<u64>,
-    /// Tables finished.
+    /// The number of tables that the snapshot has finished.
     pub tables_done: usize,
-    /// Tables in all.
+    /// The total number of tables in the snapshot.
     pub tables: usize,
-    /// Rows a second, over the whole snapshot.
+    /// The average read rate since the snapshot began.
     pub rows_per_second: f64,
 }
 
 /// The records of the dead-letter topic that need an operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DeadLetterCount {
-    /// `None` while it is unknown.
+    /// The number of dead-letter records that are neither replayed nor discarded; `None` while it
+    /// is unknown.
     pub(crate) pending: Option<u64>,
-    /// Pending records that Kafka has deleted, until an operator restarts the connector.
+    /// The number of pending dead-letter records that Kafka has deleted since an operator last
+    /// restarted the connector.
     pub(crate) lost: u64,
-    /// Why `pending` is unknown.
+    /// Why the pending dead-letter records could not be counted.
     pub(crate) error: Option<String>,
     /// When this process last dead-lettered an event.
     pub(crate) written_at: Option<Instant>,
-    /// A sink applies the later events of a key while its dead letter is pending.
+    /// Whether replaying a dead-letter record can break the order of its key, because the sink
+    /// applies later events meanwhile.
     pub(crate) replay_may_reorder: bool,
 }
 
 impl DeadLetterCount {
-    /// Whether there is no result yet, or it may lack the latest record. Counts are up to 8 s apart.
+    /// Whether the count of pending dead-letter records is not yet available, or may lack the
+    /// latest record. Counts are up to 8 s apart.
     pub(super) fn is_outdated(&self, now: super::clock::Now) -> bool {
         let is_recent = |at| now.since(at) < Duration::from_secs(10);
         self.error.is_none() && (self.pending.is_none() || self.written_at.is_some_and(is_recent))

@@ -9,29 +9,30 @@ use serde::{Deserialize, Serialize};
 use super::clock::Now;
 use super::metrics::Series;
 use super::reports::Backlog;
-use super::stalls::{Stall, StallStatus};
+use super::stalls::{SinkStall, StallStatus};
 use super::telemetry::{Reporter, Telemetry};
 use crate::common::redact::redact;
 
 /// The counters of a sink connector, which its tasks update without a lock.
 #[derive(Debug, Default)]
 pub(super) struct SinkReports {
-    /// Events that had taken effect before.
+    /// The number of duplicate or outdated events that the sink has skipped.
     repeated: AtomicU64,
 }
 
 /// The latest values that a sink connector has reported about its consumer lag and its problems.
 #[derive(Debug, Default)]
 pub(super) struct SinkBoard {
-    /// A sink's.
+    /// The records and events that the sink has yet to apply; `None` while they are unknown.
     backlog: Option<Backlog>,
     /// When a sink last reported its backlog, known or not.
     pub(super) backlog_at: Option<Instant>,
-    /// A sink's, the longest first.
-    pub(super) stalls: Vec<Stall>,
-    /// What a sink's subscription lacks.
+    /// The sink's stalled partitions and tasks, the longest stall first.
+    pub(super) stalls: Vec<SinkStall>,
+    /// A message about the topics that the sink subscribes to but that do not exist.
     pub(super) missing_topics: Option<String>,
-    /// Why a sink's read model may be wrong although its events apply.
+    /// The reasons why the sink's read model may be wrong, although its events are applied without
+    /// errors.
     warnings: Vec<String>,
 }
 
@@ -45,12 +46,14 @@ pub(crate) struct SinkStatus {
     pub(crate) duplicate_events: Option<u64>,
     #[serde(skip_deserializing)]
     stalls: Vec<StallStatus>,
-    /// Why a sink's read model may be wrong although its events apply.
+    /// The reasons why the sink's read model may be wrong, although its events are applied without
+    /// errors.
     pub(crate) warnings: Vec<String>,
 }
 
 impl Telemetry {
-    /// What a sink has before it; `None` when nobody can be asked.
+    /// Reports the records and events that a sink has yet to apply, or `None` if they cannot be
+    /// measured.
     pub fn backlog(&self, backlog: Option<Backlog>) {
         let applied = self.reporter.delivered.load(Ordering::Relaxed);
         let repeated = self.reporter.sink.repeated.load(Ordering::Relaxed);
@@ -60,13 +63,14 @@ impl Telemetry {
         self.reporter.board().backlog(backlog, done, Now::read());
     }
 
-    /// The stalled partitions and tasks of a sink.
-    pub(crate) fn stalls(&self, mut stalls: Vec<Stall>) {
+    /// Replaces the list of a sink's stalled partitions and tasks.
+    pub(crate) fn stalls(&self, mut stalls: Vec<SinkStall>) {
         stalls.sort_by_key(|stall| stall.since);
         self.reporter.board().sink.stalls = stalls;
     }
 
-    /// Why a sink's read model may be wrong although its events apply.
+    /// Replaces the reasons why a sink's read model may be wrong, although its events are applied
+    /// without errors.
     pub(crate) fn warnings(&self, warnings: Vec<String>) {
         self.reporter.board().sink.warnings = warnings;
     }
@@ -75,7 +79,7 @@ impl Telemetry {
         self.reporter.board().sink.missing_topics = cause;
     }
 
-    /// `n` events came that had taken effect before.
+    /// Counts `n` duplicate or outdated events that a sink has skipped.
     pub fn repeated(&self, n: u64) {
         self.reporter.sink.repeated.fetch_add(n, Ordering::Relaxed);
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::clock::{Now, Wait, micros, seconds};
+use super::clock::{Now, StallTimer, micros, seconds};
 use super::concerns::{ConcernKind, Concerns};
 use super::delivery_progress::DeliveryProgress;
 use super::reports::{
@@ -14,26 +14,26 @@ use super::reports::{
 };
 use crate::common::lsn::Lsn;
 
-/// A sample older than this says nothing about now.
+/// The age at which a [`ServerHealth`] sample expires, so that its values count as unknown.
 const SAMPLE_MAX_AGE: Duration = SAMPLE_INTERVAL.saturating_mul(3);
 
-/// Positions of the server that we have not reached yet, remembered with their times. When full,
-/// every second one goes: lag gets coarser, memory does not grow.
-pub(super) const MARKS_MAX: usize = 128;
+/// The maximum number of sampled WAL positions that are kept until the stream reaches them. At the
+/// limit, every second one is dropped, which makes the lag coarser but bounds memory.
+pub(super) const WAL_SAMPLES_MAX: usize = 128;
 
-/// The reason shown while [`SourceBoard::waits_for_registry`] is set.
+/// The status message of a source that has waited unusually long for a schema id.
 pub(super) const REGISTRY_WAIT: &str = "waiting for the schema registry";
 
-/// The four stages that a position passes, in this order.
+/// The four stages through which a source moves each WAL position, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// Read from the server.
+    /// The changes up to an LSN have been read from Postgres.
     Received,
-    /// Acknowledged by Kafka.
+    /// Kafka has acknowledged the records up to an LSN.
     Delivered,
-    /// Durable as the place for a restart.
+    /// An LSN is durably stored as the offset from which a restart resumes.
     Stored,
-    /// Told to the slot.
+    /// An LSN has been confirmed to the replication slot.
     Confirmed,
 }
 
@@ -54,7 +54,7 @@ impl Stage {
         }
     }
 
-    /// The position of this stage.
+    /// Returns the LSN that this stage has reached in `progress`.
     pub(super) fn position(self, progress: &Progress) -> Option<Lsn> {
         match self {
             Stage::Received => progress.received,
@@ -76,16 +76,16 @@ impl Stage {
     }
 }
 
-/// Distance of a stage from the server. `None` is "cannot be known now".
+/// How far one [`Stage`] of a source is behind the WAL of Postgres. Unknown values are `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Lag {
     pub(crate) bytes: Option<u64>,
     pub(crate) seconds: Option<f64>,
 }
 
-/// A position of the server, and when it had it by its own clock.
+/// A WAL position of Postgres, with the time of the sample on the server's and on the local clock.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Mark {
+pub(super) struct WalSample {
     position: Lsn,
     server_us: i64,
     at: Instant,
@@ -97,14 +97,17 @@ pub(super) struct SourceBoard {
     awaited: Awaited,
     progress: Progress,
     pub(super) sample: Option<ServerHealth>,
-    /// The server's clock minus ours.
+    /// The time on the Postgres server minus the local time.
     skew_us: i64,
-    pub(super) marks: VecDeque<Mark>,
-    /// Everything that committed before this time (server's clock) has been received.
+    /// The sampled WAL positions of Postgres that the stream has not yet reached, oldest first.
+    pub(super) unreached: VecDeque<WalSample>,
+    /// A Unix time on the clock of Postgres before which all committed transactions have been
+    /// received.
     horizon_us: Option<i64>,
-    storing: Wait,
+    storing: StallTimer,
     pub(super) delivery_progress: DeliveryProgress,
-    /// The furthest that Kafka ever had everything. What is read again after it is no movement.
+    /// The highest LSN that was ever delivered. Delivering earlier records again after a retry does
+    /// not count as progress.
     delivered_max: Option<Lsn>,
     received_at: Instant,
     queue: Queue,
@@ -115,7 +118,7 @@ pub(super) struct SourceBoard {
     troubles: BTreeMap<Trouble, String>,
     /// A record has waited unusually long for a schema id.
     pub(super) waits_for_registry: bool,
-    /// Outbox tables that the file has under a former name.
+    /// The number of outbox tables that `table.include.list` names under a former name.
     pub(super) renamed_tables: usize,
     pub(super) synchronous_standby: bool,
     /// Why Postgres withholds changes until a standby has them.
@@ -129,9 +132,9 @@ impl SourceBoard {
             progress: Progress::default(),
             sample: None,
             skew_us: 0,
-            marks: VecDeque::new(),
+            unreached: VecDeque::new(),
             horizon_us: None,
-            storing: Wait::default(),
+            storing: StallTimer::default(),
             delivery_progress: DeliveryProgress::default(),
             delivered_max: None,
             received_at: now.monotonic,
@@ -176,7 +179,7 @@ impl SourceBoard {
                 self.queue = Queue::default();
                 self.horizon_us = None;
                 self.snapshot = None;
-                self.storing = Wait::default();
+                self.storing = StallTimer::default();
             }
             State::Starting => {
                 // The slot monitor outlasts attempts, and withdraws its own report.
@@ -194,7 +197,7 @@ impl SourceBoard {
     pub(super) fn progress(&mut self, progress: &Progress, now: Now) -> bool {
         let last = std::mem::replace(&mut self.progress, *progress);
         if progress.received < last.received {
-            // Begun again from the stored position: whatever was not stored is still to come.
+            // The stream has restarted from the stored offset, so later commits arrive again.
             self.horizon_us = Stage::Stored.pending_since_us(&last).or(self.horizon_us);
         }
         if progress.received > last.received {
@@ -213,7 +216,7 @@ impl SourceBoard {
             now,
         );
         self.horizon_us = self.horizon_us.max(progress.received_commit_us);
-        self.pass_marks();
+        self.pass_wal_samples();
         if progress.delivered > last.delivered {
             let lag = self.lag(Stage::Delivered, now);
             self.delivery_progress.delivered(lag, now);
@@ -230,8 +233,8 @@ impl SourceBoard {
         self.concerns.has(ConcernKind::AwaitedTable)
     }
 
-    pub(super) fn awaits(&mut self, whom: Awaited) {
-        self.awaited = whom;
+    pub(super) fn awaits(&mut self, awaited: Awaited) {
+        self.awaited = awaited;
     }
 
     pub(super) fn awaited(&self) -> Awaited {
@@ -255,31 +258,36 @@ impl SourceBoard {
             if let Some(clock_us) = sample.clock_us {
                 self.skew_us = clock_us.saturating_add(age_us).saturating_sub(now.unix_us);
             }
-            if self.marks.len() >= MARKS_MAX {
+            if self.unreached.len() >= WAL_SAMPLES_MAX {
                 let mut keep = false;
-                self.marks.retain(|_| {
+                self.unreached.retain(|_| {
                     keep = !keep;
                     keep
                 });
             }
-            self.marks.push_back(Mark {
+            self.unreached.push_back(WalSample {
                 position: sample.wal_position,
                 server_us: self.server_clock_us(now).saturating_sub(age_us),
                 at: sample.at,
             });
         }
         self.sample = sample;
-        self.pass_marks();
+        self.pass_wal_samples();
     }
 
-    /// A position of the server that we have received was ahead of every commit before its time.
-    fn pass_marks(&mut self) {
+    /// Removes the sampled WAL positions that the stream has reached. Each proves that all commits
+    /// before the time of its sample have been received.
+    fn pass_wal_samples(&mut self) {
         let Some(received) = self.progress.received else {
             return;
         };
-        while let Some(mark) = self.marks.front().filter(|mark| mark.position <= received) {
-            self.horizon_us = self.horizon_us.max(Some(mark.server_us));
-            self.marks.pop_front();
+        while let Some(sample) = self
+            .unreached
+            .front()
+            .filter(|sample| sample.position <= received)
+        {
+            self.horizon_us = self.horizon_us.max(Some(sample.server_us));
+            self.unreached.pop_front();
         }
     }
 
@@ -290,19 +298,22 @@ impl SourceBoard {
         self.snapshot = snapshot;
     }
 
-    /// Now by the clock that commit times are of, as far as it is known.
+    /// Estimates the current Unix time on the Postgres server, whose clock the commit times come
+    /// from.
     pub(super) fn server_clock_us(&self, now: Now) -> i64 {
         now.unix_us.saturating_add(self.skew_us)
     }
 
-    /// The sample, unless it is too old to say anything about now.
+    /// Returns the latest sample of the server and its slot, unless it is older than
+    /// [`SAMPLE_MAX_AGE`].
     pub(super) fn fresh_sample(&self, now: Now) -> Option<&ServerHealth> {
         self.sample
             .as_ref()
             .filter(|sample| now.since(sample.at) <= SAMPLE_MAX_AGE)
     }
 
-    /// Where the server is. What it has sent us may be newer than the sample.
+    /// Returns the WAL position of Postgres: the sampled or the received LSN, whichever is higher.
+    /// Without a recent sample, the position is unknown.
     pub(super) fn server_position(&self, now: Now) -> Option<Lsn> {
         let sampled = self.fresh_sample(now)?.wal_position;
         Some(
@@ -312,12 +323,12 @@ impl SourceBoard {
         )
     }
 
-    /// Bytes: the server's position minus the stage's.
+    /// Returns how far `stage` is behind Postgres, in bytes of WAL and as the age of the oldest
+    /// commit that has not passed the stage.
     ///
-    /// Seconds: the age of the oldest commit that is not past the stage. It is known once its
-    /// transaction has begun to arrive. Of what has not, it is estimated: none once the server's
-    /// position was reached, else the newest moment of which we know that all commits before it have
-    /// come, or the first at which the server was seen to be ahead.
+    /// If no received transaction is pending, the age is 0 once the server's position is reached.
+    /// Until then, it counts from the latest time before which all commits are known to be
+    /// received, or else from the first sample in which the server was ahead.
     pub(super) fn lag(&self, stage: Stage, now: Now) -> Lag {
         #[cfg(feature = "sabotage")]
         if crate::common::sabotage::is("frozen") {
@@ -330,7 +341,7 @@ impl SourceBoard {
         let receiving = match (server, self.progress.received) {
             (Some(server), Some(received)) if received >= server => Some(0.0),
             (Some(_), Some(_)) => {
-                let seen = || self.marks.front().map(|mark| mark.server_us);
+                let seen = || self.unreached.front().map(|sample| sample.server_us);
                 self.horizon_us.or_else(seen).map(age)
             }
             _ => None,
@@ -345,17 +356,17 @@ impl SourceBoard {
         }
     }
 
-    /// How long a delivered position has waited to be stored.
+    /// How long a delivered LSN has been waiting to be stored, without the stored offset advancing.
     pub(super) fn unstored_for(&self, now: Now) -> Duration {
         self.storing.duration(now)
     }
 
-    /// How long the server has been ahead of us while nothing arrived. It remains ahead when it stops
-    /// answering the slot monitor too.
+    /// How long Postgres has been ahead of the stream without sending anything. The time keeps
+    /// growing if Postgres also stops answering the slot monitor.
     pub(super) fn starved_for(&self, now: Now) -> Duration {
-        let ahead = self.marks.front();
-        ahead.map_or(Duration::ZERO, |mark| {
-            now.since(mark.at.max(self.received_at))
+        let ahead = self.unreached.front();
+        ahead.map_or(Duration::ZERO, |sample| {
+            now.since(sample.at.max(self.received_at))
         })
     }
 

@@ -18,7 +18,7 @@ impl Series<'_> {
         self.change_events(reporter, board);
         self.positions(&board.source, now);
         self.slot(&board.source, now);
-        self.work(&board.source);
+        self.queue_and_tables(&board.source);
         if let Some(reconciled) = &board.reconciled {
             self.reconciliation(reconciled);
         }
@@ -108,7 +108,7 @@ impl Series<'_> {
         }
     }
 
-    fn work(&mut self, board: &SourceBoard) {
+    fn queue_and_tables(&mut self, board: &SourceBoard) {
         let queue = board.queue_now();
         self.gauge(
             "walpost_queue_records",

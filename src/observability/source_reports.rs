@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::clock::Now;
 use super::comparisons::Comparisons;
 use super::concerns::ConcernKind;
-use super::proof::{LossCause, Proof};
+use super::proof::{LossCause, VerificationReport};
 use super::reports::{Awaited, Progress, Queue, ServerHealth, SnapshotView, Trouble};
 use super::telemetry::Telemetry;
 
@@ -21,7 +21,7 @@ pub(super) struct SourceReports {
     pub(super) reorderings: AtomicU64,
     pub(super) other_table_rows: AtomicU64,
     pub(super) late_tables: AtomicU64,
-    /// Those of them that a snapshot read.
+    /// The number of records that Kafka has acknowledged during initial snapshots.
     pub(super) snapshotted: AtomicU64,
     pub(super) in_snapshot: AtomicBool,
     pub(super) snapshot_completed: AtomicBool,
@@ -40,12 +40,12 @@ impl SourceReports {
 }
 
 impl Telemetry {
-    /// While it starts: whom it waits for now. At first that is Postgres.
-    pub fn awaits(&self, whom: Awaited) {
-        self.reporter.board().source.awaits(whom);
+    /// Reports which system a starting source is waiting for. Each start begins with Postgres.
+    pub fn awaits(&self, awaited: Awaited) {
+        self.reporter.board().source.awaits(awaited);
     }
 
-    /// How far each stage has come.
+    /// Reports the LSNs that a source has received, delivered, stored and confirmed.
     pub fn progress(&self, progress: &Progress) {
         let delivered = self.reporter.delivered.load(Ordering::Relaxed);
         self.reporter
@@ -53,19 +53,20 @@ impl Telemetry {
             .progress(progress, delivered, Now::read());
     }
 
-    /// What the server says; `None` when it cannot be asked. What is unknown is absent from
-    /// metrics and `null` in the status, never 0 and never the last good value.
+    /// Reports a sample of the Postgres server and the slot, or `None` if the query has failed.
+    /// Unknown values are absent from the metrics and `null` in the status, never 0 or stale.
     pub fn server(&self, sample: Option<ServerHealth>) {
         self.reporter.board().source.server(sample, Now::read());
     }
 
-    /// What waits between us and Kafka.
+    /// Reports the state of a source's producer queue.
     pub fn queue(&self, queue: Queue) {
         let delivered = self.reporter.delivered.load(Ordering::Relaxed);
         self.reporter.board().queue(queue, delivered, Now::read());
     }
 
-    /// Asks for attention until [`Telemetry::has_table`] or the next change of state.
+    /// Shows in the status that a source is waiting for a table that it can publish, until
+    /// [`Telemetry::has_table`] or the next change of state.
     pub(crate) fn waits_for_table(&self, cause: String) {
         self.set_concerns(ConcernKind::AwaitedTable, BTreeSet::from([cause]));
     }
@@ -78,8 +79,8 @@ impl Telemetry {
         self.reporter.board().source.awaited_topic = topic.map(str::to_owned);
     }
 
-    /// A condition that is no error of the running stream but keeps events from flowing: the
-    /// connector is not ready, for this reason, until `None` or the next start.
+    /// Reports a problem that makes a source unready without stopping it; a `text` of `None` clears
+    /// the problem. The next start clears all problems but [`Trouble::Slot`].
     pub fn trouble(&self, with: Trouble, text: Option<String>) {
         self.reporter.board().source.trouble(with, text);
     }
@@ -110,7 +111,7 @@ impl Telemetry {
         counter.fetch_add(rows, Ordering::Relaxed);
     }
 
-    /// Counts a table whose earlier changes the stream has not sent.
+    /// Counts a table that was published late, so that its earlier changes were not streamed.
     pub(crate) fn late_table(&self) {
         self.reporter
             .source
@@ -118,12 +119,13 @@ impl Telemetry {
             .fetch_add(1, Ordering::Relaxed);
     }
 
-    /// `n` values were published otherwise than they stand in the row; `what` is a fixed word.
+    /// Counts `n` values that were replaced or omitted in published records. `what` names their
+    /// kind, and becomes a metric label.
     pub fn replaced(&self, what: &'static str, n: u64) {
         *self.reporter.source.replaced().entry(what).or_default() += n;
     }
 
-    /// So many outbox tables have another name by now than the file says.
+    /// Reports how many outbox tables `table.include.list` names under a former name.
     pub fn renamed_tables(&self, tables: usize) {
         self.reporter.board().source.renamed_tables = tables;
     }
@@ -138,7 +140,8 @@ impl Telemetry {
         self.reporter.board().source.synchronous_standby = matches;
     }
 
-    /// Counts a finished recovery; `cause` is a fixed word.
+    /// Counts a finished recovery of events from the outbox table. `cause` becomes a metric label,
+    /// and `removed_rows` counts events in Kafka whose rows a failover or restore has removed.
     pub(crate) fn recovered(&self, cause: &'static str, published_rows: u64, removed_rows: u64) {
         self.reporter.recent().add_recovery(cause, published_rows);
         self.reporter
@@ -151,16 +154,17 @@ impl Telemetry {
         self.reporter.source.comparisons().marking = Some(progress);
     }
 
-    /// This process verifies delivery, until it becomes a standby or stops. The offset has `stored`.
-    pub(crate) fn verifies(&self, interval: Option<Duration>, stored: Proof) {
+    /// Reports that this process runs background verification, until it becomes a standby or stops.
+    /// `stored` has the earlier results, from the stored offset.
+    pub(crate) fn verifies(&self, interval: Option<Duration>, stored: VerificationReport) {
         self.reporter
             .source
             .comparisons()
             .start_verifying(interval, stored, Now::read());
     }
 
-    /// The result of a verification, or its error.
-    pub(crate) fn verified(&self, proof: Result<Proof, &str>) {
+    /// Reports the result or the error of a background verification run.
+    pub(crate) fn verified(&self, proof: Result<VerificationReport, &str>) {
         let mut comparisons = self.reporter.source.comparisons();
         if comparisons.is_verifying() {
             self.reporter.recent().add_verification(&proof);
@@ -176,14 +180,15 @@ impl Telemetry {
         self.reporter.source.comparisons().loss_causes = causes;
     }
 
-    /// How far the snapshot has come; `None` once it is over. What is delivered meanwhile is of it.
+    /// Reports the progress of the initial snapshot, or `None` once it has ended. Records that are
+    /// acknowledged meanwhile count as snapshot records.
     pub fn snapshot(&self, progress: Option<SnapshotView>) {
         let of_snapshot = &self.reporter.source.in_snapshot;
         of_snapshot.store(progress.is_some(), Ordering::Relaxed);
         self.reporter.board().source.snapshot(progress, Now::read());
     }
 
-    /// The snapshot is over because Kafka has all of it.
+    /// Reports that Kafka has acknowledged the whole initial snapshot.
     pub fn snapshot_completed(&self) {
         self.reporter
             .source

@@ -6,23 +6,23 @@ use serde::Serialize;
 
 use super::clock::Now;
 
-/// Stalls that readiness and the web UI list one by one.
+/// The maximum number of a sink's stalls that the readiness check and the web UI list.
 pub(super) const SHOWN: usize = 10;
 
 /// A topic or partition whose records are not being applied, or a task outside its consumer group.
 #[derive(Debug, Clone)]
-pub(crate) struct Stall {
-    /// `None` for a task.
+pub(crate) struct SinkStall {
+    /// The stalled topic; `None` if the stall is a task that has not joined its consumer group.
     pub(crate) topic: Option<String>,
-    /// `None` for a task or a whole topic.
+    /// The stalled partition; `None` if the stall concerns a task or a whole topic.
     pub(crate) partition: Option<i32>,
     pub(crate) since: Instant,
     pub(crate) cause: String,
-    /// Waiting will not end it, so readiness fails at once.
+    /// Whether the stall cannot end by itself, in which case the readiness check fails at once.
     pub(crate) is_certain: bool,
 }
 
-/// A stall in `/status`.
+/// A stalled topic, partition or task of a sink, as `/status` shows it.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct StallStatus {
     topic: Option<String>,
@@ -31,7 +31,7 @@ pub(super) struct StallStatus {
     cause: String,
 }
 
-impl Stall {
+impl SinkStall {
     pub(crate) fn of_partition(
         (topic, partition): &(String, i32),
         since: Instant,

@@ -24,36 +24,37 @@ use super::{Observability, health};
 use crate::common::error::Class;
 use crate::common::redact::redact;
 
-/// Whether a connector has the slot.
+/// Whether a connector in this process holds its replication slot, or stands by for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
-    /// It has the slot.
+pub(crate) enum SlotRole {
+    /// The connector runs in this process and, if it is a source, holds its replication slot.
     Active,
-    /// Another process has it; this one waits.
+    /// Another process holds the replication slot, and this process waits to take over.
     Standby,
-    /// Neither: starting, between two attempts, or stopped.
+    /// The connector is neither active nor a standby: it is starting, retrying, reconciling or
+    /// stopped.
     None,
 }
 
-impl Role {
+impl SlotRole {
     pub(crate) fn of(state: &State) -> Self {
         match state {
             State::Snapshotting | State::Streaming | State::Paused | State::Stopping => {
-                Role::Active
+                SlotRole::Active
             }
-            State::Standby { .. } => Role::Standby,
+            State::Standby { .. } => SlotRole::Standby,
             State::Starting
             | State::Reconciling
             | State::Retrying { .. }
-            | State::Stopped { .. } => Role::None,
+            | State::Stopped { .. } => SlotRole::None,
         }
     }
 
     pub(crate) fn label(self) -> &'static str {
         match self {
-            Role::Active => "active",
-            Role::Standby => "standby",
-            Role::None => "none",
+            SlotRole::Active => "active",
+            SlotRole::Standby => "standby",
+            SlotRole::None => "none",
         }
     }
 }
@@ -72,7 +73,7 @@ pub(crate) fn state_label(state: &State) -> &'static str {
     }
 }
 
-/// The whole page.
+/// The version, health and connectors of this process, as `/status` shows them.
 #[derive(Debug, Serialize)]
 pub(crate) struct ProcessStatus {
     version: &'static str,
@@ -95,7 +96,7 @@ pub(crate) struct ConnectorStatus {
     #[serde(skip_deserializing)]
     state_seconds: f64,
     #[serde(flatten)]
-    pub(crate) detail: Detail,
+    pub(crate) detail: StateDetail,
     #[serde(skip_deserializing)]
     ready: bool,
     /// The reasons why the connector fails the readiness check.
@@ -123,7 +124,7 @@ pub(crate) struct ConnectorStatus {
     #[serde(skip_deserializing)]
     last_error: Option<ErrorStatus>,
     #[serde(default)]
-    pub(crate) recent: Vec<super::Activity>,
+    pub(crate) recent: Vec<super::RecentActivity>,
     pub(crate) history: HistoryStatus,
 }
 
@@ -137,9 +138,9 @@ struct Counters {
     replaced: BTreeMap<&'static str, u64>,
 }
 
-/// What only some states have.
+/// The members of `/status` that only a standby or a retrying connector has.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Detail {
+pub(crate) struct StateDetail {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) holder: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
@@ -154,7 +155,8 @@ pub(crate) struct TopicStatus {
     pub(crate) bytes: u64,
 }
 
-/// What went to the dead-letter topic, and what waits there; aggregates are data and not named.
+/// The counts of written and pending dead-letter records in `/status`. Aggregate ids are user data,
+/// so they are not listed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct DeadLetterStatus {
     pub(crate) topic: Option<String>,
@@ -179,7 +181,8 @@ struct ErrorStatus {
     seconds_ago: f64,
 }
 
-/// The last hour, the newest last; `null` where nothing is known.
+/// A connector's throughput and lag over the last hour in `/status`, oldest first. Unknown values
+/// are `null`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct HistoryStatus {
     pub(crate) seconds_per_value: u64,
@@ -213,7 +216,7 @@ impl ProcessStatus {
 
 impl ConnectorStatus {
     fn new(reporter: &Reporter, now: Now) -> Self {
-        // Takes the board's lock itself, so before ours.
+        // The health checks lock the board, so they must run before it is locked here.
         let reasons = health::not_ready(reporter, now);
         let silence = health::not_live(reporter, now).into_iter().map(stuck);
         let recent = reporter.recent().list(now);
@@ -224,10 +227,10 @@ impl ConnectorStatus {
             name: reporter.about.name.clone(),
             direction: reporter.about.direction,
             database: redact(&reporter.about.database).into_owned(),
-            role: Role::of(state).label().to_owned(),
+            role: SlotRole::of(state).label().to_owned(),
             state: state_label(state).to_owned(),
             state_seconds: board.state_age(now).as_secs_f64(),
-            detail: Detail::new(state, board.state_age(now)),
+            detail: StateDetail::new(state, board.state_age(now)),
             ready: reasons.is_empty(),
             reasons,
             obstacles: silence.chain(obstacles(reporter, &board, now)).collect(),
@@ -255,8 +258,8 @@ impl ConnectorStatus {
         }
     }
 
-    /// Adds the same connector's figures from another worker. A sink runs in every worker, and a source
-    /// may have skipped or lost events before it became a standby.
+    /// Adds the status that another worker reports for this connector. A sink runs in every worker,
+    /// and a source may have skipped or lost events before it became a standby.
     pub(crate) fn merge(&mut self, other: &Self) {
         self.skipped_events += other.skipped_events;
         self.source
@@ -282,10 +285,11 @@ impl ConnectorStatus {
     }
 
     pub(crate) fn is_standby(&self) -> bool {
-        self.role == Role::Standby.label()
+        self.role == SlotRole::Standby.label()
     }
 
-    /// Differences that the last comparison is sure of.
+    /// Returns the number of differences that the last reconciliation run has found, without the
+    /// events that were still in flight.
     pub(crate) fn differences(&self) -> u64 {
         let findings = self.reconciliation.iter().flat_map(|last| &last.findings);
         findings
@@ -328,7 +332,7 @@ impl DeadLetterStatus {
     }
 }
 
-impl Detail {
+impl StateDetail {
     fn new(state: &State, age: Duration) -> Self {
         match state {
             State::Standby { holder } => Self {
@@ -377,7 +381,7 @@ impl HistoryStatus {
     }
 }
 
-/// To the millisecond, or a thousandth of an event: the rest is noise.
+/// Rounds a lag or an event rate to three decimals, because further digits are noise.
 fn rounded(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }

@@ -10,8 +10,8 @@ use super::board::Board;
 use super::change_events::ChangeEventReports;
 use super::clock::{Now, seconds};
 use super::concerns::ConcernKind;
-use super::delays::Delays;
-use super::recent::Recent;
+use super::delays::LatencyHistogram;
+use super::recent::ActivityLog;
 use super::reports::{About, State};
 use super::sink::SinkReports;
 use super::source_reports::SourceReports;
@@ -20,16 +20,17 @@ use crate::common::log::{LogCode, error, warn};
 
 const BEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Topics with a series of their own. Topics come from data, so without a limit a column with
-/// many values would exhaust whoever stores the metrics; the rest share [`OTHER_TOPICS`].
+/// The maximum number of topics with their own metric series; the rest share [`OTHER_TOPICS`].
+/// Topic names come from row data, so their number is otherwise unbounded.
 const TOPICS_MAX: usize = 1_000;
 
-/// Not a valid topic name, so no topic can be mistaken for it.
+/// The `topic` label of all topics beyond [`TOPICS_MAX`]. It is not a valid topic name, so it
+/// cannot collide with one.
 const OTHER_TOPICS: &str = "(other)";
 
-/// The handle through which one connector reports. Cheap to clone; each call but
-/// [`TopicCounter::add`] and [`Telemetry::beat`] takes a short lock: call them per burst or tick,
-/// never per record.
+/// The handle through which one connector reports its state and metrics. It is cheap to clone. Most
+/// methods take a short lock, so call them per batch or tick, and count records with
+/// [`TopicCounter::add`].
 #[derive(Debug, Clone)]
 pub struct Telemetry {
     pub(super) reporter: Arc<Reporter>,
@@ -44,7 +45,7 @@ impl Telemetry {
         Arc::ptr_eq(&self.reporter, reporter)
     }
 
-    /// The connector is now doing this.
+    /// Reports that the connector has entered `state`, which also counts as a liveness heartbeat.
     pub fn state(&self, state: State) {
         self.reporter.source.comparisons().enter(&state);
         self.reporter.recent().add_error_of(&state);
@@ -52,12 +53,13 @@ impl Telemetry {
         self.beat();
     }
 
-    /// `error`, in words for an operator, has ended the connector.
+    /// Logs the `error` that has ended the connector, and reports the connector as stopped.
     pub fn failed(&self, class: Class, error: String) {
         self.failed_with(class.code(), class, error);
     }
 
-    /// As [`Telemetry::failed`], with the code of the cause.
+    /// Logs the `error` that has ended the connector under the log code `code`, and reports the
+    /// connector as stopped.
     pub(crate) fn failed_with(&self, code: LogCode, class: Class, error: String) {
         error!(code, error, class = class.label(), "stopped");
         self.state(State::Stopped {
@@ -66,13 +68,14 @@ impl Telemetry {
         });
     }
 
-    /// A connector without a slot has taken on work: its consumer group rebalanced, or a comparison
-    /// began. The worker that did this work before may be gone.
+    /// Reports that a sink's consumer group has rebalanced, or that a reconciliation run has begun.
+    /// Either may mean that the worker that did this work before is gone.
     pub(crate) fn assigned(&self) {
         self.reporter.assignments.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The counter of `topic`; resolve it once and keep it.
+    /// Returns the event counter of `topic`. The lookup takes a lock, so callers should keep the
+    /// counter.
     pub fn topic(&self, topic: &str) -> TopicCounter {
         let mut topics = self.reporter.topics();
         let name = if topics.len() < TOPICS_MAX || topics.contains_key(topic) {
@@ -90,7 +93,7 @@ impl Telemetry {
         }
     }
 
-    /// Asks for attention, and warns the first time.
+    /// Adds a condition that needs an operator to the status, and logs a warning if it is new.
     pub(crate) fn add_concern(&self, kind: ConcernKind, cause: String) {
         let is_new = self.reporter.board().source.concerns.add(kind, &cause);
         if is_new {
@@ -98,7 +101,8 @@ impl Telemetry {
         }
     }
 
-    /// Replaces the concerns of one kind, and warns of the new ones.
+    /// Replaces the conditions of one `kind` that need an operator, and logs a warning for each new
+    /// one.
     pub(crate) fn set_concerns(&self, kind: ConcernKind, causes: BTreeSet<String>) {
         for cause in &causes {
             self.add_concern(kind, cause.clone());
@@ -106,7 +110,9 @@ impl Telemetry {
         self.reporter.board().source.concerns.retain(kind, &causes);
     }
 
-    /// Events have reached their end just now: so many for each time at which they began.
+    /// Adds events that were just delivered or applied to the latency histogram. Each item is a
+    /// commit time or record timestamp, in microseconds since the Unix epoch, and a number of
+    /// events.
     pub fn arrived(&self, events: impl Iterator<Item = (i64, u64)>) {
         let now_us = self.reporter.board().source.server_clock_us(Now::read());
         for (began_us, count) in events {
@@ -115,23 +121,23 @@ impl Telemetry {
         }
     }
 
-    /// An error of `class` arose and was handled.
+    /// Counts an error of `class`, and records it as the connector's last error.
     pub fn error(&self, class: Class) {
         self.reporter.errors[class_index(class)].fetch_add(1, Ordering::Relaxed);
         self.reporter.board().error(class, Now::read());
     }
 
-    /// One more attempt after a retriable error.
+    /// Counts a retry after a retriable error.
     pub fn retry(&self) {
         self.reporter.retries.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A connection to Postgres was opened again after it had been lost.
+    /// Counts a reconnection to Postgres.
     pub fn reconnected(&self) {
         self.reporter.reconnects.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// `n` events were left out on purpose, for `reason` (a fixed word, never data).
+    /// Counts `n` events that were skipped deliberately. `reason` becomes a metric label.
     pub fn dropped(&self, reason: &'static str, n: u64) {
         *self.reporter.dropped().entry(reason).or_default() += n;
         // The other reasons concern no event, or one that the configuration asks to drop.
@@ -140,7 +146,7 @@ impl Telemetry {
         }
     }
 
-    /// An event went to the dead-letter topic, for `cause` (a fixed word, never data).
+    /// Counts an event that was written to the dead-letter topic. `cause` becomes a metric label.
     pub fn dead_letter(&self, cause: &'static str) {
         *self.reporter.dead_letters().entry(cause).or_default() += 1;
         self.reporter.board().dead_letter_count.written_at = Some(Instant::now());
@@ -156,24 +162,27 @@ impl Telemetry {
         count.error = pending.err().map(ToString::to_string);
     }
 
-    /// Whether a replay can apply an event after later ones of its key.
+    /// Reports whether replaying a dead-letter record can apply an event after later events of its
+    /// key.
     pub(crate) fn replay_may_reorder(&self, may: bool) {
         self.reporter.board().dead_letter_count.replay_may_reorder = may;
     }
 
-    /// Kafka has deleted this many pending dead-letter records.
+    /// Counts pending dead-letter records that Kafka has deleted before they were replayed or
+    /// discarded.
     pub(crate) fn dead_letters_lost(&self, records: usize) {
         self.reporter.board().dead_letter_count.lost += records as u64;
     }
 
-    /// An operator has restarted the connector, so skipped events and lost dead-letter records no longer
-    /// need attention.
+    /// Clears the status warnings about skipped events and lost dead-letter records, which an
+    /// operator acknowledges by restarting the connector.
     pub(crate) fn acknowledge_losses(&self) {
         self.reporter.skipped.store(0, Ordering::Relaxed);
         self.reporter.board().dead_letter_count.lost = 0;
     }
 
-    /// Dead letters hold back the later events of so many aggregates.
+    /// Reports how many `aggregates` have their later events held back, and how many pending
+    /// dead-letter records (`letters`) block them.
     pub fn blocked(&self, aggregates: usize, letters: usize) {
         self.reporter.board().blocked(aggregates, letters);
     }
@@ -182,18 +191,19 @@ impl Telemetry {
         self.reporter.skipped.store(0, Ordering::Relaxed);
     }
 
-    /// The loop is alive; without a beat for 60 s `/health/live` fails.
+    /// Records a liveness heartbeat of the connector's thread. After 60 s without one,
+    /// `/health/live` fails.
     pub fn beat(&self) {
         self.reporter.beat();
     }
 
-    /// Beats for ever. Run it as a task beside the connector's work, on the same thread: it goes on
-    /// while that waits for a server, a lock or the next attempt, and stops when the thread is
-    /// stuck, which is just what liveness is about.
+    /// Records liveness heartbeats and history samples forever. Spawn this future on the
+    /// connector's thread, so that the heartbeats continue while the connector awaits a server, but
+    /// stop if the thread is blocked.
     pub async fn beating(self) {
         loop {
             self.beat();
-            self.reporter.remember();
+            self.reporter.sample_history();
             tokio::time::sleep(BEAT_INTERVAL).await;
         }
     }
@@ -207,7 +217,7 @@ pub struct TopicCounter {
 }
 
 impl TopicCounter {
-    /// Adds acknowledged records and their bytes: a few additions, no lock, no allocation.
+    /// Counts acknowledged records and their bytes, without a lock or an allocation.
     pub fn add(&self, records: u64, bytes: u64) {
         self.totals.events.fetch_add(records, Ordering::Relaxed);
         self.totals.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -225,7 +235,8 @@ impl TopicCounter {
             .store(Now::read().unix_us, Ordering::Relaxed);
     }
 
-    /// Adds an acknowledged heartbeat. It is no progress while an event waits, since it bypasses events.
+    /// Counts an acknowledged heartbeat record. Heartbeats can overtake events, so one does not
+    /// count as progress while an event waits for Kafka.
     pub(crate) fn add_heartbeat(&self, bytes: u64) {
         if !self.reporter.board().source.queue_now().waits_for_kafka {
             return self.add(1, bytes);
@@ -234,7 +245,8 @@ impl TopicCounter {
         self.totals.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// So many of them had neither key nor partition, so that Kafka keeps them in no order.
+    /// Counts acknowledged records that had neither a key nor a partition, so that Kafka does not
+    /// keep their order.
     pub fn add_unkeyed(&self, records: u64) {
         self.totals.unkeyed.fetch_add(records, Ordering::Relaxed);
     }
@@ -247,29 +259,33 @@ pub(super) struct TopicTotals {
     pub(super) unkeyed: AtomicU64,
 }
 
-/// All that one connector has reported. Counters are atomics; the rest is a [`Board`] under a lock.
+/// Everything that one connector has reported through its [`Telemetry`] handles. The parts for
+/// other kinds of connector stay empty.
 #[derive(Debug)]
 pub(super) struct Reporter {
     pub(super) about: About,
-    born: Instant,
+    created_at: Instant,
     board: Mutex<Board>,
     topics: Mutex<BTreeMap<String, Arc<TopicTotals>>>,
     dropped: Mutex<BTreeMap<&'static str, u64>>,
     dead_letters: Mutex<BTreeMap<&'static str, u64>>,
     pub(super) errors: [AtomicU64; Class::ALL.len()],
-    /// Events that were skipped since the last restart.
+    /// The number of poison or unroutable events that were skipped, and that no operator has
+    /// acknowledged yet.
     pub(super) skipped: AtomicU64,
     pub(super) retries: AtomicU64,
     pub(super) reconnects: AtomicU64,
-    /// Calls of [`Telemetry::assigned`].
+    /// The number of consumer group rebalances and reconciliation runs that the connector has
+    /// reported.
     pub(super) assignments: AtomicU64,
-    /// Records acknowledged, or events applied, over all topics.
+    /// The number of records that Kafka has acknowledged, or of events that a sink has applied,
+    /// over all topics.
     pub(super) delivered: AtomicU64,
-    pub(super) delays: Delays,
+    pub(super) delays: LatencyHistogram,
     last_delivered_us: AtomicI64,
-    /// Milliseconds from `born` to the last beat.
+    /// The time from the connector's registration to its last liveness heartbeat.
     last_beat_ms: AtomicU64,
-    recent: Mutex<Recent>,
+    recent: Mutex<ActivityLog>,
     pub(super) source: SourceReports,
     change_events: Mutex<ChangeEventReports>,
     pub(super) sink: SinkReports,
@@ -279,7 +295,7 @@ impl Reporter {
     pub(super) fn new(about: About, now: Now) -> Self {
         Self {
             about,
-            born: now.monotonic,
+            created_at: now.monotonic,
             board: Mutex::new(Board::new(now)),
             topics: Mutex::default(),
             dropped: Mutex::default(),
@@ -290,7 +306,7 @@ impl Reporter {
             reconnects: AtomicU64::default(),
             assignments: AtomicU64::default(),
             delivered: AtomicU64::default(),
-            delays: Delays::default(),
+            delays: LatencyHistogram::default(),
             last_delivered_us: AtomicI64::default(),
             last_beat_ms: AtomicU64::default(),
             recent: Mutex::default(),
@@ -311,7 +327,7 @@ impl Reporter {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn recent(&self) -> MutexGuard<'_, Recent> {
+    pub(super) fn recent(&self) -> MutexGuard<'_, ActivityLog> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -329,24 +345,24 @@ impl Reporter {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remember(&self) {
+    fn sample_history(&self) {
         let total = self.delivered.load(Ordering::Relaxed);
-        self.board().remember(total, Now::read());
+        self.board().sample_history(total, Now::read());
     }
 
     fn beat(&self) {
-        let since_birth = self.born.elapsed().as_millis();
+        let since_birth = self.created_at.elapsed().as_millis();
         self.last_beat_ms.store(
             u64::try_from(since_birth).unwrap_or(u64::MAX),
             Ordering::Relaxed,
         );
     }
 
-    /// Time since the loop last showed a sign of life.
+    /// Returns the time since the last liveness heartbeat of the connector's thread.
     pub(super) fn silent_for(&self, now: Now) -> Duration {
         let last = Duration::from_millis(self.last_beat_ms.load(Ordering::Relaxed));
         now.monotonic
-            .saturating_duration_since(self.born)
+            .saturating_duration_since(self.created_at)
             .saturating_sub(last)
     }
 
@@ -359,7 +375,7 @@ impl Reporter {
     }
 }
 
-/// Where [`Class::ALL`] has `class`.
+/// Returns the index of `class` in [`Class::ALL`].
 pub(super) fn class_index(class: Class) -> usize {
     match class {
         Class::Retriable => 0,

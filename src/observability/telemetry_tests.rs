@@ -1,6 +1,6 @@
 use super::*;
 use crate::observability::reports::{Direction, State};
-use crate::observability::{Observability, Role};
+use crate::observability::{Observability, SlotRole};
 
 fn about() -> About {
     About {
@@ -16,9 +16,9 @@ fn about() -> About {
 
 #[test]
 fn a_thread_that_can_still_run_its_tasks_is_heard() {
-    let mut born = Now::read();
-    born.monotonic -= Duration::from_secs(100);
-    let reporter = Arc::new(Reporter::new(about(), born));
+    let mut created_at = Now::read();
+    created_at.monotonic -= Duration::from_secs(100);
+    let reporter = Arc::new(Reporter::new(about(), created_at));
     assert!(reporter.silent_for(Now::read()) >= Duration::from_secs(100));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -74,8 +74,8 @@ fn only_who_has_a_slot_can_be_the_one_that_has_it() {
     });
     source.state(State::Streaming);
     sink.state(State::Streaming);
-    assert_eq!(observability.role("orders"), Some(Role::Active));
+    assert_eq!(observability.role("orders"), Some(SlotRole::Active));
     // Several processes may work for it at once.
-    assert_eq!(observability.role("view"), Some(Role::None));
+    assert_eq!(observability.role("view"), Some(SlotRole::None));
     assert_eq!(observability.role("nobody"), None);
 }

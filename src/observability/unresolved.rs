@@ -1,38 +1,41 @@
-//! The error that interrupted delivery. It outlasts the next attempt's start, which proves nothing: a missing topic or
-//! ACL fails only when its event is read again.
+//! Keeps the error that has interrupted delivery until delivery works again. A successful restart
+//! does not prove that, because a missing topic or ACL fails only when its event is read again.
 
 use std::time::{Duration, Instant};
 
 use super::clock::Now;
 use super::reports::{Progress, ServerHealth};
 
-/// An attempt of this age has passed the waits that precede a repeated error, such as for a topic's creation.
+/// The age by which a new attempt would have repeated the previous error, even after a wait such as
+/// for a topic's creation.
 pub(super) const SETTLED: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-pub(super) struct Unresolved {
+pub(super) struct UnresolvedError {
     pub(super) error: String,
-    /// The first of the consecutive failures.
+    /// When the first of the connector's consecutive failures occurred.
     pub(super) since: Instant,
-    /// The last one.
+    /// When the latest of the connector's consecutive failures occurred.
     pub(super) at: Instant,
-    /// The positions and the count of acknowledged records at the last failure.
+    /// The source's WAL positions at its latest failure.
     pub(super) progress: Progress,
     pub(super) acknowledged: u64,
 }
 
-/// What a source's current attempt has reported.
+/// The progress of a source's current attempt, which decides whether the previous attempt's error
+/// is resolved.
 pub(super) struct Attempt<'a> {
     pub(super) age: Duration,
     pub(super) progress: &'a Progress,
     pub(super) acknowledged: u64,
-    /// This report brings an acknowledgement or a new position.
+    /// Whether Kafka has acknowledged a record, or the delivered LSN has advanced, since the
+    /// previous report.
     pub(super) has_moved: bool,
     pub(super) waits_for_kafka: bool,
     pub(super) server: Option<&'a ServerHealth>,
 }
 
-impl Unresolved {
+impl UnresolvedError {
     pub(super) fn age(&self, now: Now) -> Duration {
         now.since(self.since)
     }

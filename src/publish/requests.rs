@@ -84,14 +84,16 @@ impl StreamCallReceiver {
     }
 }
 
-/// What a client asks of a stream of change events.
+/// A request from the REST API to a running stream of change events.
 #[derive(Debug)]
 pub(crate) enum StreamRequest {
     Snapshot(SnapshotRequest),
-    /// Removes the warning that topics may differ from their tables; with an id, only if it still has that id.
-    /// Without an id, it also dismisses all marks.
+    /// Clears the warning that topics may differ from their tables after skipped changes. With an
+    /// id, only the warning with that id is cleared; without one, the warnings about single tables
+    /// are dismissed too.
     ClearDrift(Option<String>),
-    /// Clears the marks of the tables that match.
+    /// Dismisses the warning that a table may differ from its topic, for each table that the
+    /// request matches.
     DismissMarks(SnapshotRequest),
     Comparison(ComparisonResult),
     DeleteOldKeys(OldKeyDeletion),
@@ -99,27 +101,31 @@ pub(crate) enum StreamRequest {
 
 pub(crate) type StreamCall = (StreamRequest, oneshot::Sender<SnapshotReceipt>);
 
-/// The tables that a request was applied to, once that is stored with the offset.
+/// A stream's reply to a [`StreamRequest`], with the tables that it has accepted and refused. It is
+/// sent once the request's effect is stored with the offset.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct SnapshotReceipt {
     pub(crate) tables: Vec<String>,
     /// The tables that are unknown or have no usable key, each as `table: cause`.
     pub(crate) refused: Vec<String>,
-    /// After a comparison: the tables that are still marked.
+    /// The tables that may still differ from their topics, in the reply to a comparison's result.
     pub(crate) marked: Vec<MarkedTable>,
 }
 
-/// The old keys of one topic, as a comparison in the connector's own process has found them.
+/// A request to publish tombstones for the keys that remain in a topic from before its table's key
+/// was changed.
 #[derive(Debug)]
 pub(crate) struct OldKeyDeletion {
-    /// The table, or its merged partitions.
+    /// The table whose old keys are deleted, or its partitions if they share the topic.
     pub(crate) tables: Vec<TableVersion>,
     pub(crate) has_several_partitions: bool,
-    /// The snapshot starts once this channel is closed.
+    /// The tombstones for the old keys. Once this channel is closed, a snapshot publishes the
+    /// table's rows again.
     pub(crate) tombstones: mpsc::Receiver<Record<'static>>,
 }
 
-/// What `walpost verify` sends to the connector.
+/// The result of comparing topics with their tables, which `walpost verify` sends to the running
+/// connector.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ComparisonResult {
     pub(crate) summary: LastComparison,
@@ -127,12 +133,12 @@ pub(crate) struct ComparisonResult {
     pub(crate) tables: Vec<TableResult>,
 }
 
-/// A table as it was when its comparison began.
+/// Identifies a table and its definition at the time when its comparison with the topic began.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct TableVersion {
     pub(crate) oid: u32,
     pub(crate) checksum: u32,
-    /// The end of the WAL.
+    /// The end of the WAL when the comparison of the table began.
     pub(crate) lsn: u64,
 }
 
@@ -144,7 +150,8 @@ pub(crate) struct TableResult {
     pub(crate) old_keys: Evidence,
 }
 
-/// Whether a topic has one [`MarkKind`] of difference.
+/// Whether a comparison has found, ruled out or left open one [`MarkKind`] of difference between a
+/// topic and its table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Evidence {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::position::{Commit, PartitionLog, Position, TopicPartition};
 use super::progress::TaskReport;
 use super::store::StoredOffsets;
-use crate::observability::Stall;
+use crate::observability::SinkStall;
 
 /// A member of the same database notices a restore within two seconds, and commits within another.
 const CONFIRM_AFTER: Duration = Duration::from_secs(6);
@@ -57,7 +57,7 @@ impl GroupMonitor {
         group: &str,
         logs: impl Iterator<Item = (&'l TopicPartition, &'l PartitionLog)>,
         (read_at, stored): (Instant, &StoredOffsets),
-    ) -> Vec<(Stall, u64)> {
+    ) -> Vec<(SinkStall, u64)> {
         let before = std::mem::take(&mut self.ahead);
         let mut diverted = Vec::new();
         for (topic_partition, log) in logs {
@@ -83,9 +83,9 @@ impl GroupMonitor {
                     "another member of consumer group {group:?} has consumed records that this database \
                      lacks; each database needs its own group (consumer.override.group.id)"
                 );
-                let stall = Stall {
+                let stall = SinkStall {
                     is_certain: true,
-                    ..Stall::of_partition(topic_partition, since, cause)
+                    ..SinkStall::of_partition(topic_partition, since, cause)
                 };
                 diverted.push((stall, (log.end - next).max(0).unsigned_abs()));
             }

@@ -16,7 +16,7 @@ use super::progress::{Progress, StallClocks, TaskReport, unjoined_stall};
 use super::{Context, blocks};
 use crate::common::error::Failure;
 use crate::config::Versions;
-use crate::observability::{Backlog, Stall};
+use crate::observability::{Backlog, SinkStall};
 use crate::postgres::{Transactional, literal, number};
 
 /// Between two measurements.
@@ -153,12 +153,12 @@ impl LagMonitor {
     }
 
     /// The consumer group assigns no partition of such a topic, so no task notices it.
-    fn denied_stalls(&mut self, topics: Vec<String>) -> Vec<Stall> {
+    fn denied_stalls(&mut self, topics: Vec<String>) -> Vec<SinkStall> {
         let before = std::mem::take(&mut self.denied);
         let stalls = topics.into_iter().map(|topic| {
             let since = before.get(&topic).copied().unwrap_or_else(Instant::now);
             self.denied.insert(topic.clone(), since);
-            Stall {
+            SinkStall {
                 topic: Some(topic),
                 partition: None,
                 since,
@@ -177,7 +177,7 @@ impl LagMonitor {
         tasks: &[TaskReport],
         logs: &BTreeMap<TopicPartition, PartitionLog>,
         topics_exist: bool,
-    ) -> Vec<Stall> {
+    ) -> Vec<SinkStall> {
         self.clocks.observe(tasks, logs);
         // This only refines the reported cause, so a failure is ignored.
         let unstable = self.behind_open_transactions().await.unwrap_or_default();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::position::{Commit, PartitionLog, Position, TopicPartition};
 use super::store::StoredOffsets;
-use crate::observability::Stall;
+use crate::observability::SinkStall;
 
 /// A partition counts as stalled after this long without progress.
 const STALL_THRESHOLD: Duration = Duration::from_secs(5);
@@ -114,7 +114,7 @@ impl StallClocks {
         &self,
         task: &TaskReport,
         unstable: &BTreeSet<TopicPartition>,
-    ) -> Vec<Stall> {
+    ) -> Vec<SinkStall> {
         let is_querying = task
             .querying_since
             .is_some_and(|since| since.elapsed() > STALL_THRESHOLD / 2);
@@ -135,19 +135,19 @@ impl StallClocks {
                 None if is_querying => "waiting for the database; look for locks in pg_stat_activity",
                 None => task.consumer_error.as_deref().unwrap_or("the broker returns no records"),
             };
-            Some(Stall::of_partition(topic_partition, since, cause.to_owned()))
+            Some(SinkStall::of_partition(topic_partition, since, cause.to_owned()))
         });
         stalls.collect()
     }
 }
 
 /// The stall of a task that is not in its consumer group. Without any topic there is nothing to join.
-pub(super) fn unjoined_stall(task: &TaskReport, topics_exist: bool) -> Option<Stall> {
+pub(super) fn unjoined_stall(task: &TaskReport, topics_exist: bool) -> Option<SinkStall> {
     let since = task.unjoined_since?;
     let error = task.consumer_error.as_deref().or(task.error.as_deref());
     let is_certain = error.is_some_and(|error| error.starts_with("JoinGroup failed"));
     let cause = error.or(topics_exist.then_some("waiting for the rebalance to finish"))?;
-    (is_certain || since.elapsed() >= STALL_THRESHOLD).then(|| Stall {
+    (is_certain || since.elapsed() >= STALL_THRESHOLD).then(|| SinkStall {
         topic: None,
         partition: None,
         since,

@@ -19,7 +19,7 @@ pub use crate::common::state::RunState;
 pub use crate::compat::types::Assignment;
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, Definition};
-use crate::observability::{Observability, Role, Telemetry};
+use crate::observability::{Observability, SlotRole, Telemetry};
 use crate::publish;
 use crate::publish::requests::{SourceRequests, StreamCall};
 use crate::reconcile::schedule;
@@ -128,7 +128,7 @@ impl Fleet {
 
     /// Whether connector `name` is active or a standby in this process; `None` if the name is
     /// unknown.
-    pub(crate) fn role(&self, name: &str) -> Option<Role> {
+    pub(crate) fn role(&self, name: &str) -> Option<SlotRole> {
         self.observability.role(name)
     }
 

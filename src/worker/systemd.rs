@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::common::log::{LogCode, warn};
-use crate::observability::{Health, Observability, summary};
+use crate::observability::{Health, Observability, readiness_summary};
 
 /// How often the status line for systemd is refreshed, unless the watchdog needs a shorter
 /// interval.
@@ -36,7 +36,7 @@ pub(crate) fn attend(observability: Observability, stop: CancellationToken) {
                 let observability = observability.clone();
                 move || Health::live(&observability).is_good()
             };
-            let state = move || summary(&observability);
+            let state = move || readiness_summary(&observability);
             tokio::spawn(Notifier { socket, watchdog }.run(alive, state, stop));
         }
         Err(error) => warn!(

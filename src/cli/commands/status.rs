@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::{ListFormat, worker_url};
 use crate::common::error::Failure;
 use crate::outbound::http_client::{HttpClient, HttpOptions};
-use crate::worker::verdict::notes::Level;
+use crate::worker::verdict::notes::Severity;
 
 /// The exit code if something waits for a person, as for a failed `verify`.
 const NOT_WELL: u8 = 3;
@@ -25,7 +25,7 @@ pub(crate) async fn status(url: Option<&str>, format: ListFormat) -> Result<(Str
         ListFormat::Text => render(&verdict),
         ListFormat::Json => format!("{verdict}\n"),
     };
-    let is_well = verdict["level"] == serde_json::json!(Level::Well);
+    let is_well = verdict["level"] == serde_json::json!(Severity::Well);
     Ok((text, if is_well { 0 } else { NOT_WELL }))
 }
 

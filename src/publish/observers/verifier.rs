@@ -20,7 +20,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, error, warn};
 use crate::comparison::{Finished, LOG_LOST, Request, Verification, explain_unverified};
 use crate::config::internal::SourceConnector;
-use crate::observability::{Proof, Telemetry, Unproven};
+use crate::observability::{Telemetry, UnverifiedReport, VerificationReport};
 use crate::offset::{HorizonTracker, Unverified, Verified};
 use crate::publish::context::Context;
 use crate::publish::requests::SourceRequests;
@@ -226,7 +226,7 @@ impl Verifier {
     /// Reports the position, and logs its missing events if their number has changed.
     fn report(&self, state: &mut VerifierState) {
         let verification = &state.verification;
-        let proof = Proof {
+        let proof = VerificationReport {
             missing_ids: verification.missing_ids().to_vec(),
             pause: verification.pause(),
             ..self.proof(verification.position())
@@ -248,19 +248,19 @@ impl Verifier {
         }
     }
 
-    fn proof(&self, position: Option<&Verified>) -> Proof {
+    fn proof(&self, position: Option<&Verified>) -> VerificationReport {
         let Some(position) = position else {
-            return Proof::default();
+            return VerificationReport::default();
         };
         let time = |ms: i64| (ms > 0).then_some(ms);
-        let unproven = |(reason, one): (&String, &Unverified)| Unproven {
+        let unproven = |(reason, one): (&String, &Unverified)| UnverifiedReport {
             reason: reason.clone(),
             explanation: explain_unverified(reason, position),
             rows: one.rows,
             from_ms: time(one.from_ms),
             until_ms: one.until_ms.min(position.through_ms).max(one.from_ms),
         };
-        Proof {
+        VerificationReport {
             events: position.events,
             from_ms: time(position.from_ms),
             // A comparison for a cause covers only some tables.
@@ -268,7 +268,7 @@ impl Verifier {
             missing: position.missing.as_ref().map_or(0, |missing| missing.count),
             unverified: position.unverified.iter().map(unproven).collect(),
             unreadable_topics: position.unreadable_topics.clone(),
-            ..Proof::default()
+            ..VerificationReport::default()
         }
     }
 }

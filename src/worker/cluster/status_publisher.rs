@@ -21,7 +21,7 @@ use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
 use crate::common::state::{ConnectorState, Target, TaskState};
 use crate::kafka::Record;
-use crate::observability::Role;
+use crate::observability::SlotRole;
 use crate::worker::fleet::{Fleet, RunState};
 
 /// How often the local connector states are compared with the status topic.
@@ -223,7 +223,7 @@ impl StatusPublisher {
                 let role = self.fleet.role(name);
                 // A standby is not authoritative. It still reports a task, because the slot's
                 // holder may not publish any status.
-                status.holds_slot = role == Some(Role::Active) && target == Target::Running;
+                status.holds_slot = role == Some(SlotRole::Active) && target == Target::Running;
                 status.task = Some((connector, None));
             }
         }

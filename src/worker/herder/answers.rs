@@ -172,13 +172,13 @@ impl Status {
 
     /// Returns the states of the connector and tasks that are assigned to `worker_id`, for that
     /// worker's metrics.
-    pub(super) fn seen_by(&self, worker_id: &str) -> observability::Standing {
+    pub(super) fn seen_by(&self, worker_id: &str) -> observability::ConnectStates {
         let state = |standing: &InstanceStatus| {
             let own = standing.worker_id == worker_id;
             own.then_some(standing.state)
         };
         let tasks = self.tasks.iter();
-        observability::Standing {
+        observability::ConnectStates {
             connector: self.name.clone(),
             state: state(&self.connector),
             tasks: tasks

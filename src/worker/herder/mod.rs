@@ -30,7 +30,7 @@ use crate::common::log::LogCode;
 use crate::config::internal::{Config, Definition};
 use crate::config::{Endpoints, KafkaProperties, Properties};
 use crate::kafka::Inspector;
-use crate::observability::{Format, Observability, render};
+use crate::observability::{MetricsFormat, Observability, render};
 use crate::worker::cluster::{self, Cluster};
 use crate::worker::fleet::{ConnectorAssignment, Fleet};
 
@@ -154,7 +154,7 @@ impl Herder {
     }
 
     /// All metrics of the process.
-    pub(crate) fn metrics(&self, format: Format) -> Result<String, fmt::Error> {
+    pub(crate) fn metrics(&self, format: MetricsFormat) -> Result<String, fmt::Error> {
         let standings = self.familiar_metrics.then(|| {
             // Connector states are omitted until the cluster's topics have been read.
             let names = self.names().unwrap_or_default();

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use super::peers::{PeerError, Peers};
 use crate::observability::ConnectorStatus;
 use crate::worker::herder::{Herder, Refusal, Status};
-use crate::worker::verdict::{ConfigFiles, Seen, figures};
+use crate::worker::verdict::{ConfigFiles, ObservedConnector, figures};
 
 pub(super) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
     let names = herder.names()?.into_iter();
@@ -24,7 +24,7 @@ pub(super) async fn see(
     statuses: Vec<Status>,
     peers: &Peers,
     login: Option<HeaderValue>,
-) -> Vec<Seen> {
+) -> Vec<ObservedConnector> {
     let own = figures::own(herder.observability());
     let worker = |status: &Status| {
         let task = status.tasks.first().map(|task| &task.standing);
@@ -45,7 +45,7 @@ pub(super) async fn see(
         .into_iter()
         .map(|status| {
             let worker = worker(&status);
-            Seen {
+            ObservedConnector {
                 figures: of(&told, &worker, &status.name),
                 worker: is_cluster.then_some(worker),
                 is_from_file: herder.has_files(),

@@ -29,7 +29,7 @@ pub use listeners::Listeners;
 pub use probe::probe;
 
 use crate::config::{Login, Writers};
-use crate::observability::{Format, Health, Observability, ProcessStatus};
+use crate::observability::{Health, MetricsFormat, Observability, ProcessStatus};
 use crate::worker::herder::{Away, Herder};
 use crate::worker::verdict::{self, Verdict};
 use peers::Peers;
@@ -78,7 +78,7 @@ async fn metrics(State(herder): State<Herder>, headers: HeaderMap) -> Response {
     let accept = headers
         .get(header::ACCEPT)
         .and_then(|value| value.to_str().ok());
-    let format = Format::negotiate(accept);
+    let format = MetricsFormat::negotiate(accept);
     match herder.metrics(format) {
         Ok(page) => ([(header::CONTENT_TYPE, format.content_type())], page).into_response(),
         Err(_) => error(StatusCode::INTERNAL_SERVER_ERROR, "write the metrics"),

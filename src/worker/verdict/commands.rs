@@ -1,8 +1,10 @@
-//! Adds a connector's arguments to the commands that the verdict advises, so that they can be pasted. Pure.
+//! Adds a connector's arguments to the `walpost` commands that the status recommends, so that they
+//! can be pasted into a shell.
 
 use crate::common::shell;
 
-/// The advised commands that lack nothing but the worker file and the connector.
+/// The `walpost` subcommands that the status recommends, and that need only the worker file and the
+/// connector as further arguments.
 const COMMANDS: [&str; 8] = [
     "check",
     "dlq list",
@@ -14,16 +16,19 @@ const COMMANDS: [&str; 8] = [
     "verify --repair",
 ];
 
-/// The files of a connector, as the command line of this process names them.
+/// The paths of the worker's and a connector's configuration files, as given on this process's
+/// command line.
 #[derive(Debug, Default)]
 pub(crate) struct ConfigFiles {
     pub(crate) worker: Option<String>,
-    /// `None` in cluster mode, where commands take the connector's name.
+    /// The path of the connector's configuration file; `None` in cluster mode, where commands take
+    /// the connector's name.
     pub(crate) connector: Option<String>,
 }
 
 impl ConfigFiles {
-    /// Completes the quoted commands in `text` for the connector `name`.
+    /// Adds the worker file, and the file or `name` of the connector, to the quoted `walpost`
+    /// commands in `text`.
     pub(super) fn complete_commands(&self, text: &str, name: &str) -> String {
         let mut text = text.to_owned();
         for command in COMMANDS {
@@ -39,7 +44,8 @@ impl ConfigFiles {
         text
     }
 
-    /// The whole command with these `words` for the connector `name`.
+    /// Builds a `walpost` command line from `words`, the worker file, and the file or `name` of the
+    /// connector.
     pub(super) fn command(&self, words: &[&str], name: &str) -> String {
         let connector = self.connector.as_deref().unwrap_or(name);
         format!(

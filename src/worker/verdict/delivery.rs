@@ -1,17 +1,20 @@
-//! What is known of the delivery of connectors without a problem: how current it is, and what is proven. Pure.
+//! The status summary of connectors without a problem: their lag, and how much of their delivery is
+//! verified.
 
 use std::collections::BTreeMap;
 
-use super::Seen;
+use super::ObservedConnector;
 use super::marks::comparison_text;
 use super::words::{duration, many, some_of, timestamp};
 use crate::observability::{ConnectorStatus, Direction, VerificationStatus};
 
-/// More reasons why delivery is not verified are only counted.
+/// The maximum number of reasons for unverified delivery that the summary spells out. Further
+/// reasons are only counted.
 const SHOWN_REASONS: usize = 3;
 
-/// It claims nothing that one of the connectors does not know.
-pub(super) fn summary(seen: &[Seen]) -> String {
+/// Describes the lag and the verified delivery of healthy connectors. The text says that everything
+/// is delivered only if each connector has verified that.
+pub(super) fn summary(seen: &[ObservedConnector]) -> String {
     let connectors = super::figures(seen);
     let (standbys, mut active): (Vec<&ConnectorStatus>, Vec<&ConnectorStatus>) =
         connectors.iter().partition(|it| it.is_standby());
@@ -63,11 +66,12 @@ fn lag(connectors: &[&ConnectorStatus], subject: &str) -> String {
     }
 }
 
-/// What the sources among `active` have verified, and then what they have not.
-fn proof(active: &[&ConnectorStatus], all: &[Seen]) -> Vec<String> {
+/// Returns sentences about the events that the sources among `active` have verified in Kafka,
+/// followed by the reasons why other events are not verified.
+fn proof(active: &[&ConnectorStatus], all: &[ObservedConnector]) -> Vec<String> {
     let sources = active.iter().filter(|it| it.direction == Direction::Source);
     let sources: Vec<_> = sources
-        .map(|it| (it.name.as_str(), Proof::of(it)))
+        .map(|it| (it.name.as_str(), VerifiedDelivery::of(it)))
         .collect();
     if sources.is_empty() {
         return vec!["Only sources verify delivery.".to_owned()];
@@ -118,16 +122,17 @@ fn proof(active: &[&ConnectorStatus], all: &[Seen]) -> Vec<String> {
     sentences
 }
 
-/// What one source has verified.
-struct Proof {
-    /// The number of events, and the Unix time through which rows are compared.
+/// How many events one source has verified in Kafka, and why others are not verified.
+struct VerifiedDelivery {
+    /// The number of verified events, and the Unix time through which outbox rows are compared with
+    /// Kafka.
     verified: Option<(u64, f64)>,
     /// A sentence without its period for each reason why events are not verified, or for the last comparison
     /// of change events.
     reasons: Vec<String>,
 }
 
-impl Proof {
+impl VerifiedDelivery {
     fn of(figures: &ConnectorStatus) -> Self {
         const OFF: &str = "verification is off; set verify.interval.ms to turn it on";
         if let Some(last) = &figures.change_events.marks.last_comparison {

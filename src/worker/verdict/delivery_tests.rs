@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::Verdict;
-use super::notes::Level;
+use super::notes::Severity;
 use super::tests::{seen, working};
 use crate::observability::{ConnectorStatus, Direction, LossCauseStatus};
 use crate::worker::herder::State;
@@ -16,7 +16,8 @@ fn source(name: &str, verification: Value) -> ConnectorStatus {
     figures
 }
 
-/// A current verification of 1,200 events, with `changes`.
+/// Returns the JSON of an up-to-date verification of 1,200 events, in which `changes` overrides
+/// members.
 fn verified(changes: Value) -> Value {
     let mut verification = json!({
         "missing_events": 0, "interval_seconds": 60.0, "verified_events": 1200,
@@ -82,7 +83,7 @@ fn everything_is_delivered_only_with_proof() {
         ),
     ] {
         let verdict = verdict(&[&source("a", verification)]);
-        assert_eq!(verdict.level, Level::Well);
+        assert_eq!(verdict.level, Severity::Well);
         assert_eq!(
             verdict.summary,
             format!("The connector has caught up. {expected}")
@@ -132,7 +133,7 @@ fn several_connectors_are_verified_only_as_far_as_each_of_them_is() {
         ),
     ] {
         let verdict = verdict(&connectors);
-        assert_eq!(verdict.level, Level::Well);
+        assert_eq!(verdict.level, Severity::Well);
         assert_eq!(
             format!("{}. {}", verdict.headline, verdict.summary),
             expected
@@ -177,7 +178,7 @@ fn a_cause_needs_attention_and_says_what_clears_it() {
         });
         active.merge(&former);
         let verdict = verdict(&[&active]);
-        assert_eq!(verdict.level, Level::Attention);
+        assert_eq!(verdict.level, Severity::Attention);
         assert!(verdict.summary.starts_with("Events may be missing. "));
         assert!(verdict.summary.contains(expected), "{}", verdict.summary);
     }
@@ -187,7 +188,7 @@ fn a_cause_needs_attention_and_says_what_clears_it() {
 fn a_missing_read_acl_needs_attention() {
     let denied = verified(json!({"unreadable_topics": ["t", "u"]}));
     let verdict = verdict(&[&source("a", denied)]);
-    assert_eq!(verdict.level, Level::Attention);
+    assert_eq!(verdict.level, Severity::Attention);
     assert!(verdict.summary.contains("the Read ACL on t, u."));
 }
 

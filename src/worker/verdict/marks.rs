@@ -1,26 +1,31 @@
-//! What the status says of marked tables, and of the last comparison of change events. Pure.
+//! The status texts about tables that may differ from their topics, and about the last `walpost
+//! verify` of change events.
 
-use super::Seen;
-use super::notes::{Level, Note};
+use super::ObservedConnector;
+use super::notes::{ProblemNote, Severity};
 use super::words::{many, timestamp};
 use crate::config::table_expression;
 use crate::observability::{
     ComparisonVerdict, LastComparison, MarkKind, MarkedTable, RepairObstacle,
 };
 
-/// With more tables, the note counts the others, and its command compares all.
+/// The maximum number of differing tables that a status message names. Further tables are only
+/// counted, and the recommended command then compares all tables.
 const NAMED_TABLES: usize = 20;
 
-/// No command can choose the key, and the former one may reject the application's writes.
+/// The remedy for a table that cannot be repaired because it has no key. It has no SQL, because
+/// only the user can choose the key, and the former key may reject the application's writes.
 const ADD_KEY: &str = "Add a primary key, because no repair works without one. The status then shows the \
     command that repairs the topic. To keep the topic as it is, run verify with --dismiss and --table.";
 
-/// The only command that would work publishes the hidden values.
+/// The remedy for a table whose mask or filter no longer applies. It has no repair command, because
+/// a repair would publish the hidden values.
 const HIDE_AGAIN: &str = "Hide the values again, because a repair would publish them. The status then \
     shows the command that repairs the topic.";
 
-/// Tables that cannot be compared yet have notes of their own, so that the command for the others works.
-pub(super) fn notes(seen: &Seen, marked: &[MarkedTable]) -> Vec<Note> {
+/// Returns the problems for the tables that may differ from their topics. Tables that cannot be
+/// repaired yet are reported separately, so that the repair command works for the others.
+pub(super) fn notes(seen: &ObservedConnector, marked: &[MarkedTable]) -> Vec<ProblemNote> {
     let mut notes = Vec::new();
     for obstacle in [
         Some(RepairObstacle::LostRule),
@@ -38,7 +43,7 @@ pub(super) fn notes(seen: &Seen, marked: &[MarkedTable]) -> Vec<Note> {
     notes
 }
 
-fn note(marked: &[&MarkedTable], remedy: String) -> Option<Note> {
+fn note(marked: &[&MarkedTable], remedy: String) -> Option<ProblemNote> {
     let title = match marked {
         [] => return None,
         [only] => format!("The topic of {} may differ from the table", only.table),
@@ -57,8 +62,8 @@ fn note(marked: &[&MarkedTable], remedy: String) -> Option<Note> {
     if more > 0 {
         causes.push(format!("and {more} more, which /status lists"));
     }
-    Some(Note {
-        level: Level::Attention,
+    Some(ProblemNote {
+        level: Severity::Attention,
         title,
         lasting: None,
         cause: Some(causes.join("; ")),
@@ -67,8 +72,10 @@ fn note(marked: &[&MarkedTable], remedy: String) -> Option<Note> {
     })
 }
 
-/// The command names the tables, so that it does not repair those whose marks were dismissed.
-fn repair_advice(seen: &Seen, marked: &[&MarkedTable]) -> String {
+/// Returns the advice to run `walpost verify --repair` for the `marked` tables. The command names
+/// up to [`NAMED_TABLES`] tables, so that it skips those whose differences an operator has
+/// dismissed.
+fn repair_advice(seen: &ObservedConnector, marked: &[&MarkedTable]) -> String {
     let expressions = Vec::from_iter(marked.iter().map(|it| table_expression(&it.table)));
     let mut words = vec!["verify", "--repair"];
     if marked.len() <= NAMED_TABLES {
@@ -93,7 +100,7 @@ fn repair_advice(seen: &Seen, marked: &[&MarkedTable]) -> String {
     )
 }
 
-/// A sentence without its period.
+/// Describes the last `walpost verify` of change events, in a sentence without a final period.
 pub(crate) fn comparison_text(last: &LastComparison) -> String {
     let tables = if last.all_tables {
         "all tables".to_owned()

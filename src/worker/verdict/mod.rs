@@ -1,6 +1,5 @@
-//! The verdict that the web UI, `/status` and `walpost status` show: whether anything waits for a person,
-//! why, and the next step. It covers every type of connector, and both modes of a source. No I/O:
-//! `http/gather` collects its input.
+//! The verdict that the web UI, `/status` and `walpost status` show: whether a connector needs an
+//! operator, why, and the next step. This module does no I/O; `http/gather` collects its input.
 
 mod commands;
 mod delivery;
@@ -18,29 +17,32 @@ use serde::Serialize;
 use crate::observability::{ConnectorStatus, Direction};
 use crate::worker::herder::{Away, Refusal, State, Status};
 pub(crate) use commands::ConfigFiles;
-use notes::{Level, Note, STALL_SECONDS, notes};
+use notes::{ProblemNote, STALL_SECONDS, Severity, notes};
 use words::{duration, lasting, many, rate, sentence};
 
-/// A broker can be slow to answer for this many seconds without an outage.
+/// The number of seconds without a response from any broker after which the status reports a Kafka
+/// outage.
 pub(super) const NOTICEABLE: f64 = 3.0;
 
-/// A connector's status in Connect's terms, and its figures or the reason why they are unknown.
+/// The input of the verdict for one connector: its Kafka Connect status, and its entry in `/status`
+/// or the reason why that is unavailable.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedConnector {
     pub(crate) status: Status,
     pub(crate) figures: Result<ConnectorStatus, String>,
-    /// Its worker, if there are several.
+    /// The id of the worker that runs the connector; `None` if no other worker is involved.
     pub(crate) worker: Option<String>,
     pub(crate) is_from_file: bool,
     pub(crate) files: ConfigFiles,
 }
 
-impl Seen {
+impl ObservedConnector {
     fn complete_commands(&self, text: &str) -> String {
         self.files.complete_commands(text, &self.status.name)
     }
 
-    /// `advice` to restart the connector, and what else a changed configuration needs.
+    /// Extends `advice` to restart a connector that is configured in a file, with the hint that an
+    /// edited file needs a restart of the process.
     pub(crate) fn with_file_advice(&self, advice: &str) -> String {
         if self.is_from_file {
             format!(
@@ -53,45 +55,51 @@ impl Seen {
     }
 }
 
-/// The verdict on a set of connectors.
+/// The overall health of a set of connectors, with their problems and the next step for an
+/// operator.
 #[derive(Debug, Serialize)]
 pub(super) struct Verdict {
-    pub(super) level: Level,
+    pub(super) level: Severity,
     pub(super) headline: String,
-    /// The worst problem and its next step, or what is known of delivery.
+    /// The most severe problem and its next step or, without a problem, the lag and the verified
+    /// delivery.
     pub(super) summary: String,
     pub(super) tally: String,
-    /// Set if no broker responds, which then explains the other problems.
-    pub(super) kafka: Option<Note>,
-    /// The worst first.
+    /// The Kafka outage, if no broker responds. It then explains the connectors' other problems.
+    pub(super) kafka: Option<ProblemNote>,
+    /// The verdict on each connector, the most severe first.
     connectors: Vec<ConnectorVerdict>,
 }
 
 #[derive(Debug, Serialize)]
 pub(super) struct ConnectorVerdict {
     name: String,
-    pub(super) level: Level,
+    pub(super) level: Severity,
     pub(super) state: String,
-    /// Its rate and lag, as far as they are known.
+    /// A text with the connector's event rate and lag; empty for a standby, a reconciliation, or an
+    /// unavailable status.
     progress: String,
-    /// The worst first.
-    pub(super) problems: Vec<Note>,
+    /// The connector's problems, the most severe first.
+    pub(super) problems: Vec<ProblemNote>,
 }
 
 impl ConnectorVerdict {
-    pub(super) fn new(seen: &Seen) -> Self {
+    pub(super) fn new(seen: &ObservedConnector) -> Self {
         let mut problems = notes(seen);
-        for note in problems.iter_mut().filter(|it| it.level == Level::Failed) {
+        for note in problems
+            .iter_mut()
+            .filter(|it| it.level == Severity::Failed)
+        {
             note.remedy = seen.with_file_advice(&note.remedy);
         }
         for note in &mut problems {
             note.remedy = seen.complete_commands(&note.remedy);
         }
         problems.sort_by_key(|note| note.level);
-        let level = problems.first().map_or(Level::Well, |note| note.level);
+        let level = problems.first().map_or(Severity::Well, |note| note.level);
         let state = match (level, &seen.figures) {
-            (Level::Failed, _) => "failed",
-            (Level::Stalled, _) => "stalled",
+            (Severity::Failed, _) => "failed",
+            (Severity::Stalled, _) => "stalled",
             (_, Ok(figures)) => &figures.state,
             (_, Err(_)) => seen.status.connector.state.label(),
         };
@@ -106,15 +114,16 @@ impl ConnectorVerdict {
 }
 
 impl Verdict {
-    /// `seen` is an error while the connectors are not known yet. `away` is set if no broker responds.
-    pub(super) fn new(seen: Result<&[Seen], &Refusal>, away: Option<Away>) -> Self {
+    /// Derives the overall health from the connectors in `seen`, which is an error until the worker
+    /// knows its connectors. `away` is set if no broker responds.
+    pub(super) fn new(seen: Result<&[ObservedConnector], &Refusal>, away: Option<Away>) -> Self {
         let known = seen.unwrap_or_default();
         let mut connectors: Vec<_> = known.iter().map(ConnectorVerdict::new).collect();
         connectors.sort_by(|one, other| (one.level, &one.name).cmp(&(other.level, &other.name)));
         let kafka = away.and_then(kafka_outage);
         let (level, headline, summary) = match (&kafka, seen, connectors.first()) {
             // A failed connector does not resume with Kafka.
-            (Some(outage), _, worst) if worst.is_none_or(|it| it.level != Level::Failed) => (
+            (Some(outage), _, worst) if worst.is_none_or(|it| it.level != Severity::Failed) => (
                 // The probe may have begun long after the outage.
                 worst.map_or(outage.level, |it| it.level.min(outage.level)),
                 "Kafka is unreachable".to_owned(),
@@ -123,12 +132,12 @@ impl Verdict {
                     .to_owned(),
             ),
             (_, Err(refusal), _) => (
-                Level::Waiting,
+                Severity::Waiting,
                 "Starting".to_owned(),
                 sentence(&refusal.to_string()),
             ),
             (_, _, None) => (
-                Level::Well,
+                Severity::Well,
                 "No connector yet".to_owned(),
                 "Create one with POST /connectors.".to_owned(),
             ),
@@ -138,7 +147,7 @@ impl Verdict {
                 match worst.problems.first() {
                     None => delivery::summary(known),
                     // The headline is its title.
-                    Some(note) if matches!(note.level, Level::Failed | Level::Paused) => {
+                    Some(note) if matches!(note.level, Severity::Failed | Severity::Paused) => {
                         note.remedy.clone()
                     }
                     Some(note) => format!("{}. {}", note.title, note.remedy),
@@ -156,48 +165,53 @@ impl Verdict {
     }
 }
 
-fn headline(worst: &ConnectorVerdict, all: &[ConnectorVerdict], seen: &[Seen]) -> String {
+fn headline(
+    worst: &ConnectorVerdict,
+    all: &[ConnectorVerdict],
+    seen: &[ObservedConnector],
+) -> String {
     let is_alike = |other: &&ConnectorVerdict| other.level.class() == worst.level.class();
     let alike = all.iter().filter(is_alike).count();
     let name = &worst.name;
     let several = format!("{alike} of {} connectors", all.len());
-    let is_paused =
-        |one: &Seen| one.status.name == *name && one.status.connector.state == State::Paused;
+    let is_paused = |one: &ObservedConnector| {
+        one.status.name == *name && one.status.connector.state == State::Paused
+    };
     match (worst.level, alike) {
-        (Level::Well, _) => match standbys(seen)[..] {
+        (Severity::Well, _) => match standbys(seen)[..] {
             [] => "All is well".to_owned(),
             [name] => format!("{name} stands by"),
             ref names => format!("{} of {} connectors stand by", names.len(), all.len()),
         },
-        (Level::Failed, 1) => format!("{name} was stopped by an error"),
-        (Level::Stalled, 1) => format!("{name} is stalled"),
-        (Level::Failed | Level::Stalled, _) => format!("{several} are stalled"),
-        (Level::Attention, 1) => format!("{name} needs attention"),
-        (Level::Attention, _) => format!("{several} need attention"),
-        (Level::Waiting, 1) => format!("{name} is waiting"),
-        (Level::Waiting, _) => format!("{several} are waiting"),
-        (Level::Paused, 1) if seen.iter().any(is_paused) => format!("{name} is paused"),
-        (Level::Paused, 1) => format!("{name} is stopped"),
-        (Level::Paused, _) => format!("{several} are paused or stopped"),
+        (Severity::Failed, 1) => format!("{name} was stopped by an error"),
+        (Severity::Stalled, 1) => format!("{name} is stalled"),
+        (Severity::Failed | Severity::Stalled, _) => format!("{several} are stalled"),
+        (Severity::Attention, 1) => format!("{name} needs attention"),
+        (Severity::Attention, _) => format!("{several} need attention"),
+        (Severity::Waiting, 1) => format!("{name} is waiting"),
+        (Severity::Waiting, _) => format!("{several} are waiting"),
+        (Severity::Paused, 1) if seen.iter().any(is_paused) => format!("{name} is paused"),
+        (Severity::Paused, 1) => format!("{name} is stopped"),
+        (Severity::Paused, _) => format!("{several} are paused or stopped"),
     }
 }
 
-fn figures(seen: &[Seen]) -> Vec<&ConnectorStatus> {
+fn figures(seen: &[ObservedConnector]) -> Vec<&ConnectorStatus> {
     seen.iter().flat_map(|one| &one.figures).collect()
 }
 
-fn standbys(seen: &[Seen]) -> Vec<&str> {
+fn standbys(seen: &[ObservedConnector]) -> Vec<&str> {
     let standbys = figures(seen).into_iter().filter(|it| it.is_standby());
     standbys.map(|it| it.name.as_str()).collect()
 }
 
-fn kafka_outage(away: Away) -> Option<Note> {
+fn kafka_outage(away: Away) -> Option<ProblemNote> {
     let seconds = away.since.elapsed().as_secs_f64();
-    (seconds >= NOTICEABLE).then(|| Note {
+    (seconds >= NOTICEABLE).then(|| ProblemNote {
         level: if seconds < STALL_SECONDS {
-            Level::Waiting
+            Severity::Waiting
         } else {
-            Level::Stalled
+            Severity::Stalled
         },
         title: "No response".to_owned(),
         lasting: Some(lasting(seconds)),
@@ -218,17 +232,17 @@ fn progress(figures: &ConnectorStatus) -> String {
     format!("{} events/s, lag {lag}", rate(figures.events_per_second))
 }
 
-fn tally(connectors: &[ConnectorVerdict], seen: &[Seen]) -> String {
+fn tally(connectors: &[ConnectorVerdict], seen: &[ObservedConnector]) -> String {
     if connectors.is_empty() {
         return String::new();
     }
     let words = [
-        (Level::Failed, "failed"),
-        (Level::Stalled, "stalled"),
-        (Level::Attention, "degraded"),
-        (Level::Waiting, "waiting"),
-        (Level::Paused, "paused or stopped"),
-        (Level::Well, "healthy"),
+        (Severity::Failed, "failed"),
+        (Severity::Stalled, "stalled"),
+        (Severity::Attention, "degraded"),
+        (Severity::Waiting, "waiting"),
+        (Severity::Paused, "paused or stopped"),
+        (Severity::Well, "healthy"),
     ];
     let counted = words.into_iter().filter_map(|(level, word)| {
         let number = connectors.iter().filter(|one| one.level == level).count();

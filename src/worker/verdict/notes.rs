@@ -1,9 +1,10 @@
-//! The problems of one connector, each with its cause, next step and runbook. Pure.
+//! Derives the problems of one connector from its status, each with its cause, next step and
+//! runbook.
 
 use serde::Serialize;
 
 use super::words::{lasting, many, sentence, some_of};
-use super::{Seen, marks};
+use super::{ObservedConnector, marks};
 use crate::observability::{
     Concern, ConcernKind, ConnectorStatus, DeadLetterStatus, Direction, LossCauseStatus,
     MarkingStatus, Obstacle, SnapshotPhase, TableSnapshot,
@@ -17,7 +18,8 @@ pub(crate) const STALL_SECONDS: f64 = 30.0;
 /// The lag in seconds from which events are late, as in the alert `WalpostLate`.
 const LATE: f64 = 60.0;
 
-/// A slot that reaches its limit within this many seconds needs attention.
+/// A replication slot needs attention if it will reach its WAL retention limit within this many
+/// seconds.
 const NEAR: f64 = 4.0 * 3600.0;
 
 /// What to do about change events that Kafka lacks.
@@ -27,52 +29,53 @@ const VERIFY: &str = "Run “walpost verify --repair”. This stays until a comp
 const TROUBLESHOOTING: &str = "troubleshooting.md#symptoms";
 const LATER_TABLE: &str = "outbox.md#a-table-that-is-created-later";
 
-/// The worst first.
+/// The severity of a connector's problem. The most severe variant sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Level {
+pub(crate) enum Severity {
     Failed,
     Stalled,
-    /// It delivers, but something waits for a person.
+    /// The connector is neither failed nor stalled, but has a problem that needs an operator.
     Attention,
-    /// For less than [`STALL_SECONDS`].
+    /// The connector is in a wait that should end by itself, such as an outage of less than
+    /// [`STALL_SECONDS`].
     Waiting,
-    /// An operator has paused or stopped it.
+    /// An operator has paused or stopped the connector.
     Paused,
     Well,
 }
 
-impl Level {
-    /// For the style sheet.
+impl Severity {
+    /// Returns the CSS class with which the web UI shows this severity.
     pub(crate) fn class(self) -> &'static str {
         match self {
-            Level::Failed | Level::Stalled => "bad",
-            Level::Attention => "look",
-            Level::Waiting => "wait",
-            Level::Paused => "off",
-            Level::Well => "good",
+            Severity::Failed | Severity::Stalled => "bad",
+            Severity::Attention => "look",
+            Severity::Waiting => "wait",
+            Severity::Paused => "off",
+            Severity::Well => "good",
         }
     }
 }
 
-/// A problem of a connector.
+/// A problem of a connector as the status shows it, with its cause, next step and runbook.
 #[derive(Debug, Serialize)]
-pub(crate) struct Note {
-    pub(crate) level: Level,
+pub(crate) struct ProblemNote {
+    pub(crate) level: Severity,
     pub(crate) title: String,
     pub(crate) lasting: Option<String>,
-    /// In the words of the log.
+    /// The error or warning behind the problem, as it was logged.
     pub(crate) cause: Option<String>,
     #[serde(rename = "next_step")]
     pub(crate) remedy: String,
     pub(crate) runbook: String,
 }
 
-impl Note {
+impl ProblemNote {
     /// A problem that needs attention. `runbook` is relative to `docs/`.
     fn new(title: &str, remedy: &str, runbook: &str) -> Self {
         Self {
-            level: Level::Attention,
+            level: Severity::Attention,
             title: title.to_owned(),
             lasting: None,
             cause: None,
@@ -81,7 +84,7 @@ impl Note {
         }
     }
 
-    fn at(self, level: Level) -> Self {
+    fn at(self, level: Severity) -> Self {
         Self { level, ..self }
     }
 
@@ -96,13 +99,14 @@ impl Note {
     }
 }
 
-/// Empty only if nothing waits for a person.
-pub(super) fn notes(seen: &Seen) -> Vec<Note> {
+/// Returns all problems of a connector, unsorted. The list is empty only if the connector is
+/// healthy.
+pub(super) fn notes(seen: &ObservedConnector) -> Vec<ProblemNote> {
     let paused = paused(seen);
     let figures = match &seen.figures {
         Ok(figures) => figures,
         Err(why) => {
-            let unknown = || Note::new("Status unavailable", why, TROUBLESHOOTING);
+            let unknown = || ProblemNote::new("Status unavailable", why, TROUBLESHOOTING);
             return vec![failure(seen).or(paused).unwrap_or_else(unknown)];
         }
     };
@@ -129,7 +133,7 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
     notes
 }
 
-fn concern(concern: &Concern) -> Note {
+fn concern(concern: &Concern) -> ProblemNote {
     let (title, remedy) = match concern.kind {
         ConcernKind::ExposedColumn => (
             "A hidden column is published",
@@ -145,7 +149,7 @@ fn concern(concern: &Concern) -> Note {
             "Hide the values again, or leave the table out. To publish them, request a snapshot with its exact name.",
         ),
         ConcernKind::UnsentPartition => {
-            return Note::new(
+            return ProblemNote::new(
                 "Changes of an attached partition may be missing",
                 "Restart the connector once it has caught up. Rows that are deleted until then stay in Kafka.",
                 "incremental-snapshots.md#attached-partitions-on-postgres-14",
@@ -153,7 +157,7 @@ fn concern(concern: &Concern) -> Note {
             .caused_by(Some(&concern.cause));
         }
         ConcernKind::RejectedWrites => {
-            return Note::new(
+            return ProblemNote::new(
                 "Postgres rejects the updates and deletes of a published table",
                 "Give the table a replica identity, as the warning describes. This then clears within 10 s.",
                 "change-events-tables.md#replica-identity",
@@ -161,7 +165,7 @@ fn concern(concern: &Concern) -> Note {
             .caused_by(Some(&concern.cause));
         }
         ConcernKind::AwaitedTable => {
-            return Note::new(
+            return ProblemNote::new(
                 "Waiting for a table",
                 "Run the application's migrations, or fix the reported problem. The connector then starts by \
                  itself. It creates no slot until then.",
@@ -170,7 +174,7 @@ fn concern(concern: &Concern) -> Note {
             .caused_by(Some(&concern.cause));
         }
         ConcernKind::DeletedBeforePublication => {
-            return Note::new(
+            return ProblemNote::new(
                 "Events may be missing",
                 "If the application has deleted events before their table was published, write them again. A \
                  restart of the connector clears this.",
@@ -183,37 +187,37 @@ fn concern(concern: &Concern) -> Note {
             "If it was a partition, its changes are missing. A restart of the connector clears this.",
         ),
     };
-    Note::new(title, remedy, "change-events.md#hidden-columns-and-rows")
+    ProblemNote::new(title, remedy, "change-events.md#hidden-columns-and-rows")
         .caused_by(Some(&concern.cause))
 }
 
-fn snapshot(snapshot: &TableSnapshot) -> Option<Note> {
+fn snapshot(snapshot: &TableSnapshot) -> Option<ProblemNote> {
     let (state, remedy, level) = match (snapshot.state, snapshot.waiting_seconds) {
         (SnapshotPhase::Failed, _) => (
             "has failed",
             "Fix the cause, and start the snapshot again. To do without its rows, stop it.",
-            Level::Attention,
+            Severity::Attention,
         ),
         (SnapshotPhase::Waiting, Some(seconds)) => (
             "is waiting",
             "It continues once the cause is gone. Changes are published meanwhile.",
             if seconds < STALL_SECONDS {
-                Level::Waiting
+                Severity::Waiting
             } else {
-                Level::Attention
+                Severity::Attention
             },
         ),
         _ => return None,
     };
     let title = format!("The snapshot of {} {state}", snapshot.table);
-    let note = Note::new(&title, remedy, "incremental-snapshots.md#progress").at(level);
+    let note = ProblemNote::new(&title, remedy, "incremental-snapshots.md#progress").at(level);
     Some(
         note.since(snapshot.waiting_seconds)
             .caused_by(snapshot.cause.as_ref()),
     )
 }
 
-fn paused(seen: &Seen) -> Option<Note> {
+fn paused(seen: &ObservedConnector) -> Option<ProblemNote> {
     let title = match seen.status.connector.state {
         State::Paused => "Paused",
         State::Stopped => "Stopped",
@@ -226,29 +230,31 @@ fn paused(seen: &Seen) -> Option<Note> {
         ),
         _ => ("Resume the connector.", TROUBLESHOOTING),
     };
-    Some(Note::new(title, remedy, runbook).at(Level::Paused))
+    Some(ProblemNote::new(title, remedy, runbook).at(Severity::Paused))
 }
 
-/// An error that only Connect's status has, such as an invalid configuration or another worker's.
-fn failure(seen: &Seen) -> Option<Note> {
+/// Returns the problem for an error trace in the connector's Kafka Connect status, such as an
+/// invalid configuration or a failure on another worker.
+fn failure(seen: &ObservedConnector) -> Option<ProblemNote> {
     let tasks = seen.status.tasks.iter().map(|task| &task.standing);
     let mut standings = tasks.chain([&seen.status.connector]);
     let standing = standings.find(|one| one.trace.is_some())?;
     let note = match standing.state {
         State::Failed => {
             let remedy = "Fix the reported problem, then restart the connector.";
-            Note::new("Stopped by an error", remedy, TROUBLESHOOTING).at(Level::Failed)
+            ProblemNote::new("Stopped by an error", remedy, TROUBLESHOOTING).at(Severity::Failed)
         }
         _ => {
             let remedy = "Run the connector in Kafka Connect, or delete it.";
-            Note::new("Not run by walpost", remedy, TROUBLESHOOTING).at(Level::Paused)
+            ProblemNote::new("Not run by walpost", remedy, TROUBLESHOOTING).at(Severity::Paused)
         }
     };
     Some(note.caused_by(standing.trace.as_ref()))
 }
 
-/// Readiness has rules of its own, and a connector that fails them is never well.
-fn not_ready(figures: &ConnectorStatus) -> Option<Note> {
+/// Returns a problem for a connector that fails the readiness check without an obstacle, so that it
+/// is never shown as healthy.
+fn not_ready(figures: &ConnectorStatus) -> Option<ProblemNote> {
     let is_wait = |it: &Concern| it.kind == ConcernKind::AwaitedTable;
     let note = match figures.state.as_str() {
         // The wait has a note of its own.
@@ -257,14 +263,14 @@ fn not_ready(figures: &ConnectorStatus) -> Option<Note> {
         "stopped" => return None,
         "starting" | "stopping" => {
             let title = sentence(&figures.state);
-            Note::new(
+            ProblemNote::new(
                 title.trim_end_matches('.'),
                 "Wait a moment.",
                 TROUBLESHOOTING,
             )
-            .at(Level::Waiting)
+            .at(Severity::Waiting)
         }
-        _ => Note::new(
+        _ => ProblemNote::new(
             "Not ready",
             "Fix the reported problem; the connector keeps running.",
             TROUBLESHOOTING,
@@ -273,19 +279,19 @@ fn not_ready(figures: &ConnectorStatus) -> Option<Note> {
     (!figures.reasons.is_empty()).then(|| note.caused_by(Some(&figures.reasons.join("; "))))
 }
 
-fn obstacle(figures: &ConnectorStatus, obstacle: &Obstacle) -> Note {
+fn obstacle(figures: &ConnectorStatus, obstacle: &Obstacle) -> ProblemNote {
     let level = match (figures.state.as_str(), obstacle.seconds) {
-        ("stopped", _) => Level::Failed,
-        _ if !obstacle.blocks_delivery() => Level::Attention,
-        (_, Some(seconds)) if seconds < STALL_SECONDS => Level::Waiting,
-        _ => Level::Stalled,
+        ("stopped", _) => Severity::Failed,
+        _ if !obstacle.blocks_delivery() => Severity::Attention,
+        (_, Some(seconds)) if seconds < STALL_SECONDS => Severity::Waiting,
+        _ => Severity::Stalled,
     };
     let runbook = match figures.direction {
         Direction::Sink => "alerts.md#walpostsinkstands",
         _ => TROUBLESHOOTING,
     };
     let title = sentence(&obstacle.what);
-    let mut note = Note::new(
+    let mut note = ProblemNote::new(
         title.trim_end_matches('.'),
         &sentence(&obstacle.remedy),
         runbook,
@@ -299,8 +305,9 @@ fn obstacle(figures: &ConnectorStatus, obstacle: &Obstacle) -> Note {
         .caused_by(obstacle.cause.as_ref())
 }
 
-/// Events that no longer wait anywhere. Only a person can decide that they are dealt with.
-fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = Note> {
+/// Returns the problems for skipped events, and for dead-letter records that Kafka has deleted.
+/// Neither is retried, so the problems stay until an operator clears them.
+fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
     const CAVEAT: &str = "A resent event can overwrite the newer state of its key.";
     let skipped = figures.skipped_events;
     let lost = figures.dead_letters.lost;
@@ -310,14 +317,14 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = Note> {
         } else {
             format!("Resend the events if needed; a restart of the connector clears this. {CAVEAT}")
         };
-        Note::new(
+        ProblemNote::new(
             &format!("{} skipped", many(skipped, "event")),
             &format!("The log has the cause. {remedy}"),
             "alerts.md#walposteventsdropped",
         )
     });
     let lost = (lost > 0).then(|| {
-        Note::new(
+        ProblemNote::new(
             &format!("{} deleted by Kafka", many(lost, "pending dead letter")),
             &format!("Resend their events; a restart of the connector clears this. {CAVEAT}"),
             "alerts.md#walpostdeadletterslost",
@@ -326,7 +333,7 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = Note> {
     skipped.into_iter().chain(lost)
 }
 
-fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<Note> {
+fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<ProblemNote> {
     const RUNBOOK: &str = "alerts.md#walpostdeadletters";
     // Without a count, the connector still knows its blocking records.
     // The same holds for a topic that was deleted before the first count.
@@ -336,13 +343,14 @@ fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<Note> {
     let pending = counted.or(letters.blocking_letters).unwrap_or(0);
     if pending == 0 && letters.counting {
         return Some(
-            Note::new("Counting dead letters", "Wait a moment.", RUNBOOK).at(Level::Waiting),
+            ProblemNote::new("Counting dead letters", "Wait a moment.", RUNBOOK)
+                .at(Severity::Waiting),
         );
     } else if pending == 0 {
         let cause = letters.pending_error.as_ref()?;
         let remedy =
             "Records may be pending. “walpost dlq list” needs the same access to the topic.";
-        let note = Note::new("Dead letters cannot be counted", remedy, RUNBOOK);
+        let note = ProblemNote::new("Dead letters cannot be counted", remedy, RUNBOOK);
         return Some(note.caused_by(Some(cause)));
     }
     let mut title = format!("{} pending", many(pending, "dead letter"));
@@ -353,13 +361,13 @@ fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<Note> {
     if letters.replay_may_reorder {
         remedy += &format!(" The sink blocks no key, so {REPLAY_CAVEAT}.");
     }
-    Some(Note::new(&title, &remedy, RUNBOOK))
+    Some(ProblemNote::new(&title, &remedy, RUNBOOK))
 }
 
-fn read_model_at_risk(warning: &String) -> Note {
+fn read_model_at_risk(warning: &String) -> ProblemNote {
     let remedy = "Apply the remedy that the warning names, and check the rows written so far. A restart \
                   of the connector clears a warning about earlier records.";
-    Note::new(
+    ProblemNote::new(
         "The read model may be wrong",
         remedy,
         "troubleshooting.md#sink-errors",
@@ -367,9 +375,9 @@ fn read_model_at_risk(warning: &String) -> Note {
     .caused_by(Some(warning))
 }
 
-fn marking(marking: &MarkingStatus) -> Option<Note> {
+fn marking(marking: &MarkingStatus) -> Option<ProblemNote> {
     (marking.error.is_some() || marking.lag_seconds > LATE).then(|| {
-        Note::new(
+        ProblemNote::new(
             "Delivered rows are not marked as sent",
             "Delivery continues. “walpost check” tests the statement; also look for row locks.",
             "alerts.md#walpostmarkingstalled",
@@ -378,10 +386,10 @@ fn marking(marking: &MarkingStatus) -> Option<Note> {
     })
 }
 
-fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = Note> {
+fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
     let missing = figures.source.missing().map(|(events, ids)| {
         let named = (!ids.is_empty()).then(|| format!("no record has the id {}", some_of(ids, events)));
-        Note::new(
+        ProblemNote::new(
             &format!("{} missing from Kafka", many(events, "event")),
             "Publish them with Repair on the connector's page, or with “walpost verify --all --repair”. \
              A repair leaves out an event that could overwrite a newer one on a compacted topic.",
@@ -395,7 +403,7 @@ fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = Note> {
         .as_ref()
         .and_then(|it| it.error.as_ref());
     let failing = error.map(|error| {
-        Note::new(
+        ProblemNote::new(
             "Delivery cannot be verified",
             "A loss would go unnoticed. “walpost check” tests what verification needs.",
             "alerts.md#walpostverificationfails",
@@ -405,7 +413,7 @@ fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = Note> {
     missing.into_iter().chain(failing)
 }
 
-fn unreadable_topics(figures: &ConnectorStatus) -> Option<Note> {
+fn unreadable_topics(figures: &ConnectorStatus) -> Option<ProblemNote> {
     let topics = &figures.source.verification.as_ref()?.unreadable_topics;
     (!topics.is_empty()).then(|| {
         let remedy = format!(
@@ -413,16 +421,16 @@ fn unreadable_topics(figures: &ConnectorStatus) -> Option<Note> {
              background verification clears this.",
             topics.join(", ")
         );
-        Note::new("Verification lacks the Read ACL", &remedy, "kafka.md#acls")
+        ProblemNote::new("Verification lacks the Read ACL", &remedy, "kafka.md#acls")
     })
 }
 
-fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> Note {
+fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote {
     const COMPARES: &str = "The connector compares the outbox with Kafka, and then clears this or \
                             reports the missing events.";
     if figures.has_change_events() {
         let title = "Topics may differ from their tables";
-        let note = Note::new(title, VERIFY, "verify-changes.md#after-a-lost-slot");
+        let note = ProblemNote::new(title, VERIFY, "verify-changes.md#after-a-lost-slot");
         return note
             .caused_by(Some(&cause.cause))
             .since(Some(cause.seconds));
@@ -437,7 +445,7 @@ fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> Note {
             why.unwrap_or("the rows cannot be compared")
         ),
     };
-    Note::new(
+    ProblemNote::new(
         "Events may be missing",
         &remedy,
         "alerts.md#walposteventsmaybemissing",
@@ -446,8 +454,9 @@ fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> Note {
     .since(Some(cause.seconds))
 }
 
-/// Problems of a connector that still makes progress.
-fn delays(figures: &ConnectorStatus) -> Vec<Note> {
+/// Returns the problems that do not stop a connector: high lag, a slot near its WAL limit, events
+/// that wait for an earlier version, and differences that a reconciliation has found.
+fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
     let mut notes = Vec::new();
     let late = figures
         .source
@@ -461,14 +470,15 @@ fn delays(figures: &ConnectorStatus) -> Vec<Note> {
         } else {
             "No events are reaching Kafka. A large transaction may be in progress."
         };
-        notes.push(Note::new("Events are late", remedy, "alerts.md#walpostlate").since(late));
+        notes
+            .push(ProblemNote::new("Events are late", remedy, "alerts.md#walpostlate").since(late));
     }
     if let Some(slot) = &figures.source.slot {
         let left = slot.seconds_to_limit.map(|left| left as f64);
         let near = left.filter(|left| *left < NEAR);
         if near.is_some() || slot.wal_status.as_deref() == Some("unreserved") {
             let left = near.map_or(String::new(), |left| format!(" in {}", lasting(left)));
-            notes.push(Note::new(
+            notes.push(ProblemNote::new(
                 &format!("The slot will reach its WAL retention limit{left}"),
                 "Postgres then invalidates the slot and events are lost. Restore delivery, or \
                  raise max_slot_wal_keep_size.",
@@ -479,7 +489,7 @@ fn delays(figures: &ConnectorStatus) -> Vec<Note> {
     let oldest = figures.sink.oldest_waiting_seconds.map(|age| age as f64);
     let oldest = oldest.filter(|age| *age > LATE);
     if let (Some(_), Some(events)) = (oldest, figures.sink.waiting_events) {
-        let note = Note::new(
+        let note = ProblemNote::new(
             &format!("Waiting for an earlier version: {}", many(events, "event")),
             "The earlier event was lost or dead-lettered. Replay or resend it.",
             "alerts.md#walposteventwaits",
@@ -487,7 +497,7 @@ fn delays(figures: &ConnectorStatus) -> Vec<Note> {
         notes.push(note.since(oldest));
     }
     if let differences @ 1.. = figures.differences() {
-        notes.push(Note::new(
+        notes.push(ProblemNote::new(
             &format!("Reconciliation found {}", many(differences, "difference")),
             "“walpost reconcile” lists the keys, and repairs them with --repair.",
             "alerts.md#walpostdifferent",

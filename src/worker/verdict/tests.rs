@@ -1,11 +1,11 @@
 use super::figures::{own, parse};
-use super::notes::Level;
-use super::{ConnectorVerdict, Seen, Verdict};
+use super::notes::Severity;
+use super::{ConnectorVerdict, ObservedConnector, Verdict};
 use crate::observability::{
     About, Backlog, ConnectorStatus, Direction, Observability, Obstacle, ProcessStatus,
     State as Doing, Trouble,
 };
-use crate::worker::herder::{Away, Kind, Standing, State, Status};
+use crate::worker::herder::{Away, InstanceStatus, Kind, State, Status};
 
 fn about(name: &str, direction: Direction) -> About {
     About {
@@ -19,7 +19,7 @@ fn about(name: &str, direction: Direction) -> About {
     }
 }
 
-/// What a connector that works says of itself.
+/// Returns the status of a healthy connector, as another worker reads it from `/status`.
 pub(crate) fn working(direction: Direction) -> ConnectorStatus {
     let observability = Observability::new();
     let telemetry = observability.connector(about("orders", direction));
@@ -30,14 +30,14 @@ pub(crate) fn working(direction: Direction) -> ConnectorStatus {
     parse(&status).unwrap().remove(0)
 }
 
-pub(crate) fn seen(name: &str, state: State, figures: ConnectorStatus) -> Seen {
-    let connector = Standing {
+pub(crate) fn seen(name: &str, state: State, figures: ConnectorStatus) -> ObservedConnector {
+    let connector = InstanceStatus {
         state,
         worker_id: "here:8083".to_owned(),
         version: None,
         trace: None,
     };
-    Seen {
+    ObservedConnector {
         status: Status {
             name: name.to_owned(),
             connector,
@@ -51,7 +51,7 @@ pub(crate) fn seen(name: &str, state: State, figures: ConnectorStatus) -> Seen {
     }
 }
 
-fn level(figures: &ConnectorStatus) -> Level {
+fn level(figures: &ConnectorStatus) -> Severity {
     ConnectorVerdict::new(&seen("orders", State::Running, figures.clone())).level
 }
 
@@ -64,7 +64,7 @@ fn what_status_says_of_each_kind_of_connector_can_be_read() {
     ] {
         let figures = working(direction);
         assert_eq!(figures.direction, direction);
-        assert_eq!(level(&figures), Level::Well, "{figures:?}");
+        assert_eq!(level(&figures), Severity::Well, "{figures:?}");
     }
 }
 
@@ -108,11 +108,11 @@ fn a_short_wait_is_a_fact_a_long_one_is_stuck_and_an_error_is_worse() {
     let long = after(31.0);
     assert_eq!(
         (level(&short), level(&long)),
-        (Level::Waiting, Level::Stalled)
+        (Severity::Waiting, Severity::Stalled)
     );
     let mut failed = long.clone();
     failed.state = "stopped".to_owned();
-    assert_eq!(level(&failed), Level::Failed);
+    assert_eq!(level(&failed), Severity::Failed);
 
     let mut seen = [
         seen("a", State::Running, working(Direction::Source)),
@@ -139,12 +139,12 @@ fn an_unpublished_table_needs_attention_and_hides_no_other_problem() {
     let lag = figures.source.lag.get_mut("delivered").unwrap();
     lag.seconds = Some(61.0);
     let verdict = ConnectorVerdict::new(&seen("orders", State::Running, figures));
-    assert_eq!(verdict.level, Level::Attention);
+    assert_eq!(verdict.level, Severity::Attention);
     assert!(!verdict.problems[0].remedy.contains("automatically"));
     assert_eq!(verdict.problems[1].title, "Events are late");
 
     telemetry.trouble(Trouble::Slot, Some("too much WAL".to_owned()));
-    assert_eq!(level(&own(&observability)[0]), Level::Stalled);
+    assert_eq!(level(&own(&observability)[0]), Severity::Stalled);
 }
 
 #[test]
@@ -189,13 +189,13 @@ fn late_events_differences_and_blocked_aggregates_are_worth_a_look() {
     findings.insert("IN_FLIGHT".to_owned(), 3);
     assert_eq!(
         level(&different),
-        Level::Well,
+        Severity::Well,
         "what is on its way is no difference"
     );
     let findings = &mut different.reconciliation.as_mut().unwrap().findings;
     findings.insert("LOST".to_owned(), 1);
     for figures in [late, blocked, different] {
-        assert_eq!(level(&figures), Level::Attention, "{figures:?}");
+        assert_eq!(level(&figures), Severity::Attention, "{figures:?}");
     }
 }
 
@@ -251,7 +251,7 @@ fn all_is_well_only_if_nothing_waits_for_a_person() {
         let text = format!("{}. {}", verdict.headline, verdict.summary);
         assert!(text.starts_with(expected), "{text}");
         assert_eq!(
-            verdict.level == Level::Well,
+            verdict.level == Severity::Well,
             text.starts_with("All is well") || text.contains("stands by")
         );
     }
@@ -259,7 +259,7 @@ fn all_is_well_only_if_nothing_waits_for_a_person() {
 
 #[test]
 fn a_kafka_outage_comes_first_unless_a_connector_has_failed() {
-    let headline = |seen: Seen, seconds| {
+    let headline = |seen: ObservedConnector, seconds| {
         let since = std::time::Instant::now() - std::time::Duration::from_secs(seconds);
         Verdict::new(Ok(&[seen]), Some(Away { since, cause: None })).headline
     };
@@ -283,10 +283,10 @@ fn a_level_does_not_improve_because_kafka_was_probed() {
     });
     skipping.skipped_events = 1;
     for (figures, outage, expected) in [
-        (stalled, 4, Level::Stalled),
-        (skipping.clone(), 4, Level::Attention),
-        (skipping, 31, Level::Stalled),
-        (working(Direction::Source), 4, Level::Waiting),
+        (stalled, 4, Severity::Stalled),
+        (skipping.clone(), 4, Severity::Attention),
+        (skipping, 31, Severity::Stalled),
+        (working(Direction::Source), 4, Severity::Waiting),
     ] {
         let since = std::time::Instant::now() - std::time::Duration::from_secs(outage);
         let away = Some(Away { since, cause: None });
@@ -304,13 +304,13 @@ fn all_is_not_well_before_the_latest_dead_letter_can_have_been_counted() {
     });
     telemetry.state(Doing::Streaming);
     let now = || level(&own(&observability)[0]);
-    assert_eq!(now(), Level::Waiting);
+    assert_eq!(now(), Severity::Waiting);
     telemetry.dead_letters_pending(Ok(0));
-    assert_eq!(now(), Level::Well);
+    assert_eq!(now(), Severity::Well);
     telemetry.dead_letter("poison");
-    assert_eq!(now(), Level::Waiting);
+    assert_eq!(now(), Severity::Waiting);
     telemetry.dead_letters_pending(Ok(1));
-    assert_eq!(now(), Level::Attention);
+    assert_eq!(now(), Severity::Attention);
 }
 
 #[test]
@@ -322,8 +322,8 @@ fn a_sink_has_the_problems_of_all_its_workers() {
         own.merge(&other);
         level(&own)
     };
-    assert_eq!(merged(|_| {}), Level::Well);
-    assert_eq!(merged(|it| it.skipped_events = 1), Level::Attention);
+    assert_eq!(merged(|_| {}), Severity::Well);
+    assert_eq!(merged(|it| it.skipped_events = 1), Severity::Attention);
     let stall = |it: &mut ConnectorStatus| {
         it.obstacles.push(Obstacle {
             what: "a partition is stalled".to_owned(),
@@ -332,5 +332,5 @@ fn a_sink_has_the_problems_of_all_its_workers() {
             remedy: String::new(),
         });
     };
-    assert_eq!(merged(stall), Level::Stalled);
+    assert_eq!(merged(stall), Severity::Stalled);
 }

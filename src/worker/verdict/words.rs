@@ -1,8 +1,8 @@
-//! Numbers as people read them. Pure.
+//! Formats numbers, times and log messages for the status and the web UI.
 
 use crate::source::rfc3339;
 
-/// `0.2 s`, `42 s`, `90 min`, `20 h`, `5 d`: one unit, with two digits or so.
+/// Formats a duration with a single unit, such as `0.2 s`, `42 s`, `90 min`, `20 h` or `5 d`.
 pub(crate) fn duration(seconds: f64) -> String {
     let whole = whole(seconds);
     match whole {
@@ -15,12 +15,13 @@ pub(crate) fn duration(seconds: f64) -> String {
     }
 }
 
-/// For how long something lasts, without fractions: it is read again every two seconds.
+/// Formats an ongoing duration without fractions of a second, because the web UI refreshes only
+/// every two seconds.
 pub(crate) fn lasting(seconds: f64) -> String {
     duration(seconds.max(0.0).floor()).replace(".0 s", " s")
 }
 
-/// `12 kB`, `1.2 GB`.
+/// Formats a size in decimal units, such as `12 kB` or `1.2 GB`.
 #[allow(clippy::cast_precision_loss, reason = "two digits are shown")]
 pub(crate) fn bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
@@ -41,7 +42,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
     }
 }
 
-/// `1,234,567`.
+/// Formats a number with thousands separators, such as `1,234,567`.
 pub(crate) fn count(count: u64) -> String {
     let digits = count.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -54,13 +55,13 @@ pub(crate) fn count(count: u64) -> String {
     text
 }
 
-/// `1 event`, `2 events`.
+/// Formats a number with the singular or plural of the noun `one`, such as `1 event` or `2 events`.
 pub(crate) fn many(number: u64, one: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{} {one}{plural}", count(number))
 }
 
-/// `a, b, c and 2 more`, where `names` are the first of `total`.
+/// Lists up to three `names`, and counts the rest of `total`, such as `a, b, c and 2 more`.
 pub(crate) fn some_of(names: &[impl AsRef<str>], total: u64) -> String {
     let shown: Vec<&str> = names.iter().take(3).map(AsRef::as_ref).collect();
     match total.saturating_sub(shown.len() as u64) {
@@ -69,13 +70,13 @@ pub(crate) fn some_of(names: &[impl AsRef<str>], total: u64) -> String {
     }
 }
 
-/// `2026-01-31 12:00:00 UTC`, for a Unix time.
+/// Formats a Unix time, such as `2026-01-31 12:00:00 UTC`.
 pub(crate) fn timestamp(seconds: f64) -> String {
     let text = rfc3339((seconds as i64).saturating_mul(1_000));
     text.replace('T', " ").replace('Z', " UTC")
 }
 
-/// `0`, `0.4`, `1,204`.
+/// Formats a rate, with a decimal only below 10, such as `0`, `0.4` or `1,204`.
 pub(crate) fn rate(per_second: f64) -> String {
     match per_second {
         rate if rate < 0.05 => "0".to_owned(),
@@ -84,7 +85,7 @@ pub(crate) fn rate(per_second: f64) -> String {
     }
 }
 
-/// A sentence of words that the log has without capital and period.
+/// Turns a lower-case log message into a sentence, with capital letters and a final period.
 pub(crate) fn sentence(words: &str) -> String {
     // Whole words only, since a name may contain one of them.
     let proper = |word: &str| match word.trim_end_matches([',', ';', ':']) {

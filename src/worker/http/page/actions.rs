@@ -1,6 +1,6 @@
 //! The web UI's buttons that pause, resume and restart a connector, with their confirmation texts.
 
-use super::Seen;
+use super::ObservedConnector;
 use super::words::{bytes, duration};
 use crate::observability::Direction;
 use crate::worker::herder::State;
@@ -18,7 +18,7 @@ pub(super) struct Action {
 }
 
 /// Returns the buttons that apply to a connector in its current state.
-pub(super) fn actions(seen: &Seen) -> Vec<Action> {
+pub(super) fn actions(seen: &ObservedConnector) -> Vec<Action> {
     let name = encoded(&seen.status.name);
     let action = |label, method, verb, effect| Action {
         label,
@@ -58,11 +58,11 @@ pub(super) fn actions(seen: &Seen) -> Vec<Action> {
 const RESTART_FAILED: &str = "The connector restarts from its stored offset. It fails again \
                               unless the cause is fixed.";
 
-fn direction(seen: &Seen) -> Option<Direction> {
+fn direction(seen: &ObservedConnector) -> Option<Direction> {
     seen.figures.as_ref().ok().map(|figures| figures.direction)
 }
 
-fn pause(seen: &Seen) -> String {
+fn pause(seen: &ObservedConnector) -> String {
     match direction(seen) {
         Some(Direction::Sink) => {
             "The sink stops applying events; records stay in Kafka. Nothing is lost.".to_owned()
@@ -89,7 +89,7 @@ fn pause(seen: &Seen) -> String {
     }
 }
 
-fn resume(seen: &Seen, state: State) -> String {
+fn resume(seen: &ObservedConnector, state: State) -> String {
     let lag = seen
         .figures
         .as_ref()
@@ -104,7 +104,7 @@ fn resume(seen: &Seen, state: State) -> String {
     format!("{begins}{behind}")
 }
 
-fn restart(seen: &Seen) -> String {
+fn restart(seen: &ObservedConnector) -> String {
     match direction(seen) {
         Some(Direction::Reconciliation) => {
             "Any running reconciliation is canceled, and a new one starts.".to_owned()

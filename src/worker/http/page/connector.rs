@@ -292,7 +292,7 @@ fn operations(figures: &ConnectorStatus) -> Pairs {
 }
 
 fn activity(figures: &ConnectorStatus) -> Vec<Activity> {
-    let entry = |one: &crate::observability::Activity| Activity {
+    let entry = |one: &crate::observability::RecentActivity| Activity {
         ago: lasting(one.seconds_ago),
         title: sentence(&one.kind).trim_end_matches('.').to_owned(),
         detail: Some(one.text.clone()),

@@ -28,7 +28,7 @@ use super::gather::{see, statuses};
 use super::peers::Peers;
 use super::{error, not_found};
 use crate::worker::herder::{Herder, Refusal, Status};
-use crate::worker::verdict::{Seen, Verdict, notes, words};
+use crate::worker::verdict::{ObservedConnector, Verdict, notes, words};
 use view::Row;
 
 /// The web UI's content security policy, which forbids other origins, inline scripts and styles,
@@ -182,7 +182,7 @@ struct Fleet {
     root: &'static str,
     verdict: Verdict,
     rows: Vec<Row>,
-    seen: Vec<Seen>,
+    seen: Vec<ObservedConnector>,
     may_write: bool,
     footer: Footer,
 }

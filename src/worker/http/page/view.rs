@@ -2,12 +2,12 @@
 
 use super::actions::{Action, actions};
 use super::chart::Chart;
-use super::notes::{Level, Note};
+use super::notes::{ProblemNote, Severity};
 use super::words::{bytes, count, duration, lasting, many, rate, timestamp};
 use crate::observability::{ConnectorStatus, Direction, Recoveries, VerificationStatus};
 use crate::worker::herder::Kind;
 use crate::worker::http::connect::encoded;
-use crate::worker::verdict::{ConnectorVerdict, Seen};
+use crate::worker::verdict::{ConnectorVerdict, ObservedConnector};
 
 /// The web UI predicts when a slot reaches its WAL limit only if that is less than this many
 /// seconds away.
@@ -24,13 +24,13 @@ pub(super) struct Figure {
 /// A connector's row in the web UI: its state, problems, statistics and buttons.
 #[derive(Debug)]
 pub(super) struct Row {
-    pub(super) level: Level,
+    pub(super) level: Severity,
     /// The unique HTML id of the connector's row.
     pub(super) id: String,
     pub(super) name: String,
     pub(super) state: String,
     pub(super) about: String,
-    pub(super) notes: Vec<Note>,
+    pub(super) notes: Vec<ProblemNote>,
     pub(super) figures: Vec<Figure>,
     pub(super) chart: Option<Chart>,
     pub(super) actions: Vec<Action>,
@@ -40,7 +40,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn new(seen: &Seen) -> Self {
+    pub(super) fn new(seen: &ObservedConnector) -> Self {
         let verdict = ConnectorVerdict::new(seen);
         Self {
             level: verdict.level,
@@ -63,7 +63,7 @@ impl Row {
 
 /// Builds a connector's subtitle from the direction of its data, its active or standby role, and
 /// its worker.
-fn about(seen: &Seen) -> String {
+fn about(seen: &ObservedConnector) -> String {
     let direction = seen.figures.as_ref().map(|figures| figures.direction);
     let way = match (direction, seen.status.kind) {
         (Ok(Direction::Reconciliation), _) => "reconciliation",
