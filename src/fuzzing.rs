@@ -88,7 +88,7 @@ pub fn parse_streamed(bytes: &[u8], in_block: bool) -> Option<Streamed> {
             message: message.to_version_1(),
         },
         StreamMessage::Commit(commit) => Streamed::Commit {
-            xid: commit.xid,
+            xid: commit.xid.as_u32(),
             commit_lsn: commit.commit_lsn,
             end_lsn: commit.end_lsn,
             time: commit.time,

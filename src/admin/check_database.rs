@@ -187,9 +187,9 @@ fn is_cleaned(signs: &CleanupSigns, has_partitions: bool, fits_kit: bool) -> Opt
     match (is_old, signs.last_run) {
         _ if !signs.has_rows => Some(true),
         // Rows can be older than the cutoff by the span of a partition.
-        (Some(true), Some((days_ago, cutoff_days))) => Some(
-            days_ago <= MONTH_DAYS + 1.0
-                && signs.oldest_days <= Some(cutoff_days + MONTH_DAYS + 1.0),
+        (Some(true), Some(run)) => Some(
+            run.days_ago <= MONTH_DAYS + 1.0
+                && signs.oldest_days <= Some(run.cutoff_age_days + MONTH_DAYS + 1.0),
         ),
         (Some(true), None) => Some(has_many_deletes),
         _ if has_deletes || signs.last_run.is_some() => Some(true),
@@ -202,6 +202,7 @@ fn is_cleaned(signs: &CleanupSigns, has_partitions: bool, fits_kit: bool) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::source::CleanupRun;
 
     #[test]
     fn a_table_is_cleaned_if_old_rows_leave_it_or_soon_will() {
@@ -211,6 +212,10 @@ mod tests {
             deleted,
             inserted: 1000.0,
             ..CleanupSigns::default()
+        };
+        let run = |days_ago, cutoff_age_days| CleanupRun {
+            days_ago,
+            cutoff_age_days,
         };
         let installed = |oldest_days, last_run| CleanupSigns {
             is_installed: true,
@@ -230,12 +235,22 @@ mod tests {
             (rows(None, 0.0), false, false, Some(false)),
             (rows(None, 1.0), false, false, Some(true)),
             (installed(0.1, None), false, true, None),
-            (installed(0.1, Some((0.0, 3.0))), false, true, Some(true)),
+            (installed(0.1, Some(run(0.0, 3.0))), false, true, Some(true)),
             (installed(8.0, None), false, true, Some(false)),
-            (installed(90.0, Some((1.0, 61.0))), true, true, Some(true)),
-            (installed(90.0, Some((1.0, 4.0))), true, true, Some(false)),
             (
-                installed(90.0, Some((60.0, 90.0))),
+                installed(90.0, Some(run(1.0, 61.0))),
+                true,
+                true,
+                Some(true),
+            ),
+            (
+                installed(90.0, Some(run(1.0, 4.0))),
+                true,
+                true,
+                Some(false),
+            ),
+            (
+                installed(90.0, Some(run(60.0, 90.0))),
                 false,
                 true,
                 Some(false),

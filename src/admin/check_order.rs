@@ -86,7 +86,8 @@ async fn lack_of_versions(
         return Ok(Some("it has no version column".to_owned()));
     };
     let is_required = table.state.column(name).is_some_and(|it| it.not_null);
-    Ok(match table.sample_versions(session).await? {
+    let sample = table.sample_versions(session).await?;
+    Ok(match (sample.sortable, sample.unsortable) {
         (0, 0) if table.columns.version_is_guessed && !is_required => {
             Some(format!("no row shows that its column {name:?} is set"))
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::common::error::Failure;
 use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{Facts, RecoverOptions, Recovery};
+use crate::comparison::recovery::{Facts, RecoverOptions, Recovery, SwitchCheck};
 use crate::config::internal::{Config, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::offset::Policy;
@@ -32,14 +32,22 @@ pub(crate) async fn dry_run(
     let mut facts = Facts::read(&config.worker, &connector, &session).await?;
     publish::slot_owner::verify(&session, &connector, &facts).await?;
     facts
-        .verify_switch_before_recovery(&connector, &session, options)
+        .verify_publication_switch(&connector, &session, SwitchCheck::Recovery(options))
         .await?;
     facts.verify(&connector)?;
     facts.probe_publication(&connector, &session).await?;
     let late_tables = LateTables::stored(&connector, &facts);
     let policy = Policy::for_source(&connector);
-    let decision = (&policy, &facts.decide(&policy));
-    let recovery = Recovery::plan(&session, &facts, decision, &late_tables, Some(options)).await?;
+    let decision = facts.decide(&policy);
+    let recovery = Recovery::plan(
+        &session,
+        &facts,
+        &policy,
+        &decision,
+        &late_tables,
+        Some(options),
+    )
+    .await?;
     let recovery = recovery.ok_or_else(|| Failure::internal("no recovery was planned"))?;
     recovery.dry_run(&session, &late_tables).await
 }

@@ -33,9 +33,7 @@ impl SkipCheck {
         server: ServerIdentity,
     ) -> Self {
         Self(match store.load_in_any_mode().await {
-            Ok(stored) => {
-                Facts::new(connector, (stored, store.loaded_horizon()), slot, server).await
-            }
+            Ok(stored) => Facts::new(connector, stored, store.loaded_horizon(), slot, server).await,
             Err(failure) => Err(failure),
         })
     }

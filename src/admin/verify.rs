@@ -12,6 +12,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error};
 use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::recovery::Facts;
 use crate::comparison::recovery::horizon::Reading;
 use crate::comparison::{
@@ -113,7 +114,7 @@ pub(super) async fn await_snapshot(
     connector: &SourceConnector,
     session: &Session,
     slot_use: SlotUse,
-) -> Result<(Facts, Option<u64>, SlotStatus), Failure> {
+) -> Result<(Facts, Option<FullXid>, SlotStatus), Failure> {
     let end = Reading::take(
         session,
         &connector.publication.name,
@@ -139,10 +140,10 @@ pub(super) async fn await_snapshot(
     let is_recovering = facts.horizon.recovering.is_some()
         && SetupLock::is_held(session, &connector.slot.name).await?;
     let pending_from = match &facts.stored {
-        Some(stored) if stored.snapshot == SnapshotState::Unfinished => Some(0),
-        None if facts.has_waited => Some(0),
+        Some(stored) if stored.snapshot == SnapshotState::Unfinished => Some(FullXid::ZERO),
+        None if facts.has_waited => Some(FullXid::ZERO),
         None if facts.slot.is_none() && connector.snapshot.mode == SnapshotMode::NoData => {
-            facts.horizon.scope = Scope::From(u64::MAX, i64::MAX);
+            facts.horizon.scope = Scope::From(XidTime::MAX);
             None
         }
         Some(_) if gap.is_some() && !is_recovering => None,

@@ -25,3 +25,4 @@ pub(crate) mod shell;
 pub mod state;
 pub(crate) mod text;
 pub(crate) mod tls;
+pub(crate) mod xid;

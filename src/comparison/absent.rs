@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::decision::{Rules, TableRules};
 use super::fingerprints::Fingerprints;
-use super::rows::{Routed, Row};
+use super::rows::{Routed, Row, RowForm};
 use super::{Comparison, SCAN_MARGIN_MS};
 use crate::common::error::Failure;
 
@@ -29,7 +29,11 @@ pub(super) async fn find_absent(
     let mut next = Some(Fingerprints::default());
     let mut counts = RowCounts::default();
     // A recovery expects absent rows, and would only read them twice.
-    let mut is_brief = !rules.is_recovery;
+    let mut form = if rules.is_recovery {
+        RowForm::Whole
+    } else {
+        RowForm::Brief
+    };
     while let Some(mut expected) = next {
         counts = RowCounts::default();
         // `None` is the start of the topics.
@@ -47,8 +51,8 @@ pub(super) async fn find_absent(
                 }
             }
         };
-        if !comparison.identify_rows(is_brief, visit).await? {
-            is_brief = false;
+        if !comparison.identify_rows(form, visit).await? {
+            form = RowForm::Whole;
             absent = Fingerprints::default();
             next = Some(Fingerprints::default());
             continue;

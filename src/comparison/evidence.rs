@@ -11,6 +11,7 @@ use super::letters::LetteredEvent;
 use super::rows::Row;
 use super::{Comparison, last_routing_change, letters};
 use crate::common::error::Failure;
+use crate::common::xid::FullXid;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Checkpoint, Horizon, Sample, Scope};
@@ -36,7 +37,7 @@ impl TableRules {
         comparison: &mut Comparison,
         table: &ComparedTable,
         horizon: &Horizon,
-        pending_from: Option<u64>,
+        pending_from: Option<FullXid>,
     ) -> Result<Self, Failure> {
         let mut gap = Gap {
             witness: horizon.witnesses_of(&table.label).last().cloned(),
@@ -54,12 +55,15 @@ impl TableRules {
                 .find_row(table, &witness.id)
                 .await?;
         }
-        let dates = (
+        let mut rules = Self::with_dates(
+            comparison,
+            table,
+            gap,
             horizon.samples.clone(),
-            &horizon.checkpoints[..],
+            &horizon.checkpoints,
             horizon.scope,
-        );
-        let mut rules = Self::with_dates(comparison, table, gap, dates).await?;
+        )
+        .await?;
         // Background verification knows when a table was last updated. Marking updates every row.
         if let Some(verified) = horizon
             .verified
@@ -70,7 +74,7 @@ impl TableRules {
         {
             let counted = counted_changes(&comparison.router.session, &verified.members).await?;
             let has_later =
-                rules.activity.has_updates && baseline.changes_until(counted).0 != Some(0);
+                rules.activity.has_updates && baseline.updates_until(counted) != Some(0);
             rules.activity.limit_updates(baseline.updated_below);
             rules.activity.has_updates = has_later;
             rules.note_updated_witness();
@@ -84,7 +88,9 @@ impl TableRules {
         comparison: &mut Comparison,
         table: &ComparedTable,
         gap: Gap,
-        (samples, checkpoints, scope): (Vec<Sample>, &[Checkpoint], Scope),
+        samples: Vec<Sample>,
+        checkpoints: &[Checkpoint],
+        scope: Scope,
     ) -> Result<Self, Failure> {
         let mut rules = Self::of(table);
         rules.gap = gap;
@@ -107,7 +113,7 @@ impl Rules {
                 .and_then(|it| Some(it.missing.as_ref()?.lost_topics.clone()))
                 .unwrap_or_default(),
             compacted_until_ms: verified
-                .map(|it| it.compacted_until_ms.clone())
+                .map(|it| it.compacted_until_ms())
                 .unwrap_or_default(),
             scope: horizon.scope,
             rerouted: last_routing_change(connector, horizon),
@@ -236,7 +242,7 @@ impl KeySearch {
         self.next = found.range.next();
 
         let records = found.entries.values().flatten();
-        let events = records.filter_map(|(_, _, event)| event.as_ref());
+        let events = records.filter_map(|found| found.event.as_ref());
         let ids: Vec<String> = events.map(|(id, _)| id.clone()).collect();
         let mut rows = HashMap::new();
         for ids in ids.chunks(IDS_AT_ONCE) {
@@ -247,15 +253,17 @@ impl KeySearch {
             let selections: Vec<_> = comparison.selections.iter().map(with_ids).collect();
             let reading = comparison.router.read(&selections, |row, _| {
                 if let Some(record) = row.record() {
-                    rows.insert(record.fingerprint, (row.table, row.order));
+                    rows.insert(record.fingerprint, row.in_table());
                 }
             });
             reading.await?;
         }
         for (key, records) in found.entries {
-            let records = records.into_iter().map(|(_, record, event)| LastRecord {
-                row: event.and_then(|(_, fingerprint)| rows.get(&fingerprint).copied()),
-                ..record
+            let records = records.into_iter().map(|of_key| LastRecord {
+                row: of_key
+                    .event
+                    .and_then(|(_, fingerprint)| rows.get(&fingerprint).copied()),
+                ..of_key.last
             });
             evidence.last_records.insert(key, records.collect());
         }

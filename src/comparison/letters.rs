@@ -14,6 +14,7 @@ use super::fingerprints::is_uuid;
 use super::rows::Row;
 use super::topics::explain_missing_acl;
 use crate::common::error::Failure;
+use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::deadletter::{Action, Body, Letter, Log};
 use crate::postgres::row::Cell;
@@ -34,7 +35,7 @@ pub(super) struct LetteredEvent {
 /// What tells the insert of a lettered event from a later one with the same id, such as a resend.
 #[derive(Clone, Copy)]
 struct Insert {
-    xid: Option<u32>,
+    xid: Option<Xid>,
     /// The value of the row's time column, if the letter has it.
     time_us: Option<i64>,
     committed_by_ms: i64,
@@ -58,7 +59,7 @@ impl Insert {
         let committed_ms = letter.commit.map(|commit| commit.time_us / 1_000);
         Self {
             committed_by_ms: committed_ms.or(written_ms).unwrap_or(i64::MAX),
-            xid: letter.commit.map(|commit| commit.xid),
+            xid: letter.commit.map(|commit| Xid::new(commit.xid)),
             time_us: time_us(),
         }
     }
@@ -89,7 +90,7 @@ impl LetteredEvent {
             Some(_) => row.order.time_us <= own.time_us,
             None => table.inserted_ms(&row.order) <= Some(own.committed_by_ms),
         };
-        own.xid == Some(row.order.xid as u32) || has_same_time || is_older
+        own.xid == Some(row.order.xid.without_epoch()) || has_same_time || is_older
     }
 }
 

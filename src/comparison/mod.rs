@@ -50,7 +50,9 @@ use crate::config::internal::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
 use crate::records::router_of;
-use crate::source::{ComparedTable, Condition, OutboxReader, RowId, Selection, TableSummary};
+use crate::source::{
+    ComparedTable, Condition, OutboxReader, RowFilters, RowId, Selection, TableSummary,
+};
 pub(crate) use background::{
     Finished, LOG_LOST, Request, TableDoubts, Verification, begin_with_snapshot, begin_with_stream,
     explain_unverified,
@@ -63,7 +65,7 @@ pub(crate) use progress::{log_progress, log_reading};
 pub(crate) use report::Report;
 pub(crate) use routing::{last_routing_change, note_routing};
 pub(crate) use rows::id_header;
-use rows::{Row, RowRouter};
+use rows::{Row, RowForm, RowRouter};
 pub(crate) use state::{Reason, State};
 use topics::Topics;
 pub(crate) use unsent::PublishedRows;
@@ -95,18 +97,18 @@ pub(crate) async fn outbox_tables(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<Vec<ComparedTable>, Failure> {
-    routed_tables(session, connector, true).await
+    routed_tables(session, connector, RowFilters::Read).await
 }
 
 /// See [`ComparedTable::read_all`].
 async fn routed_tables(
     session: &Session,
     connector: &SourceConnector,
-    with_row_filters: bool,
+    row_filters: RowFilters,
 ) -> Result<Vec<ComparedTable>, Failure> {
     let router =
         |schema: &str, table: &str| Some(router_of(connector, schema, table).ok()?.options);
-    ComparedTable::read_all(session, connector, router, with_row_filters).await
+    ComparedTable::read_all(session, connector, router, row_filters).await
 }
 
 /// Fails unless every table can be compared with Kafka.
@@ -235,14 +237,14 @@ impl Comparison {
     /// and transaction id. Returns `false` if the rows must be visited again, and not briefly.
     async fn identify_rows(
         &mut self,
-        is_brief: bool,
+        form: RowForm,
         mut visit: impl FnMut(&Row, &str),
     ) -> Result<bool, Failure> {
-        if is_brief && self.cache.is_none() {
+        if form == RowForm::Brief && self.cache.is_none() {
             let visit = |row: &Row, id: &str, _: Option<&[u8]>| visit(row, id);
             return self
                 .router
-                .read_identified(&self.selections, true, visit)
+                .read_identified(&self.selections, form, visit)
                 .await;
         }
         self.for_each_row(visit).await.map(|()| true)

@@ -28,7 +28,7 @@ pub(crate) struct Report {
     pub(crate) has_key_in_several_tables: bool,
     pub(crate) unknown: BTreeMap<Reason, UnknownRows>,
     /// Unknown rows that stop a recovery: their number, and the id of one.
-    pub(super) needing_force: BTreeMap<Reason, (u64, String)>,
+    pub(super) needing_force: BTreeMap<Reason, DoubtfulRows>,
     /// By selection.
     pub(super) tables_with_published: Vec<bool>,
     /// A row is missing that was not known to be.
@@ -40,6 +40,13 @@ pub(crate) struct Report {
 pub(crate) struct UnknownRows {
     pub(crate) count: u64,
     pub(crate) ids: Vec<String>,
+}
+
+/// The rows that a recovery publishes only with `--force`, for one reason.
+#[derive(Debug)]
+pub(super) struct DoubtfulRows {
+    pub(super) count: u64,
+    pub(super) example_id: String,
 }
 
 impl Report {
@@ -72,8 +79,11 @@ impl Report {
             if decision.needs_force {
                 self.needing_force
                     .entry(reason)
-                    .or_insert_with(|| (0, id.to_owned()))
-                    .0 += 1;
+                    .or_insert_with(|| DoubtfulRows {
+                        count: 0,
+                        example_id: id.to_owned(),
+                    })
+                    .count += 1;
             }
         }
         if !is_missing {

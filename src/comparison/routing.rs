@@ -5,12 +5,13 @@
 
 use super::recovery::horizon::Reading;
 use crate::common::hash::fnv1a;
+use crate::common::xid::XidTime;
 use crate::config::Converter;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Horizon, HorizonTracker, StoredRouting};
 
 /// Follows every row: the connector has yet to start with the routing.
-const NOT_YET: (u64, i64) = (u64::MAX, i64::MAX);
+const NOT_YET: XidTime = XidTime::MAX;
 
 /// The checksum of a connector that was built through the Rust API, and so has no properties.
 const UNKNOWN_PROPERTIES: u32 = 0;
@@ -19,7 +20,7 @@ const UNKNOWN_PROPERTIES: u32 = 0;
 pub(crate) fn last_routing_change(
     connector: &SourceConnector,
     horizon: &Horizon,
-) -> Option<(u64, i64)> {
+) -> Option<XidTime> {
     last_change(routing_of(connector), horizon)
 }
 
@@ -30,23 +31,26 @@ pub(crate) fn note_routing(
     now: Option<&Reading>,
 ) {
     if connector.has_event_ids() {
-        let now = now.map_or(NOT_YET, |now| (now.xmax, now.time_ms));
+        let now = now.map_or(NOT_YET, Reading::xid_time);
         tracker.update(|horizon| store(routing_of(connector), horizon, now));
     }
 }
 
-fn store(current: StoredRouting, horizon: &mut Horizon, (xmax, now_ms): (u64, i64)) {
+fn store(current: StoredRouting, horizon: &mut Horizon, now: XidTime) {
     // This also moves an earlier change back if the server was restored, and uses transaction ids again.
-    let changed = last_change(current, horizon).map(|(xid, ms)| (xid.min(xmax), ms.min(now_ms)));
+    let changed = last_change(current, horizon).map(|change| XidTime {
+        xid: change.xid.min(now.xid),
+        time_ms: change.time_ms.min(now.time_ms),
+    });
     horizon.routing = Some(StoredRouting { changed, ..current });
 }
 
-fn last_change(current: StoredRouting, horizon: &Horizon) -> Option<(u64, i64)> {
+fn last_change(current: StoredRouting, horizon: &Horizon) -> Option<XidTime> {
     // Earlier releases store only this one, and only background verification notices a changed row filter.
     let verified = horizon.verified.as_ref().map(|position| StoredRouting {
-        properties: position.routing,
-        converters: position.converters.unwrap_or(current.converters),
-        changed: position.rerouted,
+        properties: position.routing.properties,
+        converters: position.routing.converters.unwrap_or(current.converters),
+        changed: position.routing.changed,
     });
     let stored = horizon.routing.or(verified)?;
     let are_known = ![stored.properties, current.properties].contains(&UNKNOWN_PROPERTIES);
@@ -86,7 +90,11 @@ fn converter_name(converter: &Converter) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::offset::Verified;
+    use crate::offset::{Verified, VerifiedRouting};
+
+    fn at(xid: u64, time_ms: i64) -> XidTime {
+        XidTime::for_test(xid, time_ms)
+    }
 
     fn routing(properties: u32, converters: u32) -> StoredRouting {
         StoredRouting {
@@ -115,16 +123,16 @@ mod tests {
     #[test]
     fn a_change_is_dated_by_the_first_start_with_it() {
         let mut horizon = Horizon::default();
-        store(routing(1, 1), &mut horizon, (10, 100));
+        store(routing(1, 1), &mut horizon, at(10, 100));
         assert_eq!(last_change(routing(1, 1), &horizon), None);
         assert_eq!(last_change(routing(UNKNOWN_PROPERTIES, 1), &horizon), None);
         assert_eq!(last_change(routing(2, 1), &horizon), Some(NOT_YET));
         assert_eq!(last_change(routing(1, 2), &horizon), Some(NOT_YET));
         for (start, now, expected) in [
             ("without a reading", NOT_YET, NOT_YET),
-            ("with one", (20, 200), (20, 200)),
-            ("a restart", (30, 300), (20, 200)),
-            ("after a restore", (15, 400), (15, 200)),
+            ("with one", at(20, 200), at(20, 200)),
+            ("a restart", at(30, 300), at(20, 200)),
+            ("after a restore", at(15, 400), at(15, 200)),
         ] {
             store(routing(2, 1), &mut horizon, now);
             assert_eq!(
@@ -139,16 +147,19 @@ mod tests {
     fn a_change_that_background_verification_has_stored_outlasts_its_position() {
         let mut horizon = Horizon {
             verified: Some(Verified {
-                routing: 1,
-                rerouted: Some((5, 50)),
+                routing: VerifiedRouting {
+                    properties: 1,
+                    changed: Some(at(5, 50)),
+                    ..VerifiedRouting::default()
+                },
                 ..Verified::default()
             }),
             ..Horizon::default()
         };
-        assert_eq!(last_change(routing(1, 1), &horizon), Some((5, 50)));
+        assert_eq!(last_change(routing(1, 1), &horizon), Some(at(5, 50)));
         assert_eq!(last_change(routing(2, 1), &horizon), Some(NOT_YET));
-        store(routing(1, 1), &mut horizon, (10, 100));
+        store(routing(1, 1), &mut horizon, at(10, 100));
         horizon.verified = None;
-        assert_eq!(last_change(routing(1, 1), &horizon), Some((5, 50)));
+        assert_eq!(last_change(routing(1, 1), &horizon), Some(at(5, 50)));
     }
 }

@@ -14,6 +14,7 @@ use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
 use crate::common::log::LogCode;
 use crate::common::record::{FastMap, Record, wall_clock_ms};
+use crate::common::xid::FullXid;
 use crate::config::Place;
 use crate::config::internal::{Router, SourceConnector, TransformKind};
 use crate::kafka::KeyPartitioner;
@@ -21,7 +22,9 @@ use crate::postgres::Session;
 use crate::records::{Conversion, Item, RecordBuilder, timestamp_micros};
 use crate::registry::{NOT_REGISTERED_YET, Resolver};
 use crate::source::row::{Change, Operation};
-use crate::source::{OutboxReader, ResolvedTable, RowDetails, RowEvent, RowId, Selection};
+use crate::source::{
+    OutboxReader, ResolvedTable, RowDetails, RowEvent, RowId, RowPlace, Selection,
+};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Row {
@@ -67,11 +70,25 @@ pub(crate) struct Order {
     pub(super) commit_us: Option<i64>,
     pub(super) sequence: Option<i64>,
     pub(super) time_us: Option<i64>,
-    pub(super) xid: u64,
-    /// `cmin`, and the block and item of `ctid`.
-    pub(super) place: (u32, u32, u16),
+    pub(super) xid: FullXid,
+    pub(super) place: RowPlace,
     /// It does not meet `mark.unsent.condition`.
     pub(super) is_sent: bool,
+}
+
+/// The values that order a row, with the index of the row's table among the compared tables.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TableRow {
+    pub(super) table: usize,
+    pub(super) order: Order,
+}
+
+/// How much of each outbox row a comparison reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RowForm {
+    Whole,
+    /// Only the columns that identify and date a row's record are read, which is quicker.
+    Brief,
 }
 
 impl Order {
@@ -101,6 +118,13 @@ pub(super) fn compare(one: Option<i64>, other: Option<i64>) -> Ordering {
 }
 
 impl Row {
+    pub(super) fn in_table(&self) -> TableRow {
+        TableRow {
+            table: self.table,
+            order: self.order,
+        }
+    }
+
     pub(super) fn record(&self) -> Option<&RoutedRecord> {
         match &self.routed {
             Routed::Record(record) => Some(record),
@@ -231,12 +255,13 @@ impl RowRouter {
     pub(super) async fn read_identified(
         &mut self,
         selections: &[Selection],
-        is_brief: bool,
+        form: RowForm,
         mut visit: impl FnMut(&Row, &str, Option<&[u8]>),
     ) -> Result<bool, Failure> {
         let mut is_exact = true;
-        let reading = self.route(selections, is_brief, |row, id, id_column| {
-            let lacks_content = is_brief && selections[row.table].table.is_brief_without_content();
+        let reading = self.route(selections, form, |row, id, id_column| {
+            let lacks_content =
+                form == RowForm::Brief && selections[row.table].table.is_brief_without_content();
             is_exact &= !lacks_content || (row.record().is_some() && is_uuid(id));
             visit(row, id, id_column);
         });
@@ -259,21 +284,20 @@ impl RowRouter {
         selections: &[Selection],
         visit: impl FnMut(&Row, &str, Option<&[u8]>),
     ) -> Result<(), Failure> {
-        self.route(selections, false, visit).await
+        self.route(selections, RowForm::Whole, visit).await
     }
 
     async fn route(
         &mut self,
         selections: &[Selection],
-        is_brief: bool,
+        form: RowForm,
         mut visit: impl FnMut(&Row, &str, Option<&[u8]>),
     ) -> Result<(), Failure> {
         let id_positions = selections.iter().map(|one| one.table.id_position());
         let id_positions: Vec<_> = id_positions.collect();
-        if is_brief {
-            self.reader.select_brief(selections);
-        } else {
-            self.reader.select(selections);
+        match form {
+            RowForm::Brief => self.reader.select_brief(selections),
+            RowForm::Whole => self.reader.select(selections),
         }
         let now_ms = self.records.now_ms;
         while self.reader.ask().await? {
@@ -297,7 +321,7 @@ impl RowRouter {
             };
             self.progress.fetch_add(1, Relaxed);
             let item = as_streamed(change, self.publishes_inserts);
-            let letter = (self.has_letters && !is_brief).then(|| {
+            let letter = (self.has_letters && form == RowForm::Whole).then(|| {
                 let subject = self.record_builder.subject(&item);
                 let relation = change.relation;
                 let table = format!("{}.{}", relation.schema, relation.table);
@@ -313,7 +337,8 @@ impl RowRouter {
             };
             let incomplete = match self.record_builder.convert(&item, now_ms) {
                 Ok(Conversion::Record(record, None)) => {
-                    self.records.digest(&record, false, emit);
+                    let is_poison = false;
+                    self.records.digest(&record, is_poison, emit);
                     continue;
                 }
                 Err(poison) => {

@@ -58,8 +58,14 @@ pub(super) struct Topics {
     pub(super) progress: Arc<AtomicU64>,
 }
 
-/// The hash of a key, its last record in one partition, and the id and fingerprint of that record.
-pub(super) type KeyRecord = (u64, LastRecord, Option<(String, Fingerprint)>);
+/// The last record of a key in one partition.
+pub(super) struct LastOfKey {
+    /// The hash of the record's topic and key.
+    pub(super) key: u64,
+    pub(super) last: LastRecord,
+    /// The record's event id and fingerprint; `None` if the record has no event id.
+    pub(super) event: Option<(String, Fingerprint)>,
+}
 
 impl Topics {
     pub(super) fn open(
@@ -258,7 +264,7 @@ impl Topics {
         topics: Vec<String>,
         from_ms: Option<i64>,
         keys: HashSet<u64>,
-    ) -> Result<Vec<KeyRecord>, Failure> {
+    ) -> Result<Vec<LastOfKey>, Failure> {
         let all = RangeMap::new(HashRange::ALL, usize::MAX);
         let found = self.last_records_in(topics, from_ms, move |key| keys.contains(&key), all);
         Ok(found.await?.entries.into_values().flatten().collect())
@@ -270,8 +276,8 @@ impl Topics {
         topics: Vec<String>,
         from_ms: Option<i64>,
         is_wanted: impl Fn(u64) -> bool + Send + 'static,
-        mut found: RangeMap<Vec<KeyRecord>>,
-    ) -> Result<RangeMap<Vec<KeyRecord>>, Failure> {
+        mut found: RangeMap<Vec<LastOfKey>>,
+    ) -> Result<RangeMap<Vec<LastOfKey>>, Failure> {
         let start = self.start_at(from_ms);
         let id_header = self.id_header.clone();
         let progress = Arc::clone(&self.progress);
@@ -310,9 +316,9 @@ impl Topics {
                     let fingerprint = Fingerprint::of(topic, &id, record.key(), record.payload());
                     (id.into_owned(), fingerprint)
                 });
-                of_key.retain(|(_, earlier, _)| earlier.partition != last.partition);
+                of_key.retain(|earlier| earlier.last.partition != last.partition);
                 of_key.reserve_exact(1);
-                of_key.push((key, last, event));
+                of_key.push(LastOfKey { key, last, event });
             })?;
             Ok((found, scanned, topics))
         });

@@ -7,6 +7,7 @@ use super::Comparison;
 use super::absent::find_absent;
 use super::decision::{Rules, TableRules};
 use crate::common::error::Failure;
+use crate::common::xid::FullXid;
 use crate::config::internal::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
@@ -31,7 +32,7 @@ impl PublishedRows {
     }
 
     /// The first transaction id that the snapshot does not see.
-    pub(crate) fn next_xid(&self) -> u64 {
+    pub(crate) fn next_xid(&self) -> FullXid {
         self.comparison.router.reader.xmax
     }
 

@@ -14,6 +14,7 @@ use super::judge::compare;
 use super::{Comparison, Reason, Report, State, no_table};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::xid::FullXid;
 use crate::offset::{Horizon, Scope};
 use crate::source::{Condition, Selection};
 
@@ -27,7 +28,7 @@ pub(crate) struct VerifyRequest<'a> {
     pub(crate) since_ms: Option<i64>,
     pub(crate) horizon: &'a Horizon,
     /// The connector has yet to read the rows of this transaction and later ones.
-    pub(crate) pending_from: Option<u64>,
+    pub(crate) pending_from: Option<FullXid>,
     /// The slot cannot provide the rows above the horizon.
     pub(crate) has_gap: bool,
     pub(crate) repairs: bool,

@@ -11,6 +11,7 @@ use crate::avro::{Registered, Schema, Side};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::Record;
+use crate::common::xid::FullXid;
 use crate::config::internal::SourceConnector;
 use crate::config::{Converter, RegistryApi};
 use crate::postgres::row::{Cell, Tuple};
@@ -40,7 +41,7 @@ impl<'a> Image<'a> {
             Image::Read(new) => {
                 details.snapshot = Some(SnapshotRow {
                     place: SnapshotPlace::Incremental,
-                    xid: 0,
+                    xid: FullXid::ZERO,
                 });
                 (Operation::Read { new }, None)
             }

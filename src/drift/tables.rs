@@ -10,6 +10,7 @@ use super::key_shape::{KeyShape, RegistryAccess};
 use super::subjects::SnapshotEffect;
 use super::units::{Merged, Unit};
 use crate::common::error::{Class, Failure};
+use crate::common::xid::Xid;
 use crate::config::Converter;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
@@ -47,7 +48,7 @@ impl ComparedTable<'_> {
     }
 
     /// The transactions that were writing to the unit after its plans were made.
-    pub(super) fn writers(&self) -> Vec<u32> {
+    pub(super) fn writers(&self) -> Vec<Xid> {
         let plans = self.plans().into_iter();
         plans.flat_map(|plan| &plan.writers).copied().collect()
     }

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
+use crate::common::xid::Xid;
 use crate::postgres::Session;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,8 +26,8 @@ const RUNNING: &str = "SELECT transactionid::text, current_setting('synchronous_
     AND mode = 'ExclusiveLock' AND transactionid = ANY ('{$1}'::xid[]) ORDER BY 2 DESC";
 
 /// Waits until none of the `writers` can have a commit that was streamed, but that queries do not see yet.
-pub(super) async fn wait_for_writers(session: &Session, writers: &[u32]) -> Result<(), Failure> {
-    let xids = Vec::from_iter(writers.iter().map(u32::to_string));
+pub(super) async fn wait_for_writers(session: &Session, writers: &[Xid]) -> Result<(), Failure> {
+    let xids = Vec::from_iter(writers.iter().map(Xid::to_string));
     let sql = RUNNING.replace("$1", &xids.join(","));
     let running = async || {
         let rows = session.rows("look for open transactions", &sql).await?;

@@ -1,18 +1,20 @@
 //! A compact list of event ids.
 
+use crate::common::xid::Xid;
+
 /// Event ids as Postgres prints them, each with the transaction that inserted its row.
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
     text: String,
     /// The transaction id, and where the event id ends in `text`.
-    rows: Vec<(u32, u32)>,
+    rows: Vec<(Xid, u32)>,
 }
 
 impl Ids {
     /// The transaction id of a row that was read from its table, and so is visible.
-    pub(crate) const VISIBLE: u32 = 0;
+    pub(crate) const VISIBLE: Xid = Xid::INVALID;
 
-    pub(crate) fn push(&mut self, xid: u32, id: &str) {
+    pub(crate) fn push(&mut self, xid: Xid, id: &str) {
         self.text.push_str(id);
         // Callers stop adding far below 4 GiB.
         self.rows.push((xid, self.text.len() as u32));
@@ -27,10 +29,10 @@ impl Ids {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.text.len() + self.rows.len() * size_of::<(u32, u32)>()
+        self.text.len() + self.rows.len() * size_of::<(Xid, u32)>()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &str)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Xid, &str)> {
         let mut start = 0;
         self.rows.iter().map(move |&(xid, end)| {
             let start = std::mem::replace(&mut start, end as usize);
@@ -54,8 +56,8 @@ impl Ids {
     }
 }
 
-impl<'a> Extend<(u32, &'a str)> for Ids {
-    fn extend<I: IntoIterator<Item = (u32, &'a str)>>(&mut self, rows: I) {
+impl<'a> Extend<(Xid, &'a str)> for Ids {
+    fn extend<I: IntoIterator<Item = (Xid, &'a str)>>(&mut self, rows: I) {
         for (xid, id) in rows {
             self.push(xid, id);
         }

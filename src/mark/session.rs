@@ -19,6 +19,7 @@ use super::tables::{
 };
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
+use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Prepared, Session, WRITE, number};
 use crate::source::{ComparedTable, Server};
@@ -215,8 +216,8 @@ async fn try_without_ids(
 
 /// Which committed transactions a new statement sees, at least.
 struct XidSnapshot {
-    xmax: u32,
-    in_progress: Vec<u32>,
+    xmax: Xid,
+    in_progress: Vec<Xid>,
 }
 
 impl XidSnapshot {
@@ -225,20 +226,19 @@ impl XidSnapshot {
         let sql = "SELECT pg_snapshot_xmax(s)::xid, x::xid \
                    FROM pg_current_snapshot() s LEFT JOIN pg_snapshot_xip(s) x ON true";
         let mut snapshot = Self {
-            xmax: 0,
+            xmax: Xid::INVALID,
             in_progress: Vec::new(),
         };
         for row in session.rows(ATTEMPT, sql).await? {
             snapshot.xmax = number(ATTEMPT, row.get(0).unwrap_or_default())?;
-            let xid = row.get(1).map(|text| number::<u32>(ATTEMPT, text));
+            let xid = row.get(1).map(|text| number::<Xid>(ATTEMPT, text));
             snapshot.in_progress.extend(xid.transpose()?);
         }
         Ok(snapshot)
     }
 
-    fn sees(&self, xid: u32) -> bool {
-        let precedes_xmax = xid.wrapping_sub(self.xmax).cast_signed() < 0;
-        xid == Ids::VISIBLE || (precedes_xmax && !self.in_progress.contains(&xid))
+    fn sees(&self, xid: Xid) -> bool {
+        xid == Ids::VISIBLE || (xid.precedes(self.xmax) && !self.in_progress.contains(&xid))
     }
 }
 
@@ -249,10 +249,10 @@ mod tests {
     #[test]
     fn visibility_holds_across_a_wraparound() {
         let snapshot = XidSnapshot {
-            xmax: 5,
-            in_progress: vec![u32::MAX - 1],
+            xmax: Xid::new(5),
+            in_progress: vec![Xid::new(u32::MAX - 1)],
         };
-        let xids = [u32::MAX - 1, u32::MAX, 4, 5, 6];
+        let xids = [u32::MAX - 1, u32::MAX, 4, 5, 6].map(Xid::new);
         assert_eq!(
             xids.map(|xid| snapshot.sees(xid)),
             [false, true, true, false, false]

@@ -8,6 +8,7 @@ use super::session::{LEFT_UNSENT, MarkSession};
 use super::{Ids, MAX_BYTES};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::xid::FullXid;
 use crate::comparison::PublishedRows;
 use crate::config::internal::SourceConnector;
 use crate::offset::Horizon;
@@ -18,15 +19,15 @@ use crate::source::{Condition, Server};
 /// newer transaction id, which takes it out of the range.
 #[derive(Clone, Copy, Default)]
 pub(super) struct RowRange {
-    pub(super) from: Option<u64>,
-    pub(super) below: Option<u64>,
+    pub(super) from: Option<FullXid>,
+    pub(super) below: Option<FullXid>,
 }
 
 pub(super) struct Swept {
     pub(super) ids: Ids,
     pub(super) server_start_ms: i64,
     /// Set if not all ids fit into memory: the end of the range for the next sweep.
-    pub(super) unfinished: Option<u64>,
+    pub(super) unfinished: Option<FullXid>,
 }
 
 pub(super) async fn sweep(
@@ -40,7 +41,7 @@ pub(super) async fn sweep(
     // Read afterwards, so that it fails if the server has restarted since the session began.
     let server_start_ms = Server::new(session).start_ms().await?;
     let below = range.below.unwrap_or(published.next_xid());
-    let is_comparable = |from: &u64| below.checked_sub(*from).is_some_and(|age| age < 1 << 30);
+    let is_comparable = |from: &FullXid| *from <= below && from.is_recent_at(below);
     let condition = match (
         &connector.recovery.unsent_condition,
         range.from.filter(is_comparable),

@@ -27,10 +27,11 @@ pub(crate) use drift::{Drift, DriftCause, DriftMark};
 use file::FileStore;
 pub(crate) use gap::{Gap, MUST_VERIFY, invalidating_setting};
 pub(crate) use horizon::{
-    Baseline, Checkpoint, ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon,
-    HorizonTracker, LateJoin, LogHistory, MissingEvents, NewestRow, OpenCause, ReadLog,
-    ReadPartition, RecoveryMark, Sample, Scope, StoredRouting, Unverified, Verified, Witness,
-    XidRanges, event_key,
+    Baseline, CauseOfLoss, ChangeCounts, Checkpoint, ComparedEvents, DeleteStatistics,
+    DeliveredEvents, EventBatch, FollowedTopic, Horizon, HorizonTracker, LateJoin, LogAnchor,
+    LogHistory, MissingEvents, NewestRow, OpenCause, ReadPartition, RecoveryMark, RowChecksum,
+    Sample, Scope, StoredRouting, Unverified, Verified, VerifiedRouting, Witness, XidRanges,
+    event_key,
 };
 use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};

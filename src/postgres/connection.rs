@@ -16,7 +16,8 @@ use tokio::io::AsyncWriteExt;
 
 use super::auth::AuthCheck;
 use super::buffer::{Frame, ReadBuffer, ReadError};
-use super::protocol::parse_data_row;
+use super::named_row::NamedRow;
+use super::protocol::{parse_data_row, parse_row_description};
 use super::row::{Cell, Tuple};
 use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
@@ -30,6 +31,12 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A row of a simple query, as text.
 pub(crate) type TextRow = Vec<Option<String>>;
+
+struct QueryResult {
+    /// The body of the last RowDescription message.
+    description: Vec<u8>,
+    rows: Vec<TextRow>,
+}
 
 /// A logged-in connection.
 #[derive(Debug)]
@@ -196,8 +203,37 @@ impl Connection {
         doing: Doing,
         sql: &str,
     ) -> Result<Vec<TextRow>, Failure> {
+        Ok(self.run_query(attempt, doing, sql).await?.rows)
+    }
+
+    /// Runs `sql`, in which only one statement may return rows, and returns the first row if there is one.
+    pub(crate) async fn query_row(
+        &mut self,
+        attempt: &str,
+        sql: &str,
+    ) -> Result<Option<NamedRow>, Failure> {
+        let result = self.run_query(attempt, Doing::Anything, sql).await?;
+        let Some(values) = result.rows.into_iter().next() else {
+            return Ok(None);
+        };
+        let columns =
+            parse_row_description(&result.description).map_err(|error| malformed(error.into()))?;
+        let names = columns.into_iter().map(|column| column.name);
+        Ok(Some(NamedRow {
+            attempt: attempt.to_owned(),
+            values: names.zip(values).collect(),
+        }))
+    }
+
+    async fn run_query(
+        &mut self,
+        attempt: &str,
+        doing: Doing,
+        sql: &str,
+    ) -> Result<QueryResult, Failure> {
         self.send_query(sql).await?;
         let mut rows = Vec::new();
+        let mut description = Vec::new();
         let mut refusal = None;
         let mut spans = Vec::new();
         loop {
@@ -212,13 +248,14 @@ impl Connection {
                 }
                 b'E' => refusal = Some(self.error(&frame)?),
                 b'Z' => break,
-                b'T' | b'C' | b'I' | b'N' | b'S' => {}
+                b'T' => description = self.buffer.bytes(frame.body).to_vec(),
+                b'C' | b'I' | b'N' | b'S' => {}
                 tag => return Err(unexpected_tag(attempt, tag)),
             }
         }
         match refusal {
             Some(error) => Err(error.into_failure(attempt, doing)),
-            None => Ok(rows),
+            None => Ok(QueryResult { description, rows }),
         }
     }
 

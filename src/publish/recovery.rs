@@ -25,7 +25,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{GapSearch, History, Recovery};
+use crate::comparison::recovery::{GapSearch, History, Recovery, RecoveryCause};
 use crate::comparison::{Comparison, Reason, Report, State};
 use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::Session;
@@ -34,8 +34,7 @@ use crate::source::{CreatedSlot, Replication, ReplicationSlot, TableSummary};
 /// A finished recovery, or one that a dry run would make.
 #[derive(Debug)]
 pub(crate) struct Recovered {
-    /// A fixed word.
-    pub(crate) cause: &'static str,
+    pub(crate) cause: RecoveryCause,
     pub(crate) report: Report,
     /// The slot before the recovery.
     pub(crate) slot: SlotFate,
@@ -53,7 +52,7 @@ impl<'c> Attempt<'c> {
     ) -> Result<Started<'c>, Failure> {
         let context = &*self.context;
         info!(
-            cause = recovery.cause,
+            cause = recovery.cause.label(),
             "{}; comparing the outbox with Kafka", recovery.reason
         );
         let (created, exporter) = self.export_snapshot(&mut ready, &mut recovery).await?;
@@ -94,11 +93,11 @@ impl<'c> Attempt<'c> {
             return Ok(Started::Finished(None));
         };
         context.telemetry.recovered(
-            recovery.cause,
+            recovery.cause.label(),
             report.count(State::Missing),
             report.removed_rows,
         );
-        log_result(recovery.cause, &report, at);
+        log_result(recovery.cause.label(), &report, at);
         drop(rows);
         if context.recover_once.is_some() {
             let recovered = Box::new(recovery.result(report, tables));

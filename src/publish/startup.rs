@@ -19,7 +19,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::Sampler;
-use crate::comparison::recovery::{Facts, Recovery, server_facts, slot_facts};
+use crate::comparison::recovery::{Facts, Recovery, SwitchCheck, server_facts, slot_facts};
 use crate::config::OffsetStorage;
 use crate::config::internal::SourceConnector;
 use crate::observability::Awaited;
@@ -30,8 +30,8 @@ use crate::offset::{
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, reject_unsupported_transport};
 use crate::source::{
-    Catalog, Foreign, Preflight, ProbedSlot, Replication, ReplicationSlot, Server, SetupLock,
-    SlotState, has_waited_for_tables,
+    Catalog, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock, SlotState,
+    has_waited_for_tables,
 };
 
 /// The connections and state that startup hands to the attempt.
@@ -284,7 +284,7 @@ async fn switch_to_missing_publication(context: &Context, session: &Session) -> 
     let mut facts = Facts::read(&context.worker, connector, session)
         .await
         .ok()?;
-    let verified = facts.verify_publication_switch(connector, session, ProbedSlot::TemporaryCopy);
+    let verified = facts.verify_publication_switch(connector, session, SwitchCheck::Diagnosis);
     let failure = verified.await.err()?;
     (failure.code() == LogCode::PublicationMismatch).then_some(failure)
 }
@@ -351,24 +351,19 @@ async fn load_and_decide(
     store.recall(context.ownership.clone(), stored.as_ref());
     upgrade_listing(store, &context.ownership);
     let horizon = stored.as_ref().map(|_| store.loaded_horizon());
-    let mut facts = Facts::new(
-        connector,
-        (stored, horizon.unwrap_or_default()),
-        slot,
-        server,
-    )
-    .await?;
+    let mut facts =
+        Facts::new(connector, stored, horizon.unwrap_or_default(), slot, server).await?;
     facts.other_offsets = store.loaded_others().to_vec();
     let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
     store.set_publication(&connector.publication.name);
     facts.publications = store.loaded_publications();
     if let Some(options) = context.recover_once {
         facts
-            .verify_switch_before_recovery(connector, session, options)
+            .verify_publication_switch(connector, session, SwitchCheck::Recovery(options))
             .await?;
     } else if !held {
         facts
-            .verify_publication_switch(connector, session, ProbedSlot::Own)
+            .verify_publication_switch(connector, session, SwitchCheck::Start)
             .await?;
     }
     context
@@ -392,7 +387,7 @@ async fn load_and_decide(
     let late_tables = context.late_tables(connector, facts.server.version);
     let command = context.recover_once;
     let recovery =
-        Recovery::plan(session, &facts, (&policy, &decision), &late_tables, command).await?;
+        Recovery::plan(session, &facts, &policy, &decision, &late_tables, command).await?;
     let start = match recovery {
         Some(recovery) => Start::Recover(Box::new(recovery)),
         None => Start::Decided(decision),

@@ -10,13 +10,14 @@ use super::replication::first;
 use super::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
 use super::snapshot::{SnapshotProgress, SnapshotReader, Step};
 use crate::common::error::Failure;
+use crate::common::xid::FullXid;
 use crate::postgres::row::OwnedTuple;
 
 pub(crate) struct ChangeSnapshot {
     reader: SnapshotReader,
     /// Without it, a table that has changed fails the snapshot.
     changed: Option<ChangedTables>,
-    xid: u64,
+    xid: FullXid,
     /// The table whose rows arrive.
     table: Option<Arc<Relation>>,
     /// The place of the next row to arrive, unless it turns out to be the last.

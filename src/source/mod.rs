@@ -66,13 +66,13 @@ pub(crate) use coverage::Coverage;
 pub(crate) use hiding::Hiding;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub use lock::SetupLock;
-#[cfg(test)]
-pub(crate) use outbox_rows::has_cutoff;
 pub(crate) use outbox_rows::{
-    CleanupSigns, ComparedTable, Condition, FoundRow, OutboxReader, RowColumns, RowDetails,
-    RowEvent, RowId, Selection, Survey, TableActivity, TableSummary, UNKNOWN_COMMAND,
-    counted_changes, counted_deletes, rfc3339,
+    BlockRange, CleanupSigns, ComparedTable, Condition, FoundRow, OutboxReader, RowColumns,
+    RowDetails, RowEvent, RowFilters, RowId, RowPlace, Selection, Survey, TableActivity,
+    TableSummary, UNKNOWN_COMMAND, counted_changes, counted_deletes, rfc3339,
 };
+#[cfg(test)]
+pub(crate) use outbox_rows::{CleanupRun, has_cutoff};
 pub use outboxes::{OutboxColumns, OutboxTable};
 pub use ownership::Inventory;
 pub use preflight::Preflight;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::stream_facts::StreamFacts;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
+use crate::common::xid::FullXid;
 use crate::postgres::row::{Cell, Column, Tuple};
 
 /// A table as the stream last described it. Rows that follow are read with this and no other.
@@ -160,7 +161,7 @@ pub(crate) struct ReplicationOrigin {
 pub(crate) struct SnapshotRow {
     pub(crate) place: SnapshotPlace,
     /// The newest transaction id that the snapshot could see.
-    pub(crate) xid: u64,
+    pub(crate) xid: FullXid,
 }
 
 /// Where a row is in its snapshot.

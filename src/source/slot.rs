@@ -10,6 +10,7 @@ use super::SetupLock;
 use super::server::synchronous::MATCHES;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::xid::FullXid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Doing, Session, literal, number};
 
@@ -158,7 +159,7 @@ impl<'a> ReplicationSlot<'a> {
     }
 
     /// The slot's `catalog_xmin` in 64 bits: it has provided every earlier transaction. 0 without a slot.
-    pub(crate) async fn catalog_xmin(self) -> Result<u64, Failure> {
+    pub(crate) async fn catalog_xmin(self) -> Result<FullXid, Failure> {
         let name = self.name;
         let attempt = format!("look up slot \"{name}\"");
         let sql = format!(

@@ -23,8 +23,8 @@ use crate::config::internal::{Database, SourceConnector};
 use crate::postgres::protocol::{parse_data_row, parse_described_columns};
 use crate::postgres::row::{Span, Tuple};
 use crate::postgres::{
-    BACKEND, BlockingWatch, Connection, Doing, Purpose, Session, TextRow, identifier, number,
-    sqlstate, unexpected_tag,
+    BACKEND, BlockingWatch, Connection, Doing, NamedRow, Purpose, Session, TextRow, identifier,
+    number, sqlstate, unexpected_tag,
 };
 
 /// The rows of all outbox tables at one moment.
@@ -252,13 +252,38 @@ impl SnapshotReader {
         attempt: &str,
         sql: &str,
     ) -> Result<Vec<TextRow>, Failure> {
-        let sql = if self.releases_locks {
-            &format!("{sql}; ROLLBACK TO unlocked")
-        } else {
-            sql
-        };
-        let rows = self.connection.query(attempt, Doing::Anything, sql).await;
+        let sql = self.with_lock_release(sql);
+        let rows = self.connection.query(attempt, Doing::Anything, &sql).await;
         rows.map_err(|failure| self.blocking_watch.explain(failure))
+    }
+
+    /// Runs a query under the snapshot, while no table is being read, and returns its first row if it has one.
+    pub(super) async fn optional_row(
+        &mut self,
+        attempt: &str,
+        sql: &str,
+    ) -> Result<Option<NamedRow>, Failure> {
+        let sql = self.with_lock_release(sql);
+        let row = self.connection.query_row(attempt, &sql).await;
+        row.map_err(|failure| self.blocking_watch.explain(failure))
+    }
+
+    /// Runs a query that always returns one row under the snapshot, while no table is being read.
+    pub(super) async fn single_row(
+        &mut self,
+        attempt: &str,
+        sql: &str,
+    ) -> Result<NamedRow, Failure> {
+        let row = self.optional_row(attempt, sql).await?;
+        row.ok_or_else(|| Failure::internal(format!("{attempt}: no row returned")))
+    }
+
+    fn with_lock_release(&self, sql: &str) -> String {
+        if self.releases_locks {
+            format!("{sql}; ROLLBACK TO unlocked")
+        } else {
+            sql.to_owned()
+        }
     }
 
     /// The row that [`SnapshotReader::step`] has just returned.

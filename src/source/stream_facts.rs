@@ -20,6 +20,7 @@ use super::row::Relation;
 use super::server::synchronous;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::xid::Xid;
 use crate::postgres::Session;
 
 const ATTEMPT: &str = "check whether a commit is visible";
@@ -34,11 +35,11 @@ pub(crate) struct StreamFacts(Arc<Mutex<State>>);
 struct State {
     type_names: HashMap<u32, TypeName>,
     /// The transaction of the last Relation message.
-    xid: Option<u32>,
+    xid: Option<Xid>,
     /// The last transaction that was found visible.
-    visible: Option<u32>,
+    visible: Option<Xid>,
     /// When the wait for a transaction ends, for all of its tables together.
-    deadline: Option<(u32, Instant)>,
+    deadline: Option<(Xid, Instant)>,
     /// The relations that were looked up too early.
     premature: HashMap<u32, Relation>,
 }
@@ -49,7 +50,7 @@ impl StreamFacts {
     }
 
     /// Call this once for each Relation message, which replaces the earlier ones of its table.
-    pub(super) fn on_relation(&self, oid: u32, xid: Option<u32>) {
+    pub(super) fn on_relation(&self, oid: u32, xid: Option<Xid>) {
         let mut state = self.state();
         state.xid = xid;
         state.premature.remove(&oid);
@@ -94,19 +95,19 @@ impl StreamFacts {
         Ok(true)
     }
 
-    fn unseen_transaction(&self) -> Option<u32> {
+    fn unseen_transaction(&self) -> Option<Xid> {
         let state = self.state();
         state.xid.filter(|xid| state.visible != Some(*xid))
     }
 
-    fn deadline(&self, xid: u32) -> Instant {
+    fn deadline(&self, xid: Xid) -> Instant {
         let mut state = self.state();
         state.deadline.take_if(|(awaited, _)| *awaited != xid);
         let first = (xid, Instant::now() + VISIBILITY_TIMEOUT);
         state.deadline.get_or_insert(first).1
     }
 
-    fn note_premature(&self, xid: u32, relation: &Relation) {
+    fn note_premature(&self, xid: Xid, relation: &Relation) {
         let earlier = self
             .state()
             .premature
@@ -114,7 +115,7 @@ impl StreamFacts {
         if earlier.is_none() {
             warn!(
                 LogCode::ReplicaAwaited,
-                xid,
+                xid = xid.as_u32(),
                 "a transaction that alters {}.{} is not visible in the catalog yet, because its commit \
                  waits for a synchronous standby; its changes are described from the WAL: columns are \
                  nullable and have no defaults, and new types are text",
@@ -130,7 +131,7 @@ impl StreamFacts {
 }
 
 /// The stream's id lacks the epoch, so this takes the id that is nearest to the snapshot's xmax.
-fn is_visible(xid: u32) -> String {
+fn is_visible(xid: Xid) -> String {
     format!(
         "SELECT txid_visible_in_snapshot(xmax + ({xid} - xmax)::bit(32)::int, snapshot) \
          FROM txid_current_snapshot() snapshot, txid_snapshot_xmax(snapshot) xmax"
@@ -140,7 +141,7 @@ fn is_visible(xid: u32) -> String {
 /// A query for whether an invisible transaction may have altered the table, and whether walpost is a
 /// synchronous standby. A transaction keeps its locks until it is visible. `ALTER DOMAIN` locks no table,
 /// but marks the row that it replaces.
-fn alters(xid: u32, oid: u32) -> String {
+fn alters(xid: Xid, oid: u32) -> String {
     format!(
         "WITH locks AS (SELECT * FROM pg_locks WHERE granted) \
          SELECT EXISTS (SELECT FROM locks held JOIN locks own USING (virtualtransaction) \

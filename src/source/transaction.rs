@@ -4,6 +4,7 @@
 use super::row::Boundary;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
+use crate::common::xid::Xid;
 use crate::offset::Partial;
 
 /// What is read of a transaction, or of the existing rows, that has not come to its end.
@@ -68,11 +69,11 @@ impl TransactionState {
 
     /// The open transaction's id, its commit LSN, and the next LSN. A stream that starts at the latter
     /// skips this transaction and no other.
-    pub(super) fn open_commit_lsns(&self) -> Option<(u32, Lsn, Lsn)> {
+    pub(super) fn open_commit_lsns(&self) -> Option<(Xid, Lsn, Lsn)> {
         let open = self.open.as_ref()?;
         let behind = open.final_lsn.saturating_add(1);
         Some((
-            open.commit.xid,
+            Xid::new(open.commit.xid),
             Lsn::new(open.final_lsn)?,
             Lsn::new(behind)?,
         ))

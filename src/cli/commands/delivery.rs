@@ -9,7 +9,7 @@ use crate::admin::shell;
 use crate::admin::verify::Verified;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
-use crate::comparison::recovery::RecoverOptions;
+use crate::comparison::recovery::{RecoverOptions, RecoveryCause};
 use crate::comparison::{Reason, Report, State};
 use crate::config::internal::Config;
 use crate::config::printable;
@@ -80,7 +80,7 @@ pub(crate) async fn recover(
         ])
     })?;
     let report = &recovered.report;
-    let cause = recovered.cause;
+    let cause = recovered.cause.label();
     let slot = slot_state(recovered.slot, false);
     if format == ListFormat::Json {
         let more = json!({
@@ -110,7 +110,7 @@ pub(crate) async fn recover(
     text += &(unknown_lines(report) + &overtaken_lines(report));
     let what = "in an unknown order; resend the newest event of its key";
     text += &id_lines(what, &report.unordered_ids, report.unordered);
-    if request.dry_run && (rows > 0 || cause != "none") {
+    if request.dry_run && (rows > 0 || recovered.cause != RecoveryCause::NoGap) {
         text += &advice("to recover", &again(request.force));
     }
     let rows = counted(rows, "row", "rows");

@@ -4,6 +4,7 @@
 //! only for a row whose verdict is questioned, since the offsets of a lost log say nothing.
 
 use super::standing::{Judge, RowFacts, Standing};
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::Reason;
 
 /// How far a record's timestamp may be before its commit, by the server's clock.
@@ -25,7 +26,7 @@ pub(super) enum Outcome {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LogFacts {
     /// Retention has removed no record of this transaction or a later one.
-    pub(super) complete_from: u64,
+    pub(super) complete_from: FullXid,
     /// Nor one with a later timestamp than this, unless a column sets the timestamps.
     pub(super) deleted_until_ms: i64,
     /// Records up to this timestamp are older than `retention.ms`.
@@ -54,7 +55,7 @@ pub(super) struct KeyRecord {
     /// `None` if a column sets it.
     pub(super) timestamp_ms: Option<i64>,
     /// The `xmin` of its row, if it has one.
-    pub(super) row_xid: Option<u64>,
+    pub(super) row_xid: Option<FullXid>,
     /// Compaction may have removed a record before it.
     pub(super) follows_hole: bool,
 }
@@ -94,13 +95,18 @@ impl Judge<'_> {
         }
     }
 
+    /// When the routing of rows to records last changed; zero if it never has.
+    fn last_rerouting(&self) -> XidTime {
+        self.start.previous.routing.changed.unwrap_or_default()
+    }
+
     /// Whether a row of the window has had a record if it is a renewed one.
     pub(super) fn is_in_proof(&self, row: &RowFacts) -> bool {
         let previous = &self.start.previous;
         let from_ms = previous
             .beginning
-            .1
-            .max(previous.rerouted.map_or(0, |(_, ms)| ms));
+            .time_ms
+            .max(self.last_rerouting().time_ms);
         let has_only_verified_rows = from_ms == 0 && previous.unproven.is_empty();
         previous.baseline.is_some()
             && (has_only_verified_rows || self.inserted_from_ms(row) > Some(from_ms))
@@ -111,7 +117,7 @@ impl Judge<'_> {
     fn cannot_be_renewed(&self, row: &RowFacts, log: &LogFacts, related: &Related) -> bool {
         let written_from_ms = self.inserted_from_ms(row).unwrap_or(0);
         let written_from_ms = written_from_ms.max(self.start.previous.started_ms);
-        let is_retained = log.complete_from == 0
+        let is_retained = log.complete_from == FullXid::ZERO
             || (row.column_timestamp_ms.is_none() && written_from_ms > log.deleted_until_ms);
         let may_be_compacted = log.compacted_until_ms >= Some(written_from_ms);
         self.is_in_proof(row) && is_retained && !may_be_compacted && related.same_id_ms.is_none()
@@ -133,13 +139,13 @@ impl Judge<'_> {
     }
 
     /// The transaction from which on a new row was inserted, and the time from which on that was committed.
-    pub(super) fn inserted_from(&self, row: &RowFacts) -> (u64, i64) {
+    pub(super) fn inserted_from(&self, row: &RowFacts) -> XidTime {
         let window = self.window(row);
         let xid = match self.start.delivered.xid(row.event, self.start.now.xmax) {
             Some(xid) => xid,
             None if self.is_original(row) => row.xid,
             // Updates can have kept the row among the unsettled ones for any time.
-            None if self.may_be_delivered(row) => 0,
+            None if self.may_be_delivered(row) => FullXid::ZERO,
             None => window.below.min(row.xid),
         };
         let previous_ms = if xid >= window.below {
@@ -147,12 +153,15 @@ impl Judge<'_> {
         } else {
             0
         };
-        (xid, previous_ms.max(self.began_after_ms(xid)))
+        XidTime::new(xid, previous_ms.max(self.began_after_ms(xid)))
     }
 
     fn absence_of_new(&self, row: &RowFacts, log: &LogFacts, related: &Related) -> Outcome {
         let window = self.window(row);
-        let (inserted_from, committed_from_ms) = self.inserted_from(row);
+        let XidTime {
+            xid: inserted_from,
+            time_ms: committed_from_ms,
+        } = self.inserted_from(row);
         let was_delivered = self.start.delivered.contains(row.event);
         let is_earlier = |record: &KeyRecord| {
             let has_lower_xid = record.row_xid.is_some_and(|xid| xid < inserted_from);
@@ -168,7 +177,7 @@ impl Judge<'_> {
         // The key's later record may have been a tombstone, which goes too.
         let may_be_tombstoned = may_be_delivered && committed_from_ms <= log.tombstones_expired_ms;
         let may_be_compacted = log.compacted_until_ms >= Some(committed_from_ms);
-        let rerouted_below = self.start.previous.rerouted.map_or(0, |(xid, _)| xid);
+        let rerouted_below = self.last_rerouting().xid;
 
         let reason = if inserted_from < rerouted_below && !was_delivered {
             Reason::Rerouted
@@ -210,12 +219,12 @@ impl Judge<'_> {
         related: &Related,
     ) -> Option<Reason> {
         let previous = &self.start.previous;
-        let is_original = (previous.renewed_below..self.start.window.below).contains(&row.xid);
+        let is_original = (previous.renewals.below..self.start.window.below).contains(&row.xid);
         let by_xid = is_original.then(|| self.began_after_ms(row.xid));
         let written_from_ms = by_xid.max(self.inserted_from_ms(row)).unwrap_or(0);
         let written_from_ms = written_from_ms.max(previous.started_ms);
         let record_ms = row.column_timestamp_ms.unwrap_or(written_from_ms);
-        let was_retained = log.complete_from == 0
+        let was_retained = log.complete_from == FullXid::ZERO
             || (is_original && row.xid >= log.complete_from)
             || (row.column_timestamp_ms.is_none() && written_from_ms > log.deleted_until_ms);
         let is_earlier = |record: &KeyRecord| {
@@ -244,7 +253,7 @@ impl Judge<'_> {
     /// Whether a run has seen the records of all rows with this `xmin`, under today's routing.
     fn is_in_proven_transaction(&self, row: &RowFacts) -> bool {
         let previous = &self.start.previous;
-        let (rerouted_below, _) = previous.rerouted.unwrap_or_default();
+        let rerouted_below = self.last_rerouting().xid;
         (rerouted_below..self.start.window.below).contains(&row.xid)
             && !previous.unproven.contains(row.xid)
     }
@@ -252,16 +261,16 @@ impl Judge<'_> {
     /// Whether a questioned row once had the record that today's routing gives it.
     fn was_verified(&self, row: &RowFacts) -> bool {
         let previous = &self.start.previous;
-        let (_, rerouted_ms) = previous.rerouted.unwrap_or_default();
+        let rerouted_ms = self.last_rerouting().time_ms;
         let is_in_proven_transaction = self.is_in_proven_transaction(row);
         let is_dated_in_proof =
-            self.inserted_from_ms(row) > Some(rerouted_ms.max(previous.beginning.1));
+            self.inserted_from_ms(row) > Some(rerouted_ms.max(previous.beginning.time_ms));
         let restored_from = self.start.restored_from;
         if restored_from.is_none_or(|xid| row.xid < xid && !row.is_log_lost) {
             return is_in_proven_transaction || is_dated_in_proof;
         }
         // A restore can bring back versions of rows that no run has seen, and 0.4.0 has not noted unproven ones.
-        let is_original = row.xid >= previous.renewed_below && !previous.has_unsettled_changes;
+        let is_original = row.xid >= previous.renewals.below && !previous.renewals.may_be_unsettled;
         previous.baseline.is_some()
             && ((is_in_proven_transaction && is_original) || is_dated_in_proof)
     }

@@ -3,10 +3,11 @@
 
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
+use crate::common::xid::{FullXid, Xid, XidTime};
 use crate::comparison::recovery::horizon::Reading;
 use crate::comparison::routing::{converters_checksum, last_routing_change, note_routing};
 use crate::config::internal::SourceConnector;
-use crate::offset::{Baseline, Horizon, HorizonTracker, Scope, Verified};
+use crate::offset::{Baseline, Horizon, HorizonTracker, Scope, Verified, VerifiedRouting};
 use crate::postgres::Session;
 use crate::source::ReplicationSlot;
 
@@ -24,10 +25,10 @@ pub(crate) fn begin_with_snapshot(
         of_all_rows(connector)
     } else if connector.snapshot.select_overrides.is_empty() {
         // The first run adds the unsent rows.
-        starting_at(connector, now.xmin, (now.xmax, now.time_ms))
+        starting_at(connector, now.xmin, now.xid_time())
     } else {
         // Any row may be among those that the statement selects.
-        starting_at(connector, 0, (now.xmax, now.time_ms))
+        starting_at(connector, FullXid::ZERO, now.xid_time())
     };
     position.started_ms = now.time_ms;
     tracker.begin_verifying(position);
@@ -57,29 +58,28 @@ pub(crate) async fn begin_with_stream(
         return Ok(());
     }
     let (below, beginning) = match horizon.samples.last() {
-        Some(sample) => (sample.xmin, (sample.xmin, sample.began_ms)),
+        Some(sample) => (sample.xmin, sample.oldest_open()),
         None => {
             let oldest = ReplicationSlot::of(session, connector)
                 .catalog_xmin()
                 .await?;
             // The rows in between may be another connector's, and count only if the stream delivers them.
-            let beginning = at.commit().map_or((now.xmax, now.time_ms), |commit| {
-                let age = (now.xmax as u32).wrapping_sub(commit.xid);
-                let next = now.xmax.saturating_sub(age.into()) + 1;
-                (
+            let beginning = at.commit().map_or(now.xid_time(), |commit| {
+                let next = Xid::new(commit.xid).widen_up_to(now.xmax).next();
+                XidTime::new(
                     next.clamp(oldest, now.xmax.max(oldest)),
                     commit.time_us / 1_000,
                 )
             });
-            (oldest.min(beginning.0), beginning)
+            (oldest.min(beginning.xid), beginning)
         }
     };
     let rerouted = last_routing_change(connector, &horizon);
     // The comparison that clears a cause must cover its rows.
     let since = horizon.open_cause.map_or(beginning, |cause| cause.since);
-    let mut position = starting_at(connector, below.min(since.0), beginning.min(since));
-    position.started_ms = position.beginning.1;
-    position.rerouted = rerouted;
+    let mut position = starting_at(connector, below.min(since.xid), beginning.min(since));
+    position.started_ms = position.beginning.time_ms;
+    position.routing.changed = rerouted;
     position.missing = horizon.verified.and_then(|stored| stored.missing);
     tracker.begin_verifying(position);
     Ok(())
@@ -87,32 +87,33 @@ pub(crate) async fn begin_with_stream(
 
 /// The position of a comparison that only clears a cause. It covers all rows of the connector.
 pub(super) fn for_cause(connector: &SourceConnector, horizon: &Horizon) -> Verified {
-    let position = match horizon.scope {
+    let mut position = match horizon.scope {
         Scope::All => of_all_rows(connector),
-        Scope::From(xid, ms) => starting_at(connector, xid, (xid, ms)),
-        Scope::Unknown => starting_at(connector, 0, (0, 0)),
+        Scope::From(start) => starting_at(connector, start.xid, start),
+        Scope::Unknown => starting_at(connector, FullXid::ZERO, XidTime::ZERO),
     };
-    Verified {
-        is_for_cause: true,
-        rerouted: last_routing_change(connector, horizon),
-        ..position
-    }
+    position.is_for_cause = true;
+    position.routing.changed = last_routing_change(connector, horizon);
+    position
 }
 
 fn of_all_rows(connector: &SourceConnector) -> Verified {
     Verified {
         baseline: Some(Baseline::OF_NO_ROWS),
-        ..starting_at(connector, 0, (0, 0))
+        ..starting_at(connector, FullXid::ZERO, XidTime::ZERO)
     }
 }
 
-fn starting_at(connector: &SourceConnector, below: u64, beginning: (u64, i64)) -> Verified {
+fn starting_at(connector: &SourceConnector, below: FullXid, beginning: XidTime) -> Verified {
     Verified {
         below,
         beginning,
-        from_ms: beginning.1,
-        routing: connector.recovery.routing_checksum,
-        converters: Some(converters_checksum(connector)),
+        from_ms: beginning.time_ms,
+        routing: VerifiedRouting {
+            properties: connector.recovery.routing_checksum,
+            converters: Some(converters_checksum(connector)),
+            ..VerifiedRouting::default()
+        },
         ..Verified::default()
     }
 }
@@ -125,14 +126,17 @@ fn resumed(
     now: &Reading,
 ) -> Verified {
     position.migrate(scope);
-    let routing = connector.recovery.routing_checksum;
+    let properties = connector.recovery.routing_checksum;
     let converters = converters_checksum(connector);
-    if position.routing != routing || position.converters.is_some_and(|known| known != converters) {
-        position.rerouted = Some((now.xmax, now.time_ms));
+    let routing = &mut position.routing;
+    // `last_routing_change` does not fit here. It ignores a switch to or from a connector without properties, and
+    // would undo the rewinding of `changed` after a restore.
+    if routing.properties != properties
+        || routing.converters.is_some_and(|known| known != converters)
+    {
+        routing.changed = Some(now.xid_time());
     }
-    Verified {
-        routing,
-        converters: Some(converters),
-        ..position
-    }
+    routing.properties = properties;
+    routing.converters = Some(converters);
+    position
 }

@@ -15,7 +15,7 @@ use crate::common::record::FastMap;
 use crate::comparison::fingerprints::Fingerprint;
 use crate::comparison::topics::event_id;
 use crate::kafka::{Offsets, ScanStart, ScannedPartition, TopicReader};
-use crate::offset::ReadPartition;
+use crate::offset::{LogAnchor, ReadPartition};
 
 /// How far before the end of a new log to look for an anchor. Transaction markers take offsets too.
 const ANCHOR_SEARCH: i64 = 8;
@@ -71,7 +71,10 @@ impl LogReader {
             let log = &self.logs[&one.topic];
             let known = match log.known.get(one.partition as usize) {
                 Some(known) => *known,
-                None if log.skips_to_end => ReadPartition(one.end - ANCHOR_SEARCH, None),
+                None if log.skips_to_end => ReadPartition {
+                    end: one.end - ANCHOR_SEARCH,
+                    anchor: None,
+                },
                 None => ReadPartition::default(),
             };
             let new = Progress::new(known, one, self.anchors);
@@ -118,20 +121,20 @@ struct Progress {
     known_end: i64,
     start: i64,
     /// The anchor that has yet to be read again.
-    expected: Option<(i64, u32)>,
+    expected: Option<LogAnchor>,
     /// Another record is at the anchor's offset.
     is_overwritten: bool,
-    last: Option<(i64, u32)>,
+    last: Option<LogAnchor>,
 }
 
 impl Progress {
     fn new(known: ReadPartition, now: &ScannedPartition, anchors: Anchors) -> Self {
-        let ReadPartition(end, anchor) = known;
-        let anchor = anchor.filter(|(offset, _)| *offset >= now.log_start);
+        let ReadPartition { end, anchor } = known;
+        let anchor = anchor.filter(|anchor| anchor.offset >= now.log_start);
         let expected = anchor.filter(|_| now.end > end || anchors == Anchors::All);
         Self {
             known_end: end,
-            start: expected.map_or(end.max(now.log_start), |(offset, _)| offset),
+            start: expected.map_or(end.max(now.log_start), |anchor| anchor.offset),
             expected,
             is_overwritten: false,
             last: anchor,
@@ -139,9 +142,9 @@ impl Progress {
     }
 
     fn on_record(&mut self, offset: i64, checksum: u32) {
-        self.last = Some((offset, checksum));
-        if let Some((_, expected)) = self.expected.take_if(|(at, _)| *at == offset) {
-            self.is_overwritten = expected != checksum;
+        self.last = Some(LogAnchor { offset, checksum });
+        if let Some(expected) = self.expected.take_if(|anchor| anchor.offset == offset) {
+            self.is_overwritten = expected.checksum != checksum;
         }
     }
 
@@ -149,18 +152,26 @@ impl Progress {
     fn finish(&self, scanned: &ScannedPartition, may_be_compacted: bool) -> Option<ReadPartition> {
         let lacks_anchor = self
             .expected
-            .is_some_and(|(offset, _)| offset >= scanned.log_start);
+            .is_some_and(|anchor| anchor.offset >= scanned.log_start);
         let is_truncated = scanned.end < self.known_end
             || self.is_overwritten
             || (lacks_anchor && !may_be_compacted);
         let last = self.last.filter(|last| Some(*last) != self.expected);
-        (!is_truncated).then_some(ReadPartition(scanned.end, last))
+        (!is_truncated).then_some(ReadPartition {
+            end: scanned.end,
+            anchor: last,
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn partition(end: i64, anchor: Option<(i64, u32)>) -> ReadPartition {
+        let anchor = anchor.map(|(offset, checksum)| LogAnchor { offset, checksum });
+        ReadPartition { end, anchor }
+    }
 
     /// Offsets 0 to 9 have been read; the checksum of the last record is 7.
     fn read(
@@ -176,7 +187,7 @@ mod tests {
             from: 0,
             end,
         };
-        let mut progress = Progress::new(ReadPartition(10, Some((9, 7))), &now, anchors);
+        let mut progress = Progress::new(partition(10, Some((9, 7))), &now, anchors);
         for (offset, checksum) in records {
             progress.on_record(*offset, *checksum);
         }
@@ -186,7 +197,7 @@ mod tests {
     #[test]
     fn a_truncated_partition_is_noticed_also_after_it_has_grown_again() {
         let grown = Anchors::OfGrownLogs;
-        let at = |end, anchor| Some(ReadPartition(end, anchor));
+        let at = |end, anchor| Some(partition(end, anchor));
         assert_eq!(read((0, 10), grown, false, &[]), (10, at(10, Some((9, 7)))));
         let appended = read((0, 11), grown, false, &[(9, 7), (10, 1)]);
         assert_eq!(appended, (9, at(11, Some((10, 1)))));
@@ -202,9 +213,9 @@ mod tests {
     fn an_anchor_that_compaction_has_removed_is_no_evidence_but_another_record_is() {
         let grown = Anchors::OfGrownLogs;
         let compacted = read((0, 11), grown, true, &[(10, 1)]);
-        assert_eq!(compacted.1, Some(ReadPartition(11, Some((10, 1)))));
+        assert_eq!(compacted.1, Some(partition(11, Some((10, 1)))));
         let emptied = read((0, 10), Anchors::All, true, &[]);
-        assert_eq!(emptied.1, Some(ReadPartition(10, None)));
+        assert_eq!(emptied.1, Some(partition(10, None)));
         assert_eq!(read((0, 11), grown, true, &[(9, 2), (10, 1)]).1, None);
         assert_eq!(read((0, 8), grown, true, &[]).1, None);
     }

@@ -19,9 +19,10 @@ use super::log_reader::{Anchors, LogReader, LogToRead, checksum};
 use super::recent::RecentRecords;
 use super::standing::Start;
 use crate::common::error::Failure;
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::topics::{DELETE_RETENTION_MS, Topics};
 use crate::kafka::{ScanStart, TopicSettings, short_topic_id};
-use crate::offset::{LogHistory, ReadLog, Verified};
+use crate::offset::{FollowedTopic, LogHistory, ReadPartition, Verified};
 
 /// The logs of a run, and the records that were read from them.
 pub(super) struct Follower {
@@ -33,8 +34,10 @@ pub(super) struct Follower {
 
 #[derive(Default)]
 struct Log {
-    /// It has no partitions while the topic does not exist.
-    read: ReadLog,
+    /// A short form of Kafka's topic id; 0 while the topic does not exist.
+    id: u32,
+    /// The read position in each partition; empty while the topic does not exist.
+    partitions: Vec<ReadPartition>,
     history: LogHistory,
     compacted_until_ms: Option<i64>,
     /// Its reading begins near its end, because a search covers the earlier records.
@@ -52,11 +55,14 @@ struct Log {
 
 impl Log {
     fn exists(&self) -> bool {
-        !self.read.1.is_empty()
+        !self.partitions.is_empty()
     }
 
     fn ends(&self) -> Vec<i64> {
-        self.read.1.iter().map(|partition| partition.0).collect()
+        self.partitions
+            .iter()
+            .map(|partition| partition.end)
+            .collect()
     }
 
     /// Without `DescribeConfigs`, every topic may be compacted.
@@ -72,13 +78,20 @@ impl Log {
         let had_records =
             self.lacks_position || self.ends().iter().sum::<i64>() > self.history.log_starts;
         if had_records {
-            let anchors = self.read.1.iter().filter_map(|partition| partition.1);
+            let anchors = self
+                .partitions
+                .iter()
+                .filter_map(|partition| partition.anchor);
             let lost = self.lost_anchors.get_or_insert_default();
-            lost.extend(anchors.map(|(_, checksum)| checksum));
+            lost.extend(anchors.map(|anchor| anchor.checksum));
         }
-        self.history.forget_offsets(id != self.read.0);
+        self.history.forget_ends();
+        if id != self.id {
+            self.history.log_starts = 0;
+        }
         self.skips_to_end = had_records;
-        self.read = ReadLog(id, Vec::new());
+        self.id = id;
+        self.partitions.clear();
         self.starts.clear();
         had_records
     }
@@ -86,26 +99,20 @@ impl Log {
 
 impl Follower {
     pub(super) fn new(position: &Verified, recent: RecentRecords) -> Self {
-        let log = |(name, read): (&String, &ReadLog)| {
+        let mut logs = BTreeMap::new();
+        for (name, topic) in &position.topics {
             let mut log = Log {
-                read: read.clone(),
-                history: position.histories.get(name).cloned().unwrap_or_default(),
-                compacted_until_ms: position.compacted_until_ms.get(name).copied(),
+                id: topic.id,
+                partitions: topic.partitions.clone().unwrap_or_default(),
+                history: topic.history.clone(),
+                compacted_until_ms: topic.compacted_until_ms,
+                lacks_position: topic.partitions.is_none(),
                 ..Log::default()
             };
-            let ends = log.ends();
-            log.history.recall_ends(ends);
-            (name.clone(), log)
-        };
-        let mut logs: BTreeMap<String, Log> = position.logs.iter().map(log).collect();
-        for (name, (id, history)) in &position.further_topics {
-            let log = Log {
-                read: ReadLog(*id, Vec::new()),
-                history: history.clone(),
-                compacted_until_ms: position.compacted_until_ms.get(name).copied(),
-                lacks_position: true,
-                ..Log::default()
-            };
+            if !log.lacks_position {
+                let ends = log.ends();
+                log.history.recall_ends(ends);
+            }
             logs.insert(name.clone(), log);
         }
         Self {
@@ -131,7 +138,7 @@ impl Follower {
         let (recent, truncated) = self.read(topics, &names, anchors, recent).await?;
         for name in &truncated {
             if let Some(log) = self.logs.get_mut(name) {
-                self.losses += u32::from(log.start_over(log.read.0));
+                self.losses += u32::from(log.start_over(log.id));
             }
         }
         self.read(topics, &truncated, anchors, RecentRecords::default())
@@ -198,9 +205,9 @@ impl Follower {
             log.is_unreadable = ids.get(name) == Some(&None);
             log.settings = settings.remove(name);
             let id = ids.get(name).copied().flatten().map(short_topic_id);
-            if log.lacks_position && id == Some(log.read.0) {
+            if log.lacks_position && id == Some(log.id) {
                 log.skips_to_end = true;
-            } else if !log.is_unreadable && (id != Some(log.read.0) || !log.exists()) {
+            } else if !log.is_unreadable && (id != Some(log.id) || !log.exists()) {
                 self.losses += u32::from(log.start_over(id.unwrap_or(0)));
             }
             log.lacks_position = false;
@@ -219,7 +226,7 @@ impl Follower {
         let to_read = |name: &String| {
             let log = self.logs.get(name).filter(|log| log.settings.is_some())?;
             let to_read = LogToRead {
-                known: log.read.1.clone(),
+                known: log.partitions.clone(),
                 skips_to_end: log.skips_to_end,
                 may_be_compacted: log.may_be_compacted_until_ms().is_some(),
             };
@@ -242,7 +249,7 @@ impl Follower {
         for (name, result) in results {
             match (self.logs.get_mut(&name), result) {
                 (Some(log), Some(partitions)) => {
-                    (log.read.1, log.starts) = partitions.into_iter().unzip();
+                    (log.partitions, log.starts) = partitions.into_iter().unzip();
                     log.skips_to_end = false;
                 }
                 _ => truncated.push(name),
@@ -274,7 +281,7 @@ impl Follower {
         &mut self,
         topics: &Topics,
         start: &Start,
-        xmax: u64,
+        xmax: FullXid,
     ) -> Result<(), Failure> {
         let has_moved = |log: &Log| log.starts.iter().sum::<i64>() > log.history.log_starts;
         let mut partitions = Vec::new();
@@ -297,11 +304,8 @@ impl Follower {
             });
             // The producer's end offsets also reach back to before the topic was followed.
             let checkpoints = start.horizon.checkpoints.iter().filter_map(|checkpoint| {
-                let topic = checkpoint
-                    .topics
-                    .get(name)
-                    .filter(|it| it.id == log.read.0)?;
-                Some((checkpoint.xmax, &topic.ends[..]))
+                let topic = checkpoint.topics.get(name).filter(|it| it.id == log.id)?;
+                Some((checkpoint.at.xid, &topic.ends[..]))
             });
             let until_ms = first_ms.max().unwrap_or(0);
             log.history
@@ -381,14 +385,11 @@ impl Follower {
     pub(super) fn store(
         &self,
         position: &mut Verified,
-        needed: &BTreeMap<String, u64>,
-        oldest_row: Option<u64>,
-        (xmax, now_ms): (u64, i64),
+        needed: &BTreeMap<String, FullXid>,
+        oldest_row: Option<FullXid>,
+        now: XidTime,
     ) {
-        position.logs.clear();
-        position.histories.clear();
-        position.further_topics.clear();
-        position.compacted_until_ms.clear();
+        position.topics.clear();
         for (name, log) in &self.logs {
             let mut history = log.history.clone();
             // All rows of a lost log have just been read.
@@ -402,19 +403,21 @@ impl Follower {
             history.needed_by = needed_by;
             let mut compacted_until_ms = log.compacted_until_ms;
             if let Some(settings) = log.settings {
-                history.add_ends(xmax, log.ends(), position.below);
+                history.add_ends(now.xid, log.ends(), position.below);
                 history.expiry_ms = settings.expiry_ms();
                 // A topic does not show that it was compacted once its `cleanup.policy` has changed.
                 compacted_until_ms = match settings.is_compacted() {
                     Some(true) => Some(i64::MAX),
-                    _ => compacted_until_ms.map(|ms| ms.min(now_ms)),
+                    _ => compacted_until_ms.map(|ms| ms.min(now.time_ms)),
                 };
             }
-            position
-                .compacted_until_ms
-                .extend(compacted_until_ms.map(|ms| (name.clone(), ms)));
-            position.logs.insert(name.clone(), log.read.clone());
-            position.histories.insert(name.clone(), history);
+            let topic = FollowedTopic {
+                id: log.id,
+                partitions: Some(log.partitions.clone()),
+                history,
+                compacted_until_ms,
+            };
+            position.topics.insert(name.clone(), topic);
         }
     }
 }

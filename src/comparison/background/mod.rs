@@ -51,9 +51,11 @@ use tokio::time::Instant;
 
 use super::fingerprints::Fingerprint;
 use super::id_header;
+use super::rows::RowForm;
 use super::topics::Topics;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::xid::{FullXid, XidTime};
 use crate::config::internal::SourceConnector;
 use crate::offset::{ComparedEvents, HorizonTracker, Verified};
 use crate::postgres::Session;
@@ -100,11 +102,17 @@ pub(crate) struct Request<'a> {
 /// What a run has found besides its position.
 pub(crate) struct Finished {
     /// No transaction from this one on had ended when the run began.
-    pub(crate) xmax: u64,
+    pub(crate) xmax: FullXid,
     pub(crate) tables: Vec<TableDoubts>,
-    /// The topics that have lost records, each with why the comparison cannot clear that, if it cannot.
-    pub(crate) lost_logs: Vec<(String, Option<&'static str>)>,
+    pub(crate) lost_logs: Vec<LostLog>,
     pub(crate) compared: ComparedEvents,
+}
+
+/// A topic that has lost records which an earlier verification run had read.
+pub(crate) struct LostLog {
+    pub(crate) topic: String,
+    /// Why comparing the topic's rows again cannot account for all lost records; `None` if it can.
+    pub(crate) doubt: Option<&'static str>,
 }
 
 /// What a run could not prove for the members of a table.
@@ -115,7 +123,7 @@ pub(crate) struct TableDoubts {
     pub(crate) oids: Vec<u32>,
     pub(crate) deleted_until_ms: Option<i64>,
     /// The transaction of the newest unverified row.
-    pub(crate) unknown_xid: Option<u64>,
+    pub(crate) unknown_xid: Option<FullXid>,
 }
 
 /// What a process remembers between runs. A new process recalls the part that the offset has.
@@ -226,7 +234,7 @@ impl Verification {
         self.warn_about_topics(&run.follower, &searched);
         let missing = searched.tally.missing;
         if rechecks_missing {
-            let duty_cycle = if position.compacted_until_ms.is_empty() {
+            let duty_cycle = if position.compacted_until_ms().is_empty() {
                 DUTY_CYCLE
             } else {
                 DUTY_CYCLE_OF_SEARCHES
@@ -280,8 +288,13 @@ impl Run {
     ) -> Result<Option<(Census, Searched)>, Failure> {
         // A brief row shows neither its marker, nor whether it is poison.
         let has_marker = request.connector.recovery.unsent_condition.is_some();
+        let needs_whole_rows = has_marker || start.previous.missing.is_some();
         let mut options = Options {
-            is_brief: !has_marker && start.previous.missing.is_none(),
+            form: if needs_whole_rows {
+                RowForm::Whole
+            } else {
+                RowForm::Brief
+            },
             rechecks_missing,
         };
         self.follower
@@ -292,7 +305,8 @@ impl Run {
             self.follower
                 .lost()
                 .for_each(|topic| (request.on_lost_log)(topic));
-            let census = self.snapshot.survey(start, losses > 0).await?;
+            let has_lost_log = losses > 0;
+            let census = self.snapshot.survey(start, has_lost_log).await?;
             let mut parts = self.snapshot.parts.iter();
             if start.window.is_lagging() && parts.any(|part| part.rows.restored > 0) {
                 return Ok(None);
@@ -309,7 +323,7 @@ impl Run {
                 options,
             };
             let Some(searched) = search.run().await? else {
-                options.is_brief = false;
+                options.form = RowForm::Whole;
                 continue;
             };
             if searched.has_searched {
@@ -348,7 +362,7 @@ impl Run {
             &mut position,
             &searched.needed,
             oldest_row,
-            (xmax, start.now.time_ms),
+            XidTime::new(xmax, start.now.time_ms),
         );
         if self.snapshot.connector.wants_messages() {
             position.add_unverified(reasons::LOGICAL_MESSAGES, tally::period(judge, None));
@@ -382,7 +396,7 @@ impl Run {
         judge: &Judge<'_>,
         searched: &Searched,
         position: &mut Verified,
-    ) -> Result<Vec<(String, Option<&'static str>)>, Failure> {
+    ) -> Result<Vec<LostLog>, Failure> {
         let is_needed = |topic: &String| searched.needed.contains_key(topic);
         let needed = Vec::from_iter(
             self.follower
@@ -409,7 +423,10 @@ impl Run {
         if let Some(missing) = &mut position.missing {
             missing.add_lost_topics(needed);
         }
-        let with_doubt = |topic: &String| (topic.clone(), doubt.filter(|_| is_needed(topic)));
+        let with_doubt = |topic: &String| LostLog {
+            topic: topic.clone(),
+            doubt: doubt.filter(|_| is_needed(topic)),
+        };
         Ok(self.follower.lost().map(with_doubt).collect())
     }
 }

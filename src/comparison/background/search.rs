@@ -15,12 +15,13 @@ use super::suspects::{Disposals, Suspect, Suspects};
 use super::tally::Tally;
 use crate::common::error::Failure;
 use crate::common::foreign::release_free_memory;
+use crate::common::xid::FullXid;
 use crate::comparison::SCAN_MARGIN_MS;
 use crate::comparison::fingerprints::{Fingerprint, Fingerprints};
-use crate::comparison::rows::{Routed, Row};
+use crate::comparison::rows::{Routed, Row, RowForm};
 use crate::comparison::topics::Topics;
 use crate::offset::event_key;
-use crate::source::{Condition, Selection};
+use crate::source::{BlockRange, Condition, Selection};
 
 /// A search begins once this many rows wait for one: 7 MB of fingerprints, and at most half as many again.
 const SEARCHED_AT_ONCE: u64 = 1_000_000;
@@ -41,8 +42,7 @@ pub(super) struct Search<'a> {
 
 #[derive(Clone, Copy)]
 pub(super) struct Options {
-    /// Read only the columns that identify a record, which is enough unless the result says otherwise.
-    pub(super) is_brief: bool,
+    pub(super) form: RowForm,
     /// Search for the known missing events too. Otherwise only a recent record ends their absence.
     pub(super) rechecks_missing: bool,
 }
@@ -51,7 +51,7 @@ pub(super) struct Options {
 pub(super) struct Searched {
     pub(super) tally: Tally,
     /// By topic: the newest transaction of a compared row.
-    pub(super) needed: BTreeMap<String, u64>,
+    pub(super) needed: BTreeMap<String, FullXid>,
     /// Some rows have had no recent record.
     pub(super) has_searched: bool,
     /// How long the first reading of the rows has taken.
@@ -62,7 +62,7 @@ pub(super) struct Searched {
 #[derive(Clone, Copy)]
 struct Piece {
     part: usize,
-    blocks: (u32, u32),
+    blocks: BlockRange,
 }
 
 /// The rows that wait for a search.
@@ -104,17 +104,20 @@ impl Piece {
         }
         let blocks = rows / (ROWS_PER_BLOCK * part.table.member_count() as u64);
         let blocks = blocks.clamp(1, u32::MAX.into()) as u32;
-        let (first, last) = self.blocks;
+        let BlockRange { first, last } = self.blocks;
         let piece = |first: u32| Self {
             part: self.part,
-            blocks: (first, first.saturating_add(blocks - 1).min(last)),
+            blocks: BlockRange {
+                first,
+                last: first.saturating_add(blocks - 1).min(last),
+            },
         };
         (first..=last).step_by(blocks as usize).map(piece).collect()
     }
 
     fn selection(self, parts: &[Part]) -> [Selection; 1] {
         let part = &parts[self.part];
-        let blocks = Condition::Blocks(self.blocks.0, self.blocks.1);
+        let blocks = Condition::Blocks(self.blocks);
         [Selection {
             table: Arc::clone(&part.table),
             conditions: vec![blocks.and(part.selected.clone())],
@@ -257,7 +260,7 @@ impl Search<'_> {
         &mut self,
         piece: Piece,
         tally: &mut Tally,
-        needed: &mut BTreeMap<usize, u64>,
+        needed: &mut BTreeMap<usize, FullXid>,
         batch: &mut Batch,
     ) -> Result<bool, Failure> {
         let filter = Filter {
@@ -281,10 +284,10 @@ impl Search<'_> {
             }
         };
         let selection = piece.selection(filter.parts);
-        let reading =
-            self.snapshot
-                .router
-                .read_identified(&selection, self.options.is_brief, visit);
+        let reading = self
+            .snapshot
+            .router
+            .read_identified(&selection, self.options.form, visit);
         let is_exact = reading.await?;
         if batch.rows > rows_before {
             batch.pieces.push(piece);
@@ -322,14 +325,19 @@ impl Search<'_> {
         }
         disposals.describe_topics(self.snapshot, self.follower);
 
-        let is_brief = self.options.is_brief && absent.is_empty() && !batch.has_poison;
+        let form = if absent.is_empty() && !batch.has_poison {
+            self.options.form
+        } else {
+            RowForm::Whole
+        };
         if absent.len() as u64 > SUSPECTS_AT_ONCE || batch.has_poison {
             let pieces = batch.pieces.iter();
             let pieces =
                 pieces.flat_map(|piece| piece.split(&self.snapshot.parts, SUSPECTS_AT_ONCE));
             batch.pieces = pieces.collect();
         }
-        let mut suspects = Suspects::new(from_ms.is_none());
+        let is_search_complete = from_ms.is_none();
+        let mut suspects = Suspects::new(is_search_complete);
         for (index, piece) in batch.pieces.iter().enumerate() {
             let filter = Filter {
                 judge: self.judge,
@@ -356,7 +364,7 @@ impl Search<'_> {
             let selection = piece.selection(filter.parts);
             self.snapshot
                 .router
-                .read_identified(&selection, is_brief, visit)
+                .read_identified(&selection, form, visit)
                 .await?;
             if suspects.rows.len() as u64 >= SUSPECTS_AT_ONCE || index + 1 == batch.pieces.len() {
                 suspects.explain(self, disposals, tally).await?;

@@ -12,13 +12,14 @@ use super::window::{Moment, Window};
 use crate::common::error::Failure;
 use crate::common::hash::fnv1a;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::decision::MAX_ZONE_OFFSET_MS;
 use crate::comparison::recovery::horizon::Reading;
 use crate::comparison::rows::RowRouter;
 use crate::comparison::{check_tables, id_header, no_table, outbox_tables, wait_for_connector};
 use crate::config::Autocreate;
 use crate::config::internal::SourceConnector;
-use crate::offset::{Horizon, NewestRow, Verified, Witness};
+use crate::offset::{ChangeCounts, Horizon, NewestRow, Verified, Witness};
 use crate::postgres::Session;
 use crate::source::{
     ComparedTable, Condition, OutboxReader, Server, Survey, TableActivity, counted_changes,
@@ -33,7 +34,7 @@ pub(super) struct Snapshot {
     pub(super) tables: Vec<ComparedTable>,
     pub(super) parts: Vec<Part>,
     /// The updates and deletes in the statistics, and the unnamed events, as of before the snapshot.
-    pub(super) counted: Option<(u64, u64)>,
+    pub(super) counted: Option<ChangeCounts>,
     pub(super) unnamed_before: u64,
     /// The publication leaves out tables that a router would take.
     pub(super) has_other_tables: bool,
@@ -109,18 +110,19 @@ impl Snapshot {
             }
             restored_from = Some(first_reused_xid(&mut reader, &tables, &previous).await?);
         }
-        if previous.below > 0 && !reader.is_recent_xid(previous.below) {
+        if previous.below > FullXid::ZERO && !reader.is_recent_xid(previous.below) {
             previous.baseline = None;
         }
         // Rows that another filter has hidden have no record.
         let row_filters = row_filters_checksum(&tables);
         if previous
+            .routing
             .row_filters
             .is_some_and(|known| Some(known) != row_filters)
         {
-            previous.rerouted = Some((before.xmax, before.time_ms));
+            previous.routing.changed = Some(before.xid_time());
         }
-        previous.row_filters = row_filters;
+        previous.routing.row_filters = row_filters;
         let now = Moment {
             xmin: before.xmin,
             xmax: before.xmax,
@@ -129,11 +131,12 @@ impl Snapshot {
         // A sample from before a restart may be of another history.
         let sample = stored.and_then(|stored| horizon.sample_at(stored));
         let sample = sample.filter(|sample| sample.time_ms >= server_start_ms);
-        let delivered_below = (stored < Some(after.lsn)).then(|| sample.map_or(0, |one| one.xmin));
-        let position = (previous.below, previous.through_ms);
+        let delivered_below =
+            (stored < Some(after.lsn)).then(|| sample.map_or(FullXid::ZERO, |one| one.xmin));
+        let position = XidTime::new(previous.below, previous.through_ms);
         let window = Window::after(position, now, delivered_below, *earlier);
         let current = counted_changes(session, &previous.members).await?;
-        let (updates, deletes) = previous.baseline.unwrap_or_default().changes_until(current);
+        let baseline = previous.baseline.unwrap_or_default();
 
         let is_unpublished =
             |table: &ComparedTable| table.published_members().count() < table.member_count();
@@ -162,8 +165,8 @@ impl Snapshot {
             delivered: request.horizon.delivered_events(),
             server_start_ms,
             restored_from,
-            updates,
-            deletes,
+            updates: baseline.updates_until(current),
+            deletes: baseline.deletes_until(current),
         };
         Ok((snapshot, start))
     }
@@ -180,7 +183,7 @@ impl Snapshot {
     }
 
     /// No transaction from this one on has ended by now.
-    pub(super) async fn current_xmax(&self) -> Result<u64, Failure> {
+    pub(super) async fn current_xmax(&self) -> Result<FullXid, Failure> {
         Ok(read_server(&self.router.session, &self.connector)
             .await?
             .xmax)
@@ -203,38 +206,38 @@ impl Snapshot {
             };
             part.selected = selection(reader, start, window, &part.table, has_lost_log);
             let replaced_by = part.activity.replaced_by;
+            let proof_from = if has_lost_log {
+                start.previous.beginning.xid
+            } else {
+                FullXid::MAX
+            };
+            let restored_from = start.restored_from.unwrap_or(FullXid::MAX);
+            let replaced_below = replaced_by
+                .filter(|xid| *xid >= window.below)
+                .map_or(FullXid::ZERO, FullXid::next);
+            let witness_ids = part.witness.iter().map(|one| one.id.clone()).collect();
             let counted = [
-                reader.between(0, window.below),
-                reader.between(
-                    if has_lost_log {
-                        start.previous.beginning.0
-                    } else {
-                        u64::MAX
-                    },
-                    window.below,
+                ("kept", reader.between(FullXid::ZERO, window.below)),
+                ("kept_in_proof", reader.between(proof_from, window.below)),
+                ("restored", reader.between(restored_from, window.below)),
+                (
+                    "before_replacement",
+                    reader.between(FullXid::ZERO, replaced_below),
                 ),
-                reader.between(start.restored_from.unwrap_or(u64::MAX), window.below),
-                reader.between(
-                    0,
-                    replaced_by
-                        .filter(|xid| *xid >= window.below)
-                        .map_or(0, |xid| xid + 1),
-                ),
-                Condition::IdIn(part.witness.iter().map(|one| one.id.clone()).collect()),
+                ("witnesses", Condition::IdIn(witness_ids)),
             ];
-            let surveying = reader.survey(&part.table, &part.selected, window.settled, counted);
-            let (survey, [kept, kept_in_proof, restored, before_replacement, witnesses]) =
-                surveying.await?;
+            let surveying = reader.survey(&part.table, &part.selected, window.settled, &counted);
+            let (survey, counts) = surveying.await?;
             part.survey = survey;
             part.rows = PartRows {
-                kept,
-                restored,
-                before_replacement,
-                witnesses,
+                kept: counts.number("kept")?,
+                restored: counts.number("restored")?,
+                before_replacement: counts.number("before_replacement")?,
+                witnesses: counts.number("witnesses")?,
             };
             self.survey_time += survey.duration;
-            census.kept += kept;
-            census.kept_in_proof += kept_in_proof;
+            census.kept += part.rows.kept;
+            census.kept_in_proof += counts.number::<u64>("kept_in_proof")?;
             census.settled += survey.settled;
             census.unsettled += survey.all - survey.settled;
             census.newest_us = census.newest_us.max(survey.newest_us);
@@ -253,7 +256,7 @@ impl Snapshot {
         Ok(census)
     }
 
-    pub(super) fn oldest_row(&self) -> Option<u64> {
+    pub(super) fn oldest_row(&self) -> Option<FullXid> {
         let parts = self.parts.iter();
         parts.filter_map(|part| part.survey.oldest_xid).min()
     }
@@ -276,19 +279,17 @@ impl Snapshot {
         }
         // After a dropped column, the checksum would match no row.
         let columns = part.table.published_column_count();
-        let is_current = |row: &NewestRow| (row.xid, row.columns) == (xid, columns);
+        let is_current = |row: &NewestRow| row.xid == xid && row.checksum.columns == columns;
         if position.newest_rows.last().is_some_and(is_current) {
             return Ok(());
         }
-        let (first, last) = part.survey.blocks;
-        let mut rows = reader.between(xid, xid + 1);
+        let mut rows = reader.between(xid, xid.next());
         if xid >= start.window.below {
-            rows = Condition::Blocks(first, last).and(rows);
+            rows = Condition::Blocks(part.survey.blocks).and(rows);
         }
-        if let Some((columns, checksum)) = reader.row_checksum(&part.table, &rows).await? {
+        if let Some(checksum) = reader.row_checksum(&part.table, &rows).await? {
             position.add_newest_row(NewestRow {
                 xid,
-                columns,
                 checksum,
                 time_ms: start.now.time_ms,
             });
@@ -307,14 +308,14 @@ fn selection(
 ) -> Condition {
     let previous = &start.previous;
     let questioned_from = has_lost_log
-        .then_some(previous.beginning.0)
+        .then_some(previous.beginning.xid)
         .or(start.restored_from);
     let from = questioned_from.map_or(window.below, |xid| xid.min(window.below));
     let mut selected = vec![reader.between(from, window.settled)];
     selected.extend(window.unsettled_from.map(Condition::XidFrom));
     if let Some(missing) = &previous.missing {
-        let ranges = missing.xids.0.iter();
-        selected.extend(ranges.map(|(from, to)| reader.between(*from, *to)));
+        let ranges = missing.xids.ranges();
+        selected.extend(ranges.map(|range| reader.between(range.start, range.end)));
         // An update may have moved a missing row among those that a later run settles.
         selected.push(Condition::XidFrom(window.settled));
     }
@@ -330,19 +331,16 @@ async fn first_reused_xid(
     reader: &mut OutboxReader,
     tables: &[ComparedTable],
     previous: &Verified,
-) -> Result<u64, Failure> {
+) -> Result<FullXid, Failure> {
     for row in previous.newest_rows.iter().rev() {
-        let rows = reader.between(row.xid, row.xid + 1);
+        let rows = reader.between(row.xid, row.xid.next());
         for table in tables {
-            if reader
-                .has_checksum(table, &rows, (row.columns, row.checksum))
-                .await?
-            {
-                return Ok(previous.beginning.0.max(row.xid + 1));
+            if reader.has_checksum(table, &rows, row.checksum).await? {
+                return Ok(previous.beginning.xid.max(row.xid.next()));
             }
         }
     }
-    Ok(previous.beginning.0)
+    Ok(previous.beginning.xid)
 }
 
 /// With `wanted` OIDs, only their tables and those that have a `known` member.

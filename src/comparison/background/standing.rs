@@ -18,6 +18,7 @@
 use std::collections::HashSet;
 
 use super::window::{Moment, Window};
+use crate::common::xid::FullXid;
 use crate::comparison::fingerprints::Fingerprint;
 use crate::offset::{DeliveredEvents, Horizon, Verified};
 
@@ -35,7 +36,7 @@ pub(super) struct Start {
     pub(super) server_start_ms: i64,
     /// After a restart of the server, which may have been a restore: it may have used the transaction ids from
     /// this one on again.
-    pub(super) restored_from: Option<u64>,
+    pub(super) restored_from: Option<FullXid>,
     /// How many updates and deletes the statistics have counted since the previous run, if they can tell.
     pub(super) updates: Option<u64>,
     pub(super) deletes: Option<u64>,
@@ -68,14 +69,14 @@ pub(super) struct TableFacts {
     /// The statistics count no update at all.
     pub(super) was_never_updated: bool,
     /// The last transaction that may have truncated or rewritten it.
-    pub(super) replaced_by: Option<u64>,
+    pub(super) replaced_by: Option<FullXid>,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RowFacts {
     /// An index into [`Census::tables`].
     pub(super) table: usize,
-    pub(super) xid: u64,
+    pub(super) xid: FullXid,
     pub(super) time_us: Option<i64>,
     /// See [`crate::offset::event_key`].
     pub(super) event: u64,
@@ -142,7 +143,7 @@ impl Judge<'_> {
     fn standing_in_window(&self, row: &RowFacts) -> Standing {
         let previous = &self.start.previous;
         let is_old = self.is_dated_old(row) && !self.table(row).is_new;
-        if row.xid < previous.beginning.0 {
+        if row.xid < previous.beginning.xid {
             Standing::Earlier
         } else if !self.may_have_renewed_rows() || self.is_dated_new(row) {
             Standing::New
@@ -165,7 +166,7 @@ impl Judge<'_> {
     fn standing_below_window(&self, row: &RowFacts) -> Standing {
         let previous = &self.start.previous;
         let may_be_restored = self.start.restored_from.is_some_and(|xid| row.xid >= xid);
-        let is_in_doubt = row.xid >= previous.beginning.0 && (may_be_restored || row.is_log_lost);
+        let is_in_doubt = row.xid >= previous.beginning.xid && (may_be_restored || row.is_log_lost);
         if !previous.has_run() {
             Standing::Earlier
         } else if may_be_restored && self.is_dated_new(row) && !self.is_dated_old(row) {
@@ -184,7 +185,7 @@ impl Judge<'_> {
     }
 
     pub(super) fn may_have_renewed_rows(&self) -> bool {
-        self.vanished() != Some(0) || self.start.previous.has_unsettled_changes
+        self.vanished() != Some(0) || self.start.previous.renewals.may_be_unsettled
     }
 
     /// How many missing events have no remembered fingerprint.
@@ -222,13 +223,18 @@ impl Judge<'_> {
         // A crash resets the statistics, so they count only if the server has run since before the transaction.
         let has_no_update = match self.vanished().filter(|_| !self.is_first_sight(row)) {
             Some(vanished) => {
-                let updated_below = start.previous.baseline.map_or(0, |it| it.updated_below);
+                let updated_below = start
+                    .previous
+                    .baseline
+                    .map_or(FullXid::ZERO, |it| it.updated_below);
                 self.shows_no_update()
                     && row.xid >= updated_below
                     && start.deletes >= Some(vanished)
             }
             None => {
-                let began_ms = self.began_after_ms(row.xid).max(start.previous.beginning.1);
+                let began_ms = self
+                    .began_after_ms(row.xid)
+                    .max(start.previous.beginning.time_ms);
                 table.was_never_updated && start.server_start_ms <= began_ms
             }
         };
@@ -257,7 +263,7 @@ impl Judge<'_> {
     /// Whether the statistics or the catalog show what may have renewed rows since the previous run.
     pub(super) fn shows_renewal(&self) -> bool {
         let start = self.start;
-        start.updates > Some(0) || start.previous.has_unsettled_changes || self.shows_rewrite()
+        start.updates > Some(0) || start.previous.renewals.may_be_unsettled || self.shows_rewrite()
     }
 
     /// Whether they show the contrary. A standby has no statistics, and neither has a new cluster of the old one.
@@ -267,7 +273,7 @@ impl Judge<'_> {
         let baseline = start.previous.baseline;
         let has_statistics = baseline.is_none_or(|it| it.updates.is_some() || it.rows == 0);
         let was_never_updated = has_statistics && tables.iter().all(|it| it.was_never_updated);
-        let was_not_updated = start.updates == Some(0) && !start.previous.has_unsettled_changes;
+        let was_not_updated = start.updates == Some(0) && !start.previous.renewals.may_be_unsettled;
         (was_never_updated || was_not_updated) && !self.shows_rewrite()
     }
 
@@ -286,7 +292,7 @@ impl Judge<'_> {
         let newest_us = match previous.baseline {
             Some(baseline) => baseline.newest_us,
             None => {
-                let ms = previous.through_ms.max(previous.beginning.1);
+                let ms = previous.through_ms.max(previous.beginning.time_ms);
                 Some((ms + CLOCK_SKEW_MS + self.table(row).zone_ms).saturating_mul(1_000))
             }
         };
@@ -320,7 +326,7 @@ impl Judge<'_> {
         if previous.baseline.is_some_and(|it| it.newest_us.is_none()) {
             return None;
         }
-        let undated_until_us = previous.undated_until_us;
+        let undated_until_us = previous.renewals.undated_until_us;
         let time_us = self
             .time_us(row)
             .filter(|us| Some(*us) > undated_until_us)?;
@@ -328,7 +334,7 @@ impl Judge<'_> {
     }
 
     /// This transaction and later ones did not begin before this time.
-    pub(super) fn began_after_ms(&self, xid: u64) -> i64 {
+    pub(super) fn began_after_ms(&self, xid: FullXid) -> i64 {
         let mut samples = self.start.horizon.samples.iter();
         let sample = samples.rfind(|sample| sample.xmin <= xid);
         sample.map_or(0, |sample| sample.began_ms)

@@ -14,9 +14,11 @@ use super::snapshot::{Part, Snapshot};
 use super::standing::{RowFacts, Standing};
 use super::tally::Tally;
 use crate::common::error::{Class, Failure};
+use crate::common::xid::FullXid;
 use crate::comparison::decision::{Evidence, Rules, TableRules, Topic};
 use crate::comparison::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use crate::comparison::rows::{Row, topic_and_key};
+use crate::comparison::topics::LastOfKey;
 use crate::comparison::{Reason, SCAN_MARGIN_MS, State, letters};
 use crate::source::{Condition, Selection};
 
@@ -39,7 +41,7 @@ pub(super) struct Suspects {
     /// The search has read the topics from their start.
     is_search_complete: bool,
     /// By key: the newest transaction with a tombstone, once the rows have been read for that.
-    tombstones: Option<HashMap<u64, u64>>,
+    tombstones: Option<HashMap<u64, FullXid>>,
 }
 
 /// Tells the events that were dead-lettered or dropped, by the rules of `walpost verify`.
@@ -192,7 +194,7 @@ impl Suspects {
         }
         for row in &rows {
             let identity = identity(judge.standing(&row.facts), &names, row);
-            let is_tombstoned = |all: &HashMap<u64, u64>| {
+            let is_tombstoned = |all: &HashMap<u64, FullXid>| {
                 let newest = row.key.and_then(|key| all.get(&key));
                 all.len() >= TOMBSTONES_KEPT || newest >= Some(&row.facts.xid)
             };
@@ -255,7 +257,7 @@ async fn find_same_ids(
             && (!is_new || judge.may_be_delivered(&row.facts))
         {
             newest_ms.insert(identity, None);
-            let (_, committed_from_ms) = judge.inserted_from(&row.facts);
+            let committed_from_ms = judge.inserted_from(&row.facts).time_ms;
             from_ms = from_ms.min(is_new.then_some(committed_from_ms - SCAN_MARGIN_MS));
         }
     }
@@ -307,9 +309,9 @@ async fn find_same_keys(
         return Ok(by_key);
     }
     let found = search.topics.last_records(topics, None, keys).await?;
-    let events = found.iter().filter_map(|(_, _, event)| event.as_ref());
+    let events = found.iter().filter_map(|found| found.event.as_ref());
     let ids: Vec<String> = events.map(|(id, _)| id.clone()).collect();
-    let mut xids: HashMap<Fingerprint, u64> = HashMap::new();
+    let mut xids: HashMap<Fingerprint, FullXid> = HashMap::new();
     for ids in ids.chunks(IDS_AT_ONCE) {
         let selections = in_every_part(search.snapshot, |_| Condition::IdIn(ids.to_vec()));
         let reading = search.snapshot.router.read(&selections, |row, _| {
@@ -321,7 +323,7 @@ async fn find_same_keys(
         reading.await?;
     }
     let has_dates = search.topics.dates_records();
-    for (key, last, event) in found {
+    for LastOfKey { key, last, event } in found {
         by_key.entry(key).or_default().push(KeyRecord {
             timestamp_ms: last.timestamp_ms.filter(|_| has_dates),
             row_xid: event.and_then(|(_, fingerprint)| xids.get(&fingerprint).copied()),
@@ -332,7 +334,7 @@ async fn find_same_keys(
 }
 
 /// A tombstone removes its key's records and later itself, so only its row shows that the key had one.
-async fn find_tombstones(snapshot: &mut Snapshot) -> Result<HashMap<u64, u64>, Failure> {
+async fn find_tombstones(snapshot: &mut Snapshot) -> Result<HashMap<u64, FullXid>, Failure> {
     let mut keys = HashMap::new();
     let selections = in_every_part(snapshot, |part| part.selected.clone());
     let reading = snapshot.router.read(&selections, |row, _| {

@@ -17,14 +17,14 @@ pub(super) async fn find(
     follower: &Follower,
     position: &Verified,
 ) -> Result<Vec<String>, Failure> {
-    let has_rows = |topic: &&String| position.logs.contains_key(*topic);
+    let has_rows = |topic: &&String| position.topics.contains_key(*topic);
     let mut unreadable = Vec::from_iter(follower.unreadable().filter(has_rows).cloned());
     // No run follows the dead-letter queue, or a topic whose rows have been deleted.
     let mut others = position.unreadable_topics.clone();
     if let Some(letters) = &connector.errors.dead_letters {
         others.extend([letters.topic.clone(), letters.audit_topic()]);
     }
-    others.retain(|topic| !position.logs.contains_key(topic));
+    others.retain(|topic| !position.topics.contains_key(topic));
     if position.unverified.contains_key(TOPIC_UNREADABLE) && !others.is_empty() {
         let ids = topics.blocking(move |reader, _| reader.ids_of_readable_topics(&others));
         let denied = ids.await?.into_iter().filter(|(_, id)| id.is_none());

@@ -4,25 +4,26 @@
 //! compares and counts the rows from the previous run's settled id to its own. It also looks at newer rows,
 //! so that a long transaction hides no loss, but compares those again once they are settled.
 
+use crate::common::xid::{FullXid, XidTime};
 use crate::offset::Horizon;
 
 /// The server's state just before a snapshot.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Moment {
     /// Every earlier transaction had ended.
-    pub(super) xmin: u64,
+    pub(super) xmin: FullXid,
     /// No transaction from this one on had ended.
-    pub(super) xmax: u64,
+    pub(super) xmax: FullXid,
     pub(super) time_ms: i64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Window {
     /// Earlier runs have compared the rows below this transaction.
-    pub(super) below: u64,
-    pub(super) settled: u64,
+    pub(super) below: FullXid,
+    pub(super) settled: FullXid,
     /// The unsettled rows to look at; `None` while some rows of the snapshot are not delivered.
-    pub(super) unsettled_from: Option<u64>,
+    pub(super) unsettled_from: Option<FullXid>,
     /// The time through which earlier runs have compared all rows.
     pub(super) previous_ms: i64,
     /// The beginnings of two earlier runs and of this one.
@@ -33,39 +34,40 @@ impl Window {
     /// Continues from a transaction id and time. `delivered_below` is set unless the connector has delivered
     /// the whole snapshot. `earlier` are the last two runs that have looked at unsettled rows, oldest first.
     pub(super) fn after(
-        (below, previous_ms): (u64, i64),
+        previous: XidTime,
         now: Moment,
-        delivered_below: Option<u64>,
+        delivered_below: Option<FullXid>,
         earlier: [Moment; 2],
     ) -> Self {
-        let settled = now.xmin.min(delivered_below.unwrap_or(u64::MAX)).max(below);
+        let settled = now
+            .xmin
+            .min(delivered_below.unwrap_or(FullXid::MAX))
+            .max(previous.xid);
         // The run before the last one, so that only transactions which outlast a whole interval wait.
         let unsettled_from = settled.max(earlier[0].xmax);
         Self {
-            below,
+            below: previous.xid,
             settled,
             unsettled_from: delivered_below.is_none().then_some(unsettled_from),
-            previous_ms,
+            previous_ms: previous.time_ms,
             moments: [earlier[0], earlier[1], now],
         }
     }
 
     /// The latest known time at which no transaction from `xid` on had ended, but at least `previous_ms`.
-    pub(super) fn time_before(&self, xid: u64, horizon: &Horizon) -> i64 {
-        // At each of these times, no transaction from its id on had ended.
-        let samples = horizon.samples.iter().map(|one| (one.xmin, one.began_ms));
-        let checkpoints = horizon.checkpoints.iter();
-        let checkpoints = checkpoints.map(|one| (one.xmax, one.time_ms));
-        let moments = self.moments.iter().map(|one| (one.xmax, one.time_ms));
-        let unended = samples.chain(checkpoints).chain(moments);
-        let times = unended.filter_map(|(from, ms)| (from <= xid).then_some(ms));
+    pub(super) fn time_before(&self, xid: FullXid, horizon: &Horizon) -> i64 {
+        let samples = horizon.samples.iter().map(|sample| sample.oldest_open());
+        let checkpoints = horizon.checkpoints.iter().map(|checkpoint| checkpoint.at);
+        let moments = self.moments.map(|one| XidTime::new(one.xmax, one.time_ms));
+        let points = samples.chain(checkpoints).chain(moments);
+        let times = points.filter_map(|point| (point.xid <= xid).then_some(point.time_ms));
         times.fold(self.previous_ms, i64::max)
     }
 
     /// The window of a table or partition that no run has compared. It may have old rows too.
     pub(super) fn of_new_member(self) -> Self {
         Self {
-            below: 0,
+            below: FullXid::ZERO,
             previous_ms: 0,
             unsettled_from: self.unsettled_from.map(|_| self.settled),
             ..self
@@ -76,7 +78,7 @@ impl Window {
         self.unsettled_from.is_none()
     }
 
-    pub(super) fn selects(&self, xid: u64) -> bool {
+    pub(super) fn selects(&self, xid: FullXid) -> bool {
         (self.below..self.settled).contains(&xid) || self.unsettled_from.is_some_and(|at| xid >= at)
     }
 }

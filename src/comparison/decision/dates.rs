@@ -5,6 +5,7 @@
 //! renews `xmin`, which then dates nothing.
 
 use super::Gap;
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::rows::{Order, Row};
 use crate::offset::{Checkpoint, Sample, Scope};
 use crate::source::TableActivity;
@@ -24,14 +25,14 @@ const RECORD_SKEW_MS: i64 = 1_000;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TableRules {
     /// The connector has yet to read the rows of this transaction and later ones.
-    pub(crate) pending_from: Option<u64>,
+    pub(crate) pending_from: Option<FullXid>,
     pub(crate) time_is_local: bool,
     /// An update or a rewrite gives a row a newer transaction id than its insert had.
     pub(crate) activity: TableActivity,
     /// Those that hold on this server.
     pub(crate) samples: Vec<Sample>,
     /// Transaction ids, each with a time at which neither it nor a later one had ended.
-    pub(crate) unended: Vec<(u64, i64)>,
+    pub(crate) unended: Vec<XidTime>,
     /// Nothing reads the topics again from their start if a record seems absent.
     pub(crate) scans_once: bool,
     pub(crate) gap: Gap,
@@ -40,10 +41,12 @@ pub(crate) struct TableRules {
 impl TableRules {
     /// Call this once the other facts are set.
     pub(crate) fn set_dates(&mut self, checkpoints: &[Checkpoint], scope: Scope) {
-        self.unended = Vec::from_iter(checkpoints.iter().map(|one| (one.xmax, one.time_ms)));
+        self.unended = Vec::from_iter(checkpoints.iter().map(|one| one.at));
         // The scope of another cluster has the transaction id 0.
-        if let Scope::From(xid @ 1.., ms) = scope {
-            self.unended.push((xid, ms));
+        if let Scope::From(start) = scope
+            && start.xid > FullXid::ZERO
+        {
+            self.unended.push(start);
         }
         self.note_updated_witness();
     }
@@ -75,7 +78,7 @@ impl TableRules {
     }
 
     /// The transaction had not ended at this time.
-    pub(super) fn open_until_ms(&self, xid: u64) -> Option<i64> {
+    pub(super) fn open_until_ms(&self, xid: FullXid) -> Option<i64> {
         let sample = self.samples.iter().rfind(|sample| sample.xmin <= xid);
         let by_sample = sample.map(|one| {
             if one.xmin == xid {
@@ -84,8 +87,8 @@ impl TableRules {
                 one.began_ms
             }
         });
-        let unended = self.unended.iter().filter(|(xmax, _)| *xmax <= xid);
-        unended.map(|(_, ms)| *ms).max().max(by_sample)
+        let unended = self.unended.iter().filter(|point| point.xid <= xid);
+        unended.map(|point| point.time_ms).max().max(by_sample)
     }
 
     /// Whether the row's transaction id is that of its insert. Older rows than the horizon knows may come
@@ -135,7 +138,7 @@ impl TableRules {
     /// A hint that `row` was inserted after `other`.
     pub(super) fn seems_later(&self, row: &Order, other: &Order) -> bool {
         let xid = if self.may_have_changed(row) {
-            0
+            FullXid::ZERO
         } else {
             row.xid
         };

@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::TableRules;
 use super::dates::OVERLAP_US;
+use crate::common::xid::FullXid;
 use crate::offset::{Sample, Witness};
 use crate::source::{Condition, FoundRow};
 
@@ -25,7 +26,7 @@ pub(crate) struct Gap {
     /// The newest one in the history that this server shares.
     pub(crate) sample: Option<Sample>,
     /// The sample's `xmin`, if it holds on this server: the rows of earlier transactions are delivered.
-    pub(crate) from_xid: Option<u64>,
+    pub(crate) from_xid: Option<FullXid>,
     pub(crate) witness: Option<Witness>,
     /// The witness's row.
     pub(crate) row: Option<FoundRow>,
@@ -50,7 +51,7 @@ impl TableRules {
     pub(crate) fn note_updated_witness(&mut self) {
         if let Some((witness, row)) = self.gap.witness.as_ref().zip(self.gap.row) {
             self.activity.has_updates |= self.open_until_ms(row.xid) > Some(witness.commit_ms)
-                && row.xid as u32 != witness.xid
+                && row.xid.without_epoch() != witness.xid
                 && Some(row.xid) > self.activity.replaced_by;
         }
     }
@@ -71,9 +72,10 @@ impl TableRules {
     }
 
     /// The rows of the witness's transaction are delivered too.
-    pub(super) fn is_below_horizon(&self, xid: u64) -> bool {
+    pub(super) fn is_below_horizon(&self, xid: FullXid) -> bool {
         let mut witness = self.gap.witness.iter().zip(self.gap.row);
-        let is_witness = witness.any(|(witness, row)| row.xid == xid && witness.xid == xid as u32);
+        let is_witness =
+            witness.any(|(witness, row)| row.xid == xid && witness.xid == xid.without_epoch());
         self.gap
             .from_xid
             .is_some_and(|from| xid < from || is_witness)

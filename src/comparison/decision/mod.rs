@@ -25,6 +25,7 @@ use super::fingerprints::Fingerprint;
 use super::letters::LetteredEvent;
 use super::rows::{Order, Routed, RoutedRecord, Row};
 use super::state::{Reason, RowDecision, State};
+use crate::common::xid::XidTime;
 use crate::offset::{Checkpoint, Scope};
 pub(super) use dates::{MAX_ZONE_OFFSET_MS, TableRules};
 pub(super) use gap::{Gap, UNEXPLAINED_DELETES};
@@ -36,7 +37,7 @@ pub(super) struct Rules {
     pub(super) scope: Scope,
     pub(super) checkpoints: Vec<Checkpoint>,
     /// Rows from before this `xmax` and time may have been published with another routing.
-    pub(super) rerouted: Option<(u64, i64)>,
+    pub(super) rerouted: Option<XidTime>,
     /// Missing rows will be published.
     pub(super) publishes: bool,
     pub(super) is_recovery: bool,
@@ -79,7 +80,15 @@ pub(super) struct Evidence {
     /// For the keys of absent rows: the last record in each partition that has the key.
     pub(super) last_records: HashMap<u64, Vec<LastRecord>>,
     /// By table: the oldest published row, and the latest time column of one.
-    pub(super) published: Vec<Option<(Order, Option<i64>)>>,
+    pub(super) published: Vec<Option<PublishedSpan>>,
+}
+
+/// The oldest and the latest of a table's rows whose records were found in Kafka.
+#[derive(Clone, Copy)]
+pub(super) struct PublishedSpan {
+    oldest: Order,
+    /// The latest value of the time column in a published row.
+    latest_us: Option<i64>,
 }
 
 /// A row that the connector has passed, and whose record is not in its topic.
@@ -95,7 +104,11 @@ struct Absence<'a> {
 
 impl Evidence {
     pub(super) fn add_published(&mut self, row: &Row) {
-        let (oldest, latest_us) = self.published[row.table].get_or_insert((row.order, None));
+        let PublishedSpan { oldest, latest_us } =
+            self.published[row.table].get_or_insert(PublishedSpan {
+                oldest: row.order,
+                latest_us: None,
+            });
         *latest_us = row.order.time_us.max(*latest_us);
         if row.order.seems_older_than(oldest) {
             *oldest = row.order;
@@ -229,7 +242,7 @@ impl Absence<'_> {
     /// The only proofs that let a recovery leave out a row which Kafka may never have had.
     fn precedes_gap(&self) -> bool {
         let is_forced = self.rules.force && self.table.gap.since_ms.is_some();
-        let latest_us = self.evidence.published[self.row.table].and_then(|(_, us)| us);
+        let latest_us = self.evidence.published[self.row.table].and_then(|span| span.latest_us);
         let is_dated = self.table.is_dated_before_gap(&self.row.order, latest_us);
         ((self.table.is_below_horizon(self.row.order.xid) && !is_forced) || is_dated)
             && !self.follows_offset()
@@ -257,17 +270,17 @@ impl Absence<'_> {
         let published = self.evidence.published[self.row.table];
         let witness_us = table.gap.witness.as_ref().and_then(|one| one.row_time_us);
         let end_us = table.gap_from_us().max(witness_us).unwrap_or(i64::MAX);
-        let oldest_us = published.and_then(|(row, _)| row.time_us);
+        let oldest_us = published.and_then(|span| span.oldest.time_us);
         table.is_below_horizon(self.row.order.xid) || oldest_us.is_some_and(|us| us <= end_us)
     }
 
     /// Whether nothing shows that the connector was ever responsible for the row.
     fn may_predate_connector(&self) -> bool {
-        let oldest = self.evidence.published[self.row.table];
+        let oldest = self.evidence.published[self.row.table].map(|span| span.oldest);
         let mut checkpoints = self.rules.checkpoints.iter();
         let is_covered = self.table.gap.is_unsent
-            || checkpoints.any(|one| self.follows(one.xmax, one.time_ms))
-            || oldest.is_some_and(|(oldest, _)| self.table.seems_later(&self.row.order, &oldest));
+            || checkpoints.any(|one| self.follows(one.at))
+            || oldest.is_some_and(|oldest| self.table.seems_later(&self.row.order, &oldest));
         let may_have_skipped = oldest.is_some() || self.evidence.skips_existing_rows;
         !is_covered && !self.is_in_scope().unwrap_or(!may_have_skipped)
     }
@@ -275,11 +288,11 @@ impl Absence<'_> {
     /// Whether nothing shows that the row was inserted after the last change of the routing.
     fn may_be_rerouted(&self) -> bool {
         let order = &self.row.order;
-        self.rules.rerouted.is_some_and(|(xmax, time_ms)| {
+        self.rules.rerouted.is_some_and(|change| {
             if self.table.has_original_xid(order) {
-                order.xid < xmax
+                order.xid < change.xid
             } else {
-                !self.follows(xmax, time_ms)
+                !self.follows(change)
             }
         })
     }
@@ -294,13 +307,13 @@ impl Absence<'_> {
     fn is_in_scope(&self) -> Option<bool> {
         match self.rules.scope {
             Scope::All => Some(true),
-            Scope::From(xid, ms) => Some(self.follows(xid, ms)),
+            Scope::From(start) => Some(self.follows(start)),
             Scope::Unknown => None,
         }
     }
 
     /// Whether the row was committed after a moment at which no transaction from `xmax` on had ended.
-    fn follows(&self, xmax: u64, time_ms: i64) -> bool {
-        self.row.order.xid >= xmax && self.committed_from_ms >= Some(time_ms)
+    fn follows(&self, point: XidTime) -> bool {
+        self.row.order.xid >= point.xid && self.committed_from_ms >= Some(point.time_ms)
     }
 }

@@ -18,7 +18,7 @@ use std::cmp::Ordering::{self, Equal};
 use std::collections::{HashMap, HashSet};
 
 use super::{Evidence, Rules, TableRules};
-use crate::comparison::rows::{Order, Row, compare};
+use crate::comparison::rows::{Order, Row, TableRow, compare};
 use crate::comparison::state::{Reason, RowDecision};
 use crate::source::{RowId, UNKNOWN_COMMAND};
 
@@ -32,10 +32,11 @@ pub(super) struct Precedence {
 }
 
 impl Precedence {
-    /// Each row comes with the index of its table.
-    pub(super) fn of(tables: &[TableRules], one: (usize, &Order), other: (usize, &Order)) -> Self {
-        let (table, row) = one;
-        let (other_table, other_row) = other;
+    pub(super) fn of(tables: &[TableRules], one: &TableRow, other: &TableRow) -> Self {
+        let table = one.table;
+        let row = &one.order;
+        let other_table = other.table;
+        let other_row = &other.order;
         let in_table = |order: Ordering| if table == other_table { order } else { Equal };
         let version = in_table(compare(row.version, other_row.version));
         let sequence = in_table(compare(row.sequence, other_row.sequence));
@@ -48,7 +49,9 @@ impl Precedence {
         let has_xids = !seems_updated
             && tables[table].has_original_xid(row)
             && tables[other_table].has_original_xid(other_row);
-        let command = |row: &Order| (row.place.0 != UNKNOWN_COMMAND).then_some(row.place.0.into());
+        let command = |row: &Order| {
+            (row.place.command != UNKNOWN_COMMAND).then_some(row.place.command.into())
+        };
         let by_command = compare(command(row), command(other_row));
         // Subtransactions have their own ids, but share the commit timestamp and the count of statements.
         let is_one_transaction = row.xid == other_row.xid
@@ -62,8 +65,7 @@ impl Precedence {
         } else {
             by_command.then(sequence)
         };
-        let by_place = by_command
-            .then((row.place.1, row.place.2).cmp(&(other_row.place.1, other_row.place.2)));
+        let by_place = by_command.then(row.place.tid.cmp(&other_row.place.tid));
         let by_xid = match (has_xids, row.xid.cmp(&other_row.xid)) {
             (false, _) => Equal,
             // The same time suggests one transaction, whose own id is below those of its subtransactions.
@@ -71,11 +73,11 @@ impl Precedence {
             (true, xid) => xid.then(by_place),
         };
         let by_insert = sequence.then(agreed(by_time, by_xid));
-        let precedes = |(table, row): (usize, &Order), (other_table, other): (usize, &Order)| {
-            let committed_ms = tables[table].committed_by_ms(row);
+        let precedes = |first: &TableRow, second: &TableRow| {
+            let committed_ms = tables[first.table].committed_by_ms(&first.order);
             !seems_updated
                 && committed_ms.is_some()
-                && committed_ms < tables[other_table].committed_from_ms(other)
+                && committed_ms < tables[second.table].committed_from_ms(&second.order)
         };
         Self {
             by_commit,
@@ -103,13 +105,18 @@ pub(super) fn agreed(one: Ordering, other: Ordering) -> Ordering {
 #[derive(Default)]
 pub(crate) struct LastEvents {
     keys: HashMap<u64, Candidate>,
-    versions: HashSet<(u64, i64)>,
+    versions: HashSet<KeyVersion>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct KeyVersion {
+    key: u64,
+    version: i64,
 }
 
 struct Candidate {
     id: RowId,
-    table: usize,
-    order: Order,
+    row: TableRow,
     is_only_row: bool,
     /// Versions that repeat do not count the key's events.
     has_distinct_versions: bool,
@@ -137,8 +144,7 @@ impl LastEvents {
     pub(crate) fn propose(&mut self, key: u64, row: &Row, tables: &[TableRules]) {
         let known = self.keys.entry(key).or_insert(Candidate {
             id: row.id,
-            table: row.table,
-            order: row.order,
+            row: row.in_table(),
             is_only_row: true,
             has_distinct_versions: true,
             is_last: true,
@@ -147,14 +153,13 @@ impl LastEvents {
         known.has_distinct_versions &= row
             .order
             .version
-            .is_none_or(|version| self.versions.insert((key, version)));
-        let order = Precedence::of(tables, (row.table, &row.order), (known.table, &known.order));
+            .is_none_or(|version| self.versions.insert(KeyVersion { key, version }));
+        let order = Precedence::of(tables, &row.in_table(), &known.row);
         // The sequence is the best guess, should the operator force one.
-        let guess = compare(row.order.sequence, known.order.sequence);
+        let guess = compare(row.order.sequence, known.row.order.sequence);
         if order.known().then(guess).is_gt() {
             known.id = row.id;
-            known.table = row.table;
-            known.order = row.order;
+            known.row = row.in_table();
         }
     }
 
@@ -166,8 +171,7 @@ impl LastEvents {
         let Some(known) = self.keys.get_mut(&key).filter(|known| known.id != row.id) else {
             return;
         };
-        let mut order =
-            Precedence::of(tables, (known.table, &known.order), (row.table, &row.order));
+        let mut order = Precedence::of(tables, &known.row, &row.in_table());
         if !known.has_distinct_versions {
             order.by_versions = Equal;
         }
@@ -193,7 +197,7 @@ impl LastEvents {
     /// The rows to publish after all others, however the server sorts the tables.
     pub(crate) fn deferred(&self) -> HashSet<RowId> {
         let is_chosen = |known: &&Candidate| {
-            !known.is_only_row && (known.is_last || known.order.sequence.is_some())
+            !known.is_only_row && (known.is_last || known.row.order.sequence.is_some())
         };
         let chosen = self.keys.values().filter(is_chosen);
         chosen.map(|known| known.id).collect()

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::common::lsn::Lsn;
+use crate::common::xid::{FullXid, Xid, XidTime};
+use crate::comparison::rows::TableRow;
 use crate::offset::{Sample, Witness};
 use crate::source::{Condition, FoundRow};
 
@@ -17,7 +19,7 @@ struct Case {
 fn sample(xmin: u64, time_ms: i64) -> Sample {
     Sample {
         lsn: Lsn::MIN,
-        xmin,
+        xmin: FullXid::new(xmin),
         time_ms,
         began_ms: time_ms,
     }
@@ -25,10 +27,14 @@ fn sample(xmin: u64, time_ms: i64) -> Sample {
 
 fn order(xid: u64, time_ms: Option<i64>) -> Order {
     Order {
-        xid,
+        xid: FullXid::new(xid),
         time_us: time_ms.map(|ms| ms * 1_000),
         ..Order::default()
     }
+}
+
+fn span(oldest: Order, latest_us: Option<i64>) -> PublishedSpan {
+    PublishedSpan { oldest, latest_us }
 }
 
 /// A partition without records, which it has lost up to `log_start`.
@@ -89,7 +95,7 @@ impl Case {
         let mut case = Self::verified();
         case.rules.is_recovery = true;
         case.table.gap = Gap {
-            from_xid: Some(100),
+            from_xid: Some(FullXid::new(100)),
             last_delivered_ms: Some(2_000),
             sample: Some(sample(100, 1_000)),
             ..Gap::default()
@@ -115,7 +121,7 @@ impl Case {
 
     /// The routing has changed before transaction `xmax`, at time 1,500.
     fn rerouted(&mut self, xmax: u64) -> &mut Self {
-        self.rules.rerouted = Some((xmax, 1_500));
+        self.rules.rerouted = Some(XidTime::for_test(xmax, 1_500));
         self
     }
 
@@ -140,8 +146,7 @@ impl Case {
             "t",
             id,
             &[Checkpoint {
-                xmax: 100,
-                time_ms: 1_000,
+                at: XidTime::for_test(100, 1_000),
                 topics,
             }],
         );
@@ -156,7 +161,7 @@ impl Case {
             offset: 9,
             timestamp_ms: Some(timestamp_ms),
             after_hole_ms: None,
-            row: row.map(|row| (0, row)),
+            row: row.map(|order| TableRow { table: 0, order }),
         };
         self.evidence.last_records.insert(7, vec![last]);
         self
@@ -218,7 +223,7 @@ fn assert_verdicts(base: fn() -> Case, cases: &[(&str, Change, &str)]) {
 fn verification_calls_a_young_row_missing_unless_something_explains_that_record() {
     assert_verdicts(Case::verified, &[
         ("nothing was deleted", |c| c, "publish"),
-        ("not reached yet", |c| c.with(|c| c.table.pending_from = Some(100)), "pending"),
+        ("not reached yet", |c| c.with(|c| c.table.pending_from = Some(FullXid::new(100))), "pending"),
         ("an emptied partition", |c| c.aged(), "records_deleted"),
         ("an older first record", |c| c.aged().with(|c| c.topic().partitions[0].first_ms = Some(999)), "publish"),
         ("emptied before the row", |c| c.aged().ended(5, 1), "publish"),
@@ -241,7 +246,7 @@ fn verification_calls_a_young_row_missing_unless_something_explains_that_record(
         }), "publish out of order"),
         ("an old gap", |c| c.aged().with(|c| {
             c.topic().expired_ms = Some(HOUR);
-            c.table.gap.from_xid = Some(100);
+            c.table.gap.from_xid = Some(FullXid::new(100));
         }), "publish"),
         ("below every sample", |c| c.at(50, None), "undated"),
         ("but kept forever", |c| c.at(50, None).with(|c| c.topic().expired_ms = None), "publish"),
@@ -249,10 +254,10 @@ fn verification_calls_a_young_row_missing_unless_something_explains_that_record(
         ("updated, by its time", |c| c.at(105, Some(-2 * HOUR)), "expired"),
         ("no DescribeConfigs", |c| c.with(|c| c.topic().is_unreadable = true), "retention_unreadable"),
         ("but known ends", |c| c.ended(0, 1).with(|c| c.topic().is_unreadable = true), "publish"),
-        ("older than the connector", |c| c.with(|c| c.rules.scope = Scope::From(200, 5_000)), "before_connector"),
+        ("older than the connector", |c| c.with(|c| c.rules.scope = Scope::From(XidTime::for_test(200, 5_000))), "before_connector"),
         ("but after a published row", |c| c.with(|c| {
-            c.rules.scope = Scope::From(200, 5_000);
-            c.evidence.published[0] = Some((order(101, None), None));
+            c.rules.scope = Scope::From(XidTime::for_test(200, 5_000));
+            c.evidence.published[0] = Some(span(order(101, None), None));
         }), "publish"),
         ("sent by a polling relay", |c| c.with(|c| {
             c.row.order.is_sent = true;
@@ -269,7 +274,7 @@ fn a_repair_of_a_compacted_topic_needs_proof_that_the_row_is_the_last_of_its_key
         ("another producer's later record", |c| c.behind(1_500, None), "compacted"),
         ("a lower transaction id", |c| c.behind(1_500, Some(order(101, None))), "compacted"),
         ("the same statement", |c| c.behind(1_500, Some(order(105, None))), "compacted"),
-        ("a later statement", |c| c.behind(1_500, Some(order(105, None))).with(|c| c.row.order.place.0 = 1), "publish"),
+        ("a later statement", |c| c.behind(1_500, Some(order(105, None))).with(|c| c.row.order.place.command = 1), "publish"),
         ("a higher version", |c| c.at(107, None).versions(2, 1), "compacted"),
         ("a record below the earlier end", |c| c.behind(1_500, None).with(|c| c.topic().partitions[0].end = 10).ended(10, 1), "publish"),
         ("an expired tombstone", |c| c.with(|c| {
@@ -296,19 +301,19 @@ fn a_recovery_leaves_out_a_row_only_on_proof() {
         ("but lost by Kafka", |c| c.at(99, Some(900)), "publish"),
         ("below a published row", |c| c.aged().with(|c| {
             c.table.gap.from_xid = None;
-            c.evidence.published[0] = Some((order(106, None), None));
+            c.evidence.published[0] = Some(span(order(106, None), None));
         }), "publish"),
         ("backdated", |c| c.aged().at(105, Some(-HOUR)), "publish"),
-        ("rewritten", |c| c.aged().at(105, Some(999)).with(|c| c.table.activity.replaced_by = Some(105)), "before_gap"),
-        ("rewritten without a time column", |c| c.aged().with(|c| c.table.activity.replaced_by = Some(105)), "publish"),
+        ("rewritten", |c| c.aged().at(105, Some(999)).with(|c| c.table.activity.replaced_by = Some(FullXid::new(105))), "before_gap"),
+        ("rewritten without a time column", |c| c.aged().with(|c| c.table.activity.replaced_by = Some(FullXid::new(105))), "publish"),
         ("rewritten, and the topic would have it", |c| c.at(105, Some(500)).with(|c| {
-            c.table.activity.replaced_by = Some(105);
-            c.evidence.published[0] = Some((order(105, Some(900)), Some(900_000)));
+            c.table.activity.replaced_by = Some(FullXid::new(105));
+            c.evidence.published[0] = Some(span(order(105, Some(900)), Some(900_000)));
         }), "publish"),
         ("updated", |c| c.aged().at(105, Some(-HOUR)).with(|c| c.table.activity.has_updates = true), "before_gap"),
         ("updated, and the topic would have it", |c| c.at(105, Some(-100_000)).with(|c| {
             c.table.activity.has_updates = true;
-            c.evidence.published[0] = Some((order(99, Some(900)), Some(900_000)));
+            c.evidence.published[0] = Some(span(order(99, Some(900)), Some(900_000)));
         }), "publish"),
         ("updates and a slow clock", |c| c.aged().at(105, Some(-5_000)).with(|c| c.table.activity.has_updates = true), "publish"),
         ("unsent", |c| c.aged().at(105, Some(-HOUR)).with(|c| {
@@ -368,7 +373,7 @@ fn witness() -> Witness {
     Witness {
         id: "w".to_owned(),
         lsn: Lsn::MIN,
-        xid: 101,
+        xid: Xid::new(101),
         commit_ms: 1_500,
         row_time_us: None,
     }
@@ -379,9 +384,12 @@ fn table_at(time_ms: i64, witness: Option<Witness>, row_xid: Option<u64>) -> Tab
     let gap = Gap {
         has_horizon: true,
         sample: Some(sample(100, time_ms)),
-        from_xid: Some(100),
+        from_xid: Some(FullXid::new(100)),
         witness,
-        row: row_xid.map(|xid| FoundRow { xid, time_us: None }),
+        row: row_xid.map(|xid| FoundRow {
+            xid: FullXid::new(xid),
+            time_us: None,
+        }),
         ..Gap::default()
     };
     TableRules {
@@ -394,9 +402,12 @@ fn table_at(time_ms: i64, witness: Option<Witness>, row_xid: Option<u64>) -> Tab
 fn a_witness_with_another_transaction_id_shows_an_update_only_if_that_id_is_too_new() {
     for (row_xid, has_updates) in [(101, false), (103, false), (110, true)] {
         let mut table = table_at(1_000, Some(witness()), Some(row_xid));
-        table.set_dates(&[], Scope::From(104, 2_000));
+        table.set_dates(&[], Scope::From(XidTime::for_test(104, 2_000)));
         assert_eq!(table.activity.has_updates, has_updates, "{row_xid}");
-        assert_eq!(table.select().unwrap()[0], Condition::XidFrom(100));
+        assert_eq!(
+            table.select().unwrap()[0],
+            Condition::XidFrom(FullXid::new(100))
+        );
     }
 }
 

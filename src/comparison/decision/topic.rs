@@ -16,7 +16,8 @@ use std::cmp::Ordering;
 
 use super::order::{Precedence, agreed};
 use super::{Absence, TableRules};
-use crate::comparison::rows::{Order, RoutedRecord, compare};
+use crate::common::xid::XidTime;
+use crate::comparison::rows::{RoutedRecord, TableRow, compare};
 use crate::comparison::state::Reason;
 use crate::offset::Checkpoint;
 
@@ -45,7 +46,7 @@ pub(crate) struct Topic {
     /// A fault explains why a key has no record, better than a tombstone that has expired.
     pub(crate) has_lost_records: bool,
     /// The `xmax`, time and end offsets of each checkpoint of this very log, oldest first.
-    pub(crate) earlier_ends: Vec<(u64, i64, Vec<i64>)>,
+    pub(crate) earlier_ends: Vec<(XidTime, Vec<i64>)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +66,7 @@ pub(crate) struct LastRecord {
     /// The latest timestamp of a record, up to this one, whose preceding offset has no record.
     pub(crate) after_hole_ms: Option<i64>,
     /// Its row, with the index of its table.
-    pub(crate) row: Option<(usize, Order)>,
+    pub(crate) row: Option<TableRow>,
 }
 
 impl Topic {
@@ -80,8 +81,7 @@ impl Topic {
             self.is_replaced |= known.id != id
                 || known.ends.len() > self.partitions.len()
                 || pairs.any(|(end, now)| now.end < *end);
-            self.earlier_ends
-                .push((checkpoint.xmax, checkpoint.time_ms, known.ends.clone()));
+            self.earlier_ends.push((checkpoint.at, known.ends.clone()));
         }
         if self.is_replaced {
             self.earlier_ends.clear();
@@ -153,8 +153,9 @@ impl Absence<'_> {
     /// Whether the row of a last record of its key has a higher version.
     pub(super) fn has_lower_version(&self) -> bool {
         let mut rows = self.last_records().iter().filter_map(|last| last.row);
-        rows.any(|(table, other)| {
-            table == self.row.table && compare(self.row.order.version, other.version).is_lt()
+        rows.any(|other| {
+            other.table == self.row.table
+                && compare(self.row.order.version, other.order.version).is_lt()
         })
     }
 
@@ -169,16 +170,16 @@ impl Absence<'_> {
             || self.earlier_ends().is_some_and(is_below_end)
             || (last.row.is_some() && self.follows_streamed(last));
         let by_record = follows_record.cmp(&false);
-        let Some((table, other)) = &last.row else {
+        let Some(other) = &last.row else {
             return by_record;
         };
-        let rows = Precedence::of(tables, (self.row.table, &self.row.order), (*table, other));
+        let rows = Precedence::of(tables, &self.row.in_table(), other);
         // A repair, not the stream, may have published a row that follows the offset.
         let was_streamed = self
             .table
             .gap
             .last_delivered_ms
-            .is_some_and(|ms| tables[*table].committed_from_ms(other) <= Some(ms));
+            .is_some_and(|ms| tables[other.table].committed_from_ms(&other.order) <= Some(ms));
         rows.by_commit.then(match rows.by_dates.then(by_record) {
             Ordering::Greater if was_streamed && self.follows_streamed(last) => Ordering::Greater,
             // Versions alone leave no row out, and raise no alarm.
@@ -227,7 +228,7 @@ impl Absence<'_> {
     /// The end offsets at the last checkpoint before the row's commit.
     fn earlier_ends(&self) -> Option<&[i64]> {
         let mut checkpoints = self.topic.earlier_ends.iter();
-        let (_, _, ends) = checkpoints.rfind(|(xmax, ms, _)| self.follows(*xmax, *ms))?;
+        let (_, ends) = checkpoints.rfind(|(at, _)| self.follows(*at))?;
         Some(ends)
     }
 

@@ -20,6 +20,7 @@ use super::{Comparison, SCAN_MARGIN_MS, State, letters};
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
 use crate::common::log::{LogCode, warn};
+use crate::common::xid::FullXid;
 use crate::config::Topics as Subscription;
 use crate::offset::Horizon;
 use crate::source::Condition;
@@ -31,7 +32,7 @@ pub(crate) struct LocateRequest<'a> {
     pub(crate) target: &'a Target,
     pub(crate) horizon: &'a Horizon,
     /// The connector has yet to read the rows of this transaction and later ones.
-    pub(crate) pending_from: Option<u64>,
+    pub(crate) pending_from: Option<FullXid>,
     /// The sinks' topics, which are searched for events without a row.
     pub(crate) subscriptions: Vec<&'a Subscription>,
 }

@@ -8,6 +8,7 @@ use super::RecoverOptions;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
+use crate::common::xid::FullXid;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
@@ -43,12 +44,24 @@ pub(crate) struct Facts {
     pub(crate) publications: PublicationNames,
 }
 
+/// The occasion on which a changed `publication.name` is checked.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SwitchCheck {
+    /// The connector is about to stream, so the check may occupy its slot.
+    Start,
+    /// The check only reports what a start would find, and decodes a temporary copy of the slot.
+    Diagnosis,
+    /// `walpost recover` is about to skip the changes in the slot.
+    Recovery(RecoverOptions),
+}
+
 impl Facts {
     /// `server` must have been read after the offset, which a running connector moves ahead of any
     /// earlier WAL position.
     pub(crate) async fn new(
         connector: &SourceConnector,
-        (stored, horizon): (Option<StoredOffset>, Horizon),
+        stored: Option<StoredOffset>,
+        horizon: Horizon,
         slot: Option<SlotState>,
         server: ServerIdentity,
     ) -> Result<Self, Failure> {
@@ -101,7 +114,7 @@ impl Facts {
         session: &Session,
     ) -> Result<Self, Failure> {
         let mut store = OffsetStore::open_if_exists(worker, connector).await?;
-        let offset = match &mut store {
+        let (stored, horizon) = match &mut store {
             Some(store) => (store.load().await?, store.loaded_horizon()),
             None => (None, Horizon::default()),
         };
@@ -114,7 +127,7 @@ impl Facts {
         let snapshots = store.map(|it| it.loaded_snapshots()).unwrap_or_default();
         let server = Server::new(session).identify(&connector.database).await?;
         let slot = ReplicationSlot::of(session, connector).state().await?;
-        let facts = Self::new(connector, offset, slot, server).await?;
+        let facts = Self::new(connector, stored, horizon, slot, server).await?;
         Ok(Self {
             has_waited: has_waited_for_tables(session, connector, &facts.server, wait).await?,
             other_offsets: other_offsets.unwrap_or_default(),
@@ -139,8 +152,15 @@ impl Facts {
         &mut self,
         connector: &SourceConnector,
         session: &Session,
-        probed: ProbedSlot,
+        check: SwitchCheck,
     ) -> Result<(), Failure> {
+        let probed = match check {
+            SwitchCheck::Recovery(options) if options.force || self.is_slot_active() => {
+                return Ok(());
+            }
+            SwitchCheck::Start | SwitchCheck::Recovery(_) => ProbedSlot::Own,
+            SwitchCheck::Diagnosis => ProbedSlot::TemporaryCopy,
+        };
         let Some(delivered) = self.resumes_from(connector) else {
             return Ok(());
         };
@@ -148,7 +168,15 @@ impl Facts {
         else {
             return Ok(());
         };
-        Box::pin(switch.verify(delivered, probed)).await?;
+        let is_recovery = matches!(check, SwitchCheck::Recovery(_));
+        if is_recovery && !switch.can_be_undone() {
+            return Ok(());
+        }
+        let verified = Box::pin(switch.verify(delivered, probed)).await;
+        if is_recovery {
+            return verified.map_err(suggest_force);
+        }
+        verified?;
         let catalog = Catalog::new(session);
         let version = self.server.version;
         if let Some(previous) = switch.complete_predecessor()
@@ -156,32 +184,6 @@ impl Facts {
         {
             let name = &connector.publication.name;
             self.horizon.members = catalog.publication_checksum(name, version).await?;
-        }
-        Ok(())
-    }
-
-    /// Fails if `walpost recover` would skip events that the previous publication can still deliver.
-    pub(crate) async fn verify_switch_before_recovery(
-        &self,
-        connector: &SourceConnector,
-        session: &Session,
-        options: RecoverOptions,
-    ) -> Result<(), Failure> {
-        if !options.force
-            && !self.is_slot_active()
-            && let Some(delivered) = self.resumes_from(connector)
-            && let Some(switch) =
-                PublicationSwitch::find(session, connector, &self.publications).await?
-            && switch.can_be_undone()
-        {
-            let verified = Box::pin(switch.verify(delivered, ProbedSlot::Own)).await;
-            return verified.map_err(|failure| match failure.code() {
-                code @ LogCode::PublicationMismatch => Failure::gap(format!(
-                    "{failure}; --force recovers anyway, and loses the events of deleted rows"
-                ))
-                .coded(code),
-                _ => failure,
-            });
         }
         Ok(())
     }
@@ -287,7 +289,7 @@ impl Facts {
         &self,
         connector: &SourceConnector,
         session: &Session,
-    ) -> Result<u64, Failure> {
+    ) -> Result<FullXid, Failure> {
         match self.horizon.samples.last() {
             Some(sample) => Ok(sample.xmin),
             None => ReplicationSlot::of(session, connector).catalog_xmin().await,
@@ -325,6 +327,17 @@ impl Facts {
             self.server.wal_position
         ))
         .coded(LogCode::PostgresWrongServer))
+    }
+}
+
+/// Turns the rejection of a new publication into a gap that `walpost recover --force` accepts.
+fn suggest_force(failure: Failure) -> Failure {
+    match failure.code() {
+        code @ LogCode::PublicationMismatch => Failure::gap(format!(
+            "{failure}; --force recovers anyway, and loses the events of deleted rows"
+        ))
+        .coded(code),
+        _ => failure,
     }
 }
 

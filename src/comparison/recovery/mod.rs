@@ -16,6 +16,6 @@ mod gap;
 pub(crate) mod horizon;
 mod plan;
 
-pub(crate) use facts::{Facts, server_facts, slot_facts};
+pub(crate) use facts::{Facts, SwitchCheck, server_facts, slot_facts};
 pub(crate) use gap::{GapRequest, GapSearch, History};
-pub(crate) use plan::{RecoverOptions, Recovery};
+pub(crate) use plan::{RecoverOptions, Recovery, RecoveryCause};

@@ -22,10 +22,43 @@ pub(crate) struct RecoverOptions {
     pub(crate) force: bool,
 }
 
+/// Why a recovery compares the outbox with Kafka.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecoveryCause {
+    /// An operator has asked for a recovery although the slot is intact.
+    NoGap,
+    NoOffset,
+    LateTable,
+    SlotMissing,
+    SlotInvalidated,
+    SlotAhead,
+    PublicationMissing,
+    TimelineFork,
+    Restore,
+    OtherCluster,
+}
+
+impl RecoveryCause {
+    /// The released name of the cause in logs, metrics and reports.
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::NoGap => "none",
+            Self::NoOffset => "no_offset",
+            Self::LateTable => "late_table",
+            Self::SlotMissing => "slot_missing",
+            Self::SlotInvalidated => "slot_invalidated",
+            Self::SlotAhead => "slot_ahead",
+            Self::PublicationMissing => "publication_missing",
+            Self::TimelineFork => "timeline_fork",
+            Self::Restore => "restore",
+            Self::OtherCluster => "other_cluster",
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Recovery {
-    /// A fixed word for logs, metrics and reports.
-    pub(crate) cause: &'static str,
+    pub(crate) cause: RecoveryCause,
     pub(crate) reason: String,
     pub(crate) request: GapRequest,
     pub(crate) slot: SlotFate,
@@ -40,7 +73,8 @@ impl Recovery {
     pub(crate) async fn plan(
         session: &Session,
         facts: &Facts,
-        (policy, decision): (&Policy, &Decision),
+        policy: &Policy,
+        decision: &Decision,
         late_tables: &LateTables,
         command: Option<RecoverOptions>,
     ) -> Result<Option<Self>, Failure> {
@@ -117,10 +151,12 @@ impl Recovery {
                 request.all_tables = command.is_some();
                 (recovery.cause, recovery.reason) = match request.horizon.late.first() {
                     Some(late) => (
-                        "late_table",
+                        RecoveryCause::LateTable,
                         format!("table {} entered the publication late", late.table),
                     ),
-                    None if command.is_some() => ("none", "the slot has no gap".to_owned()),
+                    None if command.is_some() => {
+                        (RecoveryCause::NoGap, "the slot has no gap".to_owned())
+                    }
                     None => return Ok(None),
                 };
                 Ok(Some(recovery))
@@ -132,7 +168,7 @@ impl Recovery {
     /// A recovery without a stored offset.
     fn new(facts: &Facts, slot: SlotFate, options: RecoverOptions) -> Self {
         Self {
-            cause: "no_offset",
+            cause: RecoveryCause::NoOffset,
             reason: "no offset is stored".to_owned(),
             request: GapRequest {
                 history: History::Same,
@@ -157,14 +193,14 @@ impl Recovery {
     fn set_gap(&mut self, gap: &Gap, facts: &Facts) {
         let mut mark = facts.horizon.recovering.unwrap_or_default();
         (self.cause, self.request.history) = match gap {
-            Gap::NoSlot => ("slot_missing", History::Same),
-            Gap::Invalidated(_) => ("slot_invalidated", History::Same),
-            Gap::NoPublication => ("publication_missing", History::Same),
-            Gap::SlotAhead(_) if mark.slot_lost => ("slot_missing", History::Same),
-            Gap::SlotAhead(_) => ("slot_ahead", History::Same),
-            Gap::TimelineForked(fork) => ("timeline_fork", History::Forked(*fork)),
-            Gap::OffsetPastWalEnd => ("restore", History::Restored),
-            Gap::Foreign { .. } => ("other_cluster", History::OtherCluster),
+            Gap::NoSlot => (RecoveryCause::SlotMissing, History::Same),
+            Gap::Invalidated(_) => (RecoveryCause::SlotInvalidated, History::Same),
+            Gap::NoPublication => (RecoveryCause::PublicationMissing, History::Same),
+            Gap::SlotAhead(_) if mark.slot_lost => (RecoveryCause::SlotMissing, History::Same),
+            Gap::SlotAhead(_) => (RecoveryCause::SlotAhead, History::Same),
+            Gap::TimelineForked(fork) => (RecoveryCause::TimelineFork, History::Forked(*fork)),
+            Gap::OffsetPastWalEnd => (RecoveryCause::Restore, History::Restored),
+            Gap::Foreign { .. } => (RecoveryCause::OtherCluster, History::OtherCluster),
         };
         mark.slot_lost |= matches!(gap, Gap::NoSlot | Gap::Invalidated(_));
         if *gap == Gap::OffsetPastWalEnd {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{Horizon, thin};
+use crate::common::xid::XidTime;
 use crate::kafka::TopicEnds;
 
 /// The offset is written many times a second, so these bound what it remembers.
@@ -16,20 +17,14 @@ const PARTITIONS_KEPT: usize = 100;
 /// The transactions from `xmax` on ended after `time_ms`, so their records are at `topics` or later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
-    pub(crate) xmax: u64,
-    pub(crate) time_ms: i64,
+    pub(crate) at: XidTime,
     /// A topic has the same id in all checkpoints, and is in the newest one if it is in any.
     pub(crate) topics: BTreeMap<String, TopicEnds>,
 }
 
 impl Horizon {
     /// `written` are the end offsets that the producer knew before `xmax` and `time_ms` were read.
-    pub(super) fn add_checkpoint(
-        &mut self,
-        xmax: u64,
-        time_ms: i64,
-        written: BTreeMap<String, TopicEnds>,
-    ) {
+    pub(super) fn add_checkpoint(&mut self, at: XidTime, written: BTreeMap<String, TopicEnds>) {
         let known = self.checkpoints.last().map(|newest| &newest.topics);
         let topics = merged(known.unwrap_or(&BTreeMap::new()), written);
         if known == Some(&topics) {
@@ -40,12 +35,10 @@ impl Horizon {
                 .topics
                 .retain(|name, old| topics.get(name).is_some_and(|new| new.id == old.id));
         }
-        self.checkpoints.push(Checkpoint {
-            xmax,
-            time_ms,
-            topics,
+        self.checkpoints.push(Checkpoint { at, topics });
+        thin(&mut self.checkpoints, CHECKPOINTS_KEPT, |one| {
+            one.at.time_ms
         });
-        thin(&mut self.checkpoints, CHECKPOINTS_KEPT, |one| one.time_ms);
     }
 }
 
@@ -93,12 +86,14 @@ mod tests {
     #[test]
     fn end_offsets_outlast_a_producer_but_not_their_topic() {
         let mut horizon = Horizon::default();
-        horizon.add_checkpoint(1, 1, [topic("a", 1, &[5, 6]), topic("b", 1, &[7])].into());
-        horizon.add_checkpoint(2, 2, BTreeMap::new());
+        horizon.add_checkpoint(
+            XidTime::for_test(1, 1),
+            [topic("a", 1, &[5, 6]), topic("b", 1, &[7])].into(),
+        );
+        horizon.add_checkpoint(XidTime::for_test(2, 2), BTreeMap::new());
         assert_eq!(horizon.checkpoints.len(), 1, "nothing was written");
         horizon.add_checkpoint(
-            3,
-            3,
+            XidTime::for_test(3, 3),
             [topic("a", 1, &[0, 8, 1]), topic("b", 2, &[0])].into(),
         );
         let topics = Vec::from_iter(horizon.checkpoints.iter().map(|one| one.topics.clone()));
@@ -113,7 +108,10 @@ mod tests {
         for minute in 0..2_000 {
             let ends = [1_000_000_000 + minute * 6_000; 12];
             let topics = (0..20).map(|n| topic(&format!("outbox.event.{n}"), u32::MAX, &ends));
-            horizon.add_checkpoint(minute as u64, minute * 60_000, topics.collect());
+            horizon.add_checkpoint(
+                XidTime::for_test(minute as u64, minute * 60_000),
+                topics.collect(),
+            );
         }
         assert_eq!(horizon.checkpoints.len(), CHECKPOINTS_KEPT);
         assert!(horizon.checkpoints.iter().all(|one| one.topics.len() == 8));

@@ -9,12 +9,10 @@ use std::hash::BuildHasher as _;
 use foldhash::quality::FixedState;
 
 use crate::common::record::FastMap;
+use crate::common::xid::{FullXid, Xid};
 
 /// The most named events: 4 MB.
 const CAPACITY: usize = 225_000;
-
-/// Stands for the transaction of a row that a snapshot has read.
-const NOT_STREAMED: u32 = 0;
 
 /// Identifies an event by its table's label, and the text of its id column.
 pub(crate) fn event_key(table: &str, id: &[u8]) -> u64 {
@@ -25,14 +23,14 @@ pub(crate) fn event_key(table: &str, id: &[u8]) -> u64 {
 #[derive(Debug, Default)]
 pub(crate) struct EventBatch {
     /// Each key with its top-level transaction.
-    named: Vec<(u64, u32)>,
+    named: Vec<(u64, Xid)>,
     unnamed: u64,
 }
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DeliveredEvents {
     /// The newest top-level transaction by key, so that a resent event counts once.
-    named: FastMap<u64, u32>,
+    named: FastMap<u64, Xid>,
     /// `None` if events were delivered without being counted.
     unnamed: Option<u64>,
 }
@@ -45,9 +43,9 @@ pub(crate) struct ComparedEvents {
 }
 
 impl EventBatch {
-    pub(crate) fn add(&mut self, key: u64, xid: Option<u32>) {
+    pub(crate) fn add(&mut self, key: u64, xid: Option<Xid>) {
         if self.named.len() < CAPACITY {
-            self.named.push((key, xid.unwrap_or(NOT_STREAMED)));
+            self.named.push((key, xid.unwrap_or(Xid::INVALID)));
         } else {
             self.unnamed += 1;
         }
@@ -86,12 +84,12 @@ impl DeliveredEvents {
 
     /// The transaction of a named event, which is 0 if a snapshot has read its row. `xmax` is a recent transaction
     /// id, which gives the others their epoch.
-    pub(crate) fn xid(&self, key: u64, xmax: u64) -> Option<u64> {
+    pub(crate) fn xid(&self, key: u64, xmax: FullXid) -> Option<FullXid> {
         self.named.get(&key).map(|xid| widen(*xid, xmax))
     }
 
     /// Each named event with its [`DeliveredEvents::xid`].
-    pub(crate) fn named(&self, xmax: u64) -> impl Iterator<Item = (u64, u64)> {
+    pub(crate) fn named(&self, xmax: FullXid) -> impl Iterator<Item = (u64, FullXid)> {
         self.named
             .iter()
             .map(move |(key, xid)| (*key, widen(*xid, xmax)))
@@ -114,19 +112,18 @@ impl DeliveredEvents {
     }
 }
 
-fn widen(xid: u32, xmax: u64) -> u64 {
-    if xid == NOT_STREAMED {
-        return 0;
+fn widen(xid: Xid, xmax: FullXid) -> FullXid {
+    if xid == Xid::INVALID {
+        return FullXid::ZERO;
     }
-    let age = (xmax as u32).wrapping_sub(xid) as i32;
-    xmax.saturating_add_signed(-i64::from(age))
+    xid.widen_near(xmax)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn batch(keys: std::ops::Range<u64>, xid: Option<u32>) -> EventBatch {
+    fn batch(keys: std::ops::Range<u64>, xid: Option<Xid>) -> EventBatch {
         let mut batch = EventBatch::default();
         keys.for_each(|key| batch.add(key, xid));
         batch
@@ -139,10 +136,10 @@ mod tests {
         events.add(batch(0..all, None));
         assert_eq!((events.count(), events.unnamed()), (Some(all), Some(5)));
         let compared = ComparedEvents {
-            named: events.named(1).map(|(key, _)| key).collect(),
+            named: events.named(FullXid::new(1)).map(|(key, _)| key).collect(),
             unnamed: 5,
         };
-        events.add(batch(all..all + 2, Some(7)));
+        events.add(batch(all..all + 2, Some(Xid::new(7))));
         events.remove(&compared);
         assert_eq!((events.count(), events.unnamed()), (Some(2), Some(0)));
     }
@@ -150,13 +147,13 @@ mod tests {
     #[test]
     fn a_resent_event_counts_once_and_transactions_compare_across_a_wraparound() {
         let mut events = DeliveredEvents::of_count(Some(0));
-        events.add(batch(0..2, Some(u32::MAX - 1)));
-        events.add(batch(1..2, Some(9)));
+        events.add(batch(0..2, Some(Xid::new(u32::MAX - 1))));
+        events.add(batch(1..2, Some(Xid::new(9))));
         assert_eq!(events.count(), Some(2));
         let xmax = (1 << 32) + 5;
         assert_eq!(
-            [0, 1].map(|key| events.xid(key, xmax)),
-            [Some(xmax - 7), Some(xmax + 4)]
+            [0, 1].map(|key| events.xid(key, FullXid::new(xmax))),
+            [xmax - 7, xmax + 4].map(|xid| Some(FullXid::new(xid)))
         );
     }
 }

@@ -1,41 +1,33 @@
 //! What background verification remembers of a topic, besides how far it has read. It outlasts the topic's log, and
 //! then tells which rows had their records in it.
 
-use serde::{Deserialize, Serialize};
+use crate::common::xid::FullXid;
 
 /// How many earlier end offsets are remembered while a long transaction is open.
 const ENDS_KEPT: usize = 4;
 
 /// The members have short names, because the offset is written many times a second.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogHistory {
     /// The newest transaction with a row for the topic.
-    #[serde(rename = "row")]
-    pub(crate) needed_by: u64,
+    pub(crate) needed_by: FullXid,
     /// The sum of the log start offsets, which shows when retention deletes records.
-    #[serde(rename = "start")]
     pub(crate) log_starts: i64,
     /// Retention has deleted no record of this transaction or a later one; 0 if it has deleted none at all.
-    #[serde(rename = "from")]
-    pub(crate) complete_from: u64,
+    pub(crate) complete_from: FullXid,
     /// Nor one with a later timestamp than this.
-    #[serde(rename = "until")]
     pub(crate) deleted_until_ms: i64,
     /// The age at which the topic deletes records, if that is known.
-    #[serde(rename = "keep")]
     pub(crate) expiry_ms: Option<i64>,
     /// The records of this transaction and later ones follow those that were read.
-    #[serde(rename = "next")]
-    read_xmax: Option<u64>,
+    pub(super) read_xmax: Option<FullXid>,
     /// The same for the end offsets of the last runs, oldest first.
-    #[serde(skip)]
-    ends: Vec<(u64, Vec<i64>)>,
+    pub(super) ends: Vec<(FullXid, Vec<i64>)>,
 }
 
 impl LogHistory {
     /// For a topic of which an offset of 0.4.0 has only the read position.
-    pub(super) fn needed_by(xid: u64) -> Self {
+    pub(super) fn needed_by(xid: FullXid) -> Self {
         Self {
             needed_by: xid,
             ..Self::default()
@@ -50,7 +42,7 @@ impl LogHistory {
     }
 
     /// `xmax` was read after `ends`. Runs have settled the transactions below `settled`.
-    pub(crate) fn add_ends(&mut self, xmax: u64, ends: Vec<i64>, settled: u64) {
+    pub(crate) fn add_ends(&mut self, xmax: FullXid, ends: Vec<i64>, settled: FullXid) {
         self.read_xmax = Some(xmax);
         self.ends.push((xmax, ends));
         let oldest_needed = self.ends.iter().rposition(|(xmax, _)| *xmax <= settled);
@@ -65,8 +57,8 @@ impl LogHistory {
     pub(crate) fn note_deleted<'a>(
         &mut self,
         starts: &[i64],
-        checkpoints: impl Iterator<Item = (u64, &'a [i64])>,
-        xmax: u64,
+        checkpoints: impl Iterator<Item = (FullXid, &'a [i64])>,
+        xmax: FullXid,
         until_ms: i64,
     ) {
         let is_retained = |ends: &[i64]| {
@@ -78,31 +70,21 @@ impl LogHistory {
         let xids = own
             .map(|(xmax, _)| *xmax)
             .chain(others.map(|(xmax, _)| xmax));
-        self.complete_from = xids.fold(xmax, u64::min).max(self.complete_from);
+        self.complete_from = xids.fold(xmax, FullXid::min).max(self.complete_from);
         self.deleted_until_ms = self.deleted_until_ms.max(until_ms);
         self.log_starts = starts.iter().sum();
     }
 
-    /// The log was truncated, or replaced by another.
-    pub(crate) fn forget_offsets(&mut self, is_replaced: bool) {
+    /// Forgets the topic's earlier end offsets, which no longer hold after a truncation.
+    pub(crate) fn forget_ends(&mut self) {
         self.read_xmax = None;
         self.ends.clear();
-        if is_replaced {
-            self.log_starts = 0;
-        }
     }
 
     /// The server uses the transaction ids from `xid` on again.
-    pub(crate) fn rewind(&mut self, xid: u64) {
-        self.complete_from = self.complete_from.min(xid.max(1));
+    pub(crate) fn rewind(&mut self, xid: FullXid) {
+        self.complete_from = self.complete_from.min(xid.max(FullXid::new(1)));
         self.needed_by = self.needed_by.min(xid);
-        self.forget_offsets(false);
-    }
-
-    pub(super) fn to_store(&self) -> Self {
-        Self {
-            ends: Vec::new(),
-            ..self.clone()
-        }
+        self.forget_ends();
     }
 }

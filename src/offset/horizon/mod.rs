@@ -4,10 +4,12 @@
 //! many times a second. The encoded horizon is near 1 kB, and checkpoints and verification add at most
 //! about 4 kB and 10 kB.
 
+mod cause;
 mod checkpoints;
 mod deletes;
 mod delivered;
 mod encoding;
+mod followed_topic;
 mod log_history;
 mod tracker;
 mod verified;
@@ -18,14 +20,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::common::lsn::Lsn;
+use crate::common::xid::{FullXid, Xid, XidTime};
+pub(crate) use cause::{CauseOfLoss, OpenCause};
 pub(crate) use checkpoints::Checkpoint;
 pub(crate) use deletes::DeleteStatistics;
 use deletes::EarlierDeletes;
 pub(crate) use delivered::{ComparedEvents, DeliveredEvents, EventBatch, event_key};
+pub(crate) use followed_topic::{FollowedTopic, LogAnchor, ReadPartition};
 pub(crate) use log_history::LogHistory;
 pub(crate) use tracker::HorizonTracker;
 pub(crate) use verified::{
-    Baseline, MissingEvents, NewestRow, OpenCause, ReadLog, ReadPartition, Unverified, Verified,
+    Baseline, ChangeCounts, MissingEvents, NewestRow, RowChecksum, Unverified, Verified,
+    VerifiedRouting,
 };
 pub(crate) use xid_ranges::XidRanges;
 
@@ -49,8 +55,7 @@ const TABLES_WITH_HISTORY: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sample {
     pub(crate) lsn: Lsn,
-    /// A 64-bit transaction id.
-    pub(crate) xmin: u64,
+    pub(crate) xmin: FullXid,
     /// By the server's clock, like all times here.
     pub(crate) time_ms: i64,
     /// No transaction that was open at the sample began earlier.
@@ -65,7 +70,7 @@ pub(crate) struct Witness {
     /// The first offset that includes it.
     pub(crate) lsn: Lsn,
     /// Its top-level transaction; 0 for a row of a snapshot.
-    pub(crate) xid: u32,
+    pub(crate) xid: Xid,
     pub(crate) commit_ms: i64,
     /// The value of the table's time column.
     pub(crate) row_time_us: Option<i64>,
@@ -80,7 +85,7 @@ pub(crate) enum Scope {
     /// It began with a snapshot of all rows.
     All,
     /// At least those from this transaction id and time in milliseconds on.
-    From(u64, i64),
+    From(XidTime),
 }
 
 /// A table that entered the publication after it may have had rows.
@@ -111,7 +116,7 @@ pub(crate) struct StoredRouting {
     pub(crate) converters: u32,
     /// The `xmax` and time at which they last changed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) changed: Option<(u64, i64)>,
+    pub(crate) changed: Option<XidTime>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -144,7 +149,14 @@ pub(crate) struct Horizon {
     pub(crate) routing: Option<StoredRouting>,
     pub(crate) recovering: Option<RecoveryMark>,
     /// Without an unsent condition: the delivered rows of transactions below this one are marked as sent.
-    pub(crate) marked_below: Option<u64>,
+    pub(crate) marked_below: Option<FullXid>,
+}
+
+impl Sample {
+    /// The point that the transactions which were open at the sample, and all later ones, follow.
+    pub(crate) fn oldest_open(&self) -> XidTime {
+        XidTime::new(self.xmin, self.began_ms)
+    }
 }
 
 impl Horizon {
@@ -170,8 +182,8 @@ impl Horizon {
     pub(crate) fn forget_transaction_ids(&mut self) {
         self.samples.clear();
         self.checkpoints.clear();
-        if let Scope::From(xid, _) = &mut self.scope {
-            *xid = 0;
+        if let Scope::From(start) = &mut self.scope {
+            start.xid = FullXid::ZERO;
         }
     }
 
@@ -226,7 +238,7 @@ mod tests {
     pub(super) fn at_second(second: u64) -> (Sample, Witness) {
         let lsn = Lsn::new(0x16_0000_0000 + second * 1_000_000).unwrap();
         let time_ms = 1_800_000_000_000 + second as i64 * 1_000;
-        let xmin = (5 << 32) + second * 2_000;
+        let xmin = FullXid::new((5 << 32) + second * 2_000);
         let sample = Sample {
             lsn,
             xmin,
@@ -236,7 +248,7 @@ mod tests {
         let witness = Witness {
             id: uuid::Uuid::from_u128(second.into()).to_string(),
             lsn,
-            xid: xmin as u32,
+            xid: xmin.without_epoch(),
             commit_ms: time_ms,
             row_time_us: Some(time_ms * 1_000 - 1_234),
         };

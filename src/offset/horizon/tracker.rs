@@ -8,6 +8,7 @@ use super::{
     Witness,
 };
 use crate::common::lsn::Lsn;
+use crate::common::xid::XidTime;
 use crate::kafka::TopicEnds;
 
 /// The horizon of a running connector, shared by the stream and the offset store. Cheap to clone.
@@ -103,13 +104,8 @@ impl HorizonTracker {
     }
 
     /// It is stored with the next offset, whichever that is.
-    pub(crate) fn add_checkpoint(
-        &self,
-        xmax: u64,
-        time_ms: i64,
-        ends: BTreeMap<String, TopicEnds>,
-    ) {
-        self.state().horizon.add_checkpoint(xmax, time_ms, ends);
+    pub(crate) fn add_checkpoint(&self, at: XidTime, ends: BTreeMap<String, TopicEnds>) {
+        self.state().horizon.add_checkpoint(at, ends);
     }
 
     pub(crate) fn add_witness(&self, table: &str, witness: Witness) {

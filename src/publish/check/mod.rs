@@ -13,7 +13,7 @@ use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
 use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{Facts, Recovery};
+use crate::comparison::recovery::{Facts, Recovery, SwitchCheck};
 use crate::comparison::{Comparison, State};
 use crate::config::internal::SourceConnector;
 use crate::config::{DeadLetters, SnapshotMode, Worker};
@@ -24,7 +24,7 @@ use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits, probe_transport};
 use crate::records::route_table;
 use crate::source::{
-    Deselected, Inventory, LastListing, Preflight, ProbedSlot, Replication, ReplicationSlot,
+    Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot, find_table_wait,
     follow_outboxes,
 };
@@ -104,7 +104,7 @@ pub(crate) async fn check_startup(
     }
     if let Some(Ok(read)) = &mut facts {
         let verified = read
-            .verify_publication_switch(&connector, &session, ProbedSlot::TemporaryCopy)
+            .verify_publication_switch(&connector, &session, SwitchCheck::Diagnosis)
             .await;
         // First, because the remedies of the other checks assume that the publication is the right one.
         if let Err(failure) = verified {
@@ -304,7 +304,7 @@ async fn decision(
     let policy = Policy::for_source(connector);
     let decision = facts.decide(&policy);
     let late_tables = LateTables::stored(&Arc::new(connector.clone()), facts);
-    let recovery = Recovery::plan(session, facts, (&policy, &decision), &late_tables, None);
+    let recovery = Recovery::plan(session, facts, &policy, &decision, &late_tables, None);
     if let Some(recovery) = recovery.await? {
         let reason = recovery.reason.clone();
         let recovered = recovery.dry_run(session, &late_tables).await?;

@@ -14,6 +14,7 @@ use super::queue::wholly_requested;
 use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::log::warn;
+use crate::common::xid::Xid;
 use crate::observability::{ConcernKind, SnapshotPhase};
 use crate::records::{delete_refusal, shares_keys};
 use crate::source::incremental::{
@@ -160,7 +161,7 @@ impl IncrementalSnapshots {
     fn on_tables(
         &mut self,
         captured: &CapturedTables,
-        next_xid: u32,
+        next_xid: Xid,
         WaitingRequests { signals, calls }: WaitingRequests,
     ) {
         let tables = &captured.tables;
@@ -248,7 +249,7 @@ impl IncrementalSnapshots {
         }
         // A standby does not know who writes to the table, only which transactions have ended.
         let writers = if plan.is_standby {
-            Vec::from_iter(self.stream.xids.floor().map(|floor| floor.wrapping_sub(1)))
+            Vec::from_iter(self.stream.xids.floor().map(Xid::previous))
         } else {
             plan.writers
                 .iter()

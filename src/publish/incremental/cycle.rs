@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::common::lsn::Lsn;
+use crate::common::xid::Xid;
 use crate::postgres::row::OwnedTuple;
 use crate::source::incremental::{LatestKeys, Plan, Window};
 
@@ -80,7 +81,7 @@ pub(super) struct PlannedJob {
     pub(super) plan: Arc<Plan>,
     /// The transactions that may have been writing to the table when it was planned. They must be visible to
     /// the query of the next chunk.
-    pub(super) writers: Vec<u32>,
+    pub(super) writers: Vec<Xid>,
     /// The sequence number of the first streamed transaction that is not yet known to be visible to queries.
     pub(super) unproven: u64,
     /// The chunk that is being read or awaits publication, with the changes that were streamed meanwhile.

@@ -10,6 +10,7 @@ use super::cycle::{OutgoingChunk, Publishing};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
+use crate::common::xid::{FullXid, Xid};
 use crate::config::SnapshotRequest;
 use crate::observability::SnapshotPhase;
 use crate::postgres::Session;
@@ -214,7 +215,9 @@ impl IncrementalSnapshots {
                 if self.stream.described.remove(&change.relation.oid) {
                     self.record_table(change);
                 }
-                let xid = change.commit.map_or(0, |commit| commit.xid);
+                let xid = change
+                    .commit
+                    .map_or(Xid::INVALID, |commit| Xid::new(commit.xid));
                 self.stream.xids.add(xid);
                 self.on_signal(change);
                 self.on_change(xid, change, details);
@@ -325,7 +328,7 @@ impl IncrementalSnapshots {
         }
     }
 
-    fn on_change(&mut self, xid: u32, change: &Change<'_>, details: &Details<'_>) {
+    fn on_change(&mut self, xid: Xid, change: &Change<'_>, details: &Details<'_>) {
         let relation = change.relation;
         let job = self.queue.work.jobs.front_mut();
         let Some(job) = job.filter(|job| job.oid == relation.oid && !job.scan.key.is_empty())
@@ -445,7 +448,7 @@ impl EventSource for ChunkRows<'_, '_> {
             previous_commit: Some(chunk.last_commit),
             snapshot: Some(SnapshotRow {
                 place: SnapshotPlace::Incremental,
-                xid: 0,
+                xid: FullXid::ZERO,
             }),
             ..Details::default()
         };

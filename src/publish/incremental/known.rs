@@ -75,7 +75,10 @@ impl KnownTables {
         let tables = tables.filter(|table| loss_of(table, losses).is_none());
         let fingerprints = tables.flat_map(|table| {
             let entry = |it: &Origin, renamed| (it.oid, (fingerprint(it, table), renamed));
-            let partitions = table.partitions.iter().map(|it| entry(it, (0, 0)));
+            let partitions = table
+                .partitions
+                .iter()
+                .map(|it| entry(it, Renamed::default()));
             Vec::from_iter(partitions.chain([entry(&table.origin, table.origin.renamed)]))
         });
         Self {

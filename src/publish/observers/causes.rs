@@ -9,25 +9,15 @@ use std::time::Instant;
 use tracing::info;
 
 use crate::common::error::{Class, Failure};
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::{Finished, TableDoubts};
 use crate::observability::{LossCause, Telemetry};
-use crate::offset::{HorizonTracker, OpenCause};
+use crate::offset::{CauseOfLoss, HorizonTracker, OpenCause};
 use crate::publish::requests::SourceRequests;
 use crate::source::Coverage;
 
-/// The offset is written many times a second.
-const STORED_CHARS: usize = 300;
-
 /// How many tables the text of an ended cause names.
 const NAMED_TABLES: usize = 5;
-
-const LOST_LOG: &str = "has lost records, or was replaced";
-
-const PUBLISHED_LATE: &str = "entered the publication late";
-
-fn lost_log(topic: &str) -> String {
-    format!("topic {topic:?} {LOST_LOG}")
-}
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -42,43 +32,70 @@ pub(in crate::publish) struct LossCauses {
 struct State {
     causes: Vec<Cause>,
     /// A transaction id and time before which a new cause cannot have begun; `None` before the first check.
-    checked: Option<(u64, i64)>,
+    checked: Option<XidTime>,
     /// The latest doubts of all runs, by table. A cause can be noticed after a run has compared its rows.
     doubts: HashMap<String, TableDoubts>,
 }
 
 struct Cause {
-    text: String,
+    kind: CauseOfLoss,
     noticed: Instant,
-    /// The OIDs of tables that it concerns, and whether it may concern all others too.
+    /// The OIDs of the tables that the cause is known to affect.
     tables: Vec<u32>,
+    /// The cause may affect every outbox table.
     concerns_all: bool,
     /// The `schema.table` of some of the tables that the publication has lacked.
     labels: Vec<String>,
-    since: (u64, i64),
+    since: XidTime,
     /// `None` while it is going on.
     ended: Option<Instant>,
     /// It concerns no transaction from this one on.
-    xmax: Option<u64>,
+    xmax: Option<FullXid>,
     /// Why its rows cannot be proven.
     doubt: Option<String>,
-    /// The error of the last run, and whether waiting will not help.
-    error: Option<(String, bool)>,
+    error: Option<RunError>,
+}
+
+/// Why the last verification run has failed.
+struct RunError {
+    message: String,
+    is_retriable: bool,
 }
 
 impl Cause {
+    /// A cause that has just ended, and affects no table unless the caller adds some.
+    fn ended(kind: CauseOfLoss, since: XidTime) -> Self {
+        Self {
+            kind,
+            noticed: Instant::now(),
+            tables: Vec::new(),
+            concerns_all: false,
+            labels: Vec::new(),
+            since,
+            ended: Some(Instant::now()),
+            xmax: None,
+            doubt: None,
+            error: None,
+        }
+    }
+
     /// The text of a problem describes the present and has a remedy, so it no longer holds after its end.
     fn description(&self) -> String {
-        let is_event = self.text.ends_with(LOST_LOG) || self.text.ends_with(PUBLISHED_LATE);
-        if is_event || self.ended.is_none() {
-            self.text.clone()
-        } else if self.labels.is_empty() {
-            "an outbox table or the publication had a problem for a time".to_owned()
-        } else {
-            format!(
+        match &self.kind {
+            CauseOfLoss::LostLog { topic } => {
+                format!("topic {topic:?} has lost records, or was replaced")
+            }
+            CauseOfLoss::PublishedLate { tables } => {
+                format!("{tables} entered the publication late")
+            }
+            CauseOfLoss::Problem { message } if self.ended.is_none() => message.clone(),
+            CauseOfLoss::Problem { .. } if self.labels.is_empty() => {
+                "an outbox table or the publication had a problem for a time".to_owned()
+            }
+            CauseOfLoss::Problem { .. } => format!(
                 "events of {} were not published for a time",
                 self.labels.join(", ")
-            )
+            ),
         }
     }
 
@@ -87,7 +104,7 @@ impl Cause {
     }
 
     fn is_clearable(&self) -> bool {
-        self.doubt.is_none() && self.error.as_ref().is_none_or(|(_, is_final)| !is_final)
+        self.doubt.is_none() && self.error.as_ref().is_none_or(|error| error.is_retriable)
     }
 
     fn find_doubt(&self, run: &Finished, doubts: &HashMap<String, TableDoubts>) -> Option<String> {
@@ -100,43 +117,36 @@ impl Cause {
         };
         doubts.values().filter(is_concerned).find_map(|table| {
             let label = &table.label;
-            let (xid, ms) = self.since;
-            if table.deleted_until_ms > Some(ms) {
+            if table.deleted_until_ms > Some(self.since.time_ms) {
                 Some(format!("rows of {label} may have been deleted"))
             } else {
                 let text = "that Kafka lacks are unknown; \"walpost verify --all\" lists them";
-                (table.unknown_xid >= Some(xid)).then(|| format!("rows of {label} {text}"))
+                (table.unknown_xid >= Some(self.since.xid))
+                    .then(|| format!("rows of {label} {text}"))
             }
         })
     }
 }
 
 impl State {
-    fn add(
-        &mut self,
-        text: &str,
-        (tables, concerns_all): (&[u32], bool),
-        labels: &[String],
-        is_current: bool,
-    ) {
-        let ended = (!is_current).then(Instant::now);
-        if let Some(known) = self.causes.iter_mut().find(|cause| cause.text == text) {
-            known.ended = ended;
+    /// The point before which a cause that is noticed now cannot have begun.
+    fn earliest_start(&self) -> XidTime {
+        self.checked.unwrap_or_default()
+    }
+
+    /// Adds a cause. If an equal cause is open already, that one takes the new end and needs a new comparison.
+    fn add(&mut self, mut cause: Cause) {
+        if let Some(known) = self
+            .causes
+            .iter_mut()
+            .find(|known| known.kind == cause.kind)
+        {
+            known.ended = cause.ended;
             known.xmax = None;
             return;
         }
-        self.causes.push(Cause {
-            text: text.to_owned(),
-            noticed: Instant::now(),
-            tables: tables.to_vec(),
-            concerns_all,
-            labels: labels.iter().take(NAMED_TABLES).cloned().collect(),
-            since: self.checked.unwrap_or_default(),
-            ended,
-            xmax: None,
-            doubt: None,
-            error: None,
-        });
+        cause.labels.truncate(NAMED_TABLES);
+        self.causes.push(cause);
     }
 }
 
@@ -159,29 +169,34 @@ impl LossCauses {
     pub(in crate::publish) fn recall(&self) {
         let (_, horizon) = self.horizon.current();
         let mut state = self.state();
-        let sample = horizon.samples.last().map(|one| (one.xmin, one.began_ms));
+        let sample = horizon.samples.last().map(|sample| sample.oldest_open());
         state.checked = state.checked.or(sample);
         if let Some(stored) = horizon.open_cause {
-            state.checked = Some(stored.since.min(state.checked.unwrap_or_default()));
+            let since = stored.since.min(state.earliest_start());
+            state.checked = Some(since);
             if !state
                 .causes
                 .iter()
-                .any(|cause| cause.text.starts_with(&stored.text))
+                .any(|cause| cause.kind.is_stored_as(&stored.kind))
             {
-                state.add(&stored.text, (&[], true), &stored.tables, false);
+                state.add(Cause {
+                    concerns_all: true,
+                    labels: stored.tables,
+                    ..Cause::ended(stored.kind, since)
+                });
             }
         }
     }
 
     /// What to pass to [`LossCauses::checked`] after the next check of the publication.
-    pub(in crate::publish) fn now(&self) -> Option<(u64, i64)> {
+    pub(in crate::publish) fn now(&self) -> Option<XidTime> {
         self.horizon
             .newest_sample()
-            .map(|sample| (sample.xmin, sample.began_ms))
+            .map(|sample| sample.oldest_open())
     }
 
     /// A check has reported every cause that began before `now`.
-    pub(in crate::publish) fn checked(&self, now: Option<(u64, i64)>) {
+    pub(in crate::publish) fn checked(&self, now: Option<XidTime>) {
         self.state().checked = now;
     }
 
@@ -196,9 +211,18 @@ impl LossCauses {
         for cause in &mut state.causes {
             cause.ended.get_or_insert_with(Instant::now);
         }
-        for text in problems {
-            let tables = (coverage.unpublished(), concerns_all);
-            state.add(text, tables, coverage.unpublished_labels(), true);
+        let since = state.earliest_start();
+        for message in problems {
+            let kind = CauseOfLoss::Problem {
+                message: message.clone(),
+            };
+            state.add(Cause {
+                tables: coverage.unpublished().to_vec(),
+                concerns_all,
+                labels: coverage.unpublished_labels().to_vec(),
+                ended: None,
+                ..Cause::ended(kind, since)
+            });
         }
         self.publish_and_request(&state);
     }
@@ -211,8 +235,15 @@ impl LossCauses {
             causes.any(|cause| cause.tables.contains(oid) && cause.xmax.is_none())
         };
         if tables.is_empty() || !tables.iter().all(is_open) {
-            let text = format!("{label} {PUBLISHED_LATE}");
-            state.add(&text, (tables, tables.is_empty()), &[], false);
+            let kind = CauseOfLoss::PublishedLate {
+                tables: label.to_owned(),
+            };
+            let since = state.earliest_start();
+            state.add(Cause {
+                tables: tables.to_vec(),
+                concerns_all: tables.is_empty(),
+                ..Cause::ended(kind, since)
+            });
         }
         self.publish_and_request(&state);
     }
@@ -220,13 +251,16 @@ impl LossCauses {
     /// A run has found that the topic has lost records, and is about to compare its rows again.
     pub(super) fn add_lost_log(&self, topic: &str) {
         let mut state = self.state();
-        let text = lost_log(topic);
-        if state.causes.iter().all(|cause| cause.text != text) {
+        let kind = CauseOfLoss::LostLog {
+            topic: topic.to_owned(),
+        };
+        if state.causes.iter().all(|cause| cause.kind != kind) {
             info!(
                 topic,
                 "the topic has lost records, or was replaced; comparing its rows again"
             );
-            state.add(&text, (&[], false), &[], false);
+            let since = state.earliest_start();
+            state.add(Cause::ended(kind, since));
             self.publish(&state);
         }
     }
@@ -235,7 +269,7 @@ impl LossCauses {
         self.state()
             .causes
             .iter()
-            .any(|cause| cause.text.ends_with(LOST_LOG))
+            .any(|cause| matches!(cause.kind, CauseOfLoss::LostLog { .. }))
     }
 
     /// Whether a cause waits for a comparison.
@@ -258,7 +292,7 @@ impl LossCauses {
     }
 
     /// A run that began at `began` has compared the rows of all transactions below `settled`.
-    pub(super) fn compared(&self, began: Instant, run: &Finished, settled: u64) {
+    pub(super) fn compared(&self, began: Instant, run: &Finished, settled: FullXid) {
         let state = &mut *self.state();
         for table in &run.tables {
             let known = state.doubts.entry(table.label.clone());
@@ -270,12 +304,10 @@ impl LossCauses {
             known.unknown_xid = known.unknown_xid.max(table.unknown_xid);
         }
         state.causes.retain_mut(|cause| {
-            if let Some((_, doubt)) = run
-                .lost_logs
-                .iter()
-                .find(|(topic, _)| cause.text == lost_log(topic))
+            if let CauseOfLoss::LostLog { topic } = &cause.kind
+                && let Some(log) = run.lost_logs.iter().find(|log| log.topic == *topic)
             {
-                cause.doubt = doubt.map(str::to_owned).or(cause.doubt.take());
+                cause.doubt = log.doubt.map(str::to_owned).or(cause.doubt.take());
                 return cause.doubt.is_some();
             }
             if cause.doubt.is_some() || cause.ended.is_none_or(|ended| ended > began) {
@@ -292,7 +324,10 @@ impl LossCauses {
         let mut state = self.state();
         let has_ended = |cause: &&mut Cause| cause.ended.is_some_and(|ended| ended <= began);
         for cause in state.causes.iter_mut().filter(has_ended) {
-            cause.error = Some((failure.to_string(), failure.class() != Class::Retriable));
+            cause.error = Some(RunError {
+                message: failure.to_string(),
+                is_retriable: failure.class() == Class::Retriable,
+            });
         }
         self.publish(&state);
     }
@@ -322,7 +357,7 @@ impl LossCauses {
             why_not: cause
                 .doubt
                 .clone()
-                .or(cause.error.clone().map(|(text, _)| text)),
+                .or(cause.error.as_ref().map(|error| error.message.clone())),
         };
         self.telemetry
             .loss_causes(state.causes.iter().map(shown).collect());
@@ -330,7 +365,7 @@ impl LossCauses {
         let oldest = clearable
             .min_by_key(|cause| cause.since)
             .map(|cause| OpenCause {
-                text: cause.text.chars().take(STORED_CHARS).collect(),
+                kind: cause.kind.clone(),
                 tables: cause.labels.clone(),
                 since: cause.since,
             });

@@ -1,6 +1,7 @@
 //! Passes the events of committed transactions to background verification, which expects a row for each.
 
 use crate::common::lsn::Lsn;
+use crate::common::xid::Xid;
 use crate::comparison::recovery::horizon::Witnesses;
 use crate::offset::{EventBatch, HorizonTracker};
 use crate::source::row::Change;
@@ -26,7 +27,8 @@ impl StreamedEvents {
 
     pub(super) fn on_change(&mut self, change: &Change<'_>, columns: &Witnesses) {
         if let Some(key) = columns.event_key(change) {
-            self.open.add(key, change.commit.map(|commit| commit.xid));
+            self.open
+                .add(key, change.commit.map(|commit| Xid::new(commit.xid)));
         }
     }
 

@@ -4,6 +4,7 @@
 use std::collections::{HashSet, VecDeque};
 
 use crate::common::lsn::Lsn;
+use crate::common::xid::Xid;
 use crate::comparison::recovery::horizon::Witnesses;
 use crate::mark::{Ids, MAX_BYTES, MarkQueue};
 use crate::records::Item;
@@ -20,7 +21,7 @@ pub(super) struct UndeliveredRows {
     queue: MarkQueue,
     tables: HashSet<u32>,
     /// The transaction id of the last event; `None` for a logical message, and for a row without an id.
-    last_xid: Option<u32>,
+    last_xid: Option<Xid>,
     /// The text of its id column. The event's record may be held until the row is no longer available.
     last_id: Vec<u8>,
     /// The rows after the last sealed resume point.
@@ -59,7 +60,11 @@ impl UndeliveredRows {
             && let Some(position) = columns.id_position(change.relation.oid)
             && let Some(id) = change.new_text(position)
         {
-            self.last_xid = Some(change.commit.map_or(Ids::VISIBLE, |commit| commit.xid));
+            self.last_xid = Some(
+                change
+                    .commit
+                    .map_or(Ids::VISIBLE, |commit| Xid::new(commit.xid)),
+            );
             id.clone_into(&mut self.last_id);
         }
     }

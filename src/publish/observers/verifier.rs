@@ -18,6 +18,7 @@ use super::LossCauses;
 use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, error, warn};
+use crate::common::xid::FullXid;
 use crate::comparison::{Finished, LOG_LOST, Request, Verification, explain_unverified};
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, UnverifiedReport, VerificationReport};
@@ -205,7 +206,10 @@ impl Verifier {
             Ok(Some(run)) => {
                 state.deferred_since = None;
                 self.report(state);
-                let settled = state.verification.position().map_or(0, |it| it.below);
+                let settled = state
+                    .verification
+                    .position()
+                    .map_or(FullXid::ZERO, |it| it.below);
                 self.causes.compared(began, &run, settled);
                 if !self.has_work(state) {
                     state.verification = Verification::default();

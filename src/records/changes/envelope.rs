@@ -47,7 +47,10 @@ impl Metadata<'_> {
     }
 
     pub(super) fn xid(&self) -> Option<i64> {
-        let of_snapshot = self.details.snapshot.map(|row| row.xid.cast_signed());
+        let of_snapshot = self
+            .details
+            .snapshot
+            .map(|row| row.xid.as_u64().cast_signed());
         self.commit.map(|commit| commit.xid.into()).or(of_snapshot)
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::Record;
+use crate::common::xid::FullXid;
 use crate::config::WorkerPairs;
 use crate::config::internal::source_from_pairs;
 use crate::postgres::row::{Column, Span, Tuple};
@@ -177,7 +178,7 @@ fn the_template_writes_what_the_envelope_writes() {
                 snapshot: is_read.then_some(SnapshotRow {
                     place: [SnapshotPlace::LastOfTable, SnapshotPlace::Incremental]
                         [random.usize(..2)],
-                    xid: 1 << 33,
+                    xid: FullXid::new(1 << 33),
                 }),
             };
             let expected = records(&mut general, change, &details);

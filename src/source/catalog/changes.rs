@@ -147,9 +147,9 @@ pub(in crate::source) fn rewritten(oid: u32) -> String {
 /// A query for the fields of a [`TableActivity`](crate::source::TableActivity).
 pub(in crate::source) fn activity(tables: &[u32]) -> String {
     format!(
-        "SELECT bool_or(pg_stat_get_tuples_deleted(oid) > 0) OR pg_is_in_recovery(), \
-         bool_or(pg_stat_get_tuples_updated(oid) > 0) OR pg_is_in_recovery(), \
-         (array_agg(xmin::text ORDER BY age(xmin)) FILTER (WHERE relfilenode <> oid))[1] \
+        "SELECT bool_or(pg_stat_get_tuples_deleted(oid) > 0) OR pg_is_in_recovery() AS has_deletes, \
+         bool_or(pg_stat_get_tuples_updated(oid) > 0) OR pg_is_in_recovery() AS has_updates, \
+         (array_agg(xmin::text ORDER BY age(xmin)) FILTER (WHERE relfilenode <> oid))[1] AS replaced_by \
          FROM pg_class WHERE oid = ANY ({})",
         oid_array(tables.iter().copied())
     )

@@ -18,6 +18,7 @@ use serde::Deserialize;
 
 use super::{Catalog, Member, Publication, Table, oid_array, with_descendants};
 use crate::common::error::Failure;
+use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{is_refusal, literal};
 
@@ -32,8 +33,8 @@ pub(crate) struct LateTable {
     /// It was added to an existing publication at a time that the slot has not passed yet.
     pub(crate) recent: bool,
     /// The transaction that added it.
-    pub(crate) xid: u32,
-    pub(crate) created_by: u32,
+    pub(crate) xid: Xid,
+    pub(crate) created_by: Xid,
     /// The command id that added it, if that follows those of its creation. The subtransactions of a
     /// transaction share one command counter, so `None` proves two transactions.
     command: Option<u32>,

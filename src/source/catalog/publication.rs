@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::{Catalog, Column, Table, TableName, oid_array};
 use crate::common::error::Failure;
+use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::literal;
 
@@ -17,7 +18,7 @@ pub(crate) const SCHEMAS_SINCE: u32 = 15;
 pub(crate) struct Publication {
     pub(crate) name: String,
     /// The transaction that created it, or last changed its options.
-    pub(crate) xid: u32,
+    pub(crate) xid: Xid,
     /// Our role may alter it.
     pub(crate) owned: bool,
     pub(crate) all_tables: bool,
@@ -47,7 +48,7 @@ pub(crate) struct Member {
     /// Adding the table again creates another row.
     pub(crate) oid: u32,
     /// The transaction and the command that added it.
-    pub(crate) xid: u32,
+    pub(crate) xid: Xid,
     pub(crate) command: u32,
     pub(crate) name: TableName,
     /// See [`Table::has_children`].

@@ -14,6 +14,7 @@ use super::visibility::{Visibility, XidVisibility};
 use super::{Chunk, Extent, Key, LatestKeys, Range, key_of};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
+use crate::common::xid::Xid;
 use crate::postgres::protocol::parse_data_row;
 use crate::postgres::row::{OwnedTuple, Span, Tuple};
 use crate::postgres::{Connection, Doing, TextRow, condition_failure, number, sqlstate};
@@ -108,7 +109,7 @@ impl ChunkConnection {
     async fn begin(
         &mut self,
         plan: &Plan,
-        must_see: &[u32],
+        must_see: &[Xid],
     ) -> Result<Option<(Visibility, Option<u64>)>, Failure> {
         let sql = format!(
             "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {}; SELECT txid_current_snapshot(), {WAL_END}, {}",
@@ -163,7 +164,7 @@ impl ChunkConnection {
         &mut self,
         plan: &Plan,
         (mut range, latest_keys): (Range, Option<watch::Receiver<LatestKeys>>),
-        must_see: &[u32],
+        must_see: &[Xid],
     ) -> Result<Option<Chunk>, Failure> {
         #[cfg(feature = "sabotage")]
         let must_see = if crate::common::sabotage::is("trust-stream") {

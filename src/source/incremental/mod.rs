@@ -138,6 +138,7 @@ fn key_of(row: Tuple<'_>, positions: &[usize]) -> Option<Key> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::xid::Xid;
 
     #[test]
     fn the_newest_keys_of_a_moving_row_are_kept() {
@@ -146,7 +147,7 @@ mod tests {
         for id in 0..=LatestKeys::MAX_KEYS {
             let row = OwnedTuple::from_cells(std::iter::once(Cell::Unchanged));
             latest.follow(&RowChange {
-                xid: 1,
+                xid: Xid::new(1),
                 old: Some(key(id)),
                 new: Some((key(id + 1), row)),
             });

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::visibility::{Visibility, XidVisibility};
 use super::{Chunk, Extent, Key, Range, RowChange, Scan, Window};
 use crate::common::lsn::Lsn;
+use crate::common::xid::Xid;
 use crate::postgres::row::{Cell, OwnedTuple};
 
 const KEYS: u32 = 24;
@@ -16,7 +17,7 @@ type Table = BTreeMap<u32, Row>;
 /// A transaction with one change. Its LSN is its index in the log, plus one.
 #[derive(Clone, Copy)]
 struct Commit {
-    xid: u32,
+    xid: Xid,
     old: Option<u32>,
     new: Option<(u32, Row)>,
     is_visible: bool,
@@ -86,9 +87,9 @@ struct World {
     names_keys: bool,
     initial: Table,
     log: Vec<Commit>,
-    next_xid: u32,
+    next_xid: Xid,
     /// Transactions that have an id, and have not committed.
-    open: Vec<u32>,
+    open: Vec<Xid>,
     streamed: usize,
     topic: Table,
     scan: Scan,
@@ -109,7 +110,7 @@ impl World {
             rng,
             omit,
             log: Vec::new(),
-            next_xid: u32::MAX - 40,
+            next_xid: Xid::new(u32::MAX - 40),
             open: Vec::new(),
             streamed: 0,
             topic: Table::new(),
@@ -137,7 +138,7 @@ impl World {
     /// Key 0 is updated half of the time, and never moves.
     fn write(&mut self) {
         self.open.push(self.next_xid);
-        self.next_xid = self.next_xid.wrapping_add(1);
+        self.next_xid = self.next_xid.next();
         if self.open.len() < 3 {
             return;
         }
@@ -192,11 +193,11 @@ impl World {
     fn visibility(&self) -> Visibility {
         let hidden = self.log.iter().filter(|it| !it.is_visible).map(|it| it.xid);
         let running = Vec::from_iter(hidden.chain(self.open.iter().copied()));
-        let age = |xid: &u32| self.next_xid.wrapping_sub(*xid);
+        let age = |xid: &Xid| xid.age_at(self.next_xid);
         // The id after the newest finished one.
         let mut xmax = self.next_xid;
-        while running.contains(&xmax.wrapping_sub(1)) {
-            xmax = xmax.wrapping_sub(1);
+        while running.contains(&xmax.previous()) {
+            xmax = xmax.previous();
         }
         Visibility {
             xmin: running.iter().copied().max_by_key(age).unwrap_or(xmax),
@@ -352,7 +353,7 @@ fn too_many_changes_or_moved_rows_are_not_kept() {
         let old = Some(0);
         let new = Some((id, (0, None)));
         Commit {
-            xid: 7,
+            xid: Xid::new(7),
             old,
             new,
             is_visible: true,

@@ -8,6 +8,7 @@ use super::tables::{CapturedTable, Exposure, usable_key};
 use super::{Key, Range, Wanted, key_of};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::xid::Xid;
 use crate::config::internal::{Database, SourceConnector};
 use crate::postgres::row::{Cell, Column, OwnedTuple, Tuple};
 use crate::postgres::{Connection, Doing, Purpose, Session, identifier, literal};
@@ -40,7 +41,7 @@ pub(crate) struct Plan {
     pub(super) ignores_siblings: bool,
     pub(crate) is_standby: bool,
     /// The transactions that were writing to the table after the plan was made.
-    pub(crate) writers: Vec<u32>,
+    pub(crate) writers: Vec<Xid>,
     pub(crate) label: String,
     database: Database,
     /// Prepares a session.

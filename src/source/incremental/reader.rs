@@ -14,6 +14,7 @@ use super::plan::Plan;
 use super::tables::{CapturedTables, captured_tables};
 use super::{Chunk, LatestKeys, Range, Wanted};
 use crate::common::error::Failure;
+use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::source::{RouteTable, SessionFactory, follow_outboxes};
@@ -34,14 +35,14 @@ pub(crate) enum Command {
     Read {
         plan: Arc<Plan>,
         range: Range,
-        must_see: Vec<u32>,
+        must_see: Vec<Xid>,
         latest_keys: Option<watch::Receiver<LatestKeys>>,
     },
 }
 
 pub(crate) enum Answer {
     /// The tables, and a transaction id that was unassigned after they were listed.
-    Tables(Arc<CapturedTables>, u32),
+    Tables(Arc<CapturedTables>, Xid),
     Plan(Arc<Plan>),
     Chunk(Chunk),
     /// The table is gone, or its name or definition has changed.

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use super::attached::AttachedPartitions;
 use super::partitioned::PartitionedTable;
 use crate::common::error::Failure;
+use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal};
 use crate::source::catalog::{Catalog, Key, Member, Publication, Table, TableName, oid_array};
@@ -86,7 +87,7 @@ pub(crate) struct Origin {
 }
 
 /// The transaction that last gave a table its name or its owner, and that owner.
-pub(crate) type Renamed = (u32, u32);
+pub(crate) type Renamed = (Xid, u32);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CapturedTables {

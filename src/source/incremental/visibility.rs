@@ -6,13 +6,10 @@
 
 use std::collections::VecDeque;
 
+use crate::common::xid::{FullXid, Xid};
+
 /// How many streamed transactions are remembered.
 const REMEMBERED: usize = 16_384;
-
-/// The order of transaction ids, which wrap around.
-fn precedes(earlier: u32, later: u32) -> bool {
-    earlier.wrapping_sub(later).cast_signed() < 0
-}
 
 /// Whether a snapshot sees a committed transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,16 +22,16 @@ pub(super) enum XidVisibility {
 /// The snapshot of a transaction.
 #[derive(Debug, Clone)]
 pub(super) struct Visibility {
-    pub(super) xmin: u32,
-    pub(super) xmax: u32,
+    pub(super) xmin: Xid,
+    pub(super) xmax: Xid,
     /// `None` on a standby, which prints its snapshots without the running transactions.
-    pub(super) running: Option<Vec<u32>>,
+    pub(super) running: Option<Vec<Xid>>,
 }
 
 impl Visibility {
     /// Parses `xmin:xmax:xip,…`.
     pub(super) fn parse(text: &str, is_standby: bool) -> Option<Self> {
-        let xid = |text: &str| text.parse::<u64>().ok().map(|xid| xid as u32);
+        let xid = |text: &str| text.parse().ok().map(FullXid::without_epoch);
         let mut parts = text.split(':');
         let xmin = xid(parts.next()?)?;
         let xmax = xid(parts.next()?)?;
@@ -48,10 +45,10 @@ impl Visibility {
     }
 
     /// For a transaction that has committed by now.
-    pub(super) fn of(&self, xid: u32) -> XidVisibility {
+    pub(super) fn of(&self, xid: Xid) -> XidVisibility {
         match &self.running {
-            _ if precedes(xid, self.xmin) => XidVisibility::Visible,
-            _ if !precedes(xid, self.xmax) => XidVisibility::Invisible,
+            _ if xid.precedes(self.xmin) => XidVisibility::Visible,
+            _ if !xid.precedes(self.xmax) => XidVisibility::Invisible,
             Some(running) if running.contains(&xid) => XidVisibility::Invisible,
             Some(_) => XidVisibility::Visible,
             None => XidVisibility::Unknown,
@@ -62,15 +59,15 @@ impl Visibility {
 /// The latest transactions of the stream, numbered in order.
 #[derive(Debug, Default)]
 pub(crate) struct StreamedXids {
-    latest: VecDeque<u32>,
+    latest: VecDeque<Xid>,
     forgotten: u64,
     /// Nothing is known of earlier ids. `None` if that applies to all.
-    floor: Option<u32>,
+    floor: Option<Xid>,
 }
 
 impl StreamedXids {
     /// Call this with each change.
-    pub(crate) fn add(&mut self, xid: u32) {
+    pub(crate) fn add(&mut self, xid: Xid) {
         if self.latest.back() == Some(&xid) {
             return;
         }
@@ -78,27 +75,27 @@ impl StreamedXids {
             && let Some(oldest) = self.latest.pop_front()
         {
             self.forgotten += 1;
-            self.floor.take_if(|floor| !precedes(oldest, *floor));
-            self.floor.get_or_insert(oldest.wrapping_add(1));
+            self.floor.take_if(|floor| !oldest.precedes(*floor));
+            self.floor.get_or_insert(oldest.next());
         }
         self.latest.push_back(xid);
     }
 
     /// Declares that a transaction before `next_xid` may have been streamed by another process, or may have
     /// changed a table before that was published.
-    pub(crate) fn distrust_before(&mut self, next_xid: u32) {
-        self.floor.take_if(|floor| precedes(*floor, next_xid));
+    pub(crate) fn distrust_before(&mut self, next_xid: Xid) {
+        self.floor.take_if(|floor| floor.precedes(next_xid));
         self.floor.get_or_insert(next_xid);
     }
 
     /// The id before which nothing is known.
-    pub(crate) fn floor(&self) -> Option<u32> {
+    pub(crate) fn floor(&self) -> Option<Xid> {
         self.floor
     }
 
     /// Whether all changes of a running transaction are certain to follow in this stream.
-    pub(crate) fn is_ahead(&self, xid: u32) -> bool {
-        self.floor.is_some_and(|floor| !precedes(xid, floor)) && !self.latest.contains(&xid)
+    pub(crate) fn is_ahead(&self, xid: Xid) -> bool {
+        self.floor.is_some_and(|floor| !xid.precedes(floor)) && !self.latest.contains(&xid)
     }
 
     /// The number of the next transaction.
@@ -107,7 +104,7 @@ impl StreamedXids {
     }
 
     /// The transactions from this number on; `None` if some are forgotten.
-    pub(crate) fn since(&self, number: u64) -> Option<Vec<u32>> {
+    pub(crate) fn since(&self, number: u64) -> Option<Vec<Xid>> {
         let skipped = usize::try_from(number.checked_sub(self.forgotten)?).ok()?;
         Some(self.latest.range(skipped..).copied().collect())
     }
@@ -122,7 +119,7 @@ mod tests {
     fn a_snapshot_of_a_later_epoch_is_compared_with_32_bits() {
         let wrap = 3_u64 << 32;
         let text = format!("{}:{}:{},{}", wrap - 5, wrap + 9, wrap - 5, wrap + 4);
-        let xids = [u32::MAX - 5, u32::MAX - 4, u32::MAX, 4, 8, 9];
+        let xids = [u32::MAX - 5, u32::MAX - 4, u32::MAX, 4, 8, 9].map(Xid::new);
         let visibilities =
             |is_standby| xids.map(|it| Visibility::parse(&text, is_standby).unwrap().of(it));
         assert_eq!(
@@ -140,13 +137,16 @@ mod tests {
     #[test]
     fn a_forgotten_transaction_is_never_taken_for_one_that_is_ahead() {
         let mut streamed = StreamedXids::default();
-        assert!(!streamed.is_ahead(100));
-        streamed.distrust_before(100);
-        streamed.add(102);
-        let ahead = |streamed: &StreamedXids| [99, 101, 102, 103].map(|it| streamed.is_ahead(it));
+        assert!(!streamed.is_ahead(Xid::new(100)));
+        streamed.distrust_before(Xid::new(100));
+        streamed.add(Xid::new(102));
+        let ahead =
+            |streamed: &StreamedXids| [99, 101, 102, 103].map(|it| streamed.is_ahead(Xid::new(it)));
         assert_eq!(ahead(&streamed), [false, true, false, true]);
-        assert_eq!(streamed.since(0), Some(vec![102]));
-        (200..).take(REMEMBERED).for_each(|xid| streamed.add(xid));
+        assert_eq!(streamed.since(0), Some(vec![Xid::new(102)]));
+        (200..)
+            .take(REMEMBERED)
+            .for_each(|xid| streamed.add(Xid::new(xid)));
         assert_eq!(ahead(&streamed), [false, false, false, true]);
         assert_eq!(streamed.since(0), None);
         assert_eq!(streamed.since(streamed.end()), Some(Vec::new()));

@@ -8,6 +8,7 @@ use super::visibility::{Visibility, XidVisibility};
 use super::{Chunk, Extent, Key, key_of};
 use crate::common::lsn::Lsn;
 use crate::common::record::FastMap;
+use crate::common::xid::Xid;
 use crate::postgres::row::{Cell, OwnedTuple, Tuple};
 
 /// A window that has taken this many bytes of changes gives up, and its rows are read again.
@@ -19,7 +20,7 @@ const CHANGE_BYTES: usize = 256;
 /// A streamed change of the table that is being read. A truncate has neither key.
 #[derive(Debug)]
 pub(crate) struct RowChange {
-    pub(super) xid: u32,
+    pub(super) xid: Xid,
     pub(super) old: Option<Key>,
     pub(super) new: Option<(Key, OwnedTuple)>,
 }
@@ -27,7 +28,7 @@ pub(crate) struct RowChange {
 impl RowChange {
     /// `old` and `new` are the rows as the server has sent them. `None` if one of them lacks the key.
     pub(crate) fn new(
-        xid: u32,
+        xid: Xid,
         key: &[usize],
         old: Option<Tuple<'_>>,
         new: Option<Tuple<'_>>,

@@ -23,8 +23,14 @@ pub(crate) struct CleanupSigns {
     pub(crate) bytes: f64,
     /// `sql/cleanup.sql` is installed for the table.
     pub(crate) is_installed: bool,
-    /// How many days ago it has last recorded a cutoff, and the age of that cutoff.
-    pub(crate) last_run: Option<(f64, f64)>,
+    pub(crate) last_run: Option<CleanupRun>,
+}
+
+/// A run of `sql/cleanup.sql` that has recorded a cutoff.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CleanupRun {
+    pub(crate) days_ago: f64,
+    pub(crate) cutoff_age_days: f64,
 }
 
 impl CleanupSigns {
@@ -42,7 +48,7 @@ impl CleanupSigns {
         let cutoffs = qualified(&table.state.name.0, "walpost_cleanup");
         let oids: Vec<String> = table.members.keys().map(u32::to_string).collect();
         let sql = format!(
-            "{LIMIT}; SELECT found, {}, deleted, inserted, to_regclass({}), bytes \
+            "{LIMIT}; SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs, bytes \
              FROM (SELECT count(*), min(t) FROM (SELECT {} FROM {} LIMIT 10000) r (t)) s (found, oldest), \
              (SELECT sum(pg_stat_get_tuples_deleted(o)), sum(pg_stat_get_tuples_inserted(o)), \
              sum(pg_relation_size(o)) \
@@ -54,25 +60,32 @@ impl CleanupSigns {
             oids.join(",")
         );
         let row = session.row(&attempt, &sql).await?;
-        let value = |index: usize| row.get(index).and_then(|text| text.parse::<f64>().ok());
+        let value = |column: &str| row.get(column).and_then(|text| text.parse::<f64>().ok());
         let mut signs = Self {
-            has_rows: value(0) > Some(0.0),
-            oldest_days: value(1),
-            deleted: value(2).unwrap_or_default(),
-            inserted: value(3).unwrap_or_default(),
-            bytes: value(5).unwrap_or_default(),
-            is_installed: row.get(4).is_some() && has_cutoff(&table.state.name.1),
+            has_rows: value("found") > Some(0.0),
+            oldest_days: value("oldest_days"),
+            deleted: value("deleted").unwrap_or_default(),
+            inserted: value("inserted").unwrap_or_default(),
+            bytes: value("bytes").unwrap_or_default(),
+            is_installed: row.get("cutoffs").is_some() && has_cutoff(&table.state.name.1),
             last_run: None,
         };
         if signs.is_installed {
             let sql = format!(
-                "{LIMIT}; SELECT {}, {} FROM {cutoffs}",
+                "{LIMIT}; SELECT {} AS days_ago, {} AS cutoff_age_days FROM {cutoffs}",
                 days("max(recorded_at)"),
                 days("max(cutoff)")
             );
             let row = session.row(&attempt, &sql).await?;
-            let value = |index: usize| row.get(index).and_then(|text| text.parse().ok());
-            signs.last_run = value(0).zip(value(1));
+            let value = |column: &str| row.get(column).and_then(|text| text.parse().ok());
+            if let Some(days_ago) = value("days_ago")
+                && let Some(cutoff_age_days) = value("cutoff_age_days")
+            {
+                signs.last_run = Some(CleanupRun {
+                    days_ago,
+                    cutoff_age_days,
+                });
+            }
         }
         Ok(signs)
     }

@@ -28,11 +28,13 @@ impl ComparedTable {
         let event_type = identifier(&event_type);
         let sql = format!(
             "SET LOCAL statement_timeout = '5s'; \
-             SELECT {id}::text, {event_type}::text FROM {} WHERE {id} IN ({ids})",
+             SELECT {id}::text AS id, {event_type}::text AS event_type FROM {} WHERE {id} IN ({ids})",
             self.state.qualified()
         );
         let rows = session.rows("read the types of events", &sql).await?;
-        let pairs = rows.iter().filter_map(|row| row.get(0).zip(row.get(1)));
+        let pairs = rows
+            .iter()
+            .filter_map(|row| row.get("id").zip(row.get("event_type")));
         Ok(pairs
             .map(|(id, it)| (id.to_owned(), it.to_owned()))
             .collect())

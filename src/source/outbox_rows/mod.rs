@@ -7,6 +7,7 @@
 mod cleanup;
 mod columns;
 mod event_types;
+mod place;
 mod query;
 mod summary;
 mod survey;
@@ -24,18 +25,21 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::FastMap;
+use crate::common::xid::{FullXid, Xid};
 use crate::config::internal::Database;
+use crate::postgres::Session;
 use crate::postgres::row::{Cell, Tuple};
-use crate::postgres::{Session, number};
 pub(crate) use cleanup::CleanupSigns;
 #[cfg(test)]
-pub(crate) use cleanup::has_cutoff;
+pub(crate) use cleanup::{CleanupRun, has_cutoff};
 pub(crate) use columns::RowColumns;
+use place::Tid;
+pub(crate) use place::{BlockRange, RowPlace};
 use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, RENEWED, TIED, Tids, UNVERSIONED};
 pub(crate) use query::{Condition, UNKNOWN_COMMAND};
 pub(crate) use summary::{TableSummary, rfc3339};
 pub(crate) use survey::{Survey, counted_changes, counted_deletes};
-pub(crate) use table::{ComparedTable, FoundRow, TableActivity};
+pub(crate) use table::{ComparedTable, FoundRow, RowFilters, TableActivity};
 
 /// The values of [`Extra::Doubt`], each with its cause and remedy.
 const ORDER_DOUBTS: [(&str, &str); 4] = [
@@ -87,9 +91,8 @@ pub(crate) struct RowDetails<'a> {
     pub(crate) selection: usize,
     pub(crate) id: RowId,
     /// The 64-bit id of the transaction that wrote it.
-    pub(crate) xid: u64,
-    /// `cmin`, and the block and item of `ctid`.
-    pub(crate) place: (u32, u32, u16),
+    pub(crate) xid: FullXid,
+    pub(crate) place: RowPlace,
     pub(crate) time: Option<&'a [u8]>,
     pub(crate) commit_time: Option<&'a [u8]>,
     pub(crate) version: Option<i64>,
@@ -107,19 +110,26 @@ pub(crate) enum RowEvent<'a> {
     Row(Change<'a>, RowDetails<'a>),
 }
 
+/// The statement whose rows an [`OutboxReader`] is receiving.
+struct CurrentStatement {
+    /// The position of the statement among those that were queued together.
+    index: usize,
+    table: Arc<ComparedTable>,
+    description: Arc<Relation>,
+}
+
 pub(crate) struct OutboxReader {
     snapshot: SnapshotReader,
     lsn: Lsn,
     /// No transaction from this one on is visible.
-    pub(crate) xmax: u64,
+    pub(crate) xmax: FullXid,
     /// When the snapshot was opened, by the server's clock.
     pub(crate) time_ms: i64,
     /// `track_commit_timestamp` is on.
     pub(crate) has_commit_times: bool,
     /// The selections whose statements have not been described yet, with their indexes.
     waiting: VecDeque<(usize, Arc<ComparedTable>)>,
-    /// The selection being read, with the columns of its statement.
-    current: Option<(usize, Arc<ComparedTable>, Arc<Relation>)>,
+    current: Option<CurrentStatement>,
     /// By `tableoid`.
     relations: FastMap<u32, Arc<Relation>>,
     /// A row that follows the description of its table.
@@ -143,15 +153,15 @@ impl OutboxReader {
     ) -> Result<Self, Failure> {
         const ATTEMPT: &str = "take a snapshot";
         let mut snapshot = SnapshotReader::begin(db, snapshot_name, at).await?;
-        let sql = "SET LOCAL jit = off; SELECT txid_snapshot_xmax(txid_current_snapshot()), \
-                   floor(extract(epoch FROM now()) * 1000), current_setting('track_commit_timestamp')";
-        let rows = snapshot.query(ATTEMPT, sql).await?;
-        let text = |index| super::replication::first(&rows, index).unwrap_or_default();
+        let sql = "SET LOCAL jit = off; SELECT txid_snapshot_xmax(txid_current_snapshot()) AS xmax, \
+                   floor(extract(epoch FROM now()) * 1000) AS time_ms, \
+                   current_setting('track_commit_timestamp') = 'on' AS has_commit_times";
+        let row = snapshot.single_row(ATTEMPT, sql).await?;
         Ok(Self {
             lsn: at.lsn(),
-            xmax: number(ATTEMPT, text(0))?,
-            time_ms: number(ATTEMPT, text(1))?,
-            has_commit_times: text(2) == "on",
+            xmax: row.number("xmax")?,
+            time_ms: row.number("time_ms")?,
+            has_commit_times: row.is_true("has_commit_times")?,
             snapshot,
             waiting: VecDeque::new(),
             current: None,
@@ -165,17 +175,21 @@ impl OutboxReader {
     }
 
     /// The 64-bit id of a visible transaction.
-    pub(crate) fn widen_xid(&self, xid: u32) -> u64 {
-        widen_xid(xid, self.xmax)
+    pub(crate) fn widen_xid(&self, xid: Xid) -> FullXid {
+        if xid.is_normal() {
+            xid.widen_up_to(self.xmax)
+        } else {
+            FullXid::ZERO
+        }
     }
 
     /// Whether `xmin` columns can still be compared with this transaction id.
-    pub(crate) fn is_recent_xid(&self, xid: u64) -> bool {
-        self.xmax.saturating_sub(xid) < 1 << 30
+    pub(crate) fn is_recent_xid(&self, xid: FullXid) -> bool {
+        xid.is_recent_at(self.xmax)
     }
 
     /// Whether the server has not even ended the transaction before this one.
-    pub(crate) fn is_future_xid(&self, xid: u64) -> bool {
+    pub(crate) fn is_future_xid(&self, xid: FullXid) -> bool {
         xid > self.xmax
     }
 
@@ -216,11 +230,11 @@ impl OutboxReader {
 
     /// Makes the columns nullable that the rows being read lack, so that the router accepts them.
     pub(crate) fn allow_omitted_columns(&self, relation: &Relation, facts: &mut TableFacts) {
-        let Some((_, table, _)) = self.current.as_ref().filter(|_| self.is_brief) else {
+        let Some(current) = self.current.as_ref().filter(|_| self.is_brief) else {
             return;
         };
         for (column, facts) in relation.columns.iter().zip(&mut facts.columns) {
-            if !table.identifies_records_by(&column.name) {
+            if !current.table.identifies_records_by(&column.name) {
                 facts.not_null = false;
                 facts.key = None;
                 facts.default = None;
@@ -256,7 +270,10 @@ impl OutboxReader {
         let oids: FastMap<u64, u32> = oids.map(|(oid, number)| (*number, *oid)).collect();
         let mut tids = Tids::new();
         for id in rows {
-            let tid = ((id >> ITEM_BITS) as u32, (id % (1 << ITEM_BITS)) as u16);
+            let tid = Tid {
+                block: (id >> ITEM_BITS) as u32,
+                item: (id % (1 << ITEM_BITS)) as u16,
+            };
             if let Some(oid) = oids.get(&(id >> TID_BITS)) {
                 tids.entry(*oid).or_default().push(tid);
             }
@@ -311,12 +328,13 @@ impl OutboxReader {
             return Ok(None);
         };
         let undescribed = || Failure::internal("read a row of an unexpected table");
-        let (selection, table, statement) = self.current.as_ref().ok_or_else(undescribed)?;
+        let current = self.current.as_ref().ok_or_else(undescribed)?;
         let (new, extras) = self.snapshot.tuple(range.clone()).split_last(EXTRA_COLUMNS);
         let tableoid = parse(extras, Extra::TableOid).ok_or_else(undescribed)?;
         if let Entry::Vacant(entry) = self.relations.entry(tableoid) {
-            let relation = table
-                .relation(tableoid, statement)
+            let relation = current
+                .table
+                .relation(tableoid, &current.description)
                 .ok_or_else(undescribed)?;
             let relation = Arc::new(relation);
             entry.insert(Arc::clone(&relation));
@@ -327,9 +345,9 @@ impl OutboxReader {
         }
         let place = place(extras).unwrap_or_default();
         let details = RowDetails {
-            selection: *selection,
-            id: self.row_id(tableoid, place).ok_or_else(undescribed)?,
-            xid: widen_xid(parse(extras, Extra::Xmin).unwrap_or(0), self.xmax),
+            selection: current.index,
+            id: self.row_id(tableoid, place.tid).ok_or_else(undescribed)?,
+            xid: self.widen_xid(parse(extras, Extra::Xmin).unwrap_or(Xid::INVALID)),
             place,
             time: text(extras, Extra::Time),
             commit_time: text(extras, Extra::CommitTime),
@@ -361,19 +379,23 @@ impl OutboxReader {
         }
         while let Some(step) = self.snapshot.step()? {
             match step {
-                Step::Relation(statement) => {
+                Step::Relation(description) => {
                     let next = self.waiting.pop_front();
-                    self.current = next.map(|(index, table)| (index, table, statement));
+                    self.current = next.map(|(index, table)| CurrentStatement {
+                        index,
+                        table,
+                        description,
+                    });
                     self.relations.clear();
                 }
                 Step::Row(range) => {
                     let (_, extras) = self.snapshot.tuple(range.clone()).split_last(EXTRA_COLUMNS);
-                    let id = || self.row_id(parse(extras, Extra::TableOid)?, place(extras)?);
+                    let id = || self.row_id(parse(extras, Extra::TableOid)?, place(extras)?.tid);
                     let is_among = |ids: &HashSet<RowId>| id().is_some_and(|id| ids.contains(&id));
                     let wanted = self
                         .current
                         .as_ref()
-                        .and_then(|(index, ..)| self.wanted.get(*index));
+                        .and_then(|current| self.wanted.get(current.index));
                     if wanted.is_none_or(|ids| is_among(ids)) {
                         return Ok(Some(range));
                     }
@@ -384,18 +406,9 @@ impl OutboxReader {
     }
 
     /// `None` if no row of the table has been read.
-    fn row_id(&self, tableoid: u32, (_, block, item): (u32, u32, u16)) -> Option<RowId> {
+    fn row_id(&self, tableoid: u32, Tid { block, item }: Tid) -> Option<RowId> {
         let table = self.table_numbers.get(&tableoid)?;
         Some(table << TID_BITS | u64::from(block) << ITEM_BITS | u64::from(item))
-    }
-}
-
-fn widen_xid(xid: u32, xmax: u64) -> u64 {
-    const FIRST_NORMAL_XID: u32 = 3;
-    if xid < FIRST_NORMAL_XID {
-        0
-    } else {
-        xmax.saturating_sub((xmax as u32).wrapping_sub(xid).into())
     }
 }
 
@@ -413,12 +426,14 @@ fn parse<T: std::str::FromStr>(extras: Tuple<'_>, column: Extra) -> Option<T> {
         .ok()
 }
 
-fn place(extras: Tuple<'_>) -> Option<(u32, u32, u16)> {
+fn place(extras: Tuple<'_>) -> Option<RowPlace> {
     let ctid = std::str::from_utf8(text(extras, Extra::Ctid)?).ok()?;
     let (block, item) = ctid.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
-    Some((
-        parse(extras, Extra::Cmin)?,
-        block.parse().ok()?,
-        item.parse().ok()?,
-    ))
+    Some(RowPlace {
+        command: parse(extras, Extra::Cmin)?,
+        tid: Tid {
+            block: block.parse().ok()?,
+            item: item.parse().ok()?,
+        },
+    })
 }

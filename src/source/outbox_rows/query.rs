@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use super::Selection;
 use super::columns::INTEGERS;
+use super::place::{BlockRange, Tid};
 use super::table::ComparedTable;
+use crate::common::xid::FullXid;
 use crate::postgres::{epoch_seconds, identifier, literal};
 
 /// The columns that follow the published ones.
@@ -26,6 +28,37 @@ pub(super) enum Extra {
 
 pub(super) const EXTRA_COLUMNS: usize = Extra::Doubt as usize + 1;
 
+impl Extra {
+    /// The extra columns that depend on one row only, in the order of their discriminants. [`Extra::Doubt`] follows.
+    const OF_ONE_ROW: [Self; EXTRA_COLUMNS - 1] = [
+        Self::TableOid,
+        Self::Ctid,
+        Self::Xmin,
+        Self::Cmin,
+        Self::Time,
+        Self::CommitTime,
+        Self::Version,
+        Self::Sequence,
+        Self::Sent,
+    ];
+
+    fn sql(self, table: &ComparedTable, has_commit_times: bool) -> String {
+        match self {
+            Self::TableOid => "tableoid".to_owned(),
+            Self::Ctid => "ctid".to_owned(),
+            Self::Xmin => "xmin".to_owned(),
+            Self::Cmin => format!("CASE WHEN xmax = 0 THEN cmin ELSE '{UNKNOWN_COMMAND}'::cid END"),
+            Self::Time => insert_time(table),
+            Self::CommitTime if has_commit_times => COMMIT_TIME.to_owned(),
+            Self::CommitTime => "NULL::timestamptz".to_owned(),
+            Self::Version => column_or_null(&table.columns.version, "bigint"),
+            Self::Sequence => column_or_null(&table.columns.sequence, "bigint"),
+            Self::Sent => Condition::Sent.sql(table),
+            Self::Doubt => "NULL".to_owned(),
+        }
+    }
+}
+
 /// The key has neither distinct versions nor commit timestamps.
 pub(super) const UNVERSIONED: &str = "u";
 /// Other columns contradict the key's versions.
@@ -40,7 +73,7 @@ pub(super) const RENEWED: &str = "r";
 pub(crate) const UNKNOWN_COMMAND: u32 = u32::MAX;
 
 /// The `ctid` of some rows, as block and item, by `tableoid`.
-pub(super) type Tids = BTreeMap<u32, Vec<(u32, u16)>>;
+pub(super) type Tids = BTreeMap<u32, Vec<Tid>>;
 
 /// `cmin` as a sortable value.
 const COMMAND_ID: &str = "cmin::text::bigint";
@@ -51,14 +84,14 @@ const COMMIT_TIME: &str = "pg_xact_commit_timestamp(xmin)";
 pub(crate) enum Condition {
     All,
     /// Written by this transaction or a later one.
-    XidFrom(u64),
-    XidBelow(u64),
+    XidFrom(FullXid),
+    XidBelow(FullXid),
     /// From the first transaction to before the second.
-    XidRange(u64, u64),
+    XidRange(FullXid, FullXid),
     Both(Box<[Condition; 2]>),
     Any(Vec<Condition>),
     /// From the first block to the second. Postgres reads only these.
-    Blocks(u32, u32),
+    Blocks(BlockRange),
     /// The time column is between these values.
     TimeRange(i64, i64),
     /// The time column is NULL.
@@ -70,7 +103,7 @@ pub(crate) enum Condition {
     /// The same for the commit timestamp.
     CommitTimeFrom(i64),
     /// In one of these partitions or children, and written by this transaction or a later one.
-    InTables(Vec<u32>, Option<u64>),
+    InTables(Vec<u32>, Option<FullXid>),
     IdIn(Vec<String>),
     /// The key column has one of these texts.
     KeyIn(Vec<String>),
@@ -97,7 +130,7 @@ impl Condition {
             Self::Sent => format!("{} IS NOT TRUE", Self::Unsent.sql(table)),
             // A negative age is that of a frozen row from before a wraparound.
             Self::XidFrom(xid) => {
-                let xid = *xid as u32;
+                let xid = xid.without_epoch();
                 format!("age(xmin) <= (SELECT age('{xid}'::xid)) AND age(xmin) >= 0")
             }
             Self::XidBelow(xid) => format!("NOT ({})", Self::XidFrom(*xid).sql(table)),
@@ -109,7 +142,9 @@ impl Condition {
                 let all = all.iter().map(|one| format!(" OR ({})", one.sql(table)));
                 format!("false{}", all.collect::<String>())
             }
-            Self::Blocks(first, last) => format!("ctid BETWEEN '({first},0)' AND '({last},65535)'"),
+            Self::Blocks(BlockRange { first, last }) => {
+                format!("ctid BETWEEN '({first},0)' AND '({last},65535)'")
+            }
             Self::NoTime => format!("{} IS NULL", column_or_null(&columns.time, "timestamptz")),
             Self::TimeRange(from, to) => {
                 let time = column_or_null(&columns.time, "timestamptz");
@@ -221,9 +256,10 @@ pub(super) fn select_latest(selection: &Selection, condition: &str, limit: usize
         (None, Some(time)) => format!("{} DESC NULLS LAST, ctid DESC", identifier(time)),
         (None, None) => "age(xmin), ctid DESC".to_owned(),
     };
+    let has_commit_times = false;
     format!(
         "SET LOCAL statement_timeout = '30s'; {} AND ({condition}) ORDER BY {order} LIMIT {limit}",
-        select(selection, false)
+        select(selection, has_commit_times)
     )
 }
 
@@ -239,11 +275,16 @@ pub(super) fn select_brief(selection: &Selection, has_commit_times: bool) -> Str
             format!("CASE WHEN false THEN {0} END AS {0}, ", identifier(name))
         }
     };
+    let extras = Extra::OF_ONE_ROW.map(|extra| match extra {
+        Extra::TableOid | Extra::Xmin | Extra::Time | Extra::CommitTime => {
+            extra.sql(table, has_commit_times)
+        }
+        _ => "NULL".to_owned(),
+    });
     format!(
-        "SELECT {}tableoid, NULL, xmin, NULL, {}, {}, NULL, NULL, NULL, NULL FROM {}",
+        "SELECT {}{}, NULL FROM {}",
         table.published.iter().map(column).collect::<String>(),
-        insert_time(table),
-        commit_time(has_commit_times),
+        extras.join(", "),
         selected(selection)
     )
 }
@@ -274,14 +315,6 @@ pub(super) fn select_in_order(
     ordered_by_version(&rows, table)
 }
 
-fn commit_time(is_tracked: bool) -> &'static str {
-    if is_tracked {
-        COMMIT_TIME
-    } else {
-        "NULL::timestamptz"
-    }
-}
-
 /// What follows FROM.
 fn selected(Selection { table, conditions }: &Selection) -> String {
     any_of(table, conditions.iter().map(|one| one.sql(table)))
@@ -292,7 +325,7 @@ fn at_tids(table: &ComparedTable, tids: &Tids) -> String {
     let conditions = own.map(|(oid, tids)| {
         let tids = tids
             .iter()
-            .map(|(block, item)| format!("\"({block},{item})\""));
+            .map(|Tid { block, item }| format!("\"({block},{item})\""));
         let tids = tids.collect::<Vec<_>>().join(",");
         format!("tableoid = '{oid}'::oid AND ctid = ANY ('{{{tids}}}'::tid[])")
     });
@@ -310,15 +343,8 @@ fn all_columns(table: &ComparedTable, has_commit_times: bool) -> String {
         .published
         .iter()
         .map(|name| format!("{}, ", identifier(name)));
-    format!(
-        "{}tableoid, ctid, xmin, CASE WHEN xmax = 0 THEN cmin ELSE '{UNKNOWN_COMMAND}'::cid END, {}, {}, {}, {}, {}",
-        published.collect::<String>(),
-        insert_time(table),
-        commit_time(has_commit_times),
-        column_or_null(&table.columns.version, "bigint"),
-        column_or_null(&table.columns.sequence, "bigint"),
-        Condition::Sent.sql(table)
-    )
+    let extras = Extra::OF_ONE_ROW.map(|extra| extra.sql(table, has_commit_times));
+    format!("{}{}", published.collect::<String>(), extras.join(", "))
 }
 
 /// Where all versions of a key are set and distinct, a row waits for the lower versions of its key.

@@ -4,35 +4,36 @@
 use std::time::Duration;
 
 use super::query::column_or_null;
-use super::{ComparedTable, Condition, OutboxReader};
+use super::{BlockRange, ComparedTable, Condition, OutboxReader};
 use crate::common::error::Failure;
-use crate::postgres::{Session, epoch_microseconds, identifier, literal, number};
-use crate::source::replication::first;
+use crate::common::xid::{FullXid, Xid};
+use crate::offset::{ChangeCounts, RowChecksum};
+use crate::postgres::{NamedRow, Session, epoch_microseconds, identifier, literal, number};
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Survey {
     pub(crate) all: u64,
     pub(crate) selected: u64,
     /// The first and the last block that has a selected row, in any partition.
-    pub(crate) blocks: (u32, u32),
-    pub(crate) oldest_xid: Option<u64>,
+    pub(crate) blocks: BlockRange,
+    pub(crate) oldest_xid: Option<FullXid>,
     /// The settled rows: their number, their newest transaction, and the latest value of their time column.
     pub(crate) settled: u64,
-    pub(crate) newest_xid: Option<u64>,
+    pub(crate) newest_xid: Option<FullXid>,
     pub(crate) newest_us: Option<i64>,
     pub(crate) has_null_time: bool,
     /// The transaction that has added or last altered the time column.
-    pub(crate) time_column_xid: Option<u64>,
+    pub(crate) time_column_xid: Option<FullXid>,
     /// By the server's clock, without planning and network.
     pub(crate) duration: Duration,
 }
 
 impl OutboxReader {
     /// The rows from the first transaction to before the second. It selects more if an id is too old to compare.
-    pub(crate) fn between(&self, from: u64, to: u64) -> Condition {
+    pub(crate) fn between(&self, from: FullXid, to: FullXid) -> Condition {
         if from >= to {
             Condition::Any(Vec::new())
-        } else if from > 0 && self.is_recent_xid(from) {
+        } else if from > FullXid::ZERO && self.is_recent_xid(from) {
             Condition::XidRange(from, to)
         } else if self.is_recent_xid(to) {
             Condition::XidBelow(to)
@@ -42,66 +43,72 @@ impl OutboxReader {
     }
 
     /// The rows below the transaction `settled` are the settled ones. Also counts the rows of each of `counted`.
-    pub(crate) async fn survey<const N: usize>(
+    pub(crate) async fn survey(
         &mut self,
         table: &ComparedTable,
         selected: &Condition,
-        settled: u64,
-        counted: [Condition; N],
-    ) -> Result<(Survey, [u64; N]), Failure> {
+        settled: FullXid,
+        counted: &[(&str, Condition)],
+    ) -> Result<(Survey, NamedRow), Failure> {
         let attempt = format!("scan table {} for new rows", table.label);
-        let count = |one: &Condition| format!(", count(*) FILTER (WHERE {})", one.sql(table));
-        let settled_xid = settled as u32;
-        let settled = self.between(0, settled).sql(table);
+        let mut counts = String::new();
+        for (name, rows) in counted {
+            counts += &format!(", count(*) FILTER (WHERE {}) AS {name}", rows.sql(table));
+        }
+        let settled_xid = settled.without_epoch();
+        let settled = self.between(FullXid::ZERO, settled).sql(table);
         let time = column_or_null(&table.columns.time, "timestamptz");
         let newest = epoch_microseconds(&format!("max({time}) FILTER (WHERE {settled})"));
         let sql = format!(
             "WITH began AS MATERIALIZED (SELECT clock_timestamp()) \
-             SELECT round(extract(epoch FROM clock_timestamp() - (TABLE began)) * 1000000), count(*), \
-             count(*) FILTER (WHERE {selected}), \
-             (min(ctid) FILTER (WHERE {selected})::text::point)[0], \
-             (max(ctid) FILTER (WHERE {selected})::text::point)[0], \
-             max(age(xmin))::bigint - age('{xmax}'::xid), count(*) FILTER (WHERE {settled}), \
-             (min(age(xmin)) FILTER (WHERE age(xmin) > (SELECT age('{settled_xid}'::xid))))::bigint - age('{xmax}'::xid), \
-             {newest}, count({time}), \
-             (SELECT xmin FROM pg_attribute WHERE attrelid = {oid} AND attname = {time_name}){counts} \
+             SELECT round(extract(epoch FROM clock_timestamp() - (TABLE began)) * 1000000) AS duration_us, \
+               count(*) AS all_rows, \
+               count(*) FILTER (WHERE {selected}) AS selected_rows, \
+               (min(ctid) FILTER (WHERE {selected})::text::point)[0] AS first_block, \
+               (max(ctid) FILTER (WHERE {selected})::text::point)[0] AS last_block, \
+               max(age(xmin))::bigint - age('{xmax}'::xid) AS oldest_age, \
+               count(*) FILTER (WHERE {settled}) AS settled_rows, \
+               (min(age(xmin)) FILTER (WHERE age(xmin) > (SELECT age('{settled_xid}'::xid))))::bigint \
+                 - age('{xmax}'::xid) AS newest_age, \
+               {newest} AS newest_us, \
+               count({time}) AS dated_rows, \
+               (SELECT xmin FROM pg_attribute WHERE attrelid = {oid} AND attname = {time_name}) \
+                 AS time_column_xid{counts} \
              FROM {source} AND (TABLE began) IS NOT NULL",
             selected = selected.sql(table),
-            xmax = self.xmax as u32,
+            xmax = self.xmax.without_epoch(),
             time_name = literal(table.columns.time.as_deref().unwrap_or_default()),
             oid = table.oid(),
-            counts = counted.iter().map(count).collect::<String>(),
             source = table.source(),
         );
-        let rows = self.snapshot.query(&attempt, &sql).await?;
+        let row = self.snapshot.single_row(&attempt, &sql).await?;
         self.snapshot.verify_not_rewritten(table.oid()).await?;
-        let text = |index| first(&rows, index).unwrap_or("0");
-        let xid_of_age = |index| {
-            let age: i64 = first(&rows, index)?.parse().ok()?;
-            Some(self.xmax.saturating_add_signed(-age))
-        };
-        let mut counts = [0; N];
-        for (index, count) in counts.iter_mut().enumerate() {
-            *count = number(&attempt, text(11 + index))?;
-        }
-        let all = number(&attempt, text(1))?;
-        let dated: u64 = number(&attempt, text(9))?;
-        let time_column_xid = first(&rows, 10).and_then(|text| text.parse().ok());
+        let xid_of_age = |age: i64| self.xmax.earlier_by(age);
+        let all: u64 = row.number("all_rows")?;
+        let dated: u64 = row.number("dated_rows")?;
+        let newest_xid = row.optional_number("newest_age")?.map(xid_of_age);
+        let time_column_xid: Option<Xid> = row.optional_number("time_column_xid")?;
+        let duration_us = row.text("duration_us")?.unwrap_or_default();
         let survey = Survey {
             // The clock may have stepped back.
-            duration: Duration::from_micros(text(0).parse().unwrap_or(0)),
+            duration: Duration::from_micros(duration_us.parse().unwrap_or(0)),
             all,
-            selected: number(&attempt, text(2))?,
-            blocks: (number(&attempt, text(3))?, number(&attempt, text(4))?),
-            oldest_xid: xid_of_age(5),
-            settled: number(&attempt, text(6))?,
-            newest_xid: xid_of_age(7).filter(|xid| *xid > 0),
+            selected: row.number("selected_rows")?,
+            blocks: BlockRange {
+                first: row.optional_number("first_block")?.unwrap_or(0),
+                last: row.optional_number("last_block")?.unwrap_or(0),
+            },
+            oldest_xid: row.optional_number("oldest_age")?.map(xid_of_age),
+            settled: row.number("settled_rows")?,
+            newest_xid: newest_xid.filter(|xid| *xid > FullXid::ZERO),
             // No row is later than infinity.
-            newest_us: first(&rows, 8).map(|text| text.parse().unwrap_or(i64::MAX)),
+            newest_us: row
+                .text("newest_us")?
+                .map(|text| text.parse().unwrap_or(i64::MAX)),
             has_null_time: table.columns.time.is_some() && dated < all,
             time_column_xid: time_column_xid.map(|xid| self.widen_xid(xid)),
         };
-        Ok((survey, counts))
+        Ok((survey, row))
     }
 
     /// The number of published columns, and their checksum in one of the `rows`.
@@ -109,18 +116,20 @@ impl OutboxReader {
         &mut self,
         table: &ComparedTable,
         rows: &Condition,
-    ) -> Result<Option<(usize, i32)>, Failure> {
+    ) -> Result<Option<RowChecksum>, Failure> {
         let attempt = format!("read a row of table {}", table.label);
         let columns = table.published.len();
         let checksum = checksum(table, columns);
         let sql = format!(
-            "SELECT {checksum} FROM {} AND ({}) LIMIT 1",
+            "SELECT {checksum} AS hash FROM {} AND ({}) LIMIT 1",
             table.source(),
             rows.sql(table)
         );
-        let found = self.snapshot.query(&attempt, &sql).await?;
-        let checksum = first(&found, 0).map(|text| number(&attempt, text));
-        Ok(checksum.transpose()?.map(|checksum| (columns, checksum)))
+        let Some(row) = self.snapshot.optional_row(&attempt, &sql).await? else {
+            return Ok(None);
+        };
+        let hash = row.number("hash")?;
+        Ok(Some(RowChecksum { columns, hash }))
     }
 
     /// Whether one of the `rows` has this result of [`OutboxReader::row_checksum`]. Columns that were added since do
@@ -129,12 +138,12 @@ impl OutboxReader {
         &mut self,
         table: &ComparedTable,
         rows: &Condition,
-        (columns, expected): (usize, i32),
+        RowChecksum { columns, hash }: RowChecksum,
     ) -> Result<bool, Failure> {
         let attempt = format!("look up a row of table {}", table.label);
         // CASE keeps the server from computing the checksum of every row.
         let sql = format!(
-            "SELECT 1 FROM {} AND CASE WHEN {} THEN {} = {expected} END LIMIT 1",
+            "SELECT 1 FROM {} AND CASE WHEN {} THEN {} = {hash} END LIMIT 1",
             table.source(),
             rows.sql(table),
             checksum(table, columns)
@@ -153,17 +162,21 @@ fn checksum(table: &ComparedTable, columns: usize) -> String {
 pub(crate) async fn counted_changes(
     session: &Session,
     tables: &[u32],
-) -> Result<Option<(u64, u64)>, Failure> {
+) -> Result<Option<ChangeCounts>, Failure> {
     const ATTEMPT: &str = "read table statistics";
     let oids: Vec<String> = tables.iter().map(u32::to_string).collect();
     let sql = format!(
-        "SELECT pg_is_in_recovery(), coalesce(sum(pg_stat_get_tuples_updated(o)), 0), \
-         coalesce(sum(pg_stat_get_tuples_deleted(o)), 0) FROM unnest('{{{}}}'::oid[]) o",
+        "SELECT pg_is_in_recovery() AS is_standby, coalesce(sum(pg_stat_get_tuples_updated(o)), 0) AS updates, \
+         coalesce(sum(pg_stat_get_tuples_deleted(o)), 0) AS deletes FROM unnest('{{{}}}'::oid[]) o",
         oids.join(",")
     );
     let row = session.row(ATTEMPT, &sql).await?;
-    let count = |index| number(ATTEMPT, row.get(index).unwrap_or_default());
-    Ok((row.get(0) == Some("f")).then_some((count(1)?, count(2)?)))
+    let count = |column: &str| number(ATTEMPT, row.get(column).unwrap_or_default());
+    let counts = ChangeCounts {
+        updates: count("updates")?,
+        deletes: count("deletes")?,
+    };
+    Ok((row.get("is_standby") == Some("f")).then_some(counts))
 }
 
 /// The deletes of [`counted_changes`].
@@ -172,5 +185,5 @@ pub(crate) async fn counted_deletes(
     tables: &[u32],
 ) -> Result<Option<u64>, Failure> {
     let changes = counted_changes(session, tables).await?;
-    Ok(changes.map(|(_, deletes)| deletes))
+    Ok(changes.map(|counts| counts.deletes))
 }

@@ -9,11 +9,11 @@ use super::columns::RowColumns;
 use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables, insert_order};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::xid::{FullXid, Xid};
 use crate::config::RecoveryOptions;
 use crate::config::internal::{Router, SourceConnector};
 use crate::postgres::{Session, epoch_microseconds, identifier, literal, number, qualified};
 use crate::source::catalog::{Catalog, Publication, Table, TableName, changes};
-use crate::source::replication::first;
 use crate::source::row::Relation;
 use crate::source::snapshot::reject_row_security;
 
@@ -37,16 +37,34 @@ pub(crate) struct ComparedTable {
 
 #[derive(Debug, Clone)]
 pub(super) struct Member {
-    /// The OID and name under which the stream sends its rows.
-    sent_as: (u32, TableName),
+    /// The OID under which the stream sends the rows of this table, partition or child.
+    sent_oid: u32,
+    /// The name under which the connector routes the rows of this table, partition or child.
+    sent_name: TableName,
     is_published: bool,
     row_filter: Option<String>,
+}
+
+/// Whether a listing of outbox tables reads the publication's row filters.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RowFilters {
+    /// Reads the row filters, which waits for a lock on their tables.
+    Read,
+    /// Skips the row filters. The listed tables must then not be used to read rows.
+    Skip,
+}
+
+/// How many of a table's latest rows a recovery could sort by their version column, and how many it could not.
+pub(crate) struct VersionSample {
+    pub(crate) sortable: u64,
+    /// The number of rows whose version is NULL, or is repeated within their key.
+    pub(crate) unsortable: u64,
 }
 
 /// A row that was looked up by its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FoundRow {
-    pub(crate) xid: u64,
+    pub(crate) xid: FullXid,
     pub(crate) time_us: Option<i64>,
 }
 
@@ -56,14 +74,14 @@ pub(crate) struct TableActivity {
     pub(crate) has_deletes: bool,
     pub(crate) has_updates: bool,
     /// The last transaction that may have truncated or rewritten it.
-    pub(crate) replaced_by: Option<u64>,
+    pub(crate) replaced_by: Option<FullXid>,
 }
 
 impl TableActivity {
     /// No transaction from `xid` on has updated a row. Earlier ones have renewed `xmin` as a rewrite does.
-    pub(crate) fn limit_updates(&mut self, xid: u64) {
+    pub(crate) fn limit_updates(&mut self, xid: FullXid) {
         self.has_updates = false;
-        self.replaced_by = self.replaced_by.max(xid.checked_sub(1));
+        self.replaced_by = self.replaced_by.max(xid.previous());
     }
 }
 
@@ -94,7 +112,8 @@ fn members(
     row_filters: &HashMap<u32, String>,
 ) -> BTreeMap<u32, Member> {
     let member = |sender: &Table, name: &TableName| Member {
-        sent_as: (sender.oid, name.clone()),
+        sent_oid: sender.oid,
+        sent_name: name.clone(),
         is_published: publication.has(sender),
         row_filter: row_filters.get(&sender.oid).cloned(),
     };
@@ -126,12 +145,15 @@ impl ComparedTable {
         session: &Session,
         connector: &SourceConnector,
         router_of: impl Fn(&str, &str) -> Option<&'c Router>,
-        with_row_filters: bool,
+        row_filters: RowFilters,
     ) -> Result<Vec<Self>, Failure> {
         let catalog = Catalog::new(session);
         let publication = catalog.publication_of(connector).await?;
         let (_, tables) = catalog.own_tables(&connector.tables).await?;
-        let filtered: &[Table] = if with_row_filters { &tables } else { &[] };
+        let filtered: &[Table] = match row_filters {
+            RowFilters::Read => &tables,
+            RowFilters::Skip => &[],
+        };
         let row_filters = catalog.row_filters(&publication, filtered).await?;
         let (roots, children): (Vec<_>, Vec<_>) = tables
             .into_iter()
@@ -140,7 +162,7 @@ impl ComparedTable {
         for state in roots {
             let members = members(connector, &state, &children, &publication, &row_filters);
             let (schema, table) = state.configured_name(&connector.tables);
-            let mut names = members.values().map(|member| &member.sent_as.1);
+            let mut names = members.values().map(|member| &member.sent_name);
             let Some(router) = names.find_map(|(schema, table)| router_of(schema, table)) else {
                 continue;
             };
@@ -182,13 +204,13 @@ impl ComparedTable {
             ))
         });
         let sql = format!(
-            "SELECT count(id) > count(DISTINCT id) FROM (SELECT NULL::text{}) r (id)",
+            "SELECT count(id) > count(DISTINCT id) AS is_shared FROM (SELECT NULL::text{}) r (id)",
             rows.collect::<String>()
         );
         Ok(session
             .row("look for rows with the same id", &sql)
             .await?
-            .get(0)
+            .get("is_shared")
             == Some("t"))
     }
 
@@ -225,17 +247,20 @@ impl ComparedTable {
             .await?;
         Ok(rows
             .iter()
-            .filter_map(|row| Some(row.get(0)?.to_owned()))
+            .filter_map(|row| Some(row.get("route")?.to_owned()))
             .collect())
     }
 
     /// How many of the latest 1,000 rows a recovery could sort by version, and how many it could not,
     /// because theirs is NULL or repeated within its key.
-    pub(crate) async fn sample_versions(&self, session: &Session) -> Result<(u64, u64), Failure> {
+    pub(crate) async fn sample_versions(
+        &self,
+        session: &Session,
+    ) -> Result<VersionSample, Failure> {
         let columns = &self.columns;
         let sql = format!(
             "SET LOCAL statement_timeout = '5s'; \
-             SELECT count(*) FILTER (WHERE sorts), count(*) FILTER (WHERE NOT sorts) FROM (\
+             SELECT count(*) FILTER (WHERE sorts) AS sortable, count(*) FILTER (WHERE NOT sorts) AS unsortable FROM (\
              SELECT version IS NOT NULL AND count(*) OVER (PARTITION BY route, key, version) = 1 FROM (\
              SELECT {}::text, {}::text, {} FROM {} ORDER BY age(xmin) LIMIT 1000\
              ) latest (route, key, version)) r (sorts)",
@@ -246,8 +271,11 @@ impl ComparedTable {
         );
         let attempt = format!("sample the versions of table {}", self.label);
         let row = session.row(&attempt, &sql).await?;
-        let count = |index| number(&attempt, row.get(index).unwrap_or_default());
-        Ok((count(0)?, count(1)?))
+        let count = |column: &str| number(&attempt, row.get(column).unwrap_or_default());
+        Ok(VersionSample {
+            sortable: count("sortable")?,
+            unsortable: count("unsortable")?,
+        })
     }
 
     /// Whether one of the latest 1,000 rows has NULL in the sequence column. That takes a scan, so it is not
@@ -265,14 +293,14 @@ impl ComparedTable {
              WHERE attrelid = {} AND attname = {} \
              AND has_sequence_privilege('public', seqrelid, 'USAGE')) \
              AND EXISTS (SELECT FROM (SELECT {} FROM {} ORDER BY age(xmin) LIMIT 1000) latest (value) \
-             WHERE value IS NULL)",
+             WHERE value IS NULL) AS has_null",
             self.oid(),
             literal(&column.name),
             identifier(&column.name),
             self.source()
         );
         let attempt = format!("sample the sequence column of table {}", self.label);
-        Ok(session.row(&attempt, &sql).await?.get(0) == Some("t"))
+        Ok(session.row(&attempt, &sql).await?.get("has_null") == Some("t"))
     }
 
     /// Fails unless the role sees every row, and the configured columns exist.
@@ -361,7 +389,7 @@ impl ComparedTable {
     pub(crate) fn sent_names(&self) -> BTreeSet<&TableName> {
         self.members
             .values()
-            .map(|member| &member.sent_as.1)
+            .map(|member| &member.sent_name)
             .collect()
     }
 
@@ -387,10 +415,11 @@ impl ComparedTable {
 
     /// The stream's description of a member, from that of the statement that reads it.
     pub(super) fn relation(&self, tableoid: u32, statement: &Relation) -> Option<Relation> {
-        let (oid, (schema, table)) = self.members.get(&tableoid)?.sent_as.clone();
+        let member = self.members.get(&tableoid)?;
+        let (schema, table) = member.sent_name.clone();
         let count = statement.columns.len().checked_sub(EXTRA_COLUMNS)?;
         Some(Relation {
-            oid,
+            oid: member.sent_oid,
             schema,
             table,
             replica_identity: statement.replica_identity,
@@ -422,18 +451,17 @@ impl OutboxReader {
     ) -> Result<Option<FoundRow>, Failure> {
         let attempt = format!("look up a row of table {}", table.label);
         let sql = format!(
-            "SELECT xmin, {} FROM {} AND {} LIMIT 1",
+            "SELECT xmin, {} AS time_us FROM {} AND {} LIMIT 1",
             epoch_microseconds(&column_or_null(&table.columns.time, "timestamptz")),
             table.source(),
             Condition::IdIn(vec![id.to_owned()]).sql(table)
         );
-        let rows = self.snapshot.query(&attempt, &sql).await?;
-        let Some(xmin) = first(&rows, 0) else {
+        let Some(row) = self.snapshot.optional_row(&attempt, &sql).await? else {
             return Ok(None);
         };
         Ok(Some(FoundRow {
-            xid: self.widen_xid(number(&attempt, xmin)?),
-            time_us: first(&rows, 1).and_then(|text| text.parse().ok()),
+            xid: self.widen_xid(row.number("xmin")?),
+            time_us: row.text("time_us")?.and_then(|text| text.parse().ok()),
         }))
     }
 
@@ -459,11 +487,14 @@ impl OutboxReader {
     ) -> Result<TableActivity, Failure> {
         let all: Vec<u32> = table.members.keys().copied().collect();
         let sql = changes::activity(members.unwrap_or(&all));
-        let rows = self.snapshot.query("read table statistics", &sql).await?;
-        let xid = first(&rows, 2).and_then(|text| text.parse().ok());
+        let row = self
+            .snapshot
+            .single_row("read table statistics", &sql)
+            .await?;
+        let xid: Option<Xid> = row.optional_number("replaced_by")?;
         Ok(TableActivity {
-            has_deletes: first(&rows, 0) == Some("t"),
-            has_updates: first(&rows, 1) == Some("t"),
+            has_deletes: row.is_true("has_deletes")?,
+            has_updates: row.is_true("has_updates")?,
             replaced_by: xid.map(|xid| self.widen_xid(xid)),
         })
     }
@@ -475,20 +506,18 @@ impl OutboxReader {
     ) -> Result<Option<i64>, Failure> {
         const ATTEMPT: &str = "read the outbox cleanup's cutoff";
         let name = qualified(&table.state.name.0, "walpost_cleanup");
-        let exists = format!("SELECT to_regclass({})", literal(&name));
+        let exists = format!("SELECT 1 WHERE to_regclass({}) IS NOT NULL", literal(&name));
         if !has_cutoff(&table.state.name.1)
-            || first(&self.snapshot.query(ATTEMPT, &exists).await?, 0).is_none()
+            || self.snapshot.query(ATTEMPT, &exists).await?.is_empty()
         {
             return Ok(None);
         }
         // A policy that would hide the cutoff is then an error.
         let sql = format!(
-            "SET LOCAL row_security = off; SELECT {} FROM {name}; SET LOCAL row_security = on",
+            "SET LOCAL row_security = off; SELECT {} AS cutoff_us FROM {name}; SET LOCAL row_security = on",
             epoch_microseconds("max(cutoff)")
         );
-        let rows = self.snapshot.query(ATTEMPT, &sql).await?;
-        first(&rows, 0)
-            .map(|text| number(ATTEMPT, text))
-            .transpose()
+        let row = self.snapshot.single_row(ATTEMPT, &sql).await?;
+        row.optional_number("cutoff_us")
     }
 }

@@ -4,20 +4,21 @@
 //! ends it with Stream Commit or Stream Abort. A message inside a block is that of version 1 with
 //! a transaction id after its tag. Only this header is parsed here.
 
+use crate::common::xid::Xid;
 use crate::postgres::{Cursor, Malformed};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StreamMessage<'a> {
     Start {
-        xid: u32,
+        xid: Xid,
         is_first_block: bool,
     },
     Stop,
     Commit(StreamCommit),
     /// The whole transaction was rolled back if `subxid` equals `xid`.
     Abort {
-        xid: u32,
-        subxid: u32,
+        xid: Xid,
+        subxid: Xid,
     },
     Relation(Streamed<'a>),
     /// An Insert, Update or Delete.
@@ -36,7 +37,7 @@ pub(crate) enum StreamMessage<'a> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamCommit {
-    pub(crate) xid: u32,
+    pub(crate) xid: Xid,
     pub(crate) commit_lsn: u64,
     pub(crate) end_lsn: u64,
     /// Microseconds since 2000-01-01.
@@ -47,7 +48,7 @@ pub(crate) struct StreamCommit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Streamed<'a> {
     /// The transaction or subtransaction that made the change.
-    pub(crate) xid: u32,
+    pub(crate) xid: Xid,
     pub(crate) tag: u8,
     pub(crate) body: &'a [u8],
 }
@@ -57,14 +58,14 @@ pub(crate) fn parse(bytes: &[u8], in_block: bool) -> Result<Option<StreamMessage
     let mut cursor = Cursor::new(bytes);
     let message = match (cursor.u8("a pgoutput message byte")?, in_block) {
         (b'S', false) => StreamMessage::Start {
-            xid: cursor.u32("the transaction id of Stream Start")?,
+            xid: Xid::new(cursor.u32("the transaction id of Stream Start")?),
             is_first_block: cursor.u8("the first segment flag of Stream Start")? == 1,
         },
         (b'E', true) => StreamMessage::Stop,
         (b'c', false) => StreamMessage::Commit(commit(&mut cursor)?),
         (b'A', false) => StreamMessage::Abort {
-            xid: cursor.u32("the transaction id of Stream Abort")?,
-            subxid: cursor.u32("the subtransaction id of Stream Abort")?,
+            xid: Xid::new(cursor.u32("the transaction id of Stream Abort")?),
+            subxid: Xid::new(cursor.u32("the subtransaction id of Stream Abort")?),
         },
         (b'E', false) => return Err(cursor.malformed("Stream Start before Stream Stop")),
         (_, false) => return Ok(None),
@@ -76,7 +77,7 @@ pub(crate) fn parse(bytes: &[u8], in_block: bool) -> Result<Option<StreamMessage
 }
 
 fn commit(cursor: &mut Cursor<'_>) -> Result<StreamCommit, Malformed> {
-    let xid = cursor.u32("the transaction id of Stream Commit")?;
+    let xid = Xid::new(cursor.u32("the transaction id of Stream Commit")?);
     if cursor.u8("the flags of Stream Commit")? != 0 {
         return Err(cursor.malformed("no flag of Stream Commit before"));
     }
@@ -94,7 +95,7 @@ fn inside_block<'a>(
     bytes: &'a [u8],
 ) -> Result<StreamMessage<'a>, Malformed> {
     let message = Streamed {
-        xid: cursor.u32("the transaction id of a streamed message")?,
+        xid: Xid::new(cursor.u32("the transaction id of a streamed message")?),
         tag,
         body: &bytes[bytes.len() - cursor.remaining()..],
     };
@@ -127,7 +128,7 @@ impl StreamCommit {
     pub(crate) fn begin_message(self) -> Vec<u8> {
         let lsn = self.commit_lsn.to_be_bytes();
         let time = self.time.to_be_bytes();
-        [&b"B"[..], &lsn, &time, &self.xid.to_be_bytes()].concat()
+        [&b"B"[..], &lsn, &time, &self.xid.as_u32().to_be_bytes()].concat()
     }
 
     /// The Commit message that protocol version 1 would have sent.

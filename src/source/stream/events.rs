@@ -9,6 +9,7 @@ use super::parts::{ChangeParts, EventParts};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
+use crate::common::xid::Xid;
 use crate::observability::ConcernKind;
 use crate::postgres::protocol::{ReplicationFrame, parse_frame, unix_time_us};
 use crate::postgres::{Doing, Frame, to_utf8, unexpected_tag};
@@ -357,7 +358,10 @@ impl Source {
         let oid = relation.oid;
         // With the catalog's answer, the message is handled for the second time.
         if ancestors.is_none() {
-            let xid = self.transactions.current().map(|commit| commit.xid);
+            let xid = self
+                .transactions
+                .current()
+                .map(|commit| Xid::new(commit.xid));
             self.facts.on_relation(oid, xid);
         }
         let described = self.relations.describe(relation, ancestors.as_ref());

@@ -6,11 +6,14 @@
 //! So is one that continues after a reported rollback to a savepoint, so the buffer never has to undo
 //! a message. [`CommitCheck`] covers the rollbacks that the server does not report.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
+
+use foldhash::fast::RandomState;
 
 use super::{CommitCheck, Fallback};
 use crate::common::record::FastMap;
+use crate::common::xid::Xid;
 use crate::source::pgoutput::streamed::{StreamCommit, Streamed};
 
 /// The limit for all in-progress transactions together.
@@ -22,9 +25,9 @@ const OVERHEAD: usize = 64;
 /// The transactions that the server has begun to stream. Their blocks interleave.
 #[derive(Debug, Default)]
 pub(crate) struct InProgress {
-    transactions: FastMap<u32, Transaction>,
+    transactions: FastMap<Xid, Transaction>,
     /// The transaction whose block is being received.
-    block: Option<u32>,
+    block: Option<Xid>,
     /// The sum of the transactions' sizes.
     bytes: usize,
 }
@@ -36,7 +39,7 @@ struct Transaction {
     /// The OIDs of the tables that they describe.
     tables: BTreeSet<u32>,
     /// The transaction ids that wrote them.
-    writers: BTreeSet<u32>,
+    writers: HashSet<Xid, RandomState>,
     /// The last Relation message of each other table. Their rows are only counted.
     other_tables: BTreeMap<u32, Vec<u8>>,
     other_tables_bytes: usize,
@@ -81,7 +84,7 @@ impl InProgress {
         self.block.is_some()
     }
 
-    pub(crate) fn start_block(&mut self, xid: u32, is_first: bool) -> Result<(), Fallback> {
+    pub(crate) fn start_block(&mut self, xid: Xid, is_first: bool) -> Result<(), Fallback> {
         if is_first == self.transactions.contains_key(&xid) {
             return Err(Fallback::UnexpectedMessage);
         }
@@ -177,7 +180,7 @@ impl InProgress {
 
     /// Discards a transaction, or notes the abort of its subtransaction. That needs no fallback yet,
     /// since the transaction's own abort may follow. The server also reports some that it never sent.
-    pub(crate) fn abort(&mut self, xid: u32, subxid: u32) {
+    pub(crate) fn abort(&mut self, xid: Xid, subxid: Xid) {
         if subxid == xid {
             self.remove(xid);
         } else if let Some(transaction) = self.transactions.get_mut(&xid) {
@@ -209,7 +212,7 @@ impl InProgress {
         transaction.ok_or(Fallback::UnexpectedMessage)
     }
 
-    fn remove(&mut self, xid: u32) -> Option<Transaction> {
+    fn remove(&mut self, xid: Xid) -> Option<Transaction> {
         let transaction = self.transactions.remove(&xid)?;
         self.bytes -= transaction.size();
         Some(transaction)

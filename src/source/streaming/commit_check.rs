@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Fallback;
 use crate::common::error::Failure;
+use crate::common::xid::Xid;
 use crate::postgres::Session;
 use crate::source::catalog::changes::is_unchanged;
 use crate::source::server::synchronous;
@@ -43,9 +44,9 @@ const VISIBILITY_POLL: Duration = Duration::from_millis(10);
 /// What has to be confirmed about a streamed transaction before it is replayed or skipped.
 #[derive(Debug)]
 pub(crate) struct CommitCheck {
-    pub(super) xid: u32,
+    pub(super) xid: Xid,
     /// The subtransactions that wrote its buffered messages.
-    pub(super) subxids: Vec<u32>,
+    pub(super) subxids: Vec<Xid>,
     /// The OIDs of the tables in its stream that may be outbox tables.
     pub(super) tables: Vec<u32>,
     /// The OIDs of the tables whose rows were discarded.
@@ -118,7 +119,7 @@ async fn holds(session: &Session, query: &str) -> Result<bool, Failure> {
 }
 
 /// A query for whether no later transaction id has aborted, and so no subtransaction of `xid`.
-fn nothing_aborted_since(xid: u32) -> String {
+fn nothing_aborted_since(xid: Xid) -> String {
     format!(
         "SELECT CASE WHEN high - low <= {MAX_CHECKED_XIDS} THEN NOT EXISTS ( \
            SELECT FROM (SELECT generate_series(low, high - 1)) later (xid) \
@@ -137,7 +138,7 @@ fn with_epoch(xid: &str) -> String {
     )
 }
 
-fn array<'a>(numbers: impl IntoIterator<Item = &'a u32>) -> String {
-    let numbers: Vec<String> = numbers.into_iter().map(u32::to_string).collect();
+fn array(xids: &[Xid]) -> String {
+    let numbers: Vec<String> = xids.iter().map(Xid::to_string).collect();
     format!("'{{{}}}'", numbers.join(","))
 }

@@ -3,11 +3,12 @@ use proptest::prelude::*;
 use super::buffer::MAX_BYTES;
 use super::switch::has_streaming_fixes;
 use super::{Fallback, InProgress};
+use crate::common::xid::Xid;
 use crate::source::pgoutput::streamed::{StreamCommit, StreamMessage, Streamed, parse};
 
 fn commit(xid: u32) -> StreamCommit {
     StreamCommit {
-        xid,
+        xid: Xid::new(xid),
         commit_lsn: 100,
         end_lsn: 101,
         time: 5,
@@ -19,7 +20,7 @@ fn insert(buffer: &mut InProgress, xid: u32, body: &[u8]) -> Result<(), Fallback
         1,
         Some(9),
         Streamed {
-            xid,
+            xid: Xid::new(xid),
             tag: b'I',
             body,
         },
@@ -39,12 +40,12 @@ fn only_versions_with_the_fixes_stream() {
 fn a_transaction_whose_start_is_missing_or_repeated_needs_a_fallback() {
     let mut buffer = InProgress::default();
     let unexpected = Some(Fallback::UnexpectedMessage);
-    buffer.abort(7, 8);
-    assert_eq!(buffer.start_block(7, false).err(), unexpected);
+    buffer.abort(Xid::new(7), Xid::new(8));
+    assert_eq!(buffer.start_block(Xid::new(7), false).err(), unexpected);
     assert_eq!(buffer.commit(commit(7)).err(), unexpected);
     assert_eq!(insert(&mut buffer, 7, b"row").err(), unexpected);
-    buffer.start_block(7, true).unwrap();
-    assert_eq!(buffer.start_block(7, true).err(), unexpected);
+    buffer.start_block(Xid::new(7), true).unwrap();
+    assert_eq!(buffer.start_block(Xid::new(7), true).err(), unexpected);
     assert!(parse(b"E", false).is_err());
     assert!(parse(b"B\0\0\0\x07", true).is_err());
 }
@@ -54,16 +55,16 @@ fn the_limit_is_shared_and_every_end_releases_memory() {
     let mut buffer = InProgress::default();
     let row = vec![0; MAX_BYTES / 2];
     for xid in [10, 30] {
-        buffer.start_block(xid, true).unwrap();
+        buffer.start_block(Xid::new(xid), true).unwrap();
         insert(&mut buffer, xid + 1, &row).unwrap();
         match xid {
-            10 => buffer.abort(xid, xid),
+            10 => buffer.abort(Xid::new(xid), Xid::new(xid)),
             _ => drop(buffer.commit(commit(xid)).unwrap()),
         }
     }
-    buffer.start_block(20, true).unwrap();
+    buffer.start_block(Xid::new(20), true).unwrap();
     insert(&mut buffer, 20, &row).unwrap();
-    buffer.start_block(40, true).unwrap();
+    buffer.start_block(Xid::new(40), true).unwrap();
     assert_eq!(insert(&mut buffer, 40, &row), Err(Fallback::BufferFull));
 }
 
@@ -71,15 +72,15 @@ fn the_limit_is_shared_and_every_end_releases_memory() {
 fn only_a_transaction_that_continues_after_a_rollback_needs_a_fallback() {
     let mut buffer = InProgress::default();
     for xid in [10, 20] {
-        buffer.start_block(xid, true).unwrap();
+        buffer.start_block(Xid::new(xid), true).unwrap();
         buffer.stop_block();
-        buffer.abort(xid, xid + 1);
+        buffer.abort(Xid::new(xid), Xid::new(xid + 1));
     }
-    buffer.abort(10, 10);
-    buffer.start_block(30, true).unwrap();
+    buffer.abort(Xid::new(10), Xid::new(10));
+    buffer.start_block(Xid::new(30), true).unwrap();
     assert!(buffer.commit(commit(30)).is_ok());
     assert_eq!(
-        buffer.start_block(20, false),
+        buffer.start_block(Xid::new(20), false),
         Err(Fallback::SavepointRollback)
     );
 }
@@ -92,19 +93,19 @@ proptest! {
         rolled_back in prop::option::of(2..9u32),
     ) {
         let mut buffer = InProgress::default();
-        buffer.start_block(1, true).unwrap();
+        buffer.start_block(Xid::new(1), true).unwrap();
         let mut rows = Vec::new();
         for (n, xid) in (0u8..).zip(&writers) {
             insert(&mut buffer, *xid, &[n]).unwrap();
             rows.push(vec![b'I', n]);
         }
         if let Some(subxid) = rolled_back {
-            buffer.abort(1, subxid);
+            buffer.abort(Xid::new(1), Xid::new(subxid));
             prop_assert_eq!(buffer.commit(commit(1)).err(), Some(Fallback::SavepointRollback));
             return Ok(());
         }
         let (check, replay) = buffer.commit(commit(1)).unwrap();
-        prop_assert!(writers.iter().all(|xid| *xid == 1 || check.subxids.contains(xid)));
+        prop_assert!(writers.iter().all(|xid| *xid == 1 || check.subxids.contains(&Xid::new(*xid))));
         let mut replay = replay.unwrap();
         let mut messages = Vec::new();
         while let Some((_, range)) = replay.peek() {

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use verifier::Verifier;
 use world::World;
 
+use crate::common::xid::FullXid;
+
 const HISTORIES: u64 = 20_000;
 
 /// What a history shows, or how it breaks a rule.
@@ -117,7 +119,7 @@ fn check_history(world: &mut World, kind: Kind) -> Outcome {
     world.commit_all();
     world.catch_up();
     // The events whose rows a restore has removed wait until the server passes their transactions again.
-    world.disk.next_xid += 100;
+    world.disk.next_xid = FullXid::new(world.disk.next_xid.as_u64() + 100);
     check_run(world, &mut verifier)?;
 
     let position = &verifier.position;

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use super::world::{Row, World};
 use crate::common::lsn::Lsn;
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::background::absence::{KeyRecord, LogFacts, Outcome, Related};
 use crate::comparison::background::standing::{
     Census, Judge, RowFacts, Standing, Start, TableFacts,
@@ -11,7 +12,10 @@ use crate::comparison::background::standing::{
 use crate::comparison::background::tally::{Closing, Tally};
 use crate::comparison::background::window::{Moment, Window};
 use crate::comparison::fingerprints::Fingerprint;
-use crate::offset::{Baseline, DeliveredEvents, Horizon, LogHistory, NewestRow, Sample, Verified};
+use crate::offset::{
+    Baseline, ChangeCounts, DeliveredEvents, Horizon, LogHistory, NewestRow, RowChecksum, Sample,
+    Verified,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
@@ -35,7 +39,7 @@ impl Verifier {
             verifier.position.baseline = Some(Baseline::OF_NO_ROWS);
         } else {
             verifier.position.below = world.disk.next_xid;
-            verifier.position.beginning = (world.disk.next_xid, world.now_ms);
+            verifier.position.beginning = XidTime::new(world.disk.next_xid, world.now_ms);
         }
         verifier
     }
@@ -60,7 +64,7 @@ impl Verifier {
         }
         if changes_routing {
             world.routing += 1;
-            self.position.rerouted = Some((world.disk.next_xid, world.now_ms));
+            self.position.routing.changed = Some(XidTime::new(world.disk.next_xid, world.now_ms));
         }
     }
 
@@ -82,23 +86,26 @@ impl Verifier {
             }
             let survives = |newest: &&NewestRow| {
                 let mut rows = world.disk.rows.iter();
-                rows.any(|row| row.xid == newest.xid && row.event as i32 == newest.checksum)
+                rows.any(|row| row.xid == newest.xid && row.event as i32 == newest.checksum.hash)
             };
             let survivor = previous.newest_rows.iter().rfind(survives);
             restored_from = Some(
                 previous
                     .beginning
-                    .0
-                    .max(survivor.map_or(0, |row| row.xid + 1)),
+                    .xid
+                    .max(survivor.map_or(FullXid::ZERO, |row| row.xid.next())),
             );
         }
         let sample = self.horizon.samples.last();
         let sample = sample.filter(|sample| sample.time_ms >= world.server_start_ms);
-        let sampled = sample.map_or(0, |sample| sample.xmin);
+        let sampled = sample.map_or(FullXid::ZERO, |sample| sample.xmin);
         let delivered_below = (!world.backlog.is_empty()).then_some(sampled);
-        let position = (previous.below, previous.through_ms);
-        let counted = Some((world.updates, world.deletes));
-        let (updates, deletes) = previous.baseline.unwrap_or_default().changes_until(counted);
+        let position = XidTime::new(previous.below, previous.through_ms);
+        let counted = Some(ChangeCounts {
+            updates: world.updates,
+            deletes: world.deletes,
+        });
+        let baseline = previous.baseline.unwrap_or_default();
         Start {
             window: Window::after(position, now, delivered_below, self.earlier),
             previous,
@@ -107,14 +114,17 @@ impl Verifier {
             delivered: world.delivered.clone(),
             server_start_ms: world.server_start_ms,
             restored_from,
-            updates,
-            deletes,
+            updates: baseline.updates_until(counted),
+            deletes: baseline.deletes_until(counted),
         }
     }
 
     fn log_facts(&mut self, world: &World) -> LogFacts {
         if let Some(is_replaced) = world.lost_log {
-            self.history.forget_offsets(is_replaced);
+            self.history.forget_ends();
+            if is_replaced {
+                self.history.log_starts = 0;
+            }
         }
         if world.log_start > self.history.log_starts {
             let first = world.log.first();
@@ -179,7 +189,10 @@ impl Verifier {
                 .extend((outcome == Outcome::Missing).then_some(row.event));
         }
         let closing = Closing {
-            counted: Some((world.updates, world.deletes)),
+            counted: Some(ChangeCounts {
+                updates: world.updates,
+                deletes: world.deletes,
+            }),
             xmax: start.now.xmax,
             unnamed_before: world.delivered.unnamed().unwrap_or(0),
             has_other_tables: false,
@@ -197,8 +210,10 @@ impl Verifier {
             .filter(|row| row.xid < position.below);
         let newest = settled.max_by_key(|row| row.xid).map(|row| NewestRow {
             xid: row.xid,
-            columns: 1,
-            checksum: row.event as i32,
+            checksum: RowChecksum {
+                columns: 1,
+                hash: row.event as i32,
+            },
             time_ms: world.now_ms,
         });
         position
@@ -234,7 +249,7 @@ fn census(world: &World, start: &Start) -> Census {
         }],
         kept: below(start.window.below).count() as u64,
         kept_in_proof: below(start.window.below)
-            .filter(|row| row.xid >= start.previous.beginning.0)
+            .filter(|row| row.xid >= start.previous.beginning.xid)
             .count() as u64,
         settled,
         unsettled: rows.len() as u64 - settled,

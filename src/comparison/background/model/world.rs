@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use fastrand::Rng;
 
+use crate::common::xid::FullXid;
 use crate::comparison::fingerprints::Fingerprint;
 use crate::offset::{DeliveredEvents, EventBatch};
 
@@ -22,7 +23,7 @@ pub(super) struct Setup {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Row {
     pub(super) event: usize,
-    pub(super) xid: u64,
+    pub(super) xid: FullXid,
     pub(super) time_us: Option<i64>,
     pub(super) payload: u8,
 }
@@ -52,9 +53,9 @@ pub(super) struct Record {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Disk {
     pub(super) rows: Vec<Row>,
-    pub(super) next_xid: u64,
-    pub(super) time_column_xid: Option<u64>,
-    pub(super) replaced_by: Option<u64>,
+    pub(super) next_xid: FullXid,
+    pub(super) time_column_xid: Option<FullXid>,
+    pub(super) replaced_by: Option<FullXid>,
 }
 
 #[derive(Debug)]
@@ -98,8 +99,8 @@ impl World {
         };
         Self {
             disk: Disk {
-                next_xid: 10,
-                time_column_xid: rng.bool().then_some(5),
+                next_xid: FullXid::new(10),
+                time_column_xid: rng.bool().then_some(FullXid::new(5)),
                 ..Disk::default()
             },
             rng,
@@ -128,9 +129,9 @@ impl World {
         self.now_ms += [1, 50, 2_000, 100_000][self.rng.usize(..4)];
     }
 
-    pub(super) fn xmin(&self) -> u64 {
+    pub(super) fn xmin(&self) -> FullXid {
         let open = self.open.iter().map(|(row, _)| row.xid);
-        open.fold(self.disk.next_xid, u64::min)
+        open.fold(self.disk.next_xid, FullXid::min)
     }
 
     /// A change of the routing gives every row another record, and an edit only one with a serial id.
@@ -142,9 +143,10 @@ impl World {
         Fingerprint::of("topic", &row.event.to_string(), None, Some(&payload))
     }
 
-    fn new_xid(&mut self) -> u64 {
-        self.disk.next_xid += 1;
-        self.disk.next_xid - 1
+    fn new_xid(&mut self) -> FullXid {
+        let xid = self.disk.next_xid;
+        self.disk.next_xid = xid.next();
+        xid
     }
 
     pub(super) fn write(&mut self) {
@@ -189,7 +191,7 @@ impl World {
             }
             self.events[row.event].was_streamed = true;
             let mut batch = EventBatch::default();
-            batch.add(row.event as u64, Some(row.xid as u32));
+            batch.add(row.event as u64, Some(row.xid.without_epoch()));
             self.delivered.add(batch);
             self.append(&row);
         }

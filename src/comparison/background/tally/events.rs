@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 
 use super::Closing;
+use crate::common::xid::FullXid;
 use crate::comparison::background::absence::Outcome;
 use crate::comparison::background::standing::{Judge, RowFacts, Standing};
 use crate::offset::ComparedEvents;
@@ -23,6 +24,12 @@ pub(super) struct EventRows {
     new_unsettled: u64,
     /// One of them is neither old, nor verified, nor missing.
     has_undecided: bool,
+}
+
+pub(super) struct ClosedEvents {
+    pub(super) compared: ComparedEvents,
+    /// Some delivered events have no row, so rows were deleted before they could be compared.
+    pub(super) lacks_rows: bool,
 }
 
 impl EventRows {
@@ -70,7 +77,7 @@ impl EventRows {
 
     /// The transaction below which the run is done with every named event of the stream. An update, such as
     /// marking, can move the row of a settled transaction to a later run.
-    pub(super) fn counted_below(&self, judge: &Judge<'_>) -> u64 {
+    pub(super) fn counted_below(&self, judge: &Judge<'_>) -> FullXid {
         let start = judge.start;
         let has_unseen_rows = judge.census.unsettled > self.seen_unsettled;
         let awaits_later_run = |key: &u64| {
@@ -78,9 +85,9 @@ impl EventRows {
         };
         let events = start.delivered.named(start.now.xmax);
         events
-            .filter(|(key, xid)| *xid > 0 && awaits_later_run(key))
+            .filter(|(key, xid)| *xid > FullXid::ZERO && awaits_later_run(key))
             .map(|(_, xid)| xid)
-            .fold(start.window.settled, u64::min)
+            .fold(start.window.settled, FullXid::min)
     }
 
     /// The events that the run is done with, and whether some of them have no row. Further rows stand for unnamed
@@ -91,17 +98,18 @@ impl EventRows {
         closing: &Closing<'_>,
         found: u64,
         absent: u64,
-    ) -> (ComparedEvents, bool) {
+    ) -> ClosedEvents {
         let start = judge.start;
         let unsettled_rows = judge.census.unsettled;
         let is_first = !start.previous.has_run();
 
         let has_no_row = |key: &u64| !self.settled.contains(key) && !self.unsettled.contains(key);
-        let is_due = |(key, xid): &(u64, u64)| *xid < start.window.settled && has_no_row(key);
+        let is_due = |(key, xid): &(u64, FullXid)| *xid < start.window.settled && has_no_row(key);
         let without_row = Vec::from_iter(start.delivered.named(start.now.xmax).filter(is_due));
         // A recovery or an incremental snapshot also reads rows that earlier runs have settled.
-        let is_expected =
-            |(_, xid): &&(u64, u64)| *xid > 0 || (is_first && !closing.has_other_tables);
+        let is_expected = |(_, xid): &&(u64, FullXid)| {
+            *xid > FullXid::ZERO || (is_first && !closing.has_other_tables)
+        };
         // The row of an event may be among those that a later run settles.
         let unseen = unsettled_rows.saturating_sub(self.seen_unsettled);
         let lacks_named = without_row.iter().filter(is_expected).count() as u64 > unseen;
@@ -118,9 +126,9 @@ impl EventRows {
         let lacks_unnamed =
             left > self.unnamed_absent + absent && !(is_first && closing.has_other_tables);
         let unnamed = with_row.min(start.delivered.unnamed().unwrap_or(0)) + left;
-        (
-            ComparedEvents { named, unnamed },
-            lacks_named || lacks_unnamed,
-        )
+        ClosedEvents {
+            compared: ComparedEvents { named, unnamed },
+            lacks_rows: lacks_named || lacks_unnamed,
+        }
     }
 }

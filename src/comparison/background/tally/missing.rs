@@ -35,6 +35,13 @@ struct Unidentified {
     absent: u64,
 }
 
+pub(super) struct NoLongerMissing {
+    /// How many missing events without a remembered fingerprint are in Kafka now.
+    pub(super) repaired: u64,
+    /// How many missing events have lost their rows before a repair.
+    pub(super) gone: u64,
+}
+
 impl MissingRows {
     pub(super) fn add(
         &mut self,
@@ -80,7 +87,7 @@ impl MissingRows {
         &self,
         judge: &Judge<'_>,
         is_recent: impl Fn(Fingerprint) -> bool,
-    ) -> (u64, u64) {
+    ) -> NoLongerMissing {
         let is_gone = |record: &&Fingerprint| !self.seen.contains(*record) && !is_recent(**record);
         let identified_gone = judge.known_missing.iter().filter(is_gone).count() as u64;
         // Only numbers tell what has become of the others.
@@ -88,7 +95,10 @@ impl MissingRows {
         let resolved = judge.unidentified_missing().saturating_sub(rows.missing);
         let may_be_gone = rows.absent + judge.vanished().unwrap_or(resolved);
         let repaired = resolved.saturating_sub(may_be_gone).min(rows.found);
-        (repaired, identified_gone + resolved - repaired)
+        NoLongerMissing {
+            repaired,
+            gone: identified_gone + resolved - repaired,
+        }
     }
 
     pub(super) fn to_store(&self, earlier: Option<&MissingEvents>) -> Option<MissingEvents> {

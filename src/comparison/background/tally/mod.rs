@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::absence::Outcome;
 use super::reasons::{LOG_LOST, NOT_FOUND_AGAIN, ROWS_DELETED, TOPIC_UNREADABLE};
 use super::standing::{Judge, RowFacts, Standing};
+use crate::common::xid::FullXid;
 use crate::comparison::Reason;
 use crate::comparison::fingerprints::Fingerprint;
-use crate::offset::{ComparedEvents, Unverified, Verified, XidRanges};
+use crate::offset::{ChangeCounts, ComparedEvents, Unverified, Verified, XidRanges};
 use events::EventRows;
-use missing::MissingRows;
+use missing::{MissingRows, NoLongerMissing};
 use renewable::RenewableRows;
 
 #[derive(Debug, Default)]
@@ -24,7 +25,7 @@ pub(super) struct Tally {
     /// Neither retention nor compaction explains the absence of one of them.
     has_unexplained_absence: bool,
     /// By table: the transaction of the newest unverified row that a consumer may lack.
-    pub(super) newest_unverified: BTreeMap<usize, u64>,
+    pub(super) newest_unverified: BTreeMap<usize, FullXid>,
     verified: u64,
     /// Missing rows that an earlier run has counted as verified.
     revoked: u64,
@@ -33,7 +34,7 @@ pub(super) struct Tally {
     /// The reasons of rows that may have been counted before, and so are listed without a number.
     doubts: BTreeSet<&'static str>,
     unproven: XidRanges,
-    renewed_below: u64,
+    renewed_below: FullXid,
     events: EventRows,
     renewable: RenewableRows,
 }
@@ -41,15 +42,15 @@ pub(super) struct Tally {
 #[derive(Debug, Clone, Copy, Default)]
 struct Doubtful {
     rows: u64,
-    newest_xid: u64,
+    newest_xid: FullXid,
 }
 
 /// What the caller knows of a run besides its rows.
 pub(super) struct Closing<'a> {
     /// The updates and deletes in the statistics, as of before the snapshot.
-    pub(super) counted: Option<(u64, u64)>,
+    pub(super) counted: Option<ChangeCounts>,
     /// The snapshot sees no transaction from this one on.
-    pub(super) xmax: u64,
+    pub(super) xmax: FullXid,
     /// The unnamed events that were delivered before the snapshot.
     pub(super) unnamed_before: u64,
     /// An initial snapshot may have delivered the rows of tables that no run compares.
@@ -59,7 +60,7 @@ pub(super) struct Closing<'a> {
 }
 
 impl Doubtful {
-    fn add(&mut self, xid: u64) {
+    fn add(&mut self, xid: FullXid) {
         self.rows += 1;
         self.newest_xid = self.newest_xid.max(xid);
     }
@@ -78,7 +79,7 @@ impl Tally {
         let is_original =
             standing.is_new() && (streamed_xid == Some(row.xid) || judge.is_original(row));
         if !is_original && judge.window(row).selects(row.xid) {
-            self.renewed_below = self.renewed_below.max(row.xid + 1);
+            self.renewed_below = self.renewed_below.max(row.xid.next());
         }
         if outcome == Outcome::Missing {
             let was_counted = standing == Standing::Questioned && !judge.may_be_missing(row);
@@ -131,7 +132,7 @@ impl Tally {
         }
     }
 
-    fn note_unverified(&mut self, table: usize, xid: u64) {
+    fn note_unverified(&mut self, table: usize, xid: FullXid) {
         let newest = self.newest_unverified.entry(table).or_default();
         *newest = xid.max(*newest);
     }
@@ -164,9 +165,9 @@ impl Tally {
             below: start.window.settled,
             through_ms: start.window.time_before(counted_below, &start.horizon),
             server_start_ms: start.server_start_ms,
-            renewed_below: start.previous.renewed_below.max(self.renewed_below),
             ..start.previous.clone()
         };
+        position.renewals.below = position.renewals.below.max(self.renewed_below);
         position.unproven.extend(&self.unproven);
         self.renewable
             .set_baseline(judge, &self.events, closing, &mut position);
@@ -174,8 +175,8 @@ impl Tally {
 
         let new_rows = self.renewable.new_rows(judge, &self.events);
         let absent = self.renewable.absent() + self.missing.resolved_rows();
-        let (compared, has_deletes) = self.events.close(judge, closing, new_rows, absent);
-        if has_deletes {
+        let events = self.events.close(judge, closing, new_rows, absent);
+        if events.lacks_rows {
             self.doubts.insert(ROWS_DELETED);
         }
         if self.renewable.may_hide_loss(judge, &self.events) {
@@ -184,7 +185,8 @@ impl Tally {
                 self.note_unverified(table, rows.newest_xid);
             }
         }
-        let (repaired, gone) = self.missing.repaired_and_gone(judge, closing.is_recent);
+        let NoLongerMissing { repaired, gone } =
+            self.missing.repaired_and_gone(judge, closing.is_recent);
         if gone > 0 {
             self.unverified.insert(NOT_FOUND_AGAIN, gone);
         }
@@ -197,7 +199,7 @@ impl Tally {
         for label in &self.doubts {
             position.add_unverified(label, period(judge, None));
         }
-        (position, compared)
+        (position, events.compared)
     }
 
     /// Why the comparison cannot clear the cause of a lost log, unless that log is a complete copy.
@@ -231,8 +233,9 @@ impl Tally {
         let later = samples.find(|sample| sample.xmin > newest_xid);
         let until_ms = later.map_or(now_ms, |sample| sample.time_ms);
         if rows > 0 {
-            let (xid, ms) = position.beginning;
-            position.beginning = (xid.max(newest_xid + 1), ms.max(until_ms));
+            let beginning = &mut position.beginning;
+            beginning.xid = beginning.xid.max(newest_xid.next());
+            beginning.time_ms = beginning.time_ms.max(until_ms);
             position.events = position.events.saturating_sub(rows);
         }
         if has_doubt {
@@ -270,7 +273,10 @@ pub(super) fn period(judge: &Judge<'_>, rows: Option<u64>) -> Unverified {
         .time_before(start.window.settled, &start.horizon);
     Unverified {
         rows,
-        from_ms: start.window.previous_ms.max(start.previous.beginning.1),
+        from_ms: start
+            .window
+            .previous_ms
+            .max(start.previous.beginning.time_ms),
         until_ms: settled_ms.max(start.now.time_ms),
     }
 }

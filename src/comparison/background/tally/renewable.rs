@@ -40,7 +40,7 @@ impl RenewableRows {
     pub(super) fn new_rows(&self, judge: &Judge<'_>, events: &EventRows) -> u64 {
         let previous = &judge.start.previous;
         // A renewed row must not stand for an event whose row was deleted.
-        let has_no_deletes = judge.shows_no_delete() && !previous.has_unsettled_changes;
+        let has_no_deletes = judge.shows_no_delete() && !previous.renewals.may_be_unsettled;
         let may_hide_deletes =
             !has_no_deletes && previous.has_run() && judge.may_have_renewed_rows();
         let found = if may_hide_deletes {
@@ -71,7 +71,7 @@ impl RenewableRows {
             .count
             .saturating_sub(events.unnamed_without_new_row(judge));
         let has_backdated_row = self.has_old
-            && !judge.start.previous.has_unsettled_changes
+            && !judge.start.previous.renewals.may_be_unsettled
             && judge.vanished().is_some_and(|rows| unexplained > rows);
         has_backdated_row
             || self.lacks_renewal(judge)
@@ -93,7 +93,7 @@ impl RenewableRows {
         let census = judge.census;
         let previous = judge.start.previous.baseline;
         let unsettled = events.renewable_unsettled(judge);
-        position.has_unsettled_changes = judge.may_have_renewed_rows() && unsettled > 0;
+        position.renewals.may_be_unsettled = judge.may_have_renewed_rows() && unsettled > 0;
         let mut rows = census.settled;
         if self.are_all_renewed(judge, events) {
             rows += unsettled;
@@ -101,7 +101,7 @@ impl RenewableRows {
 
         let has_new_column = census.tables.iter().any(|table| table.has_new_time_column);
         let mut newest_us = census.newest_us.or(Some(i64::MIN));
-        if position.has_unsettled_changes {
+        if position.renewals.may_be_unsettled {
             // The next run meets these rows again, and must not take them for new ones.
             let earlier_us = previous
                 .and_then(|it| it.newest_us)
@@ -109,7 +109,8 @@ impl RenewableRows {
             newest_us = earlier_us.and(newest_us.max(earlier_us));
         }
         if has_new_column || previous.is_some_and(|it| it.newest_us.is_none()) {
-            position.undated_until_us = position.undated_until_us.max(census.newest_us);
+            position.renewals.undated_until_us =
+                position.renewals.undated_until_us.max(census.newest_us);
         }
 
         let updated_below = match previous.filter(|_| judge.shows_no_update()) {
@@ -125,8 +126,8 @@ impl RenewableRows {
         };
         position.baseline = Some(Baseline {
             rows,
-            updates: closing.counted.map(|(updates, _)| updates),
-            deletes: closing.counted.map(|(_, deletes)| deletes),
+            updates: closing.counted.map(|counts| counts.updates),
+            deletes: closing.counted.map(|counts| counts.deletes),
             updated_below,
             judged_until_ms,
             newest_us: newest_us.filter(|_| !census.has_null_time),

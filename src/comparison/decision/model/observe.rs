@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 
 use super::world::{RETENTION, World, hash};
 use crate::common::lsn::Lsn;
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::decision::{
     Evidence, Gap, LastEvents, LastRecord, Partition, Rules, TableRules, Topic,
 };
 use crate::comparison::fingerprints::Fingerprint;
-use crate::comparison::rows::{Routed, RoutedRecord, Row};
+use crate::comparison::rows::{Routed, RoutedRecord, Row, TableRow};
 use crate::comparison::state::RowDecision;
 use crate::kafka::TopicEnds;
 use crate::offset::{Checkpoint, Sample, Scope, Witness};
@@ -77,7 +78,7 @@ impl World {
         let witness = Witness {
             id: String::new(),
             lsn: Lsn::MIN,
-            xid: event.top_xid as u32,
+            xid: event.top_xid.without_epoch(),
             commit_ms: event.commit_ms,
             row_time_us: event.order.time_us,
         };
@@ -106,8 +107,7 @@ impl World {
                     );
                 }
                 Checkpoint {
-                    xmax: reading.xmax,
-                    time_ms: reading.sample.time_ms,
+                    at: XidTime::new(reading.xmax, reading.sample.time_ms),
                     topics,
                 }
             });
@@ -115,7 +115,9 @@ impl World {
             checkpoints: checkpoints.collect(),
             scope: match self.scope {
                 _ if !self.setup.has_horizon => Scope::Unknown,
-                Scope::From(_, ms) if self.setup.has_dump => Scope::From(0, ms),
+                Scope::From(start) if self.setup.has_dump => {
+                    Scope::From(XidTime::new(FullXid::ZERO, start.time_ms))
+                }
                 scope => scope,
             },
             ..Rules::default()
@@ -273,9 +275,10 @@ impl World {
                 offset: record.offset,
                 timestamp_ms: Some(record.timestamp_ms),
                 after_hole_ms: *after_hole_ms,
-                row: event
-                    .filter(|event| event.has_row)
-                    .map(|event| (0, event.order)),
+                row: event.filter(|event| event.has_row).map(|event| TableRow {
+                    table: 0,
+                    order: event.order,
+                }),
             });
         }
         evidence.last_records.extend((0..).zip(by_key));

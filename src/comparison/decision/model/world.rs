@@ -3,8 +3,10 @@
 use fastrand::Rng;
 
 use super::setup::{Cleanup, Setup, Version};
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::rows::Order;
 use crate::offset::{Sample, Scope};
+use crate::source::RowPlace;
 
 pub(super) const HOUR: i64 = 3_600_000;
 pub(super) const RETENTION: i64 = 24 * HOUR;
@@ -14,12 +16,12 @@ const PARTITIONS_MAX: usize = 4;
 pub(super) struct Event {
     pub(super) key: u64,
     pub(super) order: Order,
-    pub(super) top_xid: u64,
+    pub(super) top_xid: FullXid,
     pub(super) inserted_ms: i64,
     pub(super) column_timestamp_ms: i64,
     pub(super) commit_ms: i64,
     /// The first transaction id that was unused at its commit.
-    pub(super) next_xid: u64,
+    pub(super) next_xid: FullXid,
     pub(super) has_row: bool,
     pub(super) was_delivered: bool,
     /// The connector is not to publish it: `snapshot.mode` skipped it, or a fork removed it.
@@ -41,7 +43,7 @@ pub(super) struct Reading {
     pub(super) sample: Sample,
     /// The number of events that were committed, which stands for an LSN.
     pub(super) position: usize,
-    pub(super) xmax: u64,
+    pub(super) xmax: FullXid,
     pub(super) topic_id: u32,
     pub(super) partitions: usize,
     pub(super) ends: [i64; PARTITIONS_MAX],
@@ -49,7 +51,7 @@ pub(super) struct Reading {
 
 #[derive(Debug)]
 struct Transaction {
-    xid: u64,
+    xid: FullXid,
     began_ms: i64,
     events: Vec<Event>,
 }
@@ -59,8 +61,8 @@ pub(super) struct World {
     pub(super) rng: Rng,
     pub(super) setup: Setup,
     pub(super) now: i64,
-    next_xid: u64,
-    xmax: u64,
+    next_xid: FullXid,
+    xmax: FullXid,
     sequence: i64,
     /// By key.
     versions: [i64; 3],
@@ -68,7 +70,7 @@ pub(super) struct World {
     /// In commit order.
     pub(super) events: Vec<Event>,
     pub(super) was_updated: bool,
-    pub(super) rewritten_by: Option<u64>,
+    pub(super) rewritten_by: Option<FullXid>,
     pub(super) has_deletes: bool,
     /// That of the schema's table `outbox`.
     pub(super) cutoff_ms: Option<i64>,
@@ -95,8 +97,8 @@ impl World {
             partitions: rng.usize(1..=3),
             rng,
             now: 1_000 * HOUR,
-            next_xid: 100,
-            xmax: 100,
+            next_xid: FullXid::new(100),
+            xmax: FullXid::new(100),
             sequence: 0,
             versions: [0; 3],
             open: Vec::new(),
@@ -128,7 +130,7 @@ impl World {
                 .for_each(|event| event.is_excluded = true);
             world.start = world.events.len();
             world.streamed = world.events.len();
-            world.scope = Scope::From(world.xmax, world.now);
+            world.scope = Scope::From(XidTime::new(world.xmax, world.now));
         }
         world.catch_up();
         world
@@ -170,9 +172,10 @@ impl World {
         }
     }
 
-    fn take_xid(&mut self) -> u64 {
-        self.next_xid += 1;
-        self.next_xid - 1
+    fn take_xid(&mut self) -> FullXid {
+        let xid = self.next_xid;
+        self.next_xid = xid.next();
+        xid
     }
 
     /// Inserts a row, in a new transaction or an open one.
@@ -206,14 +209,17 @@ impl World {
                     .zone
                     .map(|zone| (transaction.began_ms + zone) * 1_000),
                 xid: savepoint.unwrap_or(transaction.xid),
-                place: (transaction.events.len() as u32, 0, 0),
+                place: RowPlace {
+                    command: transaction.events.len() as u32,
+                    ..RowPlace::default()
+                },
                 ..Order::default()
             },
             top_xid: transaction.xid,
             inserted_ms: transaction.began_ms,
             column_timestamp_ms: self.now - [0, 0, 0, 3 * RETENTION][self.rng.usize(..4)],
             commit_ms: 0,
-            next_xid: 0,
+            next_xid: FullXid::ZERO,
             has_row: true,
             was_delivered: false,
             is_excluded: false,
@@ -226,9 +232,9 @@ impl World {
         }
         self.tick();
         let transaction = self.open.swap_remove(self.rng.usize(..self.open.len()));
-        self.xmax = self.xmax.max(transaction.xid + 1);
+        self.xmax = self.xmax.max(transaction.xid.next());
         for mut event in transaction.events {
-            self.xmax = self.xmax.max(event.order.xid + 1);
+            self.xmax = self.xmax.max(event.order.xid.next());
             event.commit_ms = self.now;
             event.next_xid = self.next_xid;
             event.order.commit_us = self.setup.has_commit_times.then_some(self.now * 1_000);
@@ -346,13 +352,13 @@ impl World {
     }
 
     /// Gives the rows in `range` the id of a new transaction.
-    fn renew(&mut self, range: std::ops::Range<usize>) -> u64 {
+    fn renew(&mut self, range: std::ops::Range<usize>) -> FullXid {
         self.tick();
         let xid = self.take_xid();
         self.xmax = self.next_xid;
         for event in &mut self.events[range] {
             event.order.xid = xid;
-            event.order.place = (0, 0, 0);
+            event.order.place = RowPlace::default();
             event.order.commit_us = event.order.commit_us.map(|_| self.now * 1_000);
         }
         xid
@@ -417,14 +423,14 @@ impl World {
         }
         self.next_xid = position
             .checked_sub(1)
-            .map_or(100, |last| self.events[last].next_xid);
+            .map_or(FullXid::new(100), |last| self.events[last].next_xid);
         position
     }
 
     /// The database is dumped, and restored on a cluster whose transaction ids are lower or higher.
     pub(super) fn restore_dump(&mut self) {
         self.commit_all();
-        self.next_xid = self.rng.u64(90..130);
+        self.next_xid = FullXid::new(self.rng.u64(90..130));
         self.renew(0..self.events.len());
         self.was_updated = false;
         self.rewritten_by = None;

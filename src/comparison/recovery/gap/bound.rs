@@ -3,6 +3,7 @@
 use super::{GapRequest, History, is_same_row};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::xid::FullXid;
 use crate::comparison::Comparison;
 use crate::comparison::decision::{Gap, TableRules};
 use crate::offset::{LateJoin, Scope};
@@ -67,7 +68,7 @@ pub(super) async fn select_gap(
             .copied()
             .rfind(|sample| is_shared(sample.lsn)),
     };
-    let is_comparable = |xid: &u64| {
+    let is_comparable = |xid: &FullXid| {
         request.history != History::OtherCluster && comparison.router.reader.is_recent_xid(*xid)
     };
     let newest = gap.sample.map(|sample| sample.xmin);
@@ -78,11 +79,18 @@ pub(super) async fn select_gap(
             && (request.history == History::Same || Some(sample.xmin) <= newest)
     }));
     let first_xid = match horizon.scope {
-        Scope::From(xid, _) => Some(xid).filter(is_comparable),
+        Scope::From(start) => Some(start.xid).filter(is_comparable),
         Scope::All | Scope::Unknown => None,
     };
-    let dates = (samples, request.checkpoints(), request.scope());
-    let mut rules = TableRules::with_dates(comparison, table, gap, dates).await?;
+    let mut rules = TableRules::with_dates(
+        comparison,
+        table,
+        gap,
+        samples,
+        request.checkpoints(),
+        request.scope(),
+    )
+    .await?;
     rules.scans_once = true;
     let since = request
         .since_ms

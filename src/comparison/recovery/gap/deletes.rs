@@ -44,8 +44,14 @@ const NO_STATISTICS: &str = "a cleanup has removed its last delivered event, and
 pub(super) struct CleanedTable {
     oid: u32,
     pub(super) label: String,
-    /// When the statistics began, and its unexplained deletes before the gap.
-    before_gap: Option<(i64, i64)>,
+    before_gap: Option<UnexplainedDeletes>,
+}
+
+/// How many deletes from a table no cleanup has recorded, since the statistics were reset at `reset_us`.
+#[derive(Clone, Copy)]
+struct UnexplainedDeletes {
+    reset_us: i64,
+    count: i64,
 }
 
 impl CleanedTable {
@@ -64,7 +70,10 @@ impl CleanedTable {
         Some(Self {
             oid: table.oid(),
             label: table.label.clone(),
-            before_gap: statistics.map(|it| (it.reset_us, it.unexplained_of(table.oid()))),
+            before_gap: statistics.map(|it| UnexplainedDeletes {
+                reset_us: it.reset_us,
+                count: it.unexplained_of(table.oid()),
+            }),
         })
     }
 
@@ -99,12 +108,11 @@ impl CleanedTable {
     /// Until the statistics are final, they may lack deletes that the cleanup has counted.
     fn doubt(&self, now: Option<&DeleteStatistics>, is_final: bool) -> Option<String> {
         let both = self.before_gap.zip(now);
-        let Some(((_, before), now)) =
-            both.filter(|((reset_us, _), now)| *reset_us == now.reset_us)
+        let Some((before, now)) = both.filter(|(before, now)| before.reset_us == now.reset_us)
         else {
             return Some(NO_STATISTICS.to_owned());
         };
-        match now.unexplained_of(self.oid) - before {
+        match now.unexplained_of(self.oid) - before.count {
             0 => None,
             ..0 => is_final.then(|| NO_STATISTICS.to_owned()),
             deletes => Some(format!(
@@ -137,7 +145,9 @@ pub(super) async fn find_deletes(
         let xmin = gap.sample.map(|sample| sample.xmin);
         // A rewrite keeps the older rows, and TRUNCATE does not.
         if let Some(xid) = rules.activity.replaced_by.filter(|xid| Some(*xid) >= xmin) {
-            has_deletes |= !reader.has_row(table, &Condition::XidBelow(xid + 1)).await?;
+            has_deletes |= !reader
+                .has_row(table, &Condition::XidBelow(xid.next()))
+                .await?;
         }
     }
     if gap.witness.is_none() {
@@ -166,7 +176,7 @@ async fn has_unreported_deletes(
     }
     sleep_until(since + STATISTICS_DELAY).await;
     let counted = counted_changes(session, &Vec::from_iter(table.member_oids())).await?;
-    Ok(counted.is_none_or(|(_, deletes)| deletes > 0))
+    Ok(counted.is_none_or(|counts| counts.deletes > 0))
 }
 
 /// Whether the newest record that the comparison has read is without a row. For an offset without a

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
+use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::decision::Rules;
 use crate::comparison::fingerprints::is_uuid;
 use crate::comparison::judge::compare;
@@ -48,7 +49,7 @@ pub(crate) struct GapRequest {
     pub(crate) offset_time_ms: Option<i64>,
     /// If the slot is intact: it provides the rows of this transaction and later ones, unless their table
     /// is late.
-    pub(crate) slot_provides_from: Option<u64>,
+    pub(crate) slot_provides_from: Option<FullXid>,
     /// Also compare the tables that have no gap.
     pub(crate) all_tables: bool,
     /// Also compare the rows since this time.
@@ -119,7 +120,7 @@ impl<'a> GapSearch<'a> {
                 }
             }
             if let Some((witness, row)) = rules.gap.witness.clone().zip(rules.gap.row) {
-                let xid = row.xid as u32;
+                let xid = row.xid.without_epoch();
                 witnesses.insert(table.label.clone(), Witness { xid, ..witness });
             }
             from_ms = from_ms.min(rules.gap.sample.map_or(0, |sample| sample.began_ms));
@@ -198,7 +199,9 @@ impl GapRequest {
     /// The horizon's scope in terms of this server.
     pub(crate) fn scope(&self) -> Scope {
         match (self.horizon.scope, self.history) {
-            (Scope::From(_, ms), History::OtherCluster) => Scope::From(0, ms),
+            (Scope::From(start), History::OtherCluster) => {
+                Scope::From(XidTime::new(FullXid::ZERO, start.time_ms))
+            }
             (scope, _) => scope,
         }
     }
@@ -209,8 +212,9 @@ fn refuse_doubtful_rows(report: &Report) -> Result<(), Failure> {
     let Some(worst) = report.needing_force.keys().next() else {
         return Ok(());
     };
-    let doubts = report.needing_force.iter().map(|(reason, (rows, id))| {
-        let rows = reason.describe_rows(*rows);
+    let doubts = report.needing_force.iter().map(|(reason, doubtful)| {
+        let rows = reason.describe_rows(doubtful.count);
+        let id = &doubtful.example_id;
         format!("{rows}, such as event {id:?}")
     });
     let afterwards = match worst {

@@ -10,6 +10,7 @@
 
 use super::is_same_row;
 use crate::common::error::Failure;
+use crate::common::xid::FullXid;
 use crate::comparison::Comparison;
 use crate::offset::Horizon;
 use crate::source::{ComparedTable, Condition};
@@ -52,7 +53,7 @@ pub(in crate::comparison::recovery) async fn lacks_transactions(
 /// Whether a row that was written since the server's start has a transaction id below `xmin`.
 async fn has_new_row_below(
     comparison: &mut Comparison,
-    xmin: u64,
+    xmin: FullXid,
     table: &ComparedTable,
     horizon: &Horizon,
     started_ms: i64,

@@ -21,7 +21,7 @@ const COUNTED: &str = "WITH RECURSIVE member (outbox, cleanup, oid) AS (\
     AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') \
     UNION SELECT outbox, cleanup, inhrelid FROM member JOIN pg_inherits ON inhparent = member.oid) \
     SELECT coalesce(round(extract(epoch FROM greatest(a.stats_reset, pg_stat_get_db_stat_reset_time(d.oid))) \
-    * 1000000)::bigint, 0), outbox, cleanup::regclass, deleted FROM pg_stat_archiver a \
+    * 1000000)::bigint, 0) AS reset_us, outbox, cleanup::regclass, deleted FROM pg_stat_archiver a \
     JOIN pg_database d ON datname = current_database() \
     LEFT JOIN (SELECT outbox, cleanup, sum(pg_stat_get_tuples_deleted(oid)) AS deleted FROM member \
     GROUP BY outbox, cleanup) t ON true \
@@ -32,19 +32,21 @@ pub(in crate::comparison::recovery) async fn read_deletes(
     session: &Session,
 ) -> Result<Option<DeleteStatistics>, Failure> {
     let rows = session.rows(ATTEMPT, COUNTED).await?;
-    let Some(reset) = rows.first().and_then(|row| row.get(0)) else {
+    let Some(reset) = rows.first().and_then(|row| row.get("reset_us")) else {
         return Ok(None);
     };
     let mut total = 0;
     let mut unexplained = BTreeMap::<u32, i64>::new();
     let mut recorded = Vec::new();
     for row in &rows {
-        if let (Some(table), Some(cleanup), Some(deleted)) = (row.get(1), row.get(2), row.get(3)) {
+        if let (Some(table), Some(cleanup), Some(deleted)) =
+            (row.get("outbox"), row.get("cleanup"), row.get("deleted"))
+        {
             total += number::<u64>(ATTEMPT, deleted)?;
             unexplained.insert(number(ATTEMPT, table)?, number(ATTEMPT, deleted)?);
             // The table of an earlier release lacks the column.
             recorded.push(format!(
-                "SELECT {table}::oid, to_jsonb(c) ->> 'deleted' FROM {cleanup} c"
+                "SELECT {table}::oid AS outbox, to_jsonb(c) ->> 'deleted' AS deleted FROM {cleanup} c"
             ));
         }
     }
@@ -53,7 +55,7 @@ pub(in crate::comparison::recovery) async fn read_deletes(
         let recorded = recorded.join(" UNION ALL ");
         let sql = format!("SET LOCAL lock_timeout = '100ms'; {recorded}");
         for row in session.rows(ATTEMPT, &sql).await? {
-            if let (Some(table), Some(deleted)) = (row.get(0), row.get(1)) {
+            if let (Some(table), Some(deleted)) = (row.get("outbox"), row.get("deleted")) {
                 let count = unexplained.entry(number(ATTEMPT, table)?).or_default();
                 *count -= number::<i64>(ATTEMPT, deleted)?;
             }

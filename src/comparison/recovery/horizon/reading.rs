@@ -11,6 +11,7 @@ use std::collections::{HashMap, VecDeque};
 
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::xid::{FullXid, Xid, XidTime};
 use crate::offset::Sample;
 use crate::postgres::{Doing, Session, number};
 use crate::source::catalog::members_checksum;
@@ -19,15 +20,18 @@ const ATTEMPT: &str = "read the oldest open transaction";
 
 /// The LSN is evaluated last, so every transaction that is not reported as open has ended before it. A
 /// standby's replay LSN trails a commit that has just become visible, but its receive LSN does not.
-const READING: &str = "SELECT txid_snapshot_xmin(s), txid_snapshot_xmax(s), xids, \
-    pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size'), \
-    floor(extract(epoch FROM now()) * 1000), floor(extract(epoch FROM least(oldest, now())) * 1000), \
+const READING: &str = "SELECT txid_snapshot_xmin(s) AS xmin, txid_snapshot_xmax(s) AS xmax, xids, \
+    pg_size_bytes(current_setting('wal_segment_size')) AS segment_size, \
+    current_setting('wal_block_size') AS page_size, \
+    floor(extract(epoch FROM now()) * 1000) AS time_ms, \
+    floor(extract(epoch FROM least(oldest, now())) * 1000) AS oldest_visible_ms, \
     CASE WHEN hidden IS NOT NULL THEN (SELECT string_agg(virtualxid, ' ') FROM pg_locks \
-    WHERE locktype = 'virtualxid' AND mode = 'ExclusiveLock' AND pid = ANY (hidden)) END, \
-    pg_is_in_recovery() OR EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database()), \
-    {members}, \
+    WHERE locktype = 'virtualxid' AND mode = 'ExclusiveLock' AND pid = ANY (hidden)) END AS hidden_ids, \
+    pg_is_in_recovery() OR EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database()) \
+      AS has_sessionless, \
+    {members} AS members, \
     CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn()) \
-    ELSE pg_current_wal_insert_lsn() END \
+    ELSE pg_current_wal_insert_lsn() END AS lsn \
     FROM txid_current_snapshot() s, (SELECT min(xact_start) AS oldest, \
     string_agg(backend_xid::text, ' ') AS xids, \
     array_agg(pid) FILTER (WHERE coalesce(state, 'disabled') = 'disabled') AS hidden \
@@ -45,9 +49,9 @@ const READINGS_KEPT: usize = 100_000;
 pub(crate) struct Reading {
     pub(crate) lsn: Lsn,
     /// Every earlier transaction of this database has ended.
-    pub(crate) xmin: u64,
+    pub(crate) xmin: FullXid,
     /// No transaction from this one on has ended.
-    pub(crate) xmax: u64,
+    pub(crate) xmax: FullXid,
     pub(crate) time_ms: i64,
     /// The start of the oldest transaction that `pg_stat_activity` shows to our role.
     oldest_visible_ms: i64,
@@ -68,7 +72,7 @@ pub(crate) struct OpenTransactions {
     last_reading_ms: Option<i64>,
     hidden_since_ms: HashMap<String, i64>,
     /// `xmax` and time of earlier readings, oldest first.
-    history: VecDeque<(u64, i64)>,
+    history: VecDeque<XidTime>,
 }
 
 impl OpenTransactions {
@@ -95,9 +99,9 @@ impl OpenTransactions {
         if self.history.len() == READINGS_KEPT {
             self.history.pop_back();
         }
-        self.history.push_back((reading.xmax, reading.time_ms));
-        while let Some((_, ms)) = self.history.pop_front_if(|(xmax, _)| *xmax <= reading.xmin) {
-            self.earliest_ms = ms;
+        self.history.push_back(reading.xid_time());
+        while let Some(point) = self.history.pop_front_if(|point| point.xid <= reading.xmin) {
+            self.earliest_ms = point.time_ms;
         }
         let sessionless = reading.has_sessionless.then_some(self.earliest_ms);
         let starts = self.hidden_since_ms.values().copied().chain(sessionless);
@@ -111,6 +115,11 @@ impl OpenTransactions {
 }
 
 impl Reading {
+    /// The point in the server's history at which the reading was taken.
+    pub(crate) fn xid_time(&self) -> XidTime {
+        XidTime::new(self.xmax, self.time_ms)
+    }
+
     /// `version` is the server's `server_version_num`.
     pub(crate) async fn take(
         session: &Session,
@@ -119,40 +128,44 @@ impl Reading {
     ) -> Result<Self, Failure> {
         let sql = READING.replace("{members}", &members_checksum(publication, version));
         let rows = session.rows_while(ATTEMPT, Doing::ReadingWal, &sql).await?;
-        let text = |index| rows.first().and_then(|row| row.get(index));
-        let text = |index| text(index).unwrap_or_default();
-        let sizes = (number(ATTEMPT, text(3))?, number(ATTEMPT, text(4))?);
-        let xmax = number(ATTEMPT, text(1))?;
-        let has_sessionless = text(8) == "t";
-        let xids = text(2).split_whitespace().map(|xid| number(ATTEMPT, xid));
+        let text = |column: &'static str| rows.first().and_then(|row| row.get(column));
+        let text = |column: &'static str| text(column).unwrap_or_default();
+        let segment_size = number(ATTEMPT, text("segment_size"))?;
+        let page_size = number(ATTEMPT, text("page_size"))?;
+        let xmax = number(ATTEMPT, text("xmax"))?;
+        let has_sessionless = text("has_sessionless") == "t";
+        let xids = text("xids")
+            .split_whitespace()
+            .map(|xid| number(ATTEMPT, xid));
         Ok(Self {
             // Transactions of other databases write no events.
             xmin: if has_sessionless {
-                number(ATTEMPT, text(0))?
+                number(ATTEMPT, text("xmin"))?
             } else {
                 oldest_xid(&xids.collect::<Result<Vec<_>, _>>()?, xmax)
             },
             xmax,
-            lsn: end_of_last_record(number(ATTEMPT, text(10))?, sizes),
-            time_ms: number(ATTEMPT, text(5))?,
-            oldest_visible_ms: number(ATTEMPT, text(6))?,
-            hidden: text(7).split_whitespace().map(str::to_owned).collect(),
+            lsn: end_of_last_record(number(ATTEMPT, text("lsn"))?, segment_size, page_size),
+            time_ms: number(ATTEMPT, text("time_ms"))?,
+            oldest_visible_ms: number(ATTEMPT, text("oldest_visible_ms"))?,
+            hidden: text("hidden_ids")
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect(),
             has_sessionless,
-            members: number(ATTEMPT, text(9))?,
+            members: number(ATTEMPT, text("members"))?,
         })
     }
 }
 
 /// The oldest of `xids` and `xmax`, in 64 bits.
-fn oldest_xid(xids: &[u32], xmax: u64) -> u64 {
-    let ages = xids
-        .iter()
-        .map(|xid| (xmax as u32).wrapping_sub(*xid) as i32);
-    xmax.saturating_sub(ages.fold(0, i32::max).unsigned_abs().into())
+fn oldest_xid(xids: &[Xid], xmax: FullXid) -> FullXid {
+    let widened = xids.iter().map(|xid| xid.widen_near(xmax));
+    widened.fold(xmax, FullXid::min)
 }
 
 /// The insert LSN skips the header of an empty page. An idle stream would never reach it.
-fn end_of_last_record(insert: Lsn, (segment_size, page_size): (u64, u64)) -> Lsn {
+fn end_of_last_record(insert: Lsn, segment_size: u64, page_size: u64) -> Lsn {
     let raw = insert.as_u64();
     let header = match (raw.checked_rem(segment_size), raw.checked_rem(page_size)) {
         (Some(LONG_PAGE_HEADER), _) => LONG_PAGE_HEADER,
@@ -169,8 +182,8 @@ mod tests {
     fn reading(time_ms: i64, (xmin, xmax): (u64, u64), hidden: &[&str]) -> Reading {
         Reading {
             lsn: Lsn::MIN,
-            xmin,
-            xmax,
+            xmin: FullXid::new(xmin),
+            xmax: FullXid::new(xmax),
             time_ms,
             oldest_visible_ms: time_ms,
             hidden: hidden.iter().map(|id| (*id).to_owned()).collect(),
@@ -209,14 +222,17 @@ mod tests {
 
     #[test]
     fn open_transactions_are_compared_across_a_wraparound() {
-        let xmax = (1 << 32) + 5;
-        assert_eq!(oldest_xid(&[4, u32::MAX, 9], xmax), (1 << 32) - 1);
-        assert_eq!(oldest_xid(&[9], xmax), xmax);
+        let xmax = FullXid::new((1 << 32) + 5);
+        assert_eq!(
+            oldest_xid(&[4, u32::MAX, 9].map(Xid::new), xmax),
+            FullXid::new((1 << 32) - 1)
+        );
+        assert_eq!(oldest_xid(&[Xid::new(9)], xmax), xmax);
     }
 
     #[test]
     fn the_header_of_an_empty_page_is_not_awaited() {
-        let end = |raw| end_of_last_record(Lsn::new(raw).unwrap(), (1 << 24, 8_192)).as_u64();
+        let end = |raw| end_of_last_record(Lsn::new(raw).unwrap(), 1 << 24, 8_192).as_u64();
         assert_eq!(end((1 << 24) + 40), 1 << 24);
         assert_eq!(end(8_192 + 24), 8_192);
         assert_eq!(end(8_192 + 40), 8_192 + 40);

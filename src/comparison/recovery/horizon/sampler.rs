@@ -18,6 +18,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
+use crate::common::xid::Xid;
 use crate::comparison::recovery::Facts;
 use crate::comparison::{check_tables, routed_tables};
 use crate::config::internal::SourceConnector;
@@ -25,7 +26,7 @@ use crate::kafka::WrittenEnds;
 use crate::offset::{Horizon, HorizonTracker, LateJoin, Sample, Scope};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
-use crate::source::{Catalog, ComparedTable, LateTable, Server};
+use crate::source::{Catalog, ComparedTable, LateTable, RowFilters, Server};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -94,7 +95,7 @@ impl LateTables {
             return Ok(());
         };
         // Whether the transaction may have ended after the sample.
-        let is_new = |xid: u32| xid.wrapping_sub(newest.xmin as u32) < 1 << 30;
+        let is_new = |xid: Xid| xid.is_at_or_soon_after(newest.xmin.without_epoch());
         let catalog = Catalog::new(session);
         let mut added = Vec::new();
         for table in catalog.late_tables(&self.connector).await? {
@@ -105,7 +106,7 @@ impl LateTables {
                 added.push(table);
             }
         }
-        let tables = routed_tables(session, &self.connector, false).await?;
+        let tables = routed_tables(session, &self.connector, RowFilters::Skip).await?;
         if self.connector.recovery.recovers_gaps {
             let can_recover = check_tables(&self.connector, &tables).is_ok();
             self.horizon.set_can_recover(can_recover);
@@ -130,7 +131,10 @@ pub(crate) async fn postpone_recovery(
     if !(connector.recovery.recovers_gaps && horizon.has_late_tables()) {
         return Ok(None);
     }
-    let checked = check_tables(connector, &routed_tables(session, connector, false).await?);
+    let checked = check_tables(
+        connector,
+        &routed_tables(session, connector, RowFilters::Skip).await?,
+    );
     horizon.set_can_recover(checked.is_ok());
     Ok(checked.err().map(|failure| {
         format!(
@@ -236,7 +240,7 @@ impl Sampler {
         if horizon.current().1.scope == Scope::Unknown
             && let Some(reading) = self.sample(session).await?
         {
-            horizon.update(|horizon| horizon.scope = Scope::From(reading.xmax, reading.time_ms));
+            horizon.update(|horizon| horizon.scope = Scope::From(reading.xid_time()));
         }
         Ok(())
     }
@@ -302,7 +306,7 @@ impl Sampler {
                 let ends = ends.get();
                 let reading = self.sample(&session).await?;
                 if let Some(reading) = &reading {
-                    horizon.add_checkpoint(reading.xmax, reading.time_ms, ends);
+                    horizon.add_checkpoint(reading.xid_time(), ends);
                 }
                 if let Some(reading) = reading.as_ref().filter(|_| is_last) {
                     Server::new(&session).request_wal_flush(reading.lsn).await?;

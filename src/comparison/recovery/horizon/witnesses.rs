@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{FastMap, wall_clock_ms};
+use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::offset::{HorizonTracker, Ownership, Witness, event_key};
 use crate::postgres::row::Cell;
@@ -174,7 +175,9 @@ impl Witnesses {
             let witness = Witness {
                 id: String::from_utf8_lossy(&table.committed.id).into_owned(),
                 lsn: end.lsn(),
-                xid: end.commit().map_or(0, |commit| commit.xid),
+                xid: end
+                    .commit()
+                    .map_or(Xid::INVALID, |commit| Xid::new(commit.xid)),
                 commit_ms: end
                     .commit()
                     .map_or_else(wall_clock_ms, |commit| commit.time_us / 1_000),

@@ -1,20 +1,30 @@
 //! The horizon as JSON in one string, because Connect allows no lists in an offset. LSNs, transaction
 //! ids and times are differences from the newest sample, which are short.
 
+mod cause;
+mod position;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoint, EarlierDeletes, Horizon, LateJoin, OpenCause, RecoveryMark, Sample, Scope,
-    StoredRouting, Verified, Witness,
+    Checkpoint, EarlierDeletes, Horizon, LateJoin, RecoveryMark, Sample, Scope, StoredRouting,
+    Witness,
 };
 use crate::common::lsn::Lsn;
+use crate::common::xid::{FullXid, XidTime};
 use crate::kafka::TopicEnds;
+use cause::StoredCause;
+use position::StoredPosition;
 
 /// LSN, transaction id and time.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct Base(u64, u64, i64);
+#[derive(Clone, Copy, Default)]
+struct Base {
+    lsn: u64,
+    xid: FullXid,
+    time_ms: i64,
+}
 
 /// LSN, `xmin`, time, and the age of the oldest open transaction.
 type StoredSample = (i64, i64, i64, i64);
@@ -27,8 +37,9 @@ type StoredEnds = (u32, Vec<i64>, Vec<Vec<i64>>);
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Stored {
-    at: Base,
+struct StoredHorizon {
+    /// The LSN, transaction id and time of the [`Base`].
+    at: (u64, FullXid, i64),
     samples: Vec<StoredSample>,
     witnesses: BTreeMap<String, Vec<StoredWitness>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -46,37 +57,45 @@ struct Stored {
     #[serde(skip_serializing_if = "Option::is_none")]
     recovering: Option<RecoveryMark>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    marked_below: Option<u64>,
+    marked_below: Option<FullXid>,
     /// The `xmax` and time of each checkpoint, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     checkpoints: Vec<(i64, i64)>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     ends: BTreeMap<String, StoredEnds>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    verified: Option<Verified>,
+    verified: Option<StoredPosition>,
     #[serde(skip_serializing_if = "Option::is_none")]
     uncompared: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    open_cause: Option<OpenCause>,
+    open_cause: Option<StoredCause>,
     #[serde(skip_serializing_if = "Option::is_none")]
     routing: Option<StoredRouting>,
 }
 
 impl Base {
+    fn encode_xid(self, xid: FullXid) -> i64 {
+        self.xid.as_u64().wrapping_sub(xid.as_u64()).cast_signed()
+    }
+
+    fn decode_xid(self, age: i64) -> FullXid {
+        FullXid::new(self.xid.as_u64().wrapping_sub(age.cast_unsigned()))
+    }
+
     fn encode_sample(self, sample: &Sample) -> StoredSample {
         (
-            self.0.wrapping_sub(sample.lsn.as_u64()) as i64,
-            self.1.wrapping_sub(sample.xmin) as i64,
-            self.2.wrapping_sub(sample.time_ms),
+            self.lsn.wrapping_sub(sample.lsn.as_u64()) as i64,
+            self.encode_xid(sample.xmin),
+            self.time_ms.wrapping_sub(sample.time_ms),
             sample.time_ms.wrapping_sub(sample.began_ms),
         )
     }
 
     fn decode_sample(self, (lsn, xmin, time, open): StoredSample) -> Option<Sample> {
-        let time_ms = self.2.wrapping_sub(time);
+        let time_ms = self.time_ms.wrapping_sub(time);
         Some(Sample {
-            lsn: Lsn::new(self.0.wrapping_sub(lsn as u64))?,
-            xmin: self.1.wrapping_sub(xmin as u64),
+            lsn: Lsn::new(self.lsn.wrapping_sub(lsn as u64))?,
+            xmin: self.decode_xid(xmin),
             time_ms,
             began_ms: time_ms.wrapping_sub(open),
         })
@@ -86,19 +105,19 @@ impl Base {
         let commit_us = witness.commit_ms.wrapping_mul(1_000);
         (
             witness.id.clone(),
-            self.0.wrapping_sub(witness.lsn.as_u64()) as i64,
-            (self.1 as u32).wrapping_sub(witness.xid) as i32,
-            self.2.wrapping_sub(witness.commit_ms),
+            self.lsn.wrapping_sub(witness.lsn.as_u64()) as i64,
+            witness.xid.age_at(self.xid.without_epoch()),
+            self.time_ms.wrapping_sub(witness.commit_ms),
             witness.row_time_us.map(|time| commit_us.wrapping_sub(time)),
         )
     }
 
     fn decode_witness(self, (id, lsn, xid, time, row_time): StoredWitness) -> Option<Witness> {
-        let commit_ms = self.2.wrapping_sub(time);
+        let commit_ms = self.time_ms.wrapping_sub(time);
         Some(Witness {
             id,
-            lsn: Lsn::new(self.0.wrapping_sub(lsn as u64))?,
-            xid: (self.1 as u32).wrapping_sub(xid as u32),
+            lsn: Lsn::new(self.lsn.wrapping_sub(lsn as u64))?,
+            xid: self.xid.without_epoch().earlier_by(xid),
             commit_ms,
             row_time_us: row_time.map(|before| commit_ms.wrapping_mul(1_000).wrapping_sub(before)),
         })
@@ -118,8 +137,7 @@ impl Base {
                 Some((name.clone(), TopicEnds { id: *id, ends }))
             });
             Checkpoint {
-                xmax: self.1.wrapping_sub(*xmax as u64),
-                time_ms: self.2.wrapping_sub(*time),
+                at: XidTime::new(self.decode_xid(*xmax), self.time_ms.wrapping_sub(*time)),
                 topics: topics.collect(),
             }
         };
@@ -151,16 +169,18 @@ fn differences(from: &[i64], values: &[i64]) -> Vec<i64> {
 
 impl Horizon {
     pub(crate) fn encode(&self) -> String {
-        let at = self.samples.last().map_or(Base::default(), |newest| {
-            Base(newest.lsn.as_u64(), newest.xmin, newest.time_ms)
+        let at = self.samples.last().map_or(Base::default(), |newest| Base {
+            lsn: newest.lsn.as_u64(),
+            xid: newest.xmin,
+            time_ms: newest.time_ms,
         });
         let witness = |witness: &Witness| at.encode_witness(witness);
         let late = |late: &LateJoin| {
             let last = late.witness.as_ref().map(witness);
             (late.oid, late.table.clone(), late.noticed_ms, last)
         };
-        let stored = Stored {
-            at,
+        let stored = StoredHorizon {
+            at: (at.lsn, at.xid, at.time_ms),
             samples: self
                 .samples
                 .iter()
@@ -190,15 +210,15 @@ impl Horizon {
                 .rev()
                 .map(|one| {
                     (
-                        at.1.wrapping_sub(one.xmax) as i64,
-                        at.2.wrapping_sub(one.time_ms),
+                        at.encode_xid(one.at.xid),
+                        at.time_ms.wrapping_sub(one.at.time_ms),
                     )
                 })
                 .collect(),
             ends: encode_ends(&self.checkpoints),
-            verified: self.verified.clone(),
+            verified: self.verified.as_ref().map(StoredPosition::encode),
             uncompared: self.uncompared,
-            open_cause: self.open_cause.clone(),
+            open_cause: self.open_cause.as_ref().map(StoredCause::encode),
             routing: self.routing,
         };
         // Numbers and strings always serialize.
@@ -207,8 +227,9 @@ impl Horizon {
 
     /// `None` unless [`Horizon::encode`] wrote the text.
     pub(crate) fn decode(text: &str) -> Option<Self> {
-        let stored: Stored = serde_json::from_str(text).ok()?;
-        let at = stored.at;
+        let stored: StoredHorizon = serde_json::from_str(text).ok()?;
+        let (lsn, xid, time_ms) = stored.at;
+        let at = Base { lsn, xid, time_ms };
         let history = |(table, history): (String, Vec<StoredWitness>)| {
             let history = history.into_iter().map(|one| at.decode_witness(one));
             Some((table, history.collect::<Option<_>>()?))
@@ -241,9 +262,9 @@ impl Horizon {
             recovering: stored.recovering,
             marked_below: stored.marked_below,
             checkpoints: at.decode_checkpoints(&stored.checkpoints, &stored.ends),
-            verified: stored.verified,
+            verified: stored.verified.map(StoredPosition::decode),
             uncompared: stored.uncompared,
-            open_cause: stored.open_cause,
+            open_cause: stored.open_cause.map(StoredCause::decode),
             routing: stored.routing,
         })
     }
@@ -253,6 +274,8 @@ impl Horizon {
 mod tests {
     use super::super::tests::at_second;
     use super::*;
+    use crate::common::xid::Xid;
+    use crate::offset::{CauseOfLoss, OpenCause, Verified};
 
     #[test]
     fn a_horizon_survives_its_encoding_and_other_text_is_rejected() {
@@ -261,7 +284,7 @@ mod tests {
             samples: vec![at_second(0).0, at_second(50).0],
             witnesses: [(table.clone(), vec![at_second(3).1, at_second(51).1])].into(),
             deletes: None,
-            scope: Scope::From(7, 8),
+            scope: Scope::From(XidTime::for_test(7, 8)),
             members: 9,
             late: vec![LateJoin {
                 oid: 4,
@@ -273,7 +296,7 @@ mod tests {
             recovered: vec![(table, 6)],
             missing_since_ms: Some(2),
             verified: Some(Verified {
-                below: 9,
+                below: FullXid::new(9),
                 members: vec![4],
                 ..Verified::default()
             }),
@@ -281,24 +304,63 @@ mod tests {
             routing: Some(StoredRouting {
                 properties: 1,
                 converters: 2,
-                changed: Some((3, 4)),
+                changed: Some(XidTime::for_test(3, 4)),
             }),
             open_cause: Some(OpenCause {
-                text: "late".to_owned(),
+                kind: CauseOfLoss::Problem {
+                    message: "late".to_owned(),
+                },
                 tables: vec!["a.b".to_owned()],
-                since: (1, 2),
+                since: XidTime::for_test(1, 2),
             }),
             recovering: Some(RecoveryMark::default()),
-            marked_below: Some(3),
+            marked_below: Some(FullXid::new(3)),
             checkpoints: vec![Checkpoint {
-                xmax: 7,
-                time_ms: 8,
+                at: XidTime::for_test(7, 8),
                 topics: BTreeMap::new(),
             }],
         };
         assert_eq!(Horizon::decode(&horizon.encode()), Some(horizon));
         for damaged in ["", "7", r#"{"samples":[[0,0,0,0]]}"#, r#"{"samples":[1]}"#] {
             assert_eq!(Horizon::decode(damaged), None, "{damaged}");
+        }
+    }
+
+    #[test]
+    fn transaction_ids_around_a_wraparound_keep_their_released_bytes() {
+        let text = concat!(
+            r#"{"at":[900,4294967301,5000],"samples":[[100,10,1000,7],[0,0,0,0]],"#,
+            r#""witnesses":{"t":[["a",50,6,20,null],["b",-8,-4,-1,3]]},"#,
+            r#""scope":{"from":[4294967000,12]},"members":1,"marked_below":4294967290,"#,
+            r#""checkpoints":[[-2,0],[9,30]],"open_cause":{"#,
+            r#""text":"t entered the publication late","tables":["t"],"since":[4294967291,13]},"#,
+            r#""routing":{"properties":1,"converters":2,"#,
+            r#""changed":[18446744073709551615,9223372036854775807]}}"#,
+        );
+        let horizon = Horizon::decode(text).unwrap();
+        assert_eq!(horizon.encode(), text);
+        assert_eq!(horizon.samples[0].xmin, FullXid::new(4_294_967_291));
+        let witnesses = horizon.witnesses_of("t");
+        assert_eq!(witnesses[0].xid, Xid::new(u32::MAX));
+        assert_eq!(witnesses[1].xid, Xid::new(9));
+        assert_eq!(
+            horizon.checkpoints[0].at,
+            XidTime::for_test(4_294_967_292, 4_970)
+        );
+        assert_eq!(horizon.routing.unwrap().changed, Some(XidTime::MAX));
+    }
+
+    #[test]
+    fn the_horizons_of_release_5d2015c1_keep_their_bytes() {
+        let file = include_str!("../../../../tests/releases/5d2015c1/unfinished.json");
+        let lines = Vec::from_iter(file.lines().filter(|line| line.contains("walpost_horizon")));
+        assert!(lines.iter().any(|line| line.contains("verified")));
+        for line in lines {
+            let (_, quoted) = line.trim_end_matches(',').split_once(':').unwrap();
+            let offset: String = serde_json::from_str(quoted).unwrap();
+            let offset: serde_json::Value = serde_json::from_str(&offset).unwrap();
+            let text = offset["walpost_horizon"].as_str().unwrap();
+            assert_eq!(Horizon::decode(text).unwrap().encode(), text);
         }
     }
 
@@ -316,15 +378,15 @@ mod tests {
     #[test]
     fn the_horizon_of_release_8b0a05c_is_read_whole() {
         read_whole(include_str!(
-            "../../../tests/releases/8b0a05c/offsets-recovering"
+            "../../../../tests/releases/8b0a05c/offsets-recovering"
         ));
     }
 
     #[test]
     fn the_checkpoints_of_release_783552e_are_read_whole() {
-        let file = include_str!("../../../tests/releases/783552e/offsets-recovering");
+        let file = include_str!("../../../../tests/releases/783552e/offsets-recovering");
         let checkpoints = read_whole(file).checkpoints;
-        let xmax: Vec<u64> = checkpoints.iter().map(|it| it.xmax).collect();
+        let xmax: Vec<u64> = checkpoints.iter().map(|it| it.at.xid.as_u64()).collect();
         assert_eq!(xmax, [763, 764]);
         let topic = &checkpoints[1].topics["release_8ff4706c.recovering"];
         assert_eq!((topic.id, &*topic.ends), (1_932_079_953, &[0, 0, 1][..]));

@@ -1,0 +1,24 @@
+//! The cause of a possible loss that an offset remembers.
+
+use crate::common::xid::XidTime;
+
+/// An incident that may have kept outbox events from reaching Kafka, or removed them from Kafka.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CauseOfLoss {
+    /// A topic was truncated, deleted or recreated.
+    LostLog { topic: String },
+    /// Tables entered the publication after they may have had rows. `tables` lists their names for display.
+    PublishedLate { tables: String },
+    /// A check of the publication and the outbox tables has reported a problem with this message.
+    Problem { message: String },
+}
+
+/// A cause that may have lost events, and that no comparison of rows with Kafka has cleared yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct OpenCause {
+    pub(crate) kind: CauseOfLoss,
+    /// The `schema.table` of some of the tables that the publication has lacked.
+    pub(crate) tables: Vec<String>,
+    /// The cause of loss affects no row that was committed before this point.
+    pub(crate) since: XidTime,
+}

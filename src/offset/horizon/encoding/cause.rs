@@ -1,0 +1,112 @@
+//! The stored form of an [`OpenCause`]. Releases identify its kind by an English text, so the texts in this module
+//! are a format and must never change. Messages for operators are worded elsewhere.
+
+use serde::{Deserialize, Serialize};
+
+use crate::common::xid::XidTime;
+use crate::offset::horizon::{CauseOfLoss, OpenCause};
+
+const LOST_LOG_PREFIX: &str = "topic \"";
+const LOST_LOG_SUFFIX: &str = "\" has lost records, or was replaced";
+const PUBLISHED_LATE_SUFFIX: &str = " entered the publication late";
+
+/// The text of a cause is cut to this length, because the offset is written many times a second. A text that has
+/// lost its suffix is read back as a [`CauseOfLoss::Problem`].
+const STORED_CHARS: usize = 300;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredCause {
+    text: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tables: Vec<String>,
+    since: XidTime,
+}
+
+impl StoredCause {
+    pub(super) fn encode(cause: &OpenCause) -> Self {
+        Self {
+            text: encode_kind(&cause.kind),
+            tables: cause.tables.clone(),
+            since: cause.since,
+        }
+    }
+
+    pub(super) fn decode(self) -> OpenCause {
+        OpenCause {
+            kind: decode_kind(&self.text),
+            tables: self.tables,
+            since: self.since,
+        }
+    }
+}
+
+impl CauseOfLoss {
+    /// Whether `stored`, which was read from an offset, is this cause or a shortened form of this cause.
+    pub(crate) fn is_stored_as(&self, stored: &Self) -> bool {
+        encode_kind(self).starts_with(&encode_kind(stored))
+    }
+}
+
+fn encode_kind(kind: &CauseOfLoss) -> String {
+    let text = match kind {
+        CauseOfLoss::LostLog { topic } => format!("{LOST_LOG_PREFIX}{topic}{LOST_LOG_SUFFIX}"),
+        CauseOfLoss::PublishedLate { tables } => format!("{tables}{PUBLISHED_LATE_SUFFIX}"),
+        CauseOfLoss::Problem { message } => message.clone(),
+    };
+    text.chars().take(STORED_CHARS).collect()
+}
+
+fn decode_kind(text: &str) -> CauseOfLoss {
+    if let Some(rest) = text.strip_prefix(LOST_LOG_PREFIX)
+        && let Some(topic) = rest.strip_suffix(LOST_LOG_SUFFIX)
+    {
+        CauseOfLoss::LostLog {
+            topic: topic.to_owned(),
+        }
+    } else if let Some(tables) = text.strip_suffix(PUBLISHED_LATE_SUFFIX) {
+        CauseOfLoss::PublishedLate {
+            tables: tables.to_owned(),
+        }
+    } else {
+        CauseOfLoss::Problem {
+            message: text.to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cause_has_its_released_text() {
+        let topic = "outbox.event.order".to_owned();
+        let tables = "a.outbox, b.outbox".to_owned();
+        let message = "it lacks inserts".to_owned();
+        for (kind, text) in [
+            (
+                CauseOfLoss::LostLog { topic },
+                r#"topic "outbox.event.order" has lost records, or was replaced"#,
+            ),
+            (
+                CauseOfLoss::PublishedLate { tables },
+                "a.outbox, b.outbox entered the publication late",
+            ),
+            (CauseOfLoss::Problem { message }, "it lacks inserts"),
+        ] {
+            assert_eq!(encode_kind(&kind), text);
+            assert_eq!(decode_kind(text), kind);
+        }
+    }
+
+    #[test]
+    fn a_shortened_cause_is_recognized() {
+        let late = |name: &str| CauseOfLoss::PublishedLate {
+            tables: name.repeat(400),
+        };
+        let text = encode_kind(&late("ä"));
+        assert_eq!(text, "ä".repeat(300));
+        assert!(late("ä").is_stored_as(&decode_kind(&text)));
+        assert!(!late("b").is_stored_as(&decode_kind(&text)));
+    }
+}
