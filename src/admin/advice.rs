@@ -2,7 +2,7 @@
 
 use super::locate::Located;
 use super::shell;
-use crate::comparison::{LocatedEvent, State};
+use crate::comparison::{LocatedEvent, RowState};
 use crate::config::internal::{Config, Connector};
 use crate::config::printable;
 use crate::sink::{REPLAY_CAVEAT, SinkState, replay_may_reorder};
@@ -51,29 +51,29 @@ fn with_commands(advice: &str, config: &Config, connector: &Connector, id: &str)
 
 fn source_advice(event: &LocatedEvent) -> &'static str {
     match (event.state, event.has_row) {
-        (State::Published, true) => "",
-        (State::Published, false) => {
+        (RowState::Published, true) => "",
+        (RowState::Published, false) => {
             "; its row is no longer in the outbox, or another producer wrote it"
         }
-        (State::Pending, _) => {
+        (RowState::Pending, _) => {
             "; the connector has not reached it. Start the connector, or check its status and lag"
         }
-        (State::DeadLettered, _) => {
+        (RowState::DeadLettered, _) => {
             "; {dlq list ID} shows why. Fix the cause, then run {dlq replay ID}"
         }
-        (State::Dropped, _) => {
+        (RowState::Dropped, _) => {
             "; a transform, errors.tolerance or \"walpost dlq discard\" dropped it. If it is needed, \
              fix the cause and resend it"
         }
-        (State::Unknown, true) => {
+        (RowState::Unknown, true) => {
             "; its row exists, but retention or compaction may have removed its record, or it predates \
              the connector or a change of its routing. If a consumer lacks it, resend it"
         }
-        (State::Unknown, false) => {
+        (RowState::Unknown, false) => {
             "; no row, record or dead-letter record has this id. Check the id and that its transaction \
              committed; cleanup and retention may also have removed it"
         }
-        (State::Missing, _) => {
+        (RowState::Missing, _) => {
             "; it must be in Kafka, and is not. Run {recover} if the connector has stopped on \
              a gap, otherwise {verify --all --repair}"
         }

@@ -2,7 +2,7 @@
 
 use super::verify::Verified;
 use crate::common::text::counted;
-use crate::comparison::State;
+use crate::comparison::RowState;
 
 /// The numbers of a verification that decide its conclusion.
 #[derive(Debug, Default)]
@@ -51,13 +51,18 @@ impl Conclusion {
 
 impl Findings {
     pub(crate) fn of(verified: &Verified) -> Self {
-        let count = |states: &[State]| states.iter().map(|one| verified.report.count(*one)).sum();
+        let count =
+            |states: &[RowState]| states.iter().map(|one| verified.report.count(*one)).sum();
         Self {
             has_gap: verified.slot.gap.is_some(),
-            verified: count(&[State::Published, State::DeadLettered, State::Dropped]),
-            dead_lettered: count(&[State::DeadLettered]),
-            unverified: count(&[State::Pending, State::Unknown]),
-            missing: count(&[State::Missing]),
+            verified: count(&[
+                RowState::Published,
+                RowState::DeadLettered,
+                RowState::Dropped,
+            ]),
+            dead_lettered: count(&[RowState::DeadLettered]),
+            unverified: count(&[RowState::Pending, RowState::Unknown]),
+            missing: count(&[RowState::Missing]),
             repaired: verified.repaired,
             overwriting: verified.conflicts.overwriting.len() as u64,
         }

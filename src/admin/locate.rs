@@ -4,7 +4,7 @@ use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;
 use crate::comparison::recovery::Facts;
-use crate::comparison::{Comparison, LocateRequest, LocatedEvent, Locator, State, Target};
+use crate::comparison::{Comparison, LocateRequest, LocatedEvent, Locator, RowState, Target};
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::dry_run::backlog::Backlog;
@@ -58,7 +58,7 @@ async fn find_poison(
     // The row of a poison event may have been deleted.
     let undelivered = events
         .iter()
-        .filter(|it| matches!(it.state, State::Pending | State::Unknown));
+        .filter(|it| matches!(it.state, RowState::Pending | RowState::Unknown));
     let ids: std::collections::BTreeSet<_> = undelivered.map(|event| event.id.clone()).collect();
     if ids.is_empty() || connector.errors.tolerate || facts.is_slot_active() {
         return;
@@ -70,10 +70,10 @@ async fn find_poison(
     let poison = backlog.poison.as_ref().and_then(|it| it.id.as_ref());
     for event in events {
         let is_reached = backlog.reached.contains(&event.id);
-        if event.state == State::Unknown && (is_reached || poison == Some(&event.id)) {
-            event.state = State::Pending;
+        if event.state == RowState::Unknown && (is_reached || poison == Some(&event.id)) {
+            event.state = RowState::Pending;
         }
-        if event.state == State::Pending && !is_reached {
+        if event.state == RowState::Pending && !is_reached {
             event.stopped_by = backlog.describe_poison(connector);
         }
     }

@@ -14,9 +14,9 @@ use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::recovery::Facts;
-use crate::comparison::recovery::horizon::Reading;
+use crate::comparison::recovery::horizon::ServerReading;
 use crate::comparison::{
-    Comparison, Report, Verifier, VerifyRequest, blocked_aggregates, log_progress,
+    Comparison, ComparisonReport, Verifier, VerifyRequest, blocked_aggregates, log_progress,
     wait_for_connector,
 };
 use crate::config::internal::{Config, SourceConnector};
@@ -32,7 +32,7 @@ use crate::source::{OutboxReader, ReplicationSlot, ResolvedTable, SetupLock, Tab
 const RESEND_HEADER: &str = "resend";
 
 pub(crate) struct Verified {
-    pub(crate) report: Report,
+    pub(crate) report: ComparisonReport,
     pub(crate) tables: Vec<TableSummary>,
     pub(crate) slot: SlotStatus,
     /// Missing events that were published.
@@ -115,7 +115,7 @@ pub(super) async fn await_snapshot(
     session: &Session,
     slot_use: SlotUse,
 ) -> Result<(Facts, Option<FullXid>, SlotStatus), Failure> {
-    let end = Reading::take(
+    let end = ServerReading::take(
         session,
         &connector.publication.name,
         session.version().await?,

@@ -14,7 +14,7 @@ pub(super) struct RowCounts {
     pub(super) dropped: u64,
     /// Poison rows, which have no topic.
     pub(super) unrouted: u64,
-    /// By selection.
+    /// For each compared table, whether any of its selected rows is routed to a record.
     pub(super) tables_with_records: Vec<bool>,
 }
 

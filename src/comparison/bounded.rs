@@ -27,7 +27,8 @@ impl HashFilter {
         self.words[word] & bits == bits
     }
 
-    /// All bits of a hash are in one word, so a lookup waits for memory once.
+    /// The index of the filter's word for `hash`, and its bits in that word. With one word, a lookup waits
+    /// for memory only once.
     fn position(&self, hash: u64) -> (usize, u64) {
         let bits = (0..4).fold(0_u64, |bits, index: u32| bits | bit(hash >> (6 * index)));
         ((hash >> 24) as usize % self.words.len(), bits)
@@ -77,7 +78,7 @@ impl<V: Default> RangeMap<V> {
         }
     }
 
-    /// `None` for a hash outside the range.
+    /// The value for `hash`, inserted as the default if it is new; `None` for a hash outside the map's range.
     pub(super) fn entry(&mut self, hash: u64) -> Option<&mut V> {
         while self.entries.len() >= self.capacity {
             self.range.last -= (self.range.last - self.range.first).div_ceil(4);

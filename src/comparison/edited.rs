@@ -19,7 +19,7 @@ use super::bounded::{HashFilter, HashRange, RangeMap, RowSet};
 use super::decision::{Rules, TableRules};
 use super::fingerprints::{Fingerprints, is_uuid};
 use super::rows::{Row, id_and_key};
-use super::state::{Reason, RowDecision, State};
+use super::state::{AbsenceReason, RowDecision, RowState};
 use crate::common::error::Failure;
 
 /// How far a time column may be ahead of the server's clock.
@@ -28,13 +28,13 @@ const CLOCK_SKEW_MS: i64 = 60_000;
 /// The most records that one reading of the topics collects: 18 MB.
 const RECORDS_AT_ONCE: usize = 900_000;
 
-/// The absent rows that a record with other content may stand for.
+/// The rows without a matching record that may have been published with other content, and changed since.
 #[derive(Default)]
 pub(super) struct EditedRows {
     by_decision: Vec<(RowDecision, RowSet)>,
 }
 
-/// What a record must share with a row.
+/// What a record must share with a row to count as an earlier version of the row's event.
 #[derive(Clone, Copy)]
 enum Shared {
     IdAndKey,
@@ -42,7 +42,7 @@ enum Shared {
 }
 
 impl EditedRows {
-    /// Looks among the `absent` rows that are wanted.
+    /// Finds the wanted rows whose records are `absent`, but whose ids have a record with other content.
     pub(super) async fn find(
         comparison: &mut Comparison,
         absent: &Fingerprints,
@@ -70,7 +70,7 @@ impl EditedRows {
                     let record_ms = has_dates.then_some(record_ms);
                     decide_for_recovery(row, &tables[row.table], record_ms, is_only_table, rules)
                 } else {
-                    may_be_of(row, record_ms).then(|| Reason::MayBeEdited.into())
+                    may_be_of(row, record_ms).then(|| AbsenceReason::MayBeEdited.into())
                 };
                 if let Some(decision) = decision {
                     edited.insert(row, decision);
@@ -96,12 +96,15 @@ impl EditedRows {
                 },
             );
             search.await?;
-            edited.by_decision.push((Reason::Rerouted.into(), rerouted));
+            edited
+                .by_decision
+                .push((AbsenceReason::Rerouted.into(), rerouted));
         }
         Ok(edited)
     }
 
-    /// What replaces the decision that the row is missing or needs force.
+    /// The decision for a row that may have been changed since it was published. It replaces a decision that
+    /// the row is missing or needs `--force`.
     pub(super) fn decision(&self, row: &Row) -> Option<RowDecision> {
         let found = self
             .by_decision
@@ -121,8 +124,9 @@ impl EditedRows {
 }
 
 impl Shared {
-    /// Visits each candidate that has such a record, with the timestamp of the newest. If there are too many
-    /// records for memory, rows and topics are read once for each range of hashes.
+    /// Visits each candidate row that shares its id, or its id and key, with a record, and passes the newest
+    /// such timestamp. If there are too many records for memory, rows and topics are read once for each range
+    /// of hashes.
     async fn search(
         self,
         comparison: &mut Comparison,
@@ -193,8 +197,8 @@ fn hash_of_id(id: &str) -> Option<u64> {
     (!is_uuid(id)).then(|| FixedState::default().hash_one(id))
 }
 
-/// `record_ms` is `None` if timestamps do not date the records. A record that is much older than a new row
-/// cannot stand for it.
+/// What a recovery does with a row whose id and key have a record with another value, written at `record_ms`
+/// if that is known. `None` ignores the record, as when it is much older than a new row.
 fn decide_for_recovery(
     row: &Row,
     table: &TableRules,
@@ -214,8 +218,8 @@ fn decide_for_recovery(
             return None;
         }
         if !is_new && inserted_ms <= record_ms && is_only_table {
-            return Some(State::Published.into());
+            return Some(RowState::Published.into());
         }
     }
-    (!rules.force).then(|| RowDecision::needing_force(Reason::MayBeEdited))
+    (!rules.force).then(|| RowDecision::needing_force(AbsenceReason::MayBeEdited))
 }

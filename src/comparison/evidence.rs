@@ -18,7 +18,7 @@ use crate::offset::{Checkpoint, Horizon, Sample, Scope};
 use crate::producer::creation_group;
 use crate::source::{ComparedTable, Condition, Selection, counted_changes};
 
-/// The most ids in one statement.
+/// The most event ids that one SQL statement looks up.
 const IDS_AT_ONCE: usize = 50_000;
 
 /// The most keys in one round of a [`KeySearch`]: about 30 MB.
@@ -83,7 +83,8 @@ impl TableRules {
         Ok(rules)
     }
 
-    /// Takes the samples, checkpoints and scope that hold on this server.
+    /// The rules for `table`, with its statistics. `samples`, `checkpoints` and `scope` must be valid on this
+    /// server.
     pub(super) async fn with_dates(
         comparison: &mut Comparison,
         table: &ComparedTable,
@@ -104,7 +105,7 @@ impl TableRules {
 }
 
 impl Rules {
-    /// What the offset tells about rows and topics.
+    /// The rules for verifying rows, from what the stored offset says about the connector and its topics.
     pub(super) fn for_verification(connector: &SourceConnector, horizon: &Horizon) -> Self {
         let verified = horizon.verified.as_ref();
         Self {
@@ -124,7 +125,8 @@ impl Rules {
 }
 
 impl Evidence {
-    /// What the configuration tells, for a comparison of so many tables.
+    /// The evidence that follows from the connector's configuration alone, for a comparison of `tables`
+    /// tables.
     pub(super) fn of(connector: &SourceConnector, tables: usize) -> Self {
         let setting = |name| {
             connector
@@ -151,7 +153,8 @@ impl Evidence {
     }
 }
 
-/// The evidence lacks the last records of keys, which the search adds for the absent rows that are wanted.
+/// Reads the topic settings, dead letters and published rows that may explain the `absent` records. The
+/// returned search adds the last records of the wanted rows' keys.
 pub(super) async fn gather_evidence(
     comparison: &mut Comparison,
     absent: &Fingerprints,

@@ -7,14 +7,16 @@ use std::hash::BuildHasher as _;
 
 use foldhash::quality::FixedState;
 
-/// 63 bits. A missing event passes for one of ten million others once in 10¹² times.
+/// A 63-bit hash that identifies the record of an outbox row. A missing event passes for one of ten million
+/// others once in 10¹² times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Fingerprint(u64);
 
 /// The bit that marks a fingerprint as seen in Kafka.
 const SEEN: u64 = 1;
 
-/// Small sorted vectors grow without doubling the whole set, and are searched quickly.
+/// How many leading bits of a fingerprint choose its bucket. Small sorted vectors grow without doubling the
+/// whole set, and are searched quickly.
 const BUCKET_BITS: u32 = 12;
 const BUCKETS: usize = 1 << BUCKET_BITS;
 
@@ -25,7 +27,8 @@ type Entry = [u8; 7];
 const CAPACITY: usize = 10_500_000;
 
 impl Fingerprint {
-    /// Ids from a sequence are used again after a restore, so with them the content counts too.
+    /// Hashes a record's topic and event id. Unless the id is a UUID, the key and value count too, because a
+    /// restore reuses the ids of a sequence.
     pub(super) fn of(topic: &str, id: &str, key: Option<&[u8]>, value: Option<&[u8]>) -> Self {
         let content = (!is_uuid(id)).then_some((key, value));
         Self(FixedState::default().hash_one((topic, id, content)) & !SEEN)
@@ -92,7 +95,7 @@ impl Fingerprints {
         self.len == 0
     }
 
-    /// Ignores a fingerprint outside the range.
+    /// Adds an expected fingerprint, unless it is outside the set's range of buckets.
     pub(super) fn add(&mut self, fingerprint: Fingerprint) {
         let Some(bucket) = self.bucket_mut(fingerprint) else {
             return;
@@ -107,7 +110,7 @@ impl Fingerprints {
         }
     }
 
-    /// Call this between [`Fingerprints::add`] and [`Fingerprints::mark_seen`].
+    /// Sorts the set for lookups. Call this between [`Fingerprints::add`] and [`Fingerprints::mark_seen`].
     pub(super) fn sort(&mut self) {
         // Aligned integers sort faster than entries.
         let mut values = Vec::new();
@@ -119,14 +122,16 @@ impl Fingerprints {
         }
     }
 
-    /// Returns whether the fingerprint is expected, or `None` if it is outside the range.
+    /// Marks a fingerprint as seen in Kafka. Returns whether the set has it, or `None` if it is outside the
+    /// set's range.
     pub(super) fn mark_seen(&mut self, fingerprint: Fingerprint) -> Option<bool> {
         let bucket = self.bucket_mut(fingerprint)?;
         let found = find(bucket, fingerprint);
         Some(found.map(|index| bucket[index][0] |= SEEN as u8).is_some())
     }
 
-    /// Returns an empty set for the buckets after this one's range, if there are any.
+    /// Moves the fingerprints that were not seen in Kafka to `absent`. Returns an empty set for the next
+    /// range of buckets, if one is left.
     pub(super) fn move_unseen_to(self, absent: &mut Self) -> Option<Self> {
         let end = self.first_bucket + self.buckets.len();
         for (mut bucket, target) in self
@@ -142,7 +147,7 @@ impl Fingerprints {
         (end < BUCKETS).then(|| Self::starting_at(end, self.capacity))
     }
 
-    /// For the target of [`Fingerprints::move_unseen_to`].
+    /// Whether the set has the fingerprint. The set must be sorted, and must cover all buckets.
     pub(super) fn contains(&self, fingerprint: Fingerprint) -> bool {
         find(&self.buckets[fingerprint.bucket()], fingerprint).is_some()
     }

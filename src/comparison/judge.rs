@@ -9,9 +9,9 @@ use super::decision::{Evidence, LastEvents, Rules, TableRules};
 use super::edited::EditedRows;
 use super::evidence::{KeySearch, gather_evidence};
 use super::fingerprints::Fingerprints;
-use super::report::Report;
+use super::report::ComparisonReport;
 use super::rows::Row;
-use super::state::{RowDecision, State};
+use super::state::{RowDecision, RowState};
 use crate::common::error::Failure;
 use crate::source::Selection;
 
@@ -20,10 +20,10 @@ pub(super) async fn compare(
     comparison: &mut Comparison,
     tables: Vec<(Selection, TableRules)>,
     rules: &Rules,
-) -> Result<Report, Failure> {
+) -> Result<ComparisonReport, Failure> {
     let (selections, tables): (_, Vec<_>) = tables.into_iter().unzip();
     comparison.select(selections);
-    let mut report = Report::default();
+    let mut report = ComparisonReport::default();
     let (rows, absent) = loop {
         let (rows, absent) = find_absent(comparison, &tables, rules).await?;
         if !has_missed_topic(comparison, &absent, &tables).await? {
@@ -31,8 +31,8 @@ pub(super) async fn compare(
         }
     };
     if rows.unrouted == 0 && absent.is_empty() {
-        report.add_count(State::Published, rows.total - rows.dropped);
-        report.add_count(State::Dropped, rows.dropped);
+        report.add_count(RowState::Published, rows.total - rows.dropped);
+        report.add_count(RowState::Dropped, rows.dropped);
         report.tables_with_published = rows.tables_with_records;
         return Ok(report);
     }
@@ -64,7 +64,7 @@ pub(super) struct Judge<'a> {
 }
 
 impl<'a> Judge<'a> {
-    /// It can decide only about the selected rows that are wanted.
+    /// Gathers the evidence for deciding about the selected rows for which `is_wanted` is true.
     pub(super) async fn new(
         comparison: &mut Comparison,
         absent: &'a Fingerprints,
@@ -86,7 +86,7 @@ impl<'a> Judge<'a> {
         })
     }
 
-    /// Returns `false` once every row has had its round.
+    /// Reads the last records of the next range of keys. Returns `false` if no range is left.
     pub(super) async fn next_round(
         &mut self,
         comparison: &mut Comparison,
@@ -96,17 +96,17 @@ impl<'a> Judge<'a> {
         Ok(round.is_some())
     }
 
-    /// `None` for a row of another round.
+    /// The decision on a row; `None` if its key is outside the range of the current round.
     pub(super) fn decide(&self, row: &Row) -> Option<RowDecision> {
         let key = row.record().and_then(|record| record.key);
         if !self.round.contains(key.unwrap_or(0)) {
             return None;
         }
         if row.is_published(self.absent) {
-            return Some(State::Published.into());
+            return Some(RowState::Published.into());
         }
         let decision = self.evidence.decide(row, self.tables, self.rules);
-        let is_open = decision.state == State::Missing || decision.needs_force;
+        let is_open = decision.state == RowState::Missing || decision.needs_force;
         let edited = self.edited.decision(row).filter(|_| is_open);
         Some(edited.unwrap_or(decision))
     }
@@ -114,7 +114,7 @@ impl<'a> Judge<'a> {
     async fn report_round(
         &self,
         comparison: &mut Comparison,
-        report: &mut Report,
+        report: &mut ComparisonReport,
     ) -> Result<(), Failure> {
         let last_events = self.find_last_events(comparison).await?;
         let mut to_publish = HashSet::new();
@@ -126,7 +126,7 @@ impl<'a> Judge<'a> {
             let decision = last_events.judge(row, decision, self.rules);
             report.add(id, decision);
             report.has_new_missing |=
-                decision.state == State::Missing && !self.rules.is_known_missing(row);
+                decision.state == RowState::Missing && !self.rules.is_known_missing(row);
             if self.rules.publishes && decision.is_to_be_published() {
                 to_publish.insert(row.id);
                 let key = row.record().and_then(|record| record.key);

@@ -8,7 +8,7 @@ use std::hash::BuildHasher as _;
 
 use foldhash::quality::FixedState;
 
-use super::State;
+use super::RowState;
 use super::decision::TableRules;
 use super::fingerprints::is_uuid;
 use super::rows::Row;
@@ -21,13 +21,15 @@ use crate::postgres::row::Cell;
 use crate::records::timestamp_micros;
 use crate::source::ComparedTable;
 
-/// A pending or discarded event. A replayed one belongs in its topic.
+/// An event that is pending in the dead-letter queue, or was discarded from it. A replayed event belongs in
+/// its topic.
 pub(super) struct LetteredEvent {
     pub(super) id: String,
     pub(super) table: Option<String>,
     pub(super) aggregate: Option<Vec<u8>>,
-    pub(super) state: State,
-    /// Only the audit record of its discard is left, which does not tell it from a resent row.
+    pub(super) state: RowState,
+    /// The dead-letter record is gone. Only the audit record of its discard is left, which does not tell the
+    /// event from a resent row.
     pub(super) is_deleted: bool,
     insert: Insert,
 }
@@ -94,12 +96,14 @@ impl LetteredEvent {
     }
 }
 
-/// Matches a row with its letter. Tables count their sequence ids separately.
+/// A hash that matches a row with its dead-letter record. Unless the id is a UUID, it includes the table and
+/// the aggregate.
 pub(super) fn letter_key(id: &str, table: Option<&str>, aggregate: Option<&[u8]>) -> u64 {
     FixedState::default().hash_one((id, (!is_uuid(id)).then_some((table, aggregate))))
 }
 
-/// Discarded events come first, and from the audit topic, which outlasts their letters.
+/// Reads the connector's discarded events, and then its pending dead letters. Discards come from the audit
+/// topic, which outlasts the dead-letter records.
 pub(super) async fn read(
     connector: &SourceConnector,
     tables: &[ComparedTable],
@@ -119,7 +123,7 @@ pub(super) async fn read(
             id,
             table,
             aggregate: letter.aggregate,
-            state: State::DeadLettered,
+            state: RowState::DeadLettered,
             is_deleted: false,
             insert,
         });
@@ -143,7 +147,7 @@ pub(super) async fn read(
             id: audit.event_id?,
             table: audit.table,
             aggregate: audit.aggregate,
-            state: State::Dropped,
+            state: RowState::Dropped,
             is_deleted: of_letter.is_none(),
         })
     });
@@ -162,6 +166,6 @@ pub(crate) async fn blocked_aggregates(
         return Ok(HashSet::new());
     }
     let events = read(connector, &[]).await?.into_iter();
-    let pending = events.filter(|event| event.state == State::DeadLettered);
+    let pending = events.filter(|event| event.state == RowState::DeadLettered);
     Ok(pending.filter_map(|event| event.aggregate).collect())
 }

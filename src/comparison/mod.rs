@@ -54,19 +54,19 @@ use crate::source::{
     ComparedTable, Condition, OutboxReader, RowFilters, RowId, Selection, TableSummary,
 };
 pub(crate) use background::{
-    Finished, LOG_LOST, Request, TableDoubts, Verification, begin_with_snapshot, begin_with_stream,
-    explain_unverified,
+    FinishedRun, LOG_LOST, TableDoubts, Verification, VerificationRequest, begin_with_snapshot,
+    begin_with_stream, explain_unverified,
 };
 use decision::MAX_ZONE_OFFSET_MS;
 pub(crate) use letters::blocked_aggregates;
 pub use locate::Target;
 pub(crate) use locate::{LocateRequest, LocatedEvent, Locator, may_publish_to};
 pub(crate) use progress::{log_progress, log_reading};
-pub(crate) use report::Report;
+pub(crate) use report::ComparisonReport;
 pub(crate) use routing::{last_routing_change, note_routing};
 pub(crate) use rows::id_header;
 use rows::{Row, RowForm, RowRouter};
-pub(crate) use state::{Reason, State};
+pub(crate) use state::{AbsenceReason, RowState};
 use topics::Topics;
 pub(crate) use unsent::PublishedRows;
 pub(crate) use verify::{Verifier, VerifyRequest, wait_for_connector};
@@ -74,7 +74,8 @@ pub(crate) use verify::{Verifier, VerifyRequest, wait_for_connector};
 /// Up to this many rows are kept in memory instead of being read again.
 const CACHED_ROWS: usize = 100_000;
 
-/// Allows for the clocks of brokers, and for commits that became visible late.
+/// How much earlier than necessary a scan of the topics starts, to allow for the clocks of brokers and for
+/// commits that became visible late.
 const SCAN_MARGIN_MS: i64 = 60_000;
 
 /// The rows of one snapshot, and access to the topics.
@@ -88,7 +89,7 @@ pub(crate) struct Comparison {
     cache: Option<Vec<(Row, String)>>,
     /// The rows that a recovery or repair has to publish.
     to_publish: HashSet<RowId>,
-    /// See [`decision::LastEvents::deferred`].
+    /// The rows to publish after all others, because each is the last event of its key on a compacted topic.
     deferred: HashSet<RowId>,
 }
 
@@ -100,7 +101,7 @@ pub(crate) async fn outbox_tables(
     routed_tables(session, connector, RowFilters::Read).await
 }
 
-/// See [`ComparedTable::read_all`].
+/// Lists the connector's outbox tables that a router takes, with or without their row filters.
 async fn routed_tables(
     session: &Session,
     connector: &SourceConnector,

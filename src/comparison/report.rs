@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use super::state::{Reason, RowDecision, State};
+use super::state::{AbsenceReason, RowDecision, RowState};
 
-/// The most ids in a list.
+/// The most event ids in each list of a report.
 pub(super) const LISTED_IDS: usize = 1_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct Report {
-    counts: [u64; State::ALL.len()],
+pub(crate) struct ComparisonReport {
+    counts: [u64; RowState::ALL.len()],
     pub(crate) missing_ids: Vec<String>,
     /// Absent events whose key may have a later event in Kafka. Publishing them changes its order.
     pub(crate) overtaken: u64,
     pub(crate) overtaken_ids: Vec<String>,
-    /// Those of them that are not published, because their topic is compacted.
+    /// How many absent events are not published, because they could overwrite a later event on a compacted
+    /// topic.
     pub(crate) superseded: u64,
     /// Missing events of a compacted topic whose key has several, in an unknown order. A repair leaves
     /// them out, and a forced recovery publishes them.
@@ -26,16 +27,16 @@ pub(crate) struct Report {
     pub(crate) removed_rows: u64,
     /// A key has missing events in several tables, which are published one after the other.
     pub(crate) has_key_in_several_tables: bool,
-    pub(crate) unknown: BTreeMap<Reason, UnknownRows>,
-    /// Unknown rows that stop a recovery: their number, and the id of one.
-    pub(super) needing_force: BTreeMap<Reason, DoubtfulRows>,
-    /// By selection.
+    pub(crate) unknown: BTreeMap<AbsenceReason, UnknownRows>,
+    /// The rows that stop a recovery without `--force`, by reason.
+    pub(super) needing_force: BTreeMap<AbsenceReason, DoubtfulRows>,
+    /// For each compared table, whether any of its selected rows was found in Kafka.
     pub(super) tables_with_published: Vec<bool>,
-    /// A row is missing that was not known to be.
+    /// A row is missing from Kafka that background verification had not reported.
     pub(super) has_new_missing: bool,
 }
 
-/// The rows that are unknown for one reason.
+/// The rows that Kafka lacks for one reason that need not be a loss.
 #[derive(Debug, Default)]
 pub(crate) struct UnknownRows {
     pub(crate) count: u64,
@@ -49,12 +50,12 @@ pub(super) struct DoubtfulRows {
     pub(super) example_id: String,
 }
 
-impl Report {
-    pub(crate) fn count(&self, state: State) -> u64 {
+impl ComparisonReport {
+    pub(crate) fn count(&self, state: RowState) -> u64 {
         self.counts[state as usize]
     }
 
-    pub(super) fn add_count(&mut self, state: State, rows: u64) {
+    pub(super) fn add_count(&mut self, state: RowState, rows: u64) {
         self.counts[state as usize] += rows;
     }
 
@@ -62,7 +63,7 @@ impl Report {
         let list =
             |ids: &mut Vec<String>| ids.extend((ids.len() < LISTED_IDS).then(|| id.to_owned()));
         self.add_count(decision.state, 1);
-        let is_missing = decision.state == State::Missing;
+        let is_missing = decision.state == RowState::Missing;
         if decision.is_unordered {
             self.unordered += 1;
             list(&mut self.unordered_ids);

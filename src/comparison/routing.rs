@@ -3,20 +3,20 @@
 //! A comparison routes every row with the configuration that it is given. A row that was published with another one
 //! may have another topic, key or value, or no record at all, so its absence proves no loss.
 
-use super::recovery::horizon::Reading;
+use super::recovery::horizon::ServerReading;
 use crate::common::hash::fnv1a;
 use crate::common::xid::XidTime;
 use crate::config::Converter;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Horizon, HorizonTracker, StoredRouting};
 
-/// Follows every row: the connector has yet to start with the routing.
+/// The date of a routing change that the connector has yet to start with. It follows every row.
 const NOT_YET: XidTime = XidTime::MAX;
 
 /// The checksum of a connector that was built through the Rust API, and so has no properties.
 const UNKNOWN_PROPERTIES: u32 = 0;
 
-/// The `xmax` and time before which rows may have been published with another routing than that of `connector`.
+/// The point before which rows may have been published with another routing than that of `connector`.
 pub(crate) fn last_routing_change(
     connector: &SourceConnector,
     horizon: &Horizon,
@@ -24,14 +24,15 @@ pub(crate) fn last_routing_change(
     last_change(routing_of(connector), horizon)
 }
 
-/// Call this before the connector publishes. Without `now`, only the next start dates a change.
+/// Stores the checksums of the connector's routing, and dates a change `now`, or else at the next start. Call
+/// this before the connector publishes.
 pub(crate) fn note_routing(
     connector: &SourceConnector,
     tracker: &HorizonTracker,
-    now: Option<&Reading>,
+    now: Option<&ServerReading>,
 ) {
     if connector.has_event_ids() {
-        let now = now.map_or(NOT_YET, Reading::xid_time);
+        let now = now.map_or(NOT_YET, ServerReading::xid_time);
         tracker.update(|horizon| store(routing_of(connector), horizon, now));
     }
 }
@@ -76,7 +77,8 @@ pub(super) fn converters_checksum(connector: &SourceConnector) -> u32 {
     fnv1a(names.join(" ").as_bytes())
 }
 
-/// What decides the bytes of a key or value. A registry's options do not, and include secrets.
+/// Names the converter and the options that decide its bytes, for a checksum. A registry's options do not
+/// decide them, and include secrets.
 fn converter_name(converter: &Converter) -> String {
     match converter {
         Converter::Json(options) => format!("json {}", options.schemas),
@@ -90,7 +92,7 @@ fn converter_name(converter: &Converter) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::offset::{Verified, VerifiedRouting};
+    use crate::offset::{VerifiedPosition, VerifiedRouting};
 
     fn at(xid: u64, time_ms: i64) -> XidTime {
         XidTime::for_test(xid, time_ms)
@@ -146,13 +148,13 @@ mod tests {
     #[test]
     fn a_change_that_background_verification_has_stored_outlasts_its_position() {
         let mut horizon = Horizon {
-            verified: Some(Verified {
+            verified: Some(VerifiedPosition {
                 routing: VerifiedRouting {
                     properties: 1,
                     changed: Some(at(5, 50)),
                     ..VerifiedRouting::default()
                 },
-                ..Verified::default()
+                ..VerifiedPosition::default()
             }),
             ..Horizon::default()
         };

@@ -29,10 +29,10 @@ use crate::source::{
 #[derive(Debug, Clone)]
 pub(crate) struct Row {
     pub(super) id: RowId,
-    /// The index of its selection.
+    /// The index of the row's table among the compared selections.
     pub(super) table: usize,
     pub(super) order: Order,
-    /// See [`letter_key`]; 0 without a dead-letter queue.
+    /// The hash that matches the row with a dead-letter record; 0 without a dead-letter queue.
     pub(super) letter_key: u64,
     pub(super) routed: Routed,
 }
@@ -51,19 +51,20 @@ pub(crate) struct RoutedRecord {
     pub(super) topic: usize,
     /// A hash of topic and key.
     pub(super) key: Option<u64>,
-    /// See [`id_and_key`].
+    /// A hash of the record's topic, event id and key, without its value; `None` if the id is a UUID.
     pub(super) id_and_key: Option<u64>,
-    /// Its partition, modulo their number.
+    /// A number that gives the record's partition, modulo the topic's partition count; `None` if any
+    /// partition is possible.
     pub(super) partition: Option<u32>,
     pub(super) size: usize,
-    /// Its timestamp, if a column sets it.
+    /// The timestamp of the row's record, if a column sets it.
     pub(super) column_timestamp_ms: Option<i64>,
     pub(super) is_tombstone: bool,
-    /// Its Avro converter rejects it.
+    /// The Avro converter rejects the record.
     pub(super) is_poison: bool,
 }
 
-/// What tells when a row was written.
+/// The column values and system columns that show when an outbox row was written.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Order {
     pub(super) version: Option<i64>,
@@ -72,7 +73,7 @@ pub(crate) struct Order {
     pub(super) time_us: Option<i64>,
     pub(super) xid: FullXid,
     pub(super) place: RowPlace,
-    /// It does not meet `mark.unsent.condition`.
+    /// The row does not meet `mark.unsent.condition`.
     pub(super) is_sent: bool,
 }
 
@@ -92,7 +93,8 @@ pub(super) enum RowForm {
 }
 
 impl Order {
-    /// A hint for any two rows of a table. It is not commit order.
+    /// Whether this row seems to have been inserted before `other` in the same table. This is a hint, not
+    /// commit order.
     pub(super) fn seems_older_than(&self, other: &Self) -> bool {
         let order =
             compare(self.sequence, other.sequence).then(compare(self.time_us, other.time_us));
@@ -100,7 +102,7 @@ impl Order {
     }
 }
 
-/// See [`RoutedRecord::key`].
+/// A hash that identifies a record key within its topic.
 pub(super) fn topic_and_key(topic: &str, key: &[u8]) -> u64 {
     FixedState::default().hash_one((topic, key))
 }
@@ -111,7 +113,7 @@ pub(super) fn id_and_key(topic: &str, id: &str, key: Option<&[u8]>) -> Option<u6
     (!is_uuid(id)).then(|| FixedState::default().hash_one((topic, id, key.map(decode_event_id))))
 }
 
-/// `Equal` unless both are set.
+/// Compares two values; `Equal` unless both are set.
 pub(super) fn compare(one: Option<i64>, other: Option<i64>) -> Ordering {
     one.zip(other)
         .map_or(Ordering::Equal, |(one, other)| one.cmp(&other))
@@ -250,8 +252,8 @@ impl RowRouter {
         self.records.earliest_timestamp_ms
     }
 
-    /// As [`RowRouter::read_with_id_column`], or with the rows of [`OutboxReader::select_brief`]. Returns whether each
-    /// has the fingerprint that its whole row has.
+    /// Passes each selected row to `visit`, with its event id and the value of its id column. Returns `false`
+    /// if a brief row may have got another fingerprint than the whole row would.
     pub(super) async fn read_identified(
         &mut self,
         selections: &[Selection],
@@ -278,7 +280,7 @@ impl RowRouter {
             .await
     }
 
-    /// As [`RowRouter::read`], and also passes the value of the id column.
+    /// Passes each selected row to `visit`, with its event id and the value of its id column.
     pub(super) async fn read_with_id_column(
         &mut self,
         selections: &[Selection],
@@ -366,7 +368,8 @@ impl RowRouter {
     }
 }
 
-/// `skipped.operations` drops inserts, but no rows of a snapshot.
+/// Presents a row that was read from its table as an insert if `skipped.operations` drops inserts, so that
+/// the row is dropped too.
 fn as_streamed(mut change: Change<'_>, publishes_inserts: bool) -> Item<'_> {
     if let (Operation::Read { new }, false) = (change.operation, publishes_inserts) {
         change.operation = Operation::Insert { new };

@@ -1,20 +1,20 @@
 //! The state of a row, and why it may be unknown.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum RowState {
     Published,
-    /// The connector has not reached it.
+    /// The connector has not reached the row yet.
     Pending,
     DeadLettered,
-    /// By a transform, `errors.tolerance` or `dlq discard`.
+    /// A transform, `errors.tolerance` or `dlq discard` has dropped the row's event.
     Dropped,
-    /// Kafka lacks it, for a [`Reason`] that need not be a loss.
+    /// Kafka lacks the row's record, for an [`AbsenceReason`] that need not be a loss.
     Unknown,
-    /// It must be in Kafka, and is not.
+    /// The row's record must be in Kafka, and is not.
     Missing,
 }
 
-impl State {
+impl RowState {
     pub(crate) const ALL: [Self; 6] = [
         Self::Published,
         Self::Pending,
@@ -36,9 +36,10 @@ impl State {
     }
 }
 
-/// Why a row is [`State::Unknown`]. Those that stop a recovery come first, the most harmful at the top.
+/// Why Kafka may lack a row's record without a loss. The reasons that stop a recovery come first, the most
+/// harmful at the top.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reason {
+pub(crate) enum AbsenceReason {
     MayOverwrite,
     UnknownOrder,
     BeforeConnector,
@@ -56,7 +57,7 @@ pub(crate) enum Reason {
     Rerouted,
 }
 
-impl Reason {
+impl AbsenceReason {
     pub(super) const ALL: [Self; 15] = [
         Self::MayOverwrite,
         Self::UnknownOrder,
@@ -75,17 +76,17 @@ impl Reason {
         Self::Rerouted,
     ];
 
-    /// A fixed word.
+    /// The released name of the reason in JSON, metrics and the stored offset.
     pub(crate) fn label(self) -> &'static str {
         self.texts().0
     }
 
-    /// Continues "rows that".
+    /// The reason as a clause for operators, which continues the words "rows that".
     pub(crate) fn explanation(self) -> &'static str {
         self.texts().1
     }
 
-    /// `2 rows that`, with the explanation.
+    /// Describes `count` rows with this reason, such as "2 rows that are from before the gap".
     pub(crate) fn describe_rows(self, count: u64) -> String {
         let text = format!("{count} rows that {}", self.explanation());
         let singulars = [
@@ -151,25 +152,26 @@ impl Reason {
 /// The state of a row, and what a recovery or repair does with the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RowDecision {
-    pub(super) state: State,
-    /// Set if the state is unknown.
-    pub(super) reason: Option<Reason>,
-    /// The topic may have a later event of its key.
+    pub(super) state: RowState,
+    /// Why the row's record may be absent; set only if the row's state is unknown.
+    pub(super) reason: Option<AbsenceReason>,
+    /// The topic may have a later event of the row's key.
     pub(super) is_overtaken: bool,
-    /// It is later than its key's last record, whose version is higher.
+    /// The row is later than its key's last record, but that record has a higher version.
     pub(super) has_lower_version: bool,
-    /// Its topic is compacted, and nothing shows which of its key's absent rows is the last.
+    /// The row's topic is compacted, and nothing shows which of its key's absent rows is the last.
     pub(super) is_unordered: bool,
-    /// It is not published, because it could overwrite a later event on a compacted topic.
+    /// The row is not published, because it could overwrite a later event on a compacted topic.
     pub(super) is_superseded: bool,
-    /// It is unknown, and stops a recovery.
+    /// The row stops a recovery unless the operator passes `--force`.
     pub(super) needs_force: bool,
-    /// It belongs to a gap and looks poison. The connector decides that, and logs and counts it.
+    /// The row belongs to a gap and looks like a poison event. A recovery still passes it to the connector,
+    /// which decides, logs and counts that.
     pub(super) is_retried: bool,
 }
 
-impl From<State> for RowDecision {
-    fn from(state: State) -> Self {
+impl From<RowState> for RowDecision {
+    fn from(state: RowState) -> Self {
         Self {
             state,
             reason: None,
@@ -183,17 +185,17 @@ impl From<State> for RowDecision {
     }
 }
 
-impl From<Reason> for RowDecision {
-    fn from(reason: Reason) -> Self {
+impl From<AbsenceReason> for RowDecision {
+    fn from(reason: AbsenceReason) -> Self {
         Self {
             reason: Some(reason),
-            ..State::Unknown.into()
+            ..RowState::Unknown.into()
         }
     }
 }
 
 impl RowDecision {
-    pub(super) fn needing_force(reason: Reason) -> Self {
+    pub(super) fn needing_force(reason: AbsenceReason) -> Self {
         Self {
             needs_force: true,
             ..reason.into()
@@ -201,6 +203,6 @@ impl RowDecision {
     }
 
     pub(super) fn is_to_be_published(self) -> bool {
-        (self.state == State::Missing && !self.is_superseded) || self.is_retried
+        (self.state == RowState::Missing && !self.is_superseded) || self.is_retried
     }
 }

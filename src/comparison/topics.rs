@@ -27,7 +27,8 @@ use crate::offset::Checkpoint;
 /// Bounds the memory for records that belong to no selected row.
 const UNMATCHED_MAX: usize = 100_000;
 
-/// A broker that has just started, or has stale metadata, calls an existing topic unknown for a while.
+/// How long to wait for a topic that a broker calls unknown, as one does that has just started or has stale
+/// metadata.
 const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_secs(5);
 const UNKNOWN_TOPIC_POLL: Duration = Duration::from_millis(250);
 
@@ -39,9 +40,9 @@ pub(super) struct Topics {
     pub(super) id_header: String,
     /// A column sets the records' timestamps, so they say nothing about when a record was written.
     has_column_timestamps: bool,
-    /// The lowest value of that column among the rows, if scans may start there.
+    /// The lowest record timestamp that a column sets among the compared rows, if scans may start there.
     pub(super) earliest_column_ms: Option<i64>,
-    /// The server's clock, and how far this host's is behind it.
+    /// The time by the Postgres server's clock when the comparison began.
     server_time_ms: i64,
     pub(super) clock_lag_ms: i64,
     scanned: Vec<ScannedPartition>,
@@ -270,7 +271,8 @@ impl Topics {
         Ok(found.await?.entries.into_values().flatten().collect())
     }
 
-    /// As [`Topics::last_records`], for the wanted keys in the range of `found`.
+    /// Adds to `found` the last record in each partition of every wanted key within the map's range of
+    /// hashes.
     pub(super) async fn last_records_in(
         &mut self,
         topics: Vec<String>,
@@ -449,7 +451,8 @@ pub(super) fn event_id<'r>(record: &'r BorrowedMessage<'_>, header: &str) -> Opt
     Some(decode_event_id(last.value.unwrap_or_default()))
 }
 
-/// Producing waits for an ACL, but a source has never needed this one.
+/// Turns Kafka's denial of access into a configuration error that names the `Read` ACL, which publishing does
+/// not need.
 pub(super) fn explain_missing_acl(failure: Failure) -> Failure {
     if failure.is_about_rights() {
         Failure::config("comparing rows with Kafka needs the Read ACL").caused_by(failure)

@@ -11,25 +11,25 @@ use tokio::time::{Instant, sleep};
 
 use super::decision::{Rules, TableRules};
 use super::judge::compare;
-use super::{Comparison, Reason, Report, State, no_table};
+use super::{AbsenceReason, Comparison, ComparisonReport, RowState, no_table};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
 use crate::offset::{Horizon, Scope};
 use crate::source::{Condition, Selection};
 
-/// How long to wait for a connector that makes no progress, and for one that does.
+/// How long to wait for a connector that makes no progress.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct VerifyRequest<'a> {
-    /// `None` compares all rows.
+    /// Only the rows since this time are compared; `None` compares all rows.
     pub(crate) since_ms: Option<i64>,
     pub(crate) horizon: &'a Horizon,
     /// The connector has yet to read the rows of this transaction and later ones.
     pub(crate) pending_from: Option<FullXid>,
-    /// The slot cannot provide the rows above the horizon.
+    /// The slot can no longer provide the rows that follow the stored offset.
     pub(crate) has_gap: bool,
     pub(crate) repairs: bool,
 }
@@ -63,7 +63,10 @@ impl<'a> Verifier<'a> {
         Self { comparison }
     }
 
-    pub(crate) async fn verify(&mut self, request: &VerifyRequest<'_>) -> Result<Report, Failure> {
+    pub(crate) async fn verify(
+        &mut self,
+        request: &VerifyRequest<'_>,
+    ) -> Result<ComparisonReport, Failure> {
         if self.comparison.tables.is_empty() {
             return Err(no_table());
         }
@@ -91,7 +94,7 @@ impl<'a> Verifier<'a> {
             ..Rules::for_verification(&self.comparison.connector, horizon)
         };
         let mut report = compare(self.comparison, tables.clone(), &rules).await?;
-        let may_predate = report.unknown.contains_key(&Reason::BeforeConnector);
+        let may_predate = report.unknown.contains_key(&AbsenceReason::BeforeConnector);
         if let Some(since_ms) = request.since_ms.filter(|_| may_predate) {
             if self.has_published_before(since_ms).await? {
                 rules.scope = Scope::All;
@@ -105,12 +108,13 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    /// Confirms a loss, since a time column may be later than its record's timestamp.
+    /// Repeats the comparison from the start of the topics to confirm a loss, since a time column may be
+    /// later than its record's timestamp.
     async fn run_from_start(
         &mut self,
         tables: Vec<(Selection, TableRules)>,
         mut rules: Rules,
-    ) -> Result<Report, Failure> {
+    ) -> Result<ComparisonReport, Failure> {
         rules.reads_from_start = true;
         compare(self.comparison, tables, &rules).await
     }
@@ -130,6 +134,6 @@ impl<'a> Verifier<'a> {
             &Rules::default(),
         )
         .await?;
-        Ok(report.count(State::Published) > 0)
+        Ok(report.count(RowState::Published) > 0)
     }
 }

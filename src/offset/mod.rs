@@ -30,8 +30,8 @@ pub(crate) use horizon::{
     Baseline, CauseOfLoss, ChangeCounts, Checkpoint, ComparedEvents, DeleteStatistics,
     DeliveredEvents, EventBatch, FollowedTopic, Horizon, HorizonTracker, LateJoin, LogAnchor,
     LogHistory, MissingEvents, NewestRow, OpenCause, ReadPartition, RecoveryMark, RowChecksum,
-    Sample, Scope, StoredRouting, Unverified, Verified, VerifiedRouting, Witness, XidRanges,
-    event_key,
+    Sample, Scope, StoredRouting, Unverified, VerifiedPosition, VerifiedRouting, Witness,
+    XidRanges, event_key,
 };
 use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};

@@ -25,8 +25,8 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{GapSearch, History, Recovery, RecoveryCause};
-use crate::comparison::{Comparison, Reason, Report, State};
+use crate::comparison::recovery::{GapSearch, Recovery, RecoveryCause, WalHistory};
+use crate::comparison::{AbsenceReason, Comparison, ComparisonReport, RowState};
 use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::Session;
 use crate::source::{CreatedSlot, Replication, ReplicationSlot, TableSummary};
@@ -35,7 +35,7 @@ use crate::source::{CreatedSlot, Replication, ReplicationSlot, TableSummary};
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) cause: RecoveryCause,
-    pub(crate) report: Report,
+    pub(crate) report: ComparisonReport,
     /// The slot before the recovery.
     pub(crate) slot: SlotFate,
     /// The last time that the stored offset knows of.
@@ -94,7 +94,7 @@ impl<'c> Attempt<'c> {
         };
         context.telemetry.recovered(
             recovery.cause.label(),
-            report.count(State::Missing),
+            report.count(RowState::Missing),
             report.removed_rows,
         );
         log_result(recovery.cause.label(), &report, at);
@@ -184,7 +184,7 @@ impl Recovery {
         comparing.await.map_err(|failure| self.explain(failure))
     }
 
-    fn result(&self, report: Report, tables: Vec<TableSummary>) -> Recovered {
+    fn result(&self, report: ComparisonReport, tables: Vec<TableSummary>) -> Recovered {
         let sampled_ms = self
             .request
             .horizon
@@ -222,11 +222,11 @@ impl Recovery {
         }
         horizon.recovered.dedup();
         if let Some(position) = &mut horizon.verified
-            && self.request.history == History::OtherCluster
+            && self.request.history == WalHistory::OtherCluster
         {
             position.move_to_other_cluster();
         }
-        if self.request.history != History::Same {
+        if self.request.history != WalHistory::Same {
             let moved = |(table, witness)| {
                 (
                     table,
@@ -246,7 +246,7 @@ impl Recovery {
 }
 
 /// Precedes publishing, because a repeated recovery takes the events of an interrupted one for delivered.
-fn warn_about_order(report: &Report) {
+fn warn_about_order(report: &ComparisonReport) {
     if report.has_key_in_several_tables {
         warn!(
             LogCode::RecoveryOrderUnknown,
@@ -277,8 +277,8 @@ fn warn_about_order(report: &Report) {
     }
 }
 
-fn log_result(cause: &str, report: &Report, at: ResumePoint) {
-    if let Some(rows) = report.unknown.get(&Reason::BeforeGap) {
+fn log_result(cause: &str, report: &ComparisonReport, at: ResumePoint) {
+    if let Some(rows) = report.unknown.get(&AbsenceReason::BeforeGap) {
         warn!(
             LogCode::RecoveryMayBeIncomplete,
             rows = rows.count,
@@ -296,8 +296,8 @@ fn log_result(cause: &str, report: &Report, at: ResumePoint) {
     warn!(
         LogCode::RecoveryCompleted,
         cause,
-        published = report.count(State::Missing),
-        already_in_kafka = report.count(State::Published),
+        published = report.count(RowState::Missing),
+        already_in_kafka = report.count(RowState::Published),
         removed_rows = report.removed_rows,
         lsn = %at.lsn(),
         "recovered"

@@ -13,7 +13,7 @@ use super::offsets::{PartitionLag, partition_lags};
 use super::resent;
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
-use crate::comparison::{LocatedEvent, State};
+use crate::comparison::{LocatedEvent, RowState};
 use crate::config::internal::SinkConnector;
 use crate::deadletter::{Action, FoundLetter, Log};
 use crate::postgres::Transactional;
@@ -93,7 +93,7 @@ fn inbox_ids(decoder: &Decoder, event: &LocatedEvent) -> Vec<String> {
         std::iter::once(id.into_owned()).chain(legacy_id)
     });
     // The inbox may have an earlier event with the same sequence id.
-    let is_usable = event.has_unique_id() || event.state == State::Unknown;
+    let is_usable = event.has_unique_id() || event.state == RowState::Unknown;
     of_records
         .chain(is_usable.then(|| event.id.clone()))
         .collect()
@@ -237,8 +237,8 @@ impl Evidence<'_> {
             _ if is_replayed => SinkState::Applied,
             _ if has_letter(Some(Action::Discarded)) => SinkState::Discarded,
             _ if !records.is_empty() => SinkState::Passed,
-            _ if event.state == State::Dropped => SinkState::NotForSink,
-            _ if event.state == State::Unknown => SinkState::Unknown,
+            _ if event.state == RowState::Dropped => SinkState::NotForSink,
+            _ if event.state == RowState::Unknown => SinkState::Unknown,
             _ => SinkState::NotReceived,
         }
     }

@@ -10,7 +10,7 @@ use crate::admin::verify::Verified;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
 use crate::comparison::recovery::{RecoverOptions, RecoveryCause};
-use crate::comparison::{Reason, Report, State};
+use crate::comparison::{AbsenceReason, ComparisonReport, RowState};
 use crate::config::internal::Config;
 use crate::config::printable;
 use crate::offset::SlotFate;
@@ -106,7 +106,7 @@ pub(crate) async fn recover(
             )
         );
     }
-    let rows = report.count(State::Missing);
+    let rows = report.count(RowState::Missing);
     text += &(unknown_lines(report) + &overtaken_lines(report));
     let what = "in an unknown order; resend the newest event of its key";
     text += &id_lines(what, &report.unordered_ids, report.unordered);
@@ -163,7 +163,7 @@ pub(crate) async fn verify(
     let mut text = count_lines(report) + &line("period", &period) + &line("slot", state);
     text.extend(slot.gap.iter().map(|gap| line("gap", gap)));
     text += &(table_lines(tables) + &unknown_lines(report));
-    if report.unknown.contains_key(&Reason::Rerouted) {
+    if report.unknown.contains_key(&AbsenceReason::Rerouted) {
         text += "to find the records of rerouted rows, verify with the configuration that published them\n";
     }
     text += &id_lines("missing", &report.missing_ids, findings.missing);
@@ -266,9 +266,9 @@ fn tables_json(tables: &[TableSummary]) -> Value {
     tables.iter().map(table).collect()
 }
 
-fn json_line(report: &Report, more: Value) -> String {
-    let count = |state: State| (state.label().to_owned(), report.count(state).into());
-    let mut object: Map<String, Value> = State::ALL.into_iter().map(count).collect();
+fn json_line(report: &ComparisonReport, more: Value) -> String {
+    let count = |state: RowState| (state.label().to_owned(), report.count(state).into());
+    let mut object: Map<String, Value> = RowState::ALL.into_iter().map(count).collect();
     object.insert("missing_ids".to_owned(), json!(report.missing_ids));
     object.insert("out_of_order".to_owned(), json!(report.overtaken));
     object.insert("out_of_order_ids".to_owned(), json!(report.overtaken_ids));
@@ -288,12 +288,12 @@ fn json_line(report: &Report, more: Value) -> String {
     format!("{}\n", Value::Object(object))
 }
 
-fn count_lines(report: &Report) -> String {
-    let count = |state: State| line(state.label(), &report.count(state).to_string());
-    State::ALL.into_iter().map(count).collect()
+fn count_lines(report: &ComparisonReport) -> String {
+    let count = |state: RowState| line(state.label(), &report.count(state).to_string());
+    RowState::ALL.into_iter().map(count).collect()
 }
 
-fn unknown_lines(report: &Report) -> String {
+fn unknown_lines(report: &ComparisonReport) -> String {
     let mut text = String::new();
     for (reason, rows) in &report.unknown {
         let ids = rows.ids.iter().take(SHOWN_UNKNOWN_IDS);
@@ -308,7 +308,7 @@ fn unknown_lines(report: &Report) -> String {
     text
 }
 
-fn overtaken_lines(report: &Report) -> String {
+fn overtaken_lines(report: &ComparisonReport) -> String {
     let mut text = id_lines(
         "behind a later event of its key",
         &report.overtaken_ids,

@@ -3,60 +3,63 @@
 //! A new row is missing if its topic has no hole since before its transaction, which offsets show. Clocks count
 //! only for a row whose verdict is questioned, since the offsets of a lost log say nothing.
 
-use super::standing::{Judge, RowFacts, Standing};
+use super::row_class::{Judge, RowClass, RowFacts};
 use crate::common::xid::{FullXid, XidTime};
-use crate::comparison::Reason;
+use crate::comparison::AbsenceReason;
 
 /// How far a record's timestamp may be before its commit, by the server's clock.
 const RECORD_SKEW_MS: i64 = 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It is published, dead-lettered or dropped.
+    /// The row's event is published, dead-lettered or dropped on purpose.
     Verified,
-    /// Its absence says nothing about the verdict that it has.
+    /// The row keeps the result of earlier runs, because the absence of its record proves nothing.
     Unchanged,
-    Unverified(Reason),
-    /// Its topic, or the dead-letter queue, cannot be read.
+    Unverified(AbsenceReason),
+    /// The row's topic, or the dead-letter queue, cannot be read.
     Unreadable,
     Missing,
 }
 
-/// What a topic may have lost without a fault.
+/// Which records of a topic retention or compaction may have removed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LogFacts {
     /// Retention has removed no record of this transaction or a later one.
     pub(super) complete_from: FullXid,
-    /// Nor one with a later timestamp than this, unless a column sets the timestamps.
+    /// Retention has removed no record with a later timestamp than this, unless a column sets the timestamps.
     pub(super) deleted_until_ms: i64,
     /// Records up to this timestamp are older than `retention.ms`.
     pub(super) expired_ms: Option<i64>,
-    /// It may have been compacted until this time.
+    /// The topic may have been compacted until this time.
     pub(super) compacted_until_ms: Option<i64>,
     /// Tombstones up to this timestamp are older than `delete.retention.ms`.
     pub(super) tombstones_expired_ms: i64,
-    /// Another producer, such as a polling relay, has written to it.
+    /// The topic has records without an event id, so another producer, such as a polling relay, has written
+    /// to it.
     pub(super) has_records_without_id: bool,
 }
 
-/// The records that may stand for a row's own. The default has none, and so excuses nothing.
+/// The records with the id or key of a row, which may explain why the row's own record is absent. The default
+/// has none.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Related {
-    /// The latest timestamp of a record with its id; `i64::MAX` if that does not date the record.
+    /// The latest timestamp of a record with the row's event id; `i64::MAX` if timestamps do not show when
+    /// records were written.
     pub(super) same_id_ms: Option<i64>,
-    /// The last record of its key in each partition that has one.
+    /// The last record with the row's key in each partition that has one.
     pub(super) same_key: Vec<KeyRecord>,
-    /// A row as new as this one deletes its key.
+    /// A row of the same or a later transaction is a tombstone for the row's key.
     pub(super) is_tombstoned: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KeyRecord {
-    /// `None` if a column sets it.
+    /// When the record was written; `None` if a column sets its timestamp.
     pub(super) timestamp_ms: Option<i64>,
-    /// The `xmin` of its row, if it has one.
+    /// The `xmin` of the record's outbox row, if that row exists.
     pub(super) row_xid: Option<FullXid>,
-    /// Compaction may have removed a record before it.
+    /// The partition has unused offsets before the record, so compaction may have removed an earlier record.
     pub(super) follows_hole: bool,
 }
 
@@ -75,23 +78,23 @@ impl LogFacts {
 impl Judge<'_> {
     pub(super) fn absence(&self, row: &RowFacts, log: &LogFacts, related: &Related) -> Outcome {
         let is_of_other_relay = row.is_sent == Some(true) && log.has_records_without_id;
-        match self.standing(row) {
-            Standing::Skipped => Outcome::Unchanged,
-            Standing::Earlier => Outcome::Unverified(Reason::BeforeConnector),
-            Standing::Old | Standing::Undated
+        match self.classify(row) {
+            RowClass::Skipped => Outcome::Unchanged,
+            RowClass::Earlier => Outcome::Unverified(AbsenceReason::BeforeConnector),
+            RowClass::Old | RowClass::Undated
                 if !is_of_other_relay && self.cannot_be_renewed(row, log, related) =>
             {
                 Outcome::Missing
             }
-            Standing::Old => Outcome::Unchanged,
-            Standing::Undated => Outcome::Unverified(Reason::Undated),
-            Standing::Missing => Self::absence_of_missing(row, log, related),
-            Standing::Questioned if self.is_in_proven_transaction(row) => {
+            RowClass::Old => Outcome::Unchanged,
+            RowClass::Undated => Outcome::Unverified(AbsenceReason::Undated),
+            RowClass::Missing => Self::absence_of_missing(row, log, related),
+            RowClass::Questioned if self.is_in_proven_transaction(row) => {
                 self.absence_of_questioned(row, log, related)
             }
-            _ if is_of_other_relay => Outcome::Unverified(Reason::OtherRelay),
-            Standing::New | Standing::NewByStatistics => self.absence_of_new(row, log, related),
-            Standing::Questioned => self.absence_of_questioned(row, log, related),
+            _ if is_of_other_relay => Outcome::Unverified(AbsenceReason::OtherRelay),
+            RowClass::New | RowClass::NewByStatistics => self.absence_of_new(row, log, related),
+            RowClass::Questioned => self.absence_of_questioned(row, log, related),
         }
     }
 
@@ -100,7 +103,8 @@ impl Judge<'_> {
         self.start.previous.routing.changed.unwrap_or_default()
     }
 
-    /// Whether a row of the window has had a record if it is a renewed one.
+    /// Whether an earlier run has seen this row's record, supposing that the row is an updated one and not a
+    /// new insert.
     pub(super) fn is_in_proof(&self, row: &RowFacts) -> bool {
         let previous = &self.start.previous;
         let from_ms = previous
@@ -112,8 +116,8 @@ impl Judge<'_> {
             && (has_only_verified_rows || self.inserted_from_ms(row) > Some(from_ms))
     }
 
-    /// A renewed row would still have a record with its id, so a row without one is new. An update may have changed
-    /// its topic, so `log` must cover all topics.
+    /// Whether a row without a record must be a new insert, because an updated row would still have a record
+    /// with its id. An update may have changed the row's topic, so `log` must cover all topics.
     fn cannot_be_renewed(&self, row: &RowFacts, log: &LogFacts, related: &Related) -> bool {
         let written_from_ms = self.inserted_from_ms(row).unwrap_or(0);
         let written_from_ms = written_from_ms.max(self.start.previous.started_ms);
@@ -123,11 +127,12 @@ impl Judge<'_> {
         self.is_in_proof(row) && is_retained && !may_be_compacted && related.same_id_ms.is_none()
     }
 
-    /// No repair publishes an event that would overwrite a later one, so it must not stay missing.
+    /// The outcome for a row that was missing before, and still has no record. The row stops counting as
+    /// missing once a compacted topic has a later event of its key, which no repair would overwrite.
     fn absence_of_missing(row: &RowFacts, log: &LogFacts, related: &Related) -> Outcome {
         let is_later = |record: &KeyRecord| record.row_xid > Some(row.xid);
         if log.compacted_until_ms.is_some() && related.same_key.iter().any(is_later) {
-            return Outcome::Unverified(Reason::Compacted);
+            return Outcome::Unverified(AbsenceReason::Compacted);
         }
         Outcome::Missing
     }
@@ -138,7 +143,7 @@ impl Judge<'_> {
         delivered.contains(row.event) || delivered.unnamed() != Some(0)
     }
 
-    /// The transaction from which on a new row was inserted, and the time from which on that was committed.
+    /// The earliest transaction that can have inserted a new row, and the earliest time of that commit.
     pub(super) fn inserted_from(&self, row: &RowFacts) -> XidTime {
         let window = self.window(row);
         let xid = match self.start.delivered.xid(row.event, self.start.now.xmax) {
@@ -180,16 +185,16 @@ impl Judge<'_> {
         let rerouted_below = self.last_rerouting().xid;
 
         let reason = if inserted_from < rerouted_below && !was_delivered {
-            Reason::Rerouted
+            AbsenceReason::Rerouted
         } else if may_be_delivered && related.same_id_ms >= Some(committed_from_ms - RECORD_SKEW_MS)
         {
-            Reason::MayBeEdited
+            AbsenceReason::MayBeEdited
         } else if may_be_compacted
             && (may_be_tombstoned || !related.same_key.iter().all(is_earlier))
         {
-            Reason::Compacted
+            AbsenceReason::Compacted
         } else if inserted_from < log.complete_from {
-            Reason::RecordsDeleted
+            AbsenceReason::RecordsDeleted
         } else {
             return Outcome::Missing;
         };
@@ -205,19 +210,20 @@ impl Judge<'_> {
             return if explanation.is_some() || may_be_tombstoned {
                 Outcome::Unchanged
             } else {
-                Outcome::Unverified(Reason::Undated)
+                Outcome::Unverified(AbsenceReason::Undated)
             };
         }
         explanation.map_or(Outcome::Missing, Outcome::Unverified)
     }
 
-    /// What can explain the absence of a questioned row without a loss.
+    /// Why a row that is compared again, after a restart of Postgres or a topic's loss of records, may lack
+    /// its record without a loss.
     fn explanation_of_questioned(
         &self,
         row: &RowFacts,
         log: &LogFacts,
         related: &Related,
-    ) -> Option<Reason> {
+    ) -> Option<AbsenceReason> {
         let previous = &self.start.previous;
         let is_original = (previous.renewals.below..self.start.window.below).contains(&row.xid);
         let by_xid = is_original.then(|| self.began_after_ms(row.xid));
@@ -236,15 +242,15 @@ impl Judge<'_> {
         let is_superseded = related.is_tombstoned || !related.same_key.iter().all(is_earlier);
 
         if log.compacted_until_ms.is_some() && is_superseded {
-            Some(Reason::Compacted)
+            Some(AbsenceReason::Compacted)
         } else if related.same_id_ms.is_some() {
-            Some(Reason::MayBeEdited)
+            Some(AbsenceReason::MayBeEdited)
         } else if Some(record_ms) <= log.expired_ms {
-            Some(Reason::Expired)
+            Some(AbsenceReason::Expired)
         } else if !was_retained {
-            Some(Reason::RecordsDeleted)
+            Some(AbsenceReason::RecordsDeleted)
         } else if !self.was_verified(row) {
-            Some(Reason::Undated)
+            Some(AbsenceReason::Undated)
         } else {
             None
         }
@@ -258,7 +264,7 @@ impl Judge<'_> {
             && !previous.unproven.contains(row.xid)
     }
 
-    /// Whether a questioned row once had the record that today's routing gives it.
+    /// Whether an earlier run has seen the record that the current routing gives this row.
     fn was_verified(&self, row: &RowFacts) -> bool {
         let previous = &self.start.previous;
         let rerouted_ms = self.last_rerouting().time_ms;

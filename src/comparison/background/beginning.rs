@@ -4,18 +4,19 @@
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::xid::{FullXid, Xid, XidTime};
-use crate::comparison::recovery::horizon::Reading;
+use crate::comparison::recovery::horizon::ServerReading;
 use crate::comparison::routing::{converters_checksum, last_routing_change, note_routing};
 use crate::config::internal::SourceConnector;
-use crate::offset::{Baseline, Horizon, HorizonTracker, Scope, Verified, VerifiedRouting};
+use crate::offset::{Baseline, Horizon, HorizonTracker, Scope, VerifiedPosition, VerifiedRouting};
 use crate::postgres::Session;
 use crate::source::ReplicationSlot;
 
-/// Call this before an initial snapshot, with a reading from before its slot.
+/// Starts background verification for an initial snapshot. `now` must have been read before the snapshot's
+/// slot was created.
 pub(crate) fn begin_with_snapshot(
     connector: &SourceConnector,
     tracker: &HorizonTracker,
-    now: &Reading,
+    now: &ServerReading,
 ) {
     note_routing(connector, tracker, Some(now));
     if connector.recovery.verify_interval.is_none() {
@@ -34,13 +35,14 @@ pub(crate) fn begin_with_snapshot(
     tracker.begin_verifying(position);
 }
 
-/// Call this before a stream from `at` delivers its first event, and after [`note_routing`].
+/// Starts or resumes background verification for a stream from `at`. Call this before the stream delivers its
+/// first event, and after [`note_routing`].
 pub(crate) async fn begin_with_stream(
     session: &Session,
     connector: &SourceConnector,
     tracker: &HorizonTracker,
     at: ResumePoint,
-    now: &Reading,
+    now: &ServerReading,
 ) -> Result<(), Failure> {
     let (_, horizon) = tracker.current();
     let is_on = connector.recovery.verify_interval.is_some();
@@ -85,8 +87,9 @@ pub(crate) async fn begin_with_stream(
     Ok(())
 }
 
-/// The position of a comparison that only clears a cause. It covers all rows of the connector.
-pub(super) fn for_cause(connector: &SourceConnector, horizon: &Horizon) -> Verified {
+/// The starting position for checking a cause of a possible loss while background verification is off. It
+/// covers all rows of the connector.
+pub(super) fn for_cause(connector: &SourceConnector, horizon: &Horizon) -> VerifiedPosition {
     let mut position = match horizon.scope {
         Scope::All => of_all_rows(connector),
         Scope::From(start) => starting_at(connector, start.xid, start),
@@ -97,15 +100,19 @@ pub(super) fn for_cause(connector: &SourceConnector, horizon: &Horizon) -> Verif
     position
 }
 
-fn of_all_rows(connector: &SourceConnector) -> Verified {
-    Verified {
+fn of_all_rows(connector: &SourceConnector) -> VerifiedPosition {
+    VerifiedPosition {
         baseline: Some(Baseline::OF_NO_ROWS),
         ..starting_at(connector, FullXid::ZERO, XidTime::ZERO)
     }
 }
 
-fn starting_at(connector: &SourceConnector, below: FullXid, beginning: XidTime) -> Verified {
-    Verified {
+fn starting_at(
+    connector: &SourceConnector,
+    below: FullXid,
+    beginning: XidTime,
+) -> VerifiedPosition {
+    VerifiedPosition {
         below,
         beginning,
         from_ms: beginning.time_ms,
@@ -114,17 +121,18 @@ fn starting_at(connector: &SourceConnector, below: FullXid, beginning: XidTime) 
             converters: Some(converters_checksum(connector)),
             ..VerifiedRouting::default()
         },
-        ..Verified::default()
+        ..VerifiedPosition::default()
     }
 }
 
-/// Notes a change of the routing, since earlier rows have other records than today's routing gives them.
+/// Brings a stored position up to date at a start. A change of the routing is dated `now`, because earlier
+/// rows have other records than the current routing gives them.
 fn resumed(
-    mut position: Verified,
+    mut position: VerifiedPosition,
     connector: &SourceConnector,
     scope: Scope,
-    now: &Reading,
-) -> Verified {
+    now: &ServerReading,
+) -> VerifiedPosition {
     position.migrate(scope);
     let properties = connector.recovery.routing_checksum;
     let converters = converters_checksum(connector);

@@ -6,15 +6,16 @@
 //!
 //! Without `verify.interval.ms`, a cause stays for any table with deletes that no cutoff of `cleanup.sql` explains.
 
+use super::row_class::RunStart;
 use super::snapshot::{Part, Snapshot};
-use super::standing::Start;
 use crate::common::error::Failure;
 use crate::source::counted_deletes;
 
-/// By part: until when such rows may have been deleted. `deleted_rows` settled rows have gone.
+/// For each table part of `snapshot`, the time until which rows may have been deleted without having been
+/// streamed. `deleted_rows` already compared rows are known to be gone.
 pub(super) async fn deleted_until_ms(
     snapshot: &mut Snapshot,
-    start: &Start,
+    start: &RunStart,
     deleted_rows: u64,
 ) -> Result<Vec<Option<i64>>, Failure> {
     let parts = &snapshot.parts;
@@ -66,7 +67,7 @@ fn lacks_witness(parts: &[Part], part: &Part, cutoff_us: Option<i64>) -> bool {
 }
 
 /// The latest time at which the table may have been truncated since the previous run.
-fn truncated_by_ms(start: &Start, part: &Part, is_first: bool) -> Option<i64> {
+fn truncated_by_ms(start: &RunStart, part: &Part, is_first: bool) -> Option<i64> {
     let samples = &start.horizon.samples;
     let xid = part
         .activity

@@ -17,18 +17,20 @@ use crate::comparison::topics::event_id;
 use crate::kafka::{Offsets, ScanStart, ScannedPartition, TopicReader};
 use crate::offset::{LogAnchor, ReadPartition};
 
-/// How far before the end of a new log to look for an anchor. Transaction markers take offsets too.
+/// How many offsets before the end of a newly followed partition to look for its last record. Transaction
+/// markers take offsets too.
 const ANCHOR_SEARCH: i64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Anchors {
-    /// An idle partition then costs no fetch.
+    /// Checks the last known record only in partitions that have grown, so that an idle partition costs no
+    /// fetch.
     OfGrownLogs,
     All,
 }
 
 pub(super) struct LogToRead {
-    /// Further partitions are read from their start.
+    /// How far each partition has been read before. The topic may have gained partitions since.
     pub(super) known: Vec<ReadPartition>,
     pub(super) skips_to_end: bool,
     pub(super) may_be_compacted: bool,
@@ -41,22 +43,25 @@ pub(super) struct LogReader {
     pub(super) recent: RecentRecords,
 }
 
-/// By topic: each partition with its log start offset, or `None` if the log was truncated.
+/// By topic: the new read position and the log start offset of each partition, or `None` if the log was
+/// truncated.
 type Results = BTreeMap<String, Option<Vec<(ReadPartition, i64)>>>;
 
-/// A copy of the record has the same one.
+/// A checksum of the record's timestamp, key and event id, which a copy of the record on another cluster
+/// shares.
 pub(super) fn checksum(record: &BorrowedMessage<'_>, id_header: &str) -> u32 {
     let id = event_id(record, id_header);
     checksum_of(record.timestamp().to_millis(), record.key(), id.as_deref())
 }
 
-/// The offset stores the result. If it changed, every log would look overwritten.
+/// Hashes the parts that identify a record. The offset stores the result, so a change of this function would
+/// make every log look overwritten.
 fn checksum_of(time_ms: Option<i64>, key: Option<&[u8]>, id: Option<&str>) -> u32 {
     FixedState::default().hash_one((time_ms, key, id)) as u32
 }
 
 impl LogReader {
-    /// Blocks.
+    /// Reads the new records of all topics and checks for truncation. This blocks the thread.
     pub(super) fn read(
         &mut self,
         reader: &TopicReader,
@@ -120,9 +125,9 @@ impl LogReader {
 struct Progress {
     known_end: i64,
     start: i64,
-    /// The anchor that has yet to be read again.
+    /// The last record of the previous read, until this read has reached its offset again.
     expected: Option<LogAnchor>,
-    /// Another record is at the anchor's offset.
+    /// The offset of the previous read's last record now has another record.
     is_overwritten: bool,
     last: Option<LogAnchor>,
 }
@@ -148,7 +153,8 @@ impl Progress {
         }
     }
 
-    /// `None` if the partition was truncated. Compaction removes an anchor, but puts no other record in its place.
+    /// The new read position; `None` if the partition was truncated. Compaction can remove the last known
+    /// record, but puts no other record in its place.
     fn finish(&self, scanned: &ScannedPartition, may_be_compacted: bool) -> Option<ReadPartition> {
         let lacks_anchor = self
             .expected

@@ -17,14 +17,15 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use super::absence::LogFacts;
 use super::log_reader::{Anchors, LogReader, LogToRead, checksum};
 use super::recent::RecentRecords;
-use super::standing::Start;
+use super::row_class::RunStart;
 use crate::common::error::Failure;
 use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::topics::{DELETE_RETENTION_MS, Topics};
 use crate::kafka::{ScanStart, TopicSettings, short_topic_id};
-use crate::offset::{FollowedTopic, LogHistory, ReadPartition, Verified};
+use crate::offset::{FollowedTopic, LogHistory, ReadPartition, VerifiedPosition};
 
-/// The logs of a run, and the records that were read from them.
+/// Reads the new records of the topics that outbox rows are routed to, and notices a topic that has lost
+/// records.
 pub(super) struct Follower {
     logs: BTreeMap<String, Log>,
     pub(super) recent: RecentRecords,
@@ -40,16 +41,17 @@ struct Log {
     partitions: Vec<ReadPartition>,
     history: LogHistory,
     compacted_until_ms: Option<i64>,
-    /// Its reading begins near its end, because a search covers the earlier records.
+    /// The topic is read from near its end, because a separate search covers its earlier records.
     skips_to_end: bool,
     is_unreadable: bool,
-    /// It has had records, but the offset has only its id.
+    /// The topic has had records, but its read positions did not fit into the stored offset.
     lacks_position: bool,
     /// The log start offsets.
     starts: Vec<i64>,
-    /// `None` unless the topic exists.
+    /// The topic's configuration; `None` unless the topic exists and may be read.
     settings: Option<TopicSettings>,
-    /// Set if it has lost records: the checksums of the anchors that it had.
+    /// Set if the topic has lost records: the checksum of the last record that was read from each partition
+    /// before.
     lost_anchors: Option<Vec<u32>>,
 }
 
@@ -65,7 +67,8 @@ impl Log {
             .collect()
     }
 
-    /// Without `DescribeConfigs`, every topic may be compacted.
+    /// Until when the topic may have been compacted. Without the `DescribeConfigs` ACL, every topic may still
+    /// be.
     fn may_be_compacted_until_ms(&self) -> Option<i64> {
         match self.settings.map(|settings| settings.is_compacted()) {
             Some(Some(true) | None) => Some(i64::MAX),
@@ -98,7 +101,7 @@ impl Log {
 }
 
 impl Follower {
-    pub(super) fn new(position: &Verified, recent: RecentRecords) -> Self {
+    pub(super) fn new(position: &VerifiedPosition, recent: RecentRecords) -> Self {
         let mut logs = BTreeMap::new();
         for (name, topic) in &position.topics {
             let mut log = Log {
@@ -149,7 +152,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Follows these topics too. Their records so far do not become recent ones, and have to be searched.
+    /// Starts following these topics at their ends. Their existing records are not remembered, and have to be
+    /// searched for.
     pub(super) async fn adopt(
         &mut self,
         topics: &mut Topics,
@@ -280,7 +284,7 @@ impl Follower {
     pub(super) async fn note_retention(
         &mut self,
         topics: &Topics,
-        start: &Start,
+        start: &RunStart,
         xmax: FullXid,
     ) -> Result<(), Failure> {
         let has_moved = |log: &Log| log.starts.iter().sum::<i64>() > log.history.log_starts;
@@ -314,7 +318,8 @@ impl Follower {
         Ok(())
     }
 
-    /// `None` if the topic cannot be read.
+    /// Which records retention or compaction may have removed from the topic `name`; `None` if the topic
+    /// cannot be read.
     pub(super) fn facts(&self, name: &str, topics: &Topics, now_ms: i64) -> Option<LogFacts> {
         let log = self.logs.get(name).filter(|log| !log.is_unreadable)?;
         let settings = log.settings.unwrap_or_default();
@@ -353,7 +358,8 @@ impl Follower {
         logs.map(|(name, _)| name)
     }
 
-    /// Whether each of these lost logs has all its anchors at other offsets, as a complete copy does.
+    /// Whether each of these replaced topics has the last records that were read from its predecessor, as a
+    /// complete copy does.
     pub(super) async fn are_copies(
         &self,
         topics: &Topics,
@@ -380,11 +386,11 @@ impl Follower {
         search.await
     }
 
-    /// Puts the logs that rows still need into `position`. `needed` has the newest transaction of this run's rows
-    /// for each topic, and `xmax` was read after the logs.
+    /// Puts the topics that existing rows are routed to into `position`. `needed` has the newest transaction
+    /// of this run's rows for each topic, and `now.xid` must have been read after the topics.
     pub(super) fn store(
         &self,
-        position: &mut Verified,
+        position: &mut VerifiedPosition,
         needed: &BTreeMap<String, FullXid>,
         oldest_row: Option<FullXid>,
         now: XidTime,

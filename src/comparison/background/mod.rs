@@ -1,7 +1,7 @@
 //! Background verification, which judges each outbox row once.
 //!
 //! A run takes a `snapshot`, reads the records since the last run (`logs`), and gives each row of its `window` an
-//! outcome (`search`). Three pure modules decide: `standing` tells new rows from those with a verdict, `absence`
+//! outcome (`search`). Three pure modules decide: `row_class` tells new rows from those with a verdict, `absence`
 //! judges a row without a record, and `tally` derives the next position. A seeded model checks them.
 //!
 //! A verdict is final. It is questioned only on evidence: a log that has lost records, or a restarted server that
@@ -36,9 +36,9 @@ mod logs;
 mod model;
 mod reasons;
 mod recent;
+mod row_class;
 mod search;
 mod snapshot;
-mod standing;
 mod suspects;
 mod tally;
 mod unreadable;
@@ -57,35 +57,36 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::xid::{FullXid, XidTime};
 use crate::config::internal::SourceConnector;
-use crate::offset::{ComparedEvents, HorizonTracker, Verified};
+use crate::offset::{ComparedEvents, HorizonTracker, VerifiedPosition};
 use crate::postgres::Session;
 pub(crate) use beginning::{begin_with_snapshot, begin_with_stream};
 use log_reader::Anchors;
 use logs::Follower;
 pub(crate) use reasons::{LOG_LOST, explain_unverified};
 use recent::RecentRecords;
+use row_class::{Census, Judge, RunStart};
 use search::{Options, Search, Searched};
 use snapshot::{Part, Snapshot};
-use standing::{Census, Judge, Start};
 use tally::Closing;
 use window::Moment;
 
-/// Work that grows with the history may take one part in so many of the time.
+/// After work that grows with the size of the tables or topics, verification pauses for this many times as
+/// long.
 const DUTY_CYCLE: u32 = 100;
 
-/// The same where only a search shows that an event is no longer missing: a later event of its key may have replaced
-/// it on a compacted topic, or there are too many to remember.
+/// Verification pauses for this many times the duration of a search, where only a search shows that an event
+/// is no longer missing: on a compacted topic, or if there are too many missing events to remember.
 const DUTY_CYCLE_OF_SEARCHES: u32 = 3;
 
 /// The missing events that an offset remembers.
-pub(super) fn known_missing(stored: Option<&Verified>) -> HashSet<Fingerprint> {
+pub(super) fn known_missing(stored: Option<&VerifiedPosition>) -> HashSet<Fingerprint> {
     let missing = stored.iter().flat_map(|stored| &stored.missing);
     let fingerprints = missing.flat_map(|missing| &missing.fingerprints);
     let fingerprints = fingerprints.copied().map(Fingerprint::from_stored);
     fingerprints.collect()
 }
 
-pub(crate) struct Request<'a> {
+pub(crate) struct VerificationRequest<'a> {
     pub(crate) session: &'a Session,
     pub(crate) connector: &'a SourceConnector,
     pub(crate) horizon: &'a HorizonTracker,
@@ -99,8 +100,8 @@ pub(crate) struct Request<'a> {
     pub(crate) on_lost_log: &'a (dyn Fn(&str) + Sync),
 }
 
-/// What a run has found besides its position.
-pub(crate) struct Finished {
+/// What a run of background verification has found, besides its new position.
+pub(crate) struct FinishedRun {
     /// No transaction from this one on had ended when the run began.
     pub(crate) xmax: FullXid,
     pub(crate) tables: Vec<TableDoubts>,
@@ -115,21 +116,22 @@ pub(crate) struct LostLog {
     pub(crate) doubt: Option<&'static str>,
 }
 
-/// What a run could not prove for the members of a table.
+/// Which rows of an outbox table a verification run could not account for.
 #[derive(Clone)]
 pub(crate) struct TableDoubts {
     pub(crate) label: String,
-    /// The table's OID, and those of the members.
+    /// The OIDs of the outbox table and of its compared partitions or children.
     pub(crate) oids: Vec<u32>,
     pub(crate) deleted_until_ms: Option<i64>,
     /// The transaction of the newest unverified row.
     pub(crate) unknown_xid: Option<FullXid>,
 }
 
-/// What a process remembers between runs. A new process recalls the part that the offset has.
+/// The state of background verification between runs. A new process restores the part that the stored offset
+/// has.
 #[derive(Default)]
 pub(crate) struct Verification {
-    position: Option<Verified>,
+    position: Option<VerifiedPosition>,
     recent: RecentRecords,
     earlier: [Moment; 2],
     missing: HashSet<Fingerprint>,
@@ -141,7 +143,7 @@ pub(crate) struct Verification {
     warned: HashSet<(String, &'static str)>,
 }
 
-/// The parts of a run that read.
+/// The readers of Postgres and Kafka for one verification run.
 struct Run {
     snapshot: Snapshot,
     topics: Topics,
@@ -150,8 +152,8 @@ struct Run {
 
 impl Verification {
     /// Continues from the stored position, unless that is this process's own.
-    pub(crate) fn recall(&mut self, stored: Option<Verified>) {
-        if self.position.as_ref().map(Verified::to_store) == stored {
+    pub(crate) fn recall(&mut self, stored: Option<VerifiedPosition>) {
+        if self.position.as_ref().map(VerifiedPosition::to_store) == stored {
             return;
         }
         *self = Self {
@@ -162,12 +164,14 @@ impl Verification {
         };
     }
 
-    pub(crate) fn position(&self) -> Option<&Verified> {
+    pub(crate) fn position(&self) -> Option<&VerifiedPosition> {
         self.position.as_ref()
     }
 
     pub(crate) fn missing_events(&self) -> u64 {
-        self.position.as_ref().map_or(0, Verified::missing_events)
+        self.position
+            .as_ref()
+            .map_or(0, VerifiedPosition::missing_events)
     }
 
     pub(crate) fn missing_ids(&self) -> &[String] {
@@ -179,8 +183,12 @@ impl Verification {
         self.pause
     }
 
-    /// `None` if the run has deferred its result. Neither that nor an error changes the position.
-    pub(crate) async fn run(&mut self, request: &Request<'_>) -> Result<Option<Finished>, Failure> {
+    /// Compares the new outbox rows with Kafka, and advances the position. Returns `None` if the run must be
+    /// repeated shortly; neither that nor an error changes the position.
+    pub(crate) async fn run(
+        &mut self,
+        request: &VerificationRequest<'_>,
+    ) -> Result<Option<FinishedRun>, Failure> {
         let previous = match &self.position {
             Some(position) => position.clone(),
             None => beginning::for_cause(request.connector, &request.horizon.current().1),
@@ -207,9 +215,9 @@ impl Verification {
     async fn complete(
         &mut self,
         run: &mut Run,
-        start: &Start,
-        request: &Request<'_>,
-    ) -> Result<Option<Finished>, Failure> {
+        start: &RunStart,
+        request: &VerificationRequest<'_>,
+    ) -> Result<Option<FinishedRun>, Failure> {
         let began = Instant::now();
         let rechecks_missing = request.rechecks || self.recheck_at <= Some(began);
         let comparing = run.compare(start, &self.missing, rechecks_missing, request);
@@ -278,13 +286,14 @@ impl Verification {
 }
 
 impl Run {
-    /// `None` if the rows cannot be judged until the connector has delivered them.
+    /// Scans the tables and looks for each selected row's record. `None` if the connector must first deliver
+    /// the rows.
     async fn compare(
         &mut self,
-        start: &Start,
+        start: &RunStart,
         known_missing: &HashSet<Fingerprint>,
         rechecks_missing: bool,
-        request: &Request<'_>,
+        request: &VerificationRequest<'_>,
     ) -> Result<Option<(Census, Searched)>, Failure> {
         // A brief row shows neither its marker, nor whether it is poison.
         let has_marker = request.connector.recovery.unsent_condition.is_some();
@@ -340,7 +349,7 @@ impl Run {
         &mut self,
         judge: &Judge<'_>,
         searched: &mut Searched,
-    ) -> Result<(Verified, Finished), Failure> {
+    ) -> Result<(VerifiedPosition, FinishedRun), Failure> {
         let start = judge.start;
         let xmax = self.snapshot.current_xmax().await?;
         self.follower
@@ -381,7 +390,7 @@ impl Run {
             deleted_until_ms: deleted_until_ms[index],
             unknown_xid: searched.tally.newest_unverified.get(&index).copied(),
         };
-        let finished = Finished {
+        let finished = FinishedRun {
             xmax: start.now.xmax,
             tables: self.snapshot.parts.iter().enumerate().map(doubts).collect(),
             lost_logs,
@@ -390,12 +399,12 @@ impl Run {
         Ok((position, finished))
     }
 
-    /// See [`Finished::lost_logs`].
+    /// Updates `position` for the topics that have lost records, and returns those topics.
     async fn close_lost_logs(
         &self,
         judge: &Judge<'_>,
         searched: &Searched,
-        position: &mut Verified,
+        position: &mut VerifiedPosition,
     ) -> Result<Vec<LostLog>, Failure> {
         let is_needed = |topic: &String| searched.needed.contains_key(topic);
         let needed = Vec::from_iter(

@@ -1,7 +1,7 @@
 //! Why rows are not verified, besides the reasons of `walpost verify`. The labels are stored in the offset.
 
-use crate::comparison::Reason;
-use crate::offset::Verified;
+use crate::comparison::AbsenceReason;
+use crate::offset::VerifiedPosition;
 
 pub(super) const ROWS_DELETED: &str = "rows_deleted";
 pub(super) const NOT_FOUND_AGAIN: &str = "not_found_again";
@@ -9,8 +9,8 @@ pub(super) const LOGICAL_MESSAGES: &str = "logical_messages";
 pub(super) const TOPIC_UNREADABLE: &str = "topic_unreadable";
 pub(crate) const LOG_LOST: &str = "log_lost";
 
-/// A clause that explains a label of [`Verified::unverified`].
-pub(crate) fn explain_unverified(label: &str, position: &Verified) -> String {
+/// A clause that explains a label of [`VerifiedPosition::unverified`].
+pub(crate) fn explain_unverified(label: &str, position: &VerifiedPosition) -> String {
     let text = match label {
         ROWS_DELETED => "rows may have been deleted before they were compared",
         NOT_FOUND_AGAIN => "the rows of missing events were deleted or changed before a repair",
@@ -20,7 +20,10 @@ pub(crate) fn explain_unverified(label: &str, position: &Verified) -> String {
         }
         TOPIC_UNREADABLE => "the connector lacks the Read ACL on a topic",
         LOG_LOST => "a topic has lost records, and their rows are deleted or may have expired",
-        _ => match Reason::ALL.iter().find(|reason| reason.label() == label) {
+        _ => match AbsenceReason::ALL
+            .iter()
+            .find(|reason| reason.label() == label)
+        {
             Some(reason) => return format!("Kafka lacks rows that {}", reason.explanation()),
             None => "another release of walpost could not verify rows",
         },

@@ -8,13 +8,14 @@ use foldhash::fast::RandomState;
 
 use crate::comparison::fingerprints::Fingerprint;
 
-/// The most records in a generation: 5 MB. The rows of further ones are searched for.
+/// The most fingerprints in one generation of recently read records (5 MB). Further records have to be
+/// searched for.
 const CAPACITY: usize = 450_000;
 
-/// A generation lasts for this time, or for one run if that is longer.
+/// Recently read records are collected into one generation for this time, or for one run if that is longer.
 const GENERATION: Duration = Duration::from_secs(20);
 
-/// Two generations of fingerprints.
+/// The fingerprints of the Kafka records that the last verification runs have read, in two generations.
 #[derive(Default)]
 pub(super) struct RecentRecords {
     young: HashSet<Fingerprint, RandomState>,
@@ -23,7 +24,7 @@ pub(super) struct RecentRecords {
 }
 
 impl RecentRecords {
-    /// Call this before each run.
+    /// Drops the older generation of fingerprints if that is due. Call this before each verification run.
     pub(super) fn age(&mut self) {
         let is_due = self.began.is_none_or(|at| at.elapsed() >= GENERATION);
         if is_due || self.young.len() >= CAPACITY / 2 {

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::absence::Outcome;
 use super::logs::Follower;
+use super::row_class::{Judge, RowClass, RowFacts};
 use super::snapshot::{Part, Snapshot};
-use super::standing::{Judge, RowFacts, Standing};
 use super::suspects::{Disposals, Suspect, Suspects};
 use super::tally::Tally;
 use crate::common::error::Failure;
@@ -23,10 +23,11 @@ use crate::comparison::topics::Topics;
 use crate::offset::event_key;
 use crate::source::{BlockRange, Condition, Selection};
 
-/// A search begins once this many rows wait for one: 7 MB of fingerprints, and at most half as many again.
+/// The topics are searched once this many rows wait for a search: 7 MB of fingerprints, and at most half as
+/// many again.
 const SEARCHED_AT_ONCE: u64 = 1_000_000;
 
-/// The same for the absent rows, which need more: 8 MB.
+/// How many rows without a record are collected before their absence is examined (8 MB).
 const SUSPECTS_AT_ONCE: u64 = 50_000;
 
 /// The most rows in a heap block of 8 kB.
@@ -52,34 +53,34 @@ pub(super) struct Searched {
     pub(super) tally: Tally,
     /// By topic: the newest transaction of a compared row.
     pub(super) needed: BTreeMap<String, FullXid>,
-    /// Some rows have had no recent record.
+    /// The topics had to be searched, because some rows matched none of the recently read records.
     pub(super) has_searched: bool,
     /// How long the first reading of the rows has taken.
     pub(super) read_time: Duration,
 }
 
-/// Some blocks of a part.
+/// A range of heap blocks in one [`Part`] of a table, whose rows are read by one statement.
 #[derive(Clone, Copy)]
 struct Piece {
     part: usize,
     blocks: BlockRange,
 }
 
-/// The rows that wait for a search.
+/// The rows whose records have to be searched for in the topics.
 struct Batch {
     pieces: Vec<Piece>,
     rows: u64,
     /// The records that no scan has found yet.
     absent: Fingerprints,
-    /// The indexes of their topics.
+    /// The indexes of the topics to search, in the router's list of topic names.
     topics: BTreeSet<usize>,
     has_poison: bool,
-    /// From which time their records are likely to be; `None` is the start of the topics.
+    /// The timestamp from which to search the topics first; `None` is their start.
     from_ms: Option<i64>,
     earliest_column_ms: i64,
 }
 
-/// Decides what needs no search. It gives the same answer each time that a row is read.
+/// Decides which rows need no search of the topics. It gives the same answer each time that a row is read.
 struct Filter<'a> {
     judge: &'a Judge<'a>,
     follower: &'a Follower,
@@ -150,9 +151,9 @@ impl Batch {
         self.earliest_column_ms = self.earliest_column_ms.min(column_ms);
         let previous = &judge.start.previous;
         let previous_ms = previous.through_ms.max(previous.started_ms);
-        let from_ms = match judge.standing(facts) {
-            Standing::Questioned => None,
-            Standing::Undated | Standing::Old => Some(
+        let from_ms = match judge.classify(facts) {
+            RowClass::Questioned => None,
+            RowClass::Undated | RowClass::Old => Some(
                 judge
                     .inserted_ms(facts)
                     .map_or(previous_ms, |ms| ms.min(previous_ms)),
@@ -188,21 +189,21 @@ impl Filter<'_> {
     fn step(&self, facts: &RowFacts, row: &Row) -> Step {
         let is_verified = matches!(row.routed, Routed::Dropped) || facts.has_recent_record;
         let has_unnamed_events = self.judge.start.delivered.unnamed() > Some(0);
-        match self.judge.standing(facts) {
-            Standing::Skipped => Step::Skip,
+        match self.judge.classify(facts) {
+            RowClass::Skipped => Step::Skip,
             _ if is_verified => Step::Done(Outcome::Verified),
-            Standing::Old if !self.judge.is_in_proof(facts) => Step::Done(Outcome::Unchanged),
-            Standing::Earlier if !has_unnamed_events && !self.judge.table(facts).is_new => {
+            RowClass::Old if !self.judge.is_in_proof(facts) => Step::Done(Outcome::Unchanged),
+            RowClass::Earlier if !has_unnamed_events && !self.judge.table(facts).is_new => {
                 Step::Done(Outcome::Unchanged)
             }
-            Standing::Missing if !self.rechecks_missing => Step::Done(Outcome::Missing),
+            RowClass::Missing if !self.rechecks_missing => Step::Done(Outcome::Missing),
             _ => Step::Search,
         }
     }
 }
 
 impl Search<'_> {
-    /// `None` if brief rows are not enough.
+    /// Gives each selected row its outcome. `None` if the rows must be read again with all their columns.
     pub(super) async fn run(mut self) -> Result<Option<Searched>, Failure> {
         // Rows have the indexes of their topics, which the router assigns as it meets them.
         self.snapshot.router.add_topics(self.follower.lost());
@@ -255,7 +256,8 @@ impl Search<'_> {
         self.follower.lost().filter_map(position).collect()
     }
 
-    /// Tallies the rows that need no search, and adds the others to `batch`. Returns `false` as `run` returns `None`.
+    /// Tallies the rows that need no search, and adds the others to `batch`. Returns `false` if the rows must
+    /// be read again with all their columns.
     async fn match_rows(
         &mut self,
         piece: Piece,

@@ -6,26 +6,27 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Request;
-use super::standing::{Census, Start, TableFacts};
+use super::VerificationRequest;
+use super::row_class::{Census, RunStart, TableFacts};
 use super::window::{Moment, Window};
 use crate::common::error::Failure;
 use crate::common::hash::fnv1a;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::decision::MAX_ZONE_OFFSET_MS;
-use crate::comparison::recovery::horizon::Reading;
+use crate::comparison::recovery::horizon::ServerReading;
 use crate::comparison::rows::RowRouter;
 use crate::comparison::{check_tables, id_header, no_table, outbox_tables, wait_for_connector};
 use crate::config::Autocreate;
 use crate::config::internal::SourceConnector;
-use crate::offset::{ChangeCounts, Horizon, NewestRow, Verified, Witness};
+use crate::offset::{ChangeCounts, Horizon, NewestRow, VerifiedPosition, Witness};
 use crate::postgres::Session;
 use crate::source::{
-    ComparedTable, Condition, OutboxReader, Server, Survey, TableActivity, counted_changes,
+    ComparedTable, Condition, OutboxReader, Server, TableActivity, TableSurvey, counted_changes,
 };
 
-/// An idle connector stores its offset once a second. If it takes longer, the WAL may not be flushed.
+/// How long to wait for the stored offset before asking Postgres to flush its WAL. An idle connector stores
+/// its offset once a second.
 const FLUSH_AFTER: Duration = Duration::from_millis(1_500);
 
 pub(super) struct Snapshot {
@@ -33,18 +34,19 @@ pub(super) struct Snapshot {
     pub(super) router: RowRouter,
     pub(super) tables: Vec<ComparedTable>,
     pub(super) parts: Vec<Part>,
-    /// The updates and deletes in the statistics, and the unnamed events, as of before the snapshot.
+    /// The updates and deletes in the server's statistics, read before the snapshot was taken.
     pub(super) counted: Option<ChangeCounts>,
     pub(super) unnamed_before: u64,
     /// The publication leaves out tables that a router would take.
     pub(super) has_other_tables: bool,
     /// Some rows may be absent because their table is about to be published and recovered.
     pub(super) awaits_recovery: bool,
-    /// The time that the server has spent on surveys.
+    /// The time that the server has spent scanning the tables for new rows in this run.
     pub(super) survey_time: Duration,
 }
 
-/// A table's members that earlier runs have compared, or its other members.
+/// A part of an outbox table: either the partitions and children that earlier runs have compared, or the new
+/// ones.
 pub(super) struct Part {
     pub(super) table: Arc<ComparedTable>,
     pub(super) is_new: bool,
@@ -52,18 +54,20 @@ pub(super) struct Part {
     /// The table's last event that was delivered since the previous run, and that the snapshot sees.
     pub(super) witness: Option<Witness>,
     pub(super) selected: Condition,
-    pub(super) survey: Survey,
+    pub(super) survey: TableSurvey,
     pub(super) rows: PartRows,
 }
 
-/// What a survey has counted besides the selected and the settled rows.
+/// Row counts from the scan of a table, which reveal deletes, truncations and restores.
 #[derive(Default)]
 pub(super) struct PartRows {
-    /// Those of transactions that the previous run has settled.
+    /// The number of rows whose `xmin` the previous run had already passed.
     pub(super) kept: u64,
-    /// Those of them that a restore may have replaced.
+    /// The number of rows whose `xmin` the previous run had passed, but which a restored server may have
+    /// assigned again.
     pub(super) restored: u64,
-    /// Those that a rewrite has kept, and that a truncation has not.
+    /// The number of rows that are no newer than a recent replacement of the table's file. A rewrite keeps
+    /// such rows, and a truncation does not.
     pub(super) before_replacement: u64,
     pub(super) witnesses: u64,
 }
@@ -71,10 +75,10 @@ pub(super) struct PartRows {
 impl Snapshot {
     /// Takes the snapshot, and waits for the connector to deliver it.
     pub(super) async fn open(
-        request: &Request<'_>,
-        mut previous: Verified,
+        request: &VerificationRequest<'_>,
+        mut previous: VerifiedPosition,
         earlier: &mut [Moment; 2],
-    ) -> Result<(Self, Start), Failure> {
+    ) -> Result<(Self, RunStart), Failure> {
         let session = request.session;
         let connector = Arc::new(request.connector.at(session.host()));
         let header = id_header(&connector)?;
@@ -157,7 +161,7 @@ impl Snapshot {
             awaits_recovery,
             survey_time: Duration::ZERO,
         };
-        let start = Start {
+        let start = RunStart {
             previous,
             horizon,
             now,
@@ -171,28 +175,29 @@ impl Snapshot {
         Ok((snapshot, start))
     }
 
-    /// Sorted.
+    /// The OIDs of all compared tables, partitions and children, sorted.
     pub(super) fn members(&self) -> Vec<u32> {
         members(&self.tables)
     }
 
-    pub(super) fn has_lost_member(&self, previous: &Verified) -> bool {
+    pub(super) fn has_lost_member(&self, previous: &VerifiedPosition) -> bool {
         let members = self.members();
         let is_member = |oid: &u32| members.binary_search(oid).is_ok();
         !previous.members.iter().all(is_member)
     }
 
-    /// No transaction from this one on has ended by now.
+    /// Reads the server's current `xmax`: neither that transaction nor a later one has ended.
     pub(super) async fn current_xmax(&self) -> Result<FullXid, Failure> {
         Ok(read_server(&self.router.session, &self.connector)
             .await?
             .xmax)
     }
 
-    /// Scans the tables for the rows to compare. After a lost log, those are all rows of the proof.
+    /// Scans the tables for the rows to compare. If a topic has lost records, those are all rows that
+    /// verification covers.
     pub(super) async fn survey(
         &mut self,
-        start: &Start,
+        start: &RunStart,
         has_lost_log: bool,
     ) -> Result<Census, Failure> {
         let has_lost_member = self.has_lost_member(&start.previous);
@@ -261,11 +266,12 @@ impl Snapshot {
         parts.filter_map(|part| part.survey.oldest_xid).min()
     }
 
-    /// Remembers a row of the newest settled transaction, which shows after a restart how much history is left.
+    /// Remembers the newest row that the run has passed, which shows after a restart whether the server was
+    /// restored to an earlier point.
     pub(super) async fn note_newest_row(
         &mut self,
-        start: &Start,
-        position: &mut Verified,
+        start: &RunStart,
+        position: &mut VerifiedPosition,
     ) -> Result<(), Failure> {
         let newest = self.parts.iter().max_by_key(|part| part.survey.newest_xid);
         let Some((part, xid)) = newest.and_then(|part| Some((part, part.survey.newest_xid?)))
@@ -298,10 +304,11 @@ impl Snapshot {
     }
 }
 
-/// The rows of the window, and those whose verdicts may change.
+/// A condition for the rows that this run compares for the first time, and for earlier rows whose result may
+/// change.
 fn selection(
     reader: &OutboxReader,
-    start: &Start,
+    start: &RunStart,
     window: Window,
     table: &ComparedTable,
     has_lost_log: bool,
@@ -326,11 +333,12 @@ fn selection(
     Condition::Any(selected)
 }
 
-/// A restore from a disk snapshot looks like a restart. It has kept all that precedes a row which is unchanged.
+/// The first transaction id that a restarted server may have used again, since a restore from a disk snapshot
+/// looks like a restart. A remembered row that is unchanged proves that everything before it has survived.
 async fn first_reused_xid(
     reader: &mut OutboxReader,
     tables: &[ComparedTable],
-    previous: &Verified,
+    previous: &VerifiedPosition,
 ) -> Result<FullXid, Failure> {
     for row in previous.newest_rows.iter().rev() {
         let rows = reader.between(row.xid, row.xid.next());
@@ -343,7 +351,8 @@ async fn first_reused_xid(
     Ok(previous.beginning.xid)
 }
 
-/// With `wanted` OIDs, only their tables and those that have a `known` member.
+/// The outbox tables that a run compares. With `wanted`, only tables that have one of the `wanted` or `known`
+/// OIDs.
 fn compared_tables(
     mut tables: Vec<ComparedTable>,
     connector: &SourceConnector,
@@ -372,7 +381,7 @@ fn members(tables: &[ComparedTable]) -> Vec<u32> {
     members
 }
 
-/// Both lists are sorted.
+/// Fails if `current` has the OID of a table or partition that the sorted `listed` lacks.
 fn verify_no_new_member(listed: &[u32], current: &[u32]) -> Result<(), Failure> {
     if current.iter().all(|oid| listed.binary_search(oid).is_ok()) {
         return Ok(());
@@ -382,7 +391,7 @@ fn verify_no_new_member(listed: &[u32], current: &[u32]) -> Result<(), Failure> 
     ))
 }
 
-/// `None` without a row filter.
+/// A checksum of the publication's row filters for these tables; `None` if they have no row filter.
 fn row_filters_checksum(tables: &[ComparedTable]) -> Option<u32> {
     checksum_of_filters(tables.iter().flat_map(ComparedTable::row_filters).collect())
 }
@@ -391,11 +400,12 @@ fn checksum_of_filters(filters: BTreeSet<&str>) -> Option<u32> {
     (!filters.is_empty()).then(|| fnv1a(Vec::from_iter(filters).join("\0").as_bytes()))
 }
 
-/// The snapshot sees the commits up to `visible`.
+/// Splits each table into the partitions or children that earlier runs have compared, and the new ones. The
+/// reader's snapshot must see the commits up to `visible`.
 async fn find_parts(
     reader: &mut OutboxReader,
     tables: &[ComparedTable],
-    previous: &Verified,
+    previous: &VerifiedPosition,
     horizons: [&Horizon; 2],
     visible: Lsn,
 ) -> Result<Vec<Part>, Failure> {
@@ -416,7 +426,7 @@ async fn find_parts(
                 is_new: wants_new,
                 witness: witness.cloned(),
                 selected: Condition::All,
-                survey: Survey::default(),
+                survey: TableSurvey::default(),
                 rows: PartRows::default(),
             });
         }
@@ -424,8 +434,11 @@ async fn find_parts(
     Ok(parts)
 }
 
-async fn read_server(session: &Session, connector: &SourceConnector) -> Result<Reading, Failure> {
-    Reading::take(
+async fn read_server(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<ServerReading, Failure> {
+    ServerReading::take(
         session,
         &connector.publication.name,
         session.version().await?,
@@ -434,7 +447,10 @@ async fn read_server(session: &Session, connector: &SourceConnector) -> Result<R
 }
 
 /// Returns the stored offset once it has reached `end`, or the connector takes too long.
-async fn wait_until_stored(request: &Request<'_>, end: Lsn) -> Result<Option<Lsn>, Failure> {
+async fn wait_until_stored(
+    request: &VerificationRequest<'_>,
+    end: Lsn,
+) -> Result<Option<Lsn>, Failure> {
     let mut flush_at = Some(Instant::now() + FLUSH_AFTER);
     let stored = async || {
         if flush_at.take_if(|at| Instant::now() >= *at).is_some() {

@@ -9,9 +9,9 @@ use rdkafka::Message as _;
 
 use super::absence::{KeyRecord, LogFacts, Outcome, Related};
 use super::logs::Follower;
+use super::row_class::{RowClass, RowFacts};
 use super::search::Search;
 use super::snapshot::{Part, Snapshot};
-use super::standing::{RowFacts, Standing};
 use super::tally::Tally;
 use crate::common::error::{Class, Failure};
 use crate::common::xid::FullXid;
@@ -19,10 +19,10 @@ use crate::comparison::decision::{Evidence, Rules, TableRules, Topic};
 use crate::comparison::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use crate::comparison::rows::{Row, topic_and_key};
 use crate::comparison::topics::LastOfKey;
-use crate::comparison::{Reason, SCAN_MARGIN_MS, State, letters};
+use crate::comparison::{AbsenceReason, RowState, SCAN_MARGIN_MS, letters};
 use crate::source::{Condition, Selection};
 
-/// The most ids in one statement.
+/// The most event ids that one SQL statement looks up.
 const IDS_AT_ONCE: usize = 50_000;
 
 /// The most keys with a tombstone that are told apart: 9 MB. With more, every key may have one.
@@ -31,7 +31,7 @@ const TOMBSTONES_KEPT: usize = 450_000;
 pub(super) struct Suspect {
     facts: RowFacts,
     id: Box<str>,
-    /// The index of its topic, and the hash of that and its key. A poison row has neither.
+    /// The index of the row's topic in the router's list; `None` for a poison row.
     topic: Option<usize>,
     key: Option<u64>,
 }
@@ -44,7 +44,7 @@ pub(super) struct Suspects {
     tombstones: Option<HashMap<u64, FullXid>>,
 }
 
-/// Tells the events that were dead-lettered or dropped, by the rules of `walpost verify`.
+/// Recognizes the events that were dead-lettered or dropped on purpose, by the rules of `walpost verify`.
 pub(super) struct Disposals {
     evidence: Evidence,
     tables: Vec<TableRules>,
@@ -84,7 +84,8 @@ impl Disposals {
         self.evidence.topics = snapshot.router.topic_names().iter().map(topic).collect();
     }
 
-    /// `None` unless the connector has, or may have, disposed of the absent row.
+    /// The outcome for a row without a record that the connector has, or may have, dead-lettered or dropped;
+    /// otherwise `None`.
     pub(super) fn outcome(&self, row: &Row, part: usize) -> Option<Outcome> {
         let row = Row {
             table: part,
@@ -92,8 +93,10 @@ impl Disposals {
         };
         let decision = self.evidence.decide(&row, &self.tables, &Rules::default());
         match (decision.state, decision.reason) {
-            (State::DeadLettered | State::Dropped, _) => Some(Outcome::Verified),
-            (_, Some(Reason::TooLarge)) => Some(Outcome::Unverified(Reason::TooLarge)),
+            (RowState::DeadLettered | RowState::Dropped, _) => Some(Outcome::Verified),
+            (_, Some(AbsenceReason::TooLarge)) => {
+                Some(Outcome::Unverified(AbsenceReason::TooLarge))
+            }
             _ => None,
         }
     }
@@ -119,7 +122,8 @@ impl Suspects {
         }
     }
 
-    /// Tallies the rows that have been added, and forgets them.
+    /// Decides for each collected row why its record is absent, adds that outcome to `tally`, and forgets the
+    /// row.
     pub(super) async fn explain(
         &mut self,
         search: &mut Search<'_>,
@@ -165,14 +169,14 @@ impl Suspects {
                 .topic
                 .map_or(Some(LogFacts::default()), |topic| logs[topic]);
             if matches!(
-                judge.standing(&row.facts),
-                Standing::Old | Standing::Undated
+                judge.classify(&row.facts),
+                RowClass::Old | RowClass::Undated
             ) {
                 log = log.map(|own| own.or(all_logs));
             }
             match log.filter(|_| !disposals.is_queue_unreadable) {
                 Some(log) => judge.absence(&row.facts, &log, related),
-                None if judge.standing(&row.facts) == Standing::Missing => Outcome::Missing,
+                None if judge.classify(&row.facts) == RowClass::Missing => Outcome::Missing,
                 None => Outcome::Unreadable,
             }
         };
@@ -184,7 +188,7 @@ impl Suspects {
         let may_be_missing = |row: &Suspect| outcome(row, &Related::default()) == Outcome::Missing;
         let of_ids = Vec::from_iter(rows.iter().filter(|row| may_be_missing(row)));
         let same_id = find_same_ids(search, &names, &of_ids).await?;
-        let is_questioned = |row: &Suspect| judge.standing(&row.facts) == Standing::Questioned;
+        let is_questioned = |row: &Suspect| judge.classify(&row.facts) == RowClass::Questioned;
         let needs_key =
             |row: &&Suspect| is_compacted(row) && (may_be_missing(row) || is_questioned(row));
         let of_keys = Vec::from_iter(rows.iter().filter(needs_key));
@@ -193,7 +197,7 @@ impl Suspects {
             self.tombstones = Some(find_tombstones(search.snapshot).await?);
         }
         for row in &rows {
-            let identity = identity(judge.standing(&row.facts), &names, row);
+            let identity = identity(judge.classify(&row.facts), &names, row);
             let is_tombstoned = |all: &HashMap<u64, FullXid>| {
                 let newest = row.key.and_then(|key| all.get(&key));
                 all.len() >= TOMBSTONES_KEPT || newest >= Some(&row.facts.xid)
@@ -223,14 +227,15 @@ fn existing_topics<'r>(
     existing.cloned().collect()
 }
 
-/// What a record must share with the row to stand for it. An update may have changed anything but the id of a row
-/// of the window. Among all earlier records, a sequence id alone would also match those of other tables.
-fn identity(standing: Standing, names: &[String], row: &Suspect) -> Option<u64> {
-    match standing {
-        Standing::New | Standing::NewByStatistics | Standing::Old | Standing::Undated => {
+/// A hash of what a record must share with the row to be an earlier version of its event. An update may have
+/// changed anything but the id. When old rows are compared again, the topic and key count too, because a
+/// sequence id alone would match the records of other tables.
+fn identity(class: RowClass, names: &[String], row: &Suspect) -> Option<u64> {
+    match class {
+        RowClass::New | RowClass::NewByStatistics | RowClass::Old | RowClass::Undated => {
             Some(hash_identity("", &row.id, None))
         }
-        Standing::Questioned if !is_uuid(&row.id) => {
+        RowClass::Questioned if !is_uuid(&row.id) => {
             Some(hash_identity(&names[row.topic?], &row.id, row.key))
         }
         _ => None,
@@ -241,7 +246,7 @@ fn hash_identity(topic: &str, id: &str, key: Option<u64>) -> u64 {
     FixedState::default().hash_one((topic, id, key))
 }
 
-/// See [`Related::same_id_ms`]; by identity.
+/// Finds the latest timestamp of a record with the event id of each of `rows`, by the row's [`identity`].
 async fn find_same_ids(
     search: &mut Search<'_>,
     names: &[String],
@@ -251,9 +256,9 @@ async fn find_same_ids(
     let mut newest_ms = HashMap::new();
     let mut from_ms = Some(i64::MAX);
     for row in rows {
-        let standing = judge.standing(&row.facts);
-        let is_new = standing.is_new();
-        if let Some(identity) = identity(standing, names, row)
+        let class = judge.classify(&row.facts);
+        let is_new = class.is_new();
+        if let Some(identity) = identity(class, names, row)
             && (!is_new || judge.may_be_delivered(&row.facts))
         {
             newest_ms.insert(identity, None);
@@ -296,7 +301,7 @@ async fn find_same_ids(
     reading.await
 }
 
-/// See [`Related::same_key`]; by key.
+/// Finds the last record in each partition for the key of each of `rows`, by the hash of topic and key.
 async fn find_same_keys(
     search: &mut Search<'_>,
     names: &[String],
@@ -333,7 +338,8 @@ async fn find_same_keys(
     Ok(by_key)
 }
 
-/// A tombstone removes its key's records and later itself, so only its row shows that the key had one.
+/// Finds the newest transaction with a tombstone row for each key. A tombstone removes its key's records and
+/// later itself, so only its row shows that the key had one.
 async fn find_tombstones(snapshot: &mut Snapshot) -> Result<HashMap<u64, FullXid>, Failure> {
     let mut keys = HashMap::new();
     let selections = in_every_part(snapshot, |part| part.selected.clone());

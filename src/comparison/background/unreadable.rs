@@ -5,17 +5,18 @@ use super::reasons::TOPIC_UNREADABLE;
 use crate::common::error::Failure;
 use crate::comparison::topics::Topics;
 use crate::config::internal::SourceConnector;
-use crate::offset::Verified;
+use crate::offset::VerifiedPosition;
 
-/// The offset is written many times a second.
+/// The most unreadable topics that the stored offset lists, because it is written many times a second.
 const TOPICS_LISTED: usize = 10;
 
-/// `position` has the logs of this run, and the unreadable topics of the previous one.
+/// Lists the topics that verification needs and lacks the `Read` ACL on. `position` must have the topics of
+/// this run, and the unreadable topics of the previous run.
 pub(super) async fn find(
     connector: &SourceConnector,
     topics: &Topics,
     follower: &Follower,
-    position: &Verified,
+    position: &VerifiedPosition,
 ) -> Result<Vec<String>, Failure> {
     let has_rows = |topic: &&String| position.topics.contains_key(*topic);
     let mut unreadable = Vec::from_iter(follower.unreadable().filter(has_rows).cloned());

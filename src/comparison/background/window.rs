@@ -10,7 +10,7 @@ use crate::offset::Horizon;
 /// The server's state just before a snapshot.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Moment {
-    /// Every earlier transaction had ended.
+    /// Every transaction below this id had ended.
     pub(super) xmin: FullXid,
     /// No transaction from this one on had ended.
     pub(super) xmax: FullXid,
@@ -22,7 +22,8 @@ pub(super) struct Window {
     /// Earlier runs have compared the rows below this transaction.
     pub(super) below: FullXid,
     pub(super) settled: FullXid,
-    /// The unsettled rows to look at; `None` while some rows of the snapshot are not delivered.
+    /// Rows from this transaction on are compared provisionally, although an older transaction may be open.
+    /// `None` while the connector has not delivered the whole snapshot.
     pub(super) unsettled_from: Option<FullXid>,
     /// The time through which earlier runs have compared all rows.
     pub(super) previous_ms: i64,
@@ -31,8 +32,9 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Continues from a transaction id and time. `delivered_below` is set unless the connector has delivered
-    /// the whole snapshot. `earlier` are the last two runs that have looked at unsettled rows, oldest first.
+    /// The transactions that a run compares, if earlier runs have reached `previous`. `delivered_below` is
+    /// set unless the connector has delivered the whole snapshot. `earlier` are the last two runs at which
+    /// the connector had done so, oldest first.
     pub(super) fn after(
         previous: XidTime,
         now: Moment,
@@ -64,7 +66,7 @@ impl Window {
         times.fold(self.previous_ms, i64::max)
     }
 
-    /// The window of a table or partition that no run has compared. It may have old rows too.
+    /// Extends the window to the oldest transactions, for a table or partition that no run has compared.
     pub(super) fn of_new_member(self) -> Self {
         Self {
             below: FullXid::ZERO,

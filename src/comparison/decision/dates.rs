@@ -27,11 +27,13 @@ pub(crate) struct TableRules {
     /// The connector has yet to read the rows of this transaction and later ones.
     pub(crate) pending_from: Option<FullXid>,
     pub(crate) time_is_local: bool,
-    /// An update or a rewrite gives a row a newer transaction id than its insert had.
+    /// The table's deletes, updates and rewrites. The last two give a row a newer transaction id than its
+    /// insert had.
     pub(crate) activity: TableActivity,
-    /// Those that hold on this server.
+    /// The stored samples of the oldest open transaction whose ids are valid on this server.
     pub(crate) samples: Vec<Sample>,
-    /// Transaction ids, each with a time at which neither it nor a later one had ended.
+    /// Known points of the server's history, which give a lower bound for the commit time of each later
+    /// transaction.
     pub(crate) unended: Vec<XidTime>,
     /// Nothing reads the topics again from their start if a record seems absent.
     pub(crate) scans_once: bool,
@@ -39,7 +41,8 @@ pub(crate) struct TableRules {
 }
 
 impl TableRules {
-    /// Call this once the other facts are set.
+    /// Takes the points that date transactions from `checkpoints` and `scope`. Call this after the other
+    /// fields are set.
     pub(crate) fn set_dates(&mut self, checkpoints: &[Checkpoint], scope: Scope) {
         self.unended = Vec::from_iter(checkpoints.iter().map(|one| one.at));
         // The scope of another cluster has the transaction id 0.
@@ -68,7 +71,7 @@ impl TableRules {
         Some(committed_ms.min(by_xid.unwrap_or(committed_ms.saturating_sub(MAX_ZONE_OFFSET_MS))))
     }
 
-    /// The row was not inserted before this time.
+    /// The earliest time of the row's insert, by its time column.
     pub(crate) fn inserted_ms(&self, row: &Order) -> Option<i64> {
         Some(row.time_us?.div_euclid(1_000) - self.zone_ms())
     }
@@ -77,7 +80,7 @@ impl TableRules {
         MAX_ZONE_OFFSET_MS * i64::from(self.time_is_local)
     }
 
-    /// The transaction had not ended at this time.
+    /// The latest known time at which the transaction `xid` had not ended.
     pub(super) fn open_until_ms(&self, xid: FullXid) -> Option<i64> {
         let sample = self.samples.iter().rfind(|sample| sample.xmin <= xid);
         let by_sample = sample.map(|one| {
@@ -107,7 +110,7 @@ impl TableRules {
         self.activity.has_updates || row.is_sent || Some(row.xid) <= self.activity.replaced_by
     }
 
-    /// The row was not committed before this time.
+    /// The earliest time at which the row can have been committed.
     pub(crate) fn committed_from_ms(&self, row: &Order) -> Option<i64> {
         let inserted_ms = self.inserted_ms(row);
         match (self.has_original_xid(row), row.commit_us) {
@@ -127,7 +130,7 @@ impl TableRules {
         !is_older && (!self.has_original_xid(row) || record_ms >= self.open_until_ms(row.xid))
     }
 
-    /// The row was not committed after this time.
+    /// The latest time at which the row can have been committed.
     pub(super) fn committed_by_ms(&self, row: &Order) -> Option<i64> {
         let sample = self.samples.iter().find(|sample| sample.xmin > row.xid);
         row.commit_us

@@ -21,21 +21,21 @@ const EMPTY: &str = "it is empty, as when the application deletes its rows at on
 /// What the stored offset and the server say about where a table's gap begins. The default is no gap.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Gap {
-    /// Debezium's offsets have none.
+    /// The stored offset has samples of transaction ids that bound the gap. Debezium's offsets have none.
     pub(crate) has_horizon: bool,
-    /// The newest one in the history that this server shares.
+    /// The newest stored sample from the part of the WAL history that this server shares.
     pub(crate) sample: Option<Sample>,
-    /// The sample's `xmin`, if it holds on this server: the rows of earlier transactions are delivered.
+    /// The rows of transactions below this id are delivered. `None` if no stored id is valid on this server.
     pub(crate) from_xid: Option<FullXid>,
     pub(crate) witness: Option<Witness>,
-    /// The witness's row.
+    /// The row of the table's last delivered event, if that row still exists.
     pub(crate) row: Option<FoundRow>,
     /// When the transaction of an offset without a horizon was committed.
     pub(crate) offset_time_ms: Option<i64>,
     /// An offset without a horizon is stored, and the table has no row. A failover resets the statistics,
     /// so they cannot show that it never had one.
     pub(crate) is_empty: bool,
-    /// The operator has added the rows from this time on.
+    /// The operator has asked with `--since` to compare the rows from this time on as well.
     pub(crate) since_ms: Option<i64>,
     /// No event of the table that was committed after this time has been delivered.
     pub(crate) last_delivered_ms: Option<i64>,
@@ -46,8 +46,9 @@ pub(crate) struct Gap {
 }
 
 impl TableRules {
-    /// Statistics can be reset, but the witness's row shows its own update. A row from a subtransaction
-    /// has another id than its transaction too, but no later one.
+    /// Notes that the table has updates if the row of its last delivered event was written after that event's
+    /// commit. Unlike the statistics, this evidence survives a crash. A row from a subtransaction has another
+    /// id than its event too, but no later one.
     pub(crate) fn note_updated_witness(&mut self) {
         if let Some((witness, row)) = self.gap.witness.as_ref().zip(self.gap.row) {
             self.activity.has_updates |= self.open_until_ms(row.xid) > Some(witness.commit_ms)
@@ -71,7 +72,8 @@ impl TableRules {
         Some(conditions)
     }
 
-    /// The rows of the witness's transaction are delivered too.
+    /// Whether the rows of the transaction `xid` were delivered before the gap. That includes the transaction
+    /// of the last delivered event.
     pub(super) fn is_below_horizon(&self, xid: FullXid) -> bool {
         let mut witness = self.gap.witness.iter().zip(self.gap.row);
         let is_witness =

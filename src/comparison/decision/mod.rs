@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use super::fingerprints::Fingerprint;
 use super::letters::LetteredEvent;
 use super::rows::{Order, Routed, RoutedRecord, Row};
-use super::state::{Reason, RowDecision, State};
+use super::state::{AbsenceReason, RowDecision, RowState};
 use crate::common::xid::XidTime;
 use crate::offset::{Checkpoint, Scope};
 pub(super) use dates::{MAX_ZONE_OFFSET_MS, TableRules};
@@ -36,7 +36,7 @@ pub(super) use topic::{LastRecord, Partition, Topic};
 pub(super) struct Rules {
     pub(super) scope: Scope,
     pub(super) checkpoints: Vec<Checkpoint>,
-    /// Rows from before this `xmax` and time may have been published with another routing.
+    /// Rows from before this point may have been published with another routing.
     pub(super) rerouted: Option<XidTime>,
     /// Missing rows will be published.
     pub(super) publishes: bool,
@@ -48,9 +48,10 @@ pub(super) struct Rules {
     pub(super) ids_are_stable: bool,
     /// Collect the records from this time on that match no selected row.
     pub(super) unmatched_from_ms: Option<i64>,
-    /// These stay missing when their topic's retention passes them.
+    /// The events that background verification has found missing. They stay missing even after their topic's
+    /// retention time.
     pub(super) known_missing: HashSet<Fingerprint>,
-    /// By topic, as background verification has seen it.
+    /// Until when each topic was compacted, as background verification has seen it.
     pub(super) compacted_until_ms: BTreeMap<String, i64>,
     /// Background verification has found events missing since these topics have lost records.
     pub(super) lost_topics: BTreeSet<String>,
@@ -67,19 +68,20 @@ impl Rules {
 #[derive(Default)]
 pub(super) struct Evidence {
     pub(super) is_exactly_once: bool,
-    /// `snapshot.mode=no_data`.
+    /// The connector has `snapshot.mode=no_data`, so it has never published the rows that predate its slot.
     pub(super) skips_existing_rows: bool,
-    /// `errors.tolerance=all` without a dead-letter queue.
+    /// The connector drops poison events: it has `errors.tolerance=all` without a dead-letter queue.
     pub(super) skips_poison: bool,
     pub(super) max_request_bytes: Option<usize>,
-    /// Brokers check sizes after compression.
+    /// The producer compresses records, so their uncompressed size does not show whether a broker accepts
+    /// them.
     pub(super) compresses: bool,
     pub(super) topics: Vec<Topic>,
-    /// By [`super::letters::letter_key`].
+    /// The dead-lettered and discarded events, by [`super::letters::letter_key`].
     pub(super) letters: HashMap<u64, Vec<LetteredEvent>>,
     /// For the keys of absent rows: the last record in each partition that has the key.
     pub(super) last_records: HashMap<u64, Vec<LastRecord>>,
-    /// By table: the oldest published row, and the latest time column of one.
+    /// For each compared table, the span of its rows that were found in Kafka, if any was.
     pub(super) published: Vec<Option<PublishedSpan>>,
 }
 
@@ -118,7 +120,7 @@ impl Evidence {
     /// The decision on a row that is not published.
     pub(super) fn decide(&self, row: &Row, tables: &[TableRules], rules: &Rules) -> RowDecision {
         if matches!(row.routed, Routed::Dropped) {
-            return State::Dropped.into();
+            return RowState::Dropped.into();
         }
         let table = &tables[row.table];
         let record = row.record();
@@ -136,22 +138,22 @@ impl Evidence {
             if !(letter.is_deleted && rules.is_recovery) || absence.precedes_gap() {
                 return letter.state.into();
             } else if !rules.force {
-                return RowDecision::needing_force(Reason::MayBeDiscarded);
+                return RowDecision::needing_force(AbsenceReason::MayBeDiscarded);
             }
         }
         if table.is_pending(row) {
-            return State::Pending.into();
+            return RowState::Pending.into();
         }
         let decision = absence.decision(absence.key_order(tables));
         match record.filter(|record| !self.is_rejected(record)) {
             _ if !self.skips_poison => decision,
             None => RowDecision {
                 is_retried: rules.is_recovery && decision.is_to_be_published(),
-                ..State::Dropped.into()
+                ..RowState::Dropped.into()
             },
             // Only the broker knows whether it was small enough after compression.
             Some(record) if !rules.is_recovery && absence.topic.is_too_large(record) => {
-                Reason::TooLarge.into()
+                AbsenceReason::TooLarge.into()
             }
             Some(_) => decision,
         }
@@ -177,69 +179,71 @@ impl Absence<'_> {
         let may_overwrite = is_overtaken && self.topic.may_be_compacted;
         let mut decision = if !self.rules.is_recovery {
             self.explanation(order)
-                .map_or(State::Missing.into(), RowDecision::from)
+                .map_or(RowState::Missing.into(), RowDecision::from)
         } else if order.is_lt() && self.topic.is_compacted() {
-            Reason::Compacted.into()
+            AbsenceReason::Compacted.into()
         } else if self.precedes_gap() {
             // Time columns can be wrong, and Kafka can lose records. A recreated topic shows neither.
             if may_overwrite {
-                Reason::Compacted.into()
+                AbsenceReason::Compacted.into()
             } else if self.has_old_records() && self.explanation(order).is_none() {
-                State::Missing.into()
+                RowState::Missing.into()
             } else {
-                return Reason::BeforeGap.into();
+                return AbsenceReason::BeforeGap.into();
             }
         } else {
             match self.doubt(may_overwrite).filter(|_| !self.rules.force) {
                 Some(reason) => return RowDecision::needing_force(reason),
-                None => State::Missing.into(),
+                None => RowState::Missing.into(),
             }
         };
         decision.is_overtaken = is_overtaken;
         decision.has_lower_version = !is_overtaken && self.has_lower_version();
         decision.is_superseded =
-            may_overwrite && !(self.rules.is_recovery && decision.state == State::Missing);
+            may_overwrite && !(self.rules.is_recovery && decision.state == RowState::Missing);
         decision
     }
 
     /// Why a recovery must not publish a row of the gap without an operator.
-    fn doubt(&self, may_overwrite: bool) -> Option<Reason> {
+    fn doubt(&self, may_overwrite: bool) -> Option<AbsenceReason> {
         if may_overwrite || self.tombstone_may_have_expired() {
-            Some(Reason::MayOverwrite)
+            Some(AbsenceReason::MayOverwrite)
         } else if self.evidence.skips_existing_rows && self.may_predate_connector() {
-            Some(Reason::BeforeConnector)
+            Some(AbsenceReason::BeforeConnector)
         } else {
             let is_new =
                 self.follows_offset() || (self.was_never_in_topic() && !self.may_be_rerouted());
-            (self.evidence.is_exactly_once && !is_new).then_some(Reason::MayDuplicate)
+            (self.evidence.is_exactly_once && !is_new).then_some(AbsenceReason::MayDuplicate)
         }
     }
 
-    /// What can explain the absence without a loss.
-    fn explanation(&self, order: Ordering) -> Option<Reason> {
+    /// Why the row's record may be absent without a loss. `order` relates the row to the last record of its
+    /// key.
+    fn explanation(&self, order: Ordering) -> Option<AbsenceReason> {
         let is_in_gap = self.is_above_horizon() || self.follows_offset();
         if order.is_le() && self.may_be_compacted_away() {
-            Some(Reason::Compacted)
+            Some(AbsenceReason::Compacted)
         } else if self.rules.is_known_missing(self.row) {
             None
         } else if self.may_precede_end_of_compaction() {
-            Some(Reason::Compacted)
+            Some(AbsenceReason::Compacted)
         } else if self.row.order.is_sent && self.may_be_of_polling_relay() {
-            Some(Reason::OtherRelay)
+            Some(AbsenceReason::OtherRelay)
         } else if self.may_predate_connector() {
-            Some(Reason::BeforeConnector)
+            Some(AbsenceReason::BeforeConnector)
         } else if self.may_be_rerouted() {
-            Some(Reason::Rerouted)
+            Some(AbsenceReason::Rerouted)
         } else if is_in_gap {
             None
         } else if self.tombstone_may_have_expired() {
-            Some(Reason::Compacted)
+            Some(AbsenceReason::Compacted)
         } else {
             self.removal()
         }
     }
 
-    /// The only proofs that let a recovery leave out a row which Kafka may never have had.
+    /// Whether the row provably predates the gap. Only then may a recovery leave out a row which Kafka may
+    /// never have had.
     fn precedes_gap(&self) -> bool {
         let is_forced = self.rules.force && self.table.gap.since_ms.is_some();
         let latest_us = self.evidence.published[self.row.table].and_then(|span| span.latest_us);
@@ -248,7 +252,8 @@ impl Absence<'_> {
             && !self.follows_offset()
     }
 
-    /// Whether the row was inserted, not just updated or rewritten, at or above the horizon.
+    /// Whether the row was inserted, not just updated or rewritten, by a transaction that the stored offset
+    /// may not cover.
     fn is_above_horizon(&self) -> bool {
         self.table.gap.from_xid.is_some()
             && !self.table.is_below_horizon(self.row.order.xid)
@@ -312,7 +317,7 @@ impl Absence<'_> {
         }
     }
 
-    /// Whether the row was committed after a moment at which no transaction from `xmax` on had ended.
+    /// Whether both the row's transaction id and its earliest commit time are at or after `point`.
     fn follows(&self, point: XidTime) -> bool {
         self.row.order.xid >= point.xid && self.committed_from_ms >= Some(point.time_ms)
     }

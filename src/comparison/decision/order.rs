@@ -19,15 +19,15 @@ use std::collections::{HashMap, HashSet};
 
 use super::{Evidence, Rules, TableRules};
 use crate::comparison::rows::{Order, Row, TableRow, compare};
-use crate::comparison::state::{Reason, RowDecision};
+use crate::comparison::state::{AbsenceReason, RowDecision};
 use crate::source::{RowId, UNKNOWN_COMMAND};
 
 /// How a row relates to another by each kind of evidence; `Equal` if that kind cannot tell.
 pub(super) struct Precedence {
     pub(super) by_commit: Ordering,
-    /// One row was committed before the other can have been.
+    /// The order of two rows if one was committed before the other can have been.
     pub(super) by_dates: Ordering,
-    /// Set only if the order of the inserts agrees.
+    /// The order of two rows by their version column, if the order of their inserts agrees.
     pub(super) by_versions: Ordering,
 }
 
@@ -118,9 +118,9 @@ struct Candidate {
     id: RowId,
     row: TableRow,
     is_only_row: bool,
-    /// Versions that repeat do not count the key's events.
+    /// No version occurs twice among the key's rows. Otherwise versions do not order the key's events.
     has_distinct_versions: bool,
-    /// It follows every other row of its key.
+    /// The candidate provably follows every other row of its key.
     is_last: bool,
 }
 
@@ -140,7 +140,7 @@ impl Evidence {
 }
 
 impl LastEvents {
-    /// A row that follows all others replaces any candidate, and is not replaced.
+    /// Makes `row` the candidate for the last event of `key`, if it seems to follow the current candidate.
     pub(crate) fn propose(&mut self, key: u64, row: &Row, tables: &[TableRules]) {
         let known = self.keys.entry(key).or_insert(Candidate {
             id: row.id,
@@ -184,7 +184,7 @@ impl LastEvents {
         if !decision.is_to_be_published() || known.is_none_or(|known| known.is_last) {
             decision
         } else if rules.is_recovery && !rules.force {
-            RowDecision::needing_force(Reason::UnknownOrder)
+            RowDecision::needing_force(AbsenceReason::UnknownOrder)
         } else {
             RowDecision {
                 is_unordered: true,

@@ -90,7 +90,7 @@ impl Case {
         }
     }
 
-    /// The same in a gap, whose offset has events up to time 2,000.
+    /// A row of transaction 105 in the recovery of a gap, whose offset has events up to time 2,000.
     fn recovered() -> Self {
         let mut case = Self::verified();
         case.rules.is_recovery = true;
@@ -199,7 +199,7 @@ impl Case {
         let decision = self.evidence.decide(&self.row, tables, &self.rules);
         let word = decision
             .reason
-            .map_or(decision.state.label(), Reason::label);
+            .map_or(decision.state.label(), AbsenceReason::label);
         match (decision.needs_force, decision.is_to_be_published()) {
             (true, _) => format!("stop: {word}"),
             (_, true) if decision.is_overtaken => "publish out of order".to_owned(),

@@ -18,34 +18,37 @@ use super::order::{Precedence, agreed};
 use super::{Absence, TableRules};
 use crate::common::xid::XidTime;
 use crate::comparison::rows::{RoutedRecord, TableRow, compare};
-use crate::comparison::state::Reason;
+use crate::comparison::state::AbsenceReason;
 use crate::offset::Checkpoint;
 
-/// The default is a topic that does not exist.
+/// What a comparison knows about a Kafka topic. The default is a topic that does not exist.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Topic {
     pub(crate) partitions: Vec<Partition>,
-    /// Its retention and cleanup policy are unknown without the DescribeConfigs ACL.
+    /// The topic's retention and cleanup policy are unknown, for lack of the `DescribeConfigs` ACL.
     pub(crate) is_unreadable: bool,
     /// Records up to this timestamp are older than `retention.ms`.
     pub(crate) expired_ms: Option<i64>,
-    /// The same for tombstones and `delete.retention.ms`.
+    /// Tombstones up to this timestamp are older than `delete.retention.ms`.
     pub(crate) tombstones_expired_ms: i64,
     pub(crate) may_be_compacted: bool,
-    /// It was compacted until this time at the latest.
+    /// The topic may have been compacted until this time.
     pub(crate) compacted_until_ms: Option<i64>,
-    /// It does not exist, and the connector would create it with compaction.
+    /// The topic does not exist, and the connector would create it with compaction.
     pub(crate) will_be_compacted: bool,
     pub(crate) max_record_bytes: Option<usize>,
     /// A column sets the records' timestamps, so they do not say when a record was written.
     pub(crate) has_column_timestamps: bool,
-    /// Another producer, such as a polling relay, has written to it.
+    /// The topic has records without an event id, so another producer, such as a polling relay, has written
+    /// to it.
     pub(crate) has_records_without_id: bool,
-    /// It was deleted, recreated, copied or truncated since the connector last wrote to it.
+    /// The topic was deleted, recreated, copied or truncated since the connector last wrote to it.
     pub(crate) is_replaced: bool,
-    /// A fault explains why a key has no record, better than a tombstone that has expired.
+    /// The topic is known to have lost records, which explains a key without a record better than an expired
+    /// tombstone does.
     pub(crate) has_lost_records: bool,
-    /// The `xmax`, time and end offsets of each checkpoint of this very log, oldest first.
+    /// The end offsets of the topic's partitions at earlier points, oldest first. Empty if the topic was
+    /// replaced.
     pub(crate) earlier_ends: Vec<(XidTime, Vec<i64>)>,
 }
 
@@ -53,7 +56,7 @@ pub(crate) struct Topic {
 pub(crate) struct Partition {
     pub(crate) log_start: i64,
     pub(crate) end: i64,
-    /// The timestamp of its first record.
+    /// The timestamp of the partition's first record.
     pub(crate) first_ms: Option<i64>,
 }
 
@@ -65,7 +68,7 @@ pub(crate) struct LastRecord {
     pub(crate) timestamp_ms: Option<i64>,
     /// The latest timestamp of a record, up to this one, whose preceding offset has no record.
     pub(crate) after_hole_ms: Option<i64>,
-    /// Its row, with the index of its table.
+    /// The outbox row of the record, if that row exists.
     pub(crate) row: Option<TableRow>,
 }
 
@@ -104,13 +107,13 @@ impl Topic {
 
 impl Absence<'_> {
     /// Why retention or `DeleteRecords` may have removed the record.
-    pub(super) fn removal(&self) -> Option<Reason> {
+    pub(super) fn removal(&self) -> Option<AbsenceReason> {
         match (self.topic.is_unreadable, self.is_within_retention()) {
             (true, _) | (_, true) if self.is_log_complete() => None,
-            _ if self.record_ms().is_none() => Some(Reason::Undated),
-            (true, _) => Some(Reason::RetentionUnreadable),
-            (_, true) => Some(Reason::RecordsDeleted),
-            (_, false) => Some(Reason::Expired),
+            _ if self.record_ms().is_none() => Some(AbsenceReason::Undated),
+            (true, _) => Some(AbsenceReason::RetentionUnreadable),
+            (_, true) => Some(AbsenceReason::RecordsDeleted),
+            (_, false) => Some(AbsenceReason::Expired),
         }
     }
 
@@ -134,7 +137,8 @@ impl Absence<'_> {
         !self.topic.may_be_compacted && until_ms.is_some() && self.committed_from_ms <= until_ms
     }
 
-    /// For a row whose key may have a later record. A copy of a compacted topic has no holes.
+    /// Whether compaction may have removed the row's record in favour of a later record of its key. A
+    /// compacted topic needs no unused offsets as evidence, because a copy of such a topic has none.
     pub(super) fn may_be_compacted_away(&self) -> bool {
         self.topic.is_compacted()
             || self
@@ -190,7 +194,8 @@ impl Absence<'_> {
         })
     }
 
-    /// The stream delivers in commit order, so a row that it never reached follows those that it did.
+    /// Whether the stream never reached the row. The stream delivers in commit order, so the row then follows
+    /// the streamed record `last`.
     fn follows_streamed(&self, last: &LastRecord) -> bool {
         let was_not_reached = (self.evidence.is_exactly_once && self.follows_offset())
             || (self.was_never_in_topic() && !self.may_be_in_hole(last));

@@ -16,7 +16,7 @@ use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use super::judge::Judge;
 use super::letters::LetteredEvent;
 use super::rows::Row;
-use super::{Comparison, SCAN_MARGIN_MS, State, letters};
+use super::{Comparison, RowState, SCAN_MARGIN_MS, letters};
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
 use crate::common::log::{LogCode, warn};
@@ -40,22 +40,23 @@ pub(crate) struct LocateRequest<'a> {
 #[derive(Debug)]
 pub(crate) struct LocatedEvent {
     pub(crate) id: String,
-    pub(crate) state: State,
+    pub(crate) state: RowState,
     pub(crate) has_row: bool,
-    /// The topic of its row or of its first record.
+    /// The topic of the event's row, or else of its first record.
     pub(crate) topic: Option<String>,
     pub(crate) records: Vec<OwnedMessage>,
-    /// Describes the poison event that keeps the connector from delivering it, which may be itself.
+    /// Describes the poison event that keeps the connector from delivering this event. The two may be the
+    /// same.
     pub(crate) stopped_by: Option<String>,
-    /// The type and the time, in microseconds since the epoch, that its row has.
+    /// The event type in the event's outbox row.
     row_type: Option<String>,
     row_time_us: Option<i64>,
-    /// That of its row's record.
+    /// The fingerprint of the record to which the event's row is routed.
     fingerprint: Option<Fingerprint>,
 }
 
 impl LocatedEvent {
-    fn without_row(id: String, state: State) -> Self {
+    fn without_row(id: String, state: RowState) -> Self {
         Self {
             id,
             state,
@@ -69,7 +70,7 @@ impl LocatedEvent {
         }
     }
 
-    /// From its row, or else from the header `eventType`.
+    /// The event's type, from its row or else from the header `eventType`.
     pub(crate) fn event_type(&self) -> Option<String> {
         self.row_type.clone().or_else(|| {
             let mut headers = self.records.first()?.headers()?.iter();
@@ -78,13 +79,13 @@ impl LocatedEvent {
         })
     }
 
-    /// From its row, or else its first record's timestamp. In milliseconds since the epoch.
+    /// The event's time in milliseconds since the epoch, from its row or else from its first record.
     pub(crate) fn time_ms(&self) -> Option<i64> {
         let of_record = || self.records.first()?.timestamp().to_millis();
         self.row_time_us.map(|us| us / 1000).or_else(of_record)
     }
 
-    /// Whether `copy` has the key and value of the event's row. Without a row, it may have.
+    /// Whether the record `copy` matches the event's row. Always true for an event without a row.
     pub(crate) fn may_be(&self, copy: &OwnedMessage) -> bool {
         let row = self.fingerprint.zip(self.topic.as_deref());
         row.is_none_or(|(own, topic)| {
@@ -92,7 +93,7 @@ impl LocatedEvent {
         })
     }
 
-    /// Ids from a sequence are used again after a restore.
+    /// Whether the event's id is a UUID. Ids from a sequence are used again after a restore.
     pub(crate) fn has_unique_id(&self) -> bool {
         is_uuid(&self.id)
     }
@@ -162,7 +163,7 @@ impl<'a> Locator<'a> {
         );
         events.extend(of_rows);
         if let (Target::Id(id), true) = (target, events.is_empty()) {
-            events.push(LocatedEvent::without_row(id.clone(), State::Unknown));
+            events.push(LocatedEvent::without_row(id.clone(), RowState::Unknown));
         }
         Ok(events)
     }
@@ -252,7 +253,7 @@ impl<'a> Locator<'a> {
         rows: &[(Row, String)],
         topics: Vec<String>,
         tails_first: bool,
-    ) -> Result<(Vec<State>, Records), Failure> {
+    ) -> Result<(Vec<RowState>, Records), Failure> {
         let rules = Rules {
             reads_from_start: true,
             ..Rules::for_verification(&self.comparison.connector, request.horizon)
@@ -277,7 +278,7 @@ impl<'a> Locator<'a> {
             .flatten()
             .filter(|_| tails_first)
             .map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
-        let in_doubt = |state: &State| matches!(state, State::Missing | State::Unknown);
+        let in_doubt = |state: &RowState| matches!(state, RowState::Missing | RowState::Unknown);
         let records = loop {
             let records = self
                 .search(request.target, rows, topics.clone(), from_ms)
@@ -330,14 +331,14 @@ impl<'a> Locator<'a> {
         absent: &Fingerprints,
         tables: &[TableRules],
         rules: &Rules,
-    ) -> Result<Vec<State>, Failure> {
+    ) -> Result<Vec<RowState>, Failure> {
         if rows.iter().all(|(row, _)| row.is_published(absent)) {
-            return Ok(vec![State::Published; rows.len()]);
+            return Ok(vec![RowState::Published; rows.len()]);
         }
         let ids: HashSet<_> = rows.iter().map(|(row, _)| row.id).collect();
         let is_wanted = |row: &Row| ids.contains(&row.id);
         let mut judge = Judge::new(self.comparison, absent, tables, rules, is_wanted).await?;
-        let mut states = vec![State::Unknown; rows.len()];
+        let mut states = vec![RowState::Unknown; rows.len()];
         while judge.next_round(self.comparison).await? {
             for ((row, _), state) in rows.iter().zip(&mut states) {
                 if let Some(decision) = judge.decide(row) {
@@ -365,7 +366,9 @@ impl<'a> Locator<'a> {
         // A record with the same sequence id may be another producer's.
         let is_same_event = |event: &LocatedEvent, letter: &LetteredEvent| {
             event.id == letter.id
-                && (event.has_row || event.has_unique_id() || letter.state != State::DeadLettered)
+                && (event.has_row
+                    || event.has_unique_id()
+                    || letter.state != RowState::DeadLettered)
         };
         letters.retain(|letter| {
             !known
@@ -410,7 +413,7 @@ fn events_of_records(records: Records, of_rows: &[LocatedEvent]) -> Vec<LocatedE
         let first = *indexes.entry((found.id.clone(), content)).or_insert(index);
         let event = events.entry(first).or_insert_with(|| LocatedEvent {
             topic: Some(found.record.topic().to_owned()),
-            ..LocatedEvent::without_row(found.id, State::Published)
+            ..LocatedEvent::without_row(found.id, RowState::Published)
         });
         event.records.push(found.record);
     }

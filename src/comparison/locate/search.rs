@@ -41,7 +41,7 @@ impl Target {
         found == text || Uuid::try_parse(text).is_ok_and(|uuid| Uuid::try_parse(found) == Ok(uuid))
     }
 
-    /// `key` may be plain text or JSON.
+    /// Whether a record's key, as plain text or as JSON, is the one that is looked for.
     pub(super) fn matches_key(&self, key: &[u8]) -> bool {
         str::from_utf8(key).is_ok_and(|key| self.matches(key))
             || self.matches(&decode_event_id(key))
@@ -85,7 +85,8 @@ pub(super) struct FoundRecord {
 /// Collects the target's records on the thread of a scan.
 pub(super) struct RecordSearch {
     target: Target,
-    /// Those of the target's rows, whose records may have another key.
+    /// The fingerprints of the rows that were found, whose records may have another key than the one looked
+    /// for.
     expected: HashSet<Fingerprint>,
     avro_key: Option<Reader>,
     runtime: Handle,
@@ -131,8 +132,7 @@ impl RecordSearch {
         }
     }
 
-    /// # Errors
-    /// The schema of a key could not be fetched.
+    /// Returns the records that were found. Fails if the schema of a key could not be fetched.
     pub(super) fn finish(self) -> Result<Vec<FoundRecord>, Failure> {
         self.found
     }

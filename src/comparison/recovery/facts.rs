@@ -31,16 +31,16 @@ pub(crate) struct Facts {
     pub(crate) server: ServerIdentity,
     /// Each earlier timeline and its end, if the server was promoted since the offset was stored.
     past_timelines: Vec<(u32, Lsn)>,
-    /// See [`Facts::probe_publication`].
+    /// A probe has found that the slot has changes from a time when the publication did not exist.
     lacks_publication: bool,
     /// The connector has waited for its tables, and has not delivered their rows yet.
     pub(crate) has_waited: bool,
     mode: Mode,
-    /// Only [`Facts::read`] sets it.
+    /// The state of incremental snapshots in the stored offset. Only [`Facts::read`] sets this field.
     pub(crate) snapshots: SnapshotMembers,
-    /// Only [`Facts::read`] sets it.
+    /// The stored warning that topics may differ from their tables. Only [`Facts::read`] sets this field.
     pub(crate) drift: Option<DriftMark>,
-    /// [`Facts::new`] leaves them empty.
+    /// The publication names in the stored offset. [`Facts::new`] leaves them empty.
     pub(crate) publications: PublicationNames,
 }
 
@@ -56,8 +56,8 @@ pub(crate) enum SwitchCheck {
 }
 
 impl Facts {
-    /// `server` must have been read after the offset, which a running connector moves ahead of any
-    /// earlier WAL position.
+    /// Combines the stored offset with the state of the slot and the server. `server` must have been read
+    /// after the offset, which a running connector moves ahead of any earlier WAL position.
     pub(crate) async fn new(
         connector: &SourceConnector,
         stored: Option<StoredOffset>,
@@ -146,8 +146,9 @@ impl Facts {
         verify_takeover(connector, self.stored.as_ref(), self.slot.is_some())
     }
 
-    /// Fails if the slot has changes that only the connector's previous publication can deliver. Otherwise
-    /// it updates the horizon, so that the tables of a new publication do not count as late.
+    /// Fails if the slot has changes that only the connector's previous publication can deliver; before a
+    /// recovery, only if the switch can still be undone. Any other check that passes updates the horizon, so
+    /// that the tables of the new publication do not count as added late.
     pub(crate) async fn verify_publication_switch(
         &mut self,
         connector: &SourceConnector,
@@ -264,7 +265,8 @@ impl Facts {
         ownership
     }
 
-    /// The same for [`SnapshotMembers::known`].
+    /// The stored offset's [`SnapshotMembers::known`] tables, unless their OIDs are those of another
+    /// database.
     pub(crate) fn known_tables(&self) -> Option<&str> {
         self.stored_in_this_database()?;
         self.snapshots.known.as_deref()

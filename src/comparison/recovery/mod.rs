@@ -17,5 +17,5 @@ pub(crate) mod horizon;
 mod plan;
 
 pub(crate) use facts::{Facts, SwitchCheck, server_facts, slot_facts};
-pub(crate) use gap::{GapRequest, GapSearch, History};
+pub(crate) use gap::{GapRequest, GapSearch, WalHistory};
 pub(crate) use plan::{RecoverOptions, Recovery, RecoveryCause};

@@ -6,7 +6,7 @@ use crate::common::lsn::ResumePoint;
 use crate::comparison::Comparison;
 use crate::comparison::recovery::gap::lacks_transactions;
 use crate::comparison::recovery::horizon::{LateTables, postpone_recovery};
-use crate::comparison::recovery::{Facts, GapRequest, History};
+use crate::comparison::recovery::{Facts, GapRequest, WalHistory};
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
@@ -171,7 +171,7 @@ impl Recovery {
             cause: RecoveryCause::NoOffset,
             reason: "no offset is stored".to_owned(),
             request: GapRequest {
-                history: History::Same,
+                history: WalHistory::Same,
                 horizon: facts.horizon.clone(),
                 has_offset: facts.offset().is_some(),
                 offset_is_newest: true,
@@ -193,14 +193,14 @@ impl Recovery {
     fn set_gap(&mut self, gap: &Gap, facts: &Facts) {
         let mut mark = facts.horizon.recovering.unwrap_or_default();
         (self.cause, self.request.history) = match gap {
-            Gap::NoSlot => (RecoveryCause::SlotMissing, History::Same),
-            Gap::Invalidated(_) => (RecoveryCause::SlotInvalidated, History::Same),
-            Gap::NoPublication => (RecoveryCause::PublicationMissing, History::Same),
-            Gap::SlotAhead(_) if mark.slot_lost => (RecoveryCause::SlotMissing, History::Same),
-            Gap::SlotAhead(_) => (RecoveryCause::SlotAhead, History::Same),
-            Gap::TimelineForked(fork) => (RecoveryCause::TimelineFork, History::Forked(*fork)),
-            Gap::OffsetPastWalEnd => (RecoveryCause::Restore, History::Restored),
-            Gap::Foreign { .. } => (RecoveryCause::OtherCluster, History::OtherCluster),
+            Gap::NoSlot => (RecoveryCause::SlotMissing, WalHistory::Same),
+            Gap::Invalidated(_) => (RecoveryCause::SlotInvalidated, WalHistory::Same),
+            Gap::NoPublication => (RecoveryCause::PublicationMissing, WalHistory::Same),
+            Gap::SlotAhead(_) if mark.slot_lost => (RecoveryCause::SlotMissing, WalHistory::Same),
+            Gap::SlotAhead(_) => (RecoveryCause::SlotAhead, WalHistory::Same),
+            Gap::TimelineForked(fork) => (RecoveryCause::TimelineFork, WalHistory::Forked(*fork)),
+            Gap::OffsetPastWalEnd => (RecoveryCause::Restore, WalHistory::Restored),
+            Gap::Foreign { .. } => (RecoveryCause::OtherCluster, WalHistory::OtherCluster),
         };
         mark.slot_lost |= matches!(gap, Gap::NoSlot | Gap::Invalidated(_));
         if *gap == Gap::OffsetPastWalEnd {
@@ -220,7 +220,7 @@ impl Recovery {
         self.request.horizon.members = current.members;
         self.request.horizon.held = current.held;
         self.request.horizon.late = match self.request.history {
-            History::OtherCluster => Vec::new(),
+            WalHistory::OtherCluster => Vec::new(),
             _ => current.late,
         };
     }
@@ -234,7 +234,8 @@ impl Recovery {
     }
 }
 
-/// See [`lacks_transactions`]. A slot that is exactly at the offset is no older copy.
+/// Whether the server has restarted since the newest sample, and lacks transactions that it had then. A slot
+/// that is exactly at the stored offset rules out a restore.
 async fn was_restored(
     session: &Session,
     facts: &Facts,

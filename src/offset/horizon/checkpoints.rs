@@ -9,21 +9,25 @@ use super::{Horizon, thin};
 use crate::common::xid::XidTime;
 use crate::kafka::TopicEnds;
 
-/// The offset is written many times a second, so these bound what it remembers.
+/// The most checkpoints in the stored offset, which must stay small because it is written many times a
+/// second.
 const CHECKPOINTS_KEPT: usize = 5;
 const TOPICS_KEPT: usize = 16;
 const PARTITIONS_KEPT: usize = 100;
 
-/// The transactions from `xmax` on ended after `time_ms`, so their records are at `topics` or later.
+/// The end offsets of the connector's topics at one point. The records of later transactions follow these
+/// offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
     pub(crate) at: XidTime,
-    /// A topic has the same id in all checkpoints, and is in the newest one if it is in any.
+    /// The end offsets by topic name. A topic has the same id in all checkpoints, and is in the newest
+    /// checkpoint if it is in any.
     pub(crate) topics: BTreeMap<String, TopicEnds>,
 }
 
 impl Horizon {
-    /// `written` are the end offsets that the producer knew before `xmax` and `time_ms` were read.
+    /// Adds a checkpoint unless no end offset has changed. The producer must have known `written` before `at`
+    /// was read.
     pub(super) fn add_checkpoint(&mut self, at: XidTime, written: BTreeMap<String, TopicEnds>) {
         let known = self.checkpoints.last().map(|newest| &newest.topics);
         let topics = merged(known.unwrap_or(&BTreeMap::new()), written);
@@ -42,7 +46,8 @@ impl Horizon {
     }
 }
 
-/// Prefers topics that are in use, and among these the known ones, which have a history.
+/// Combines the end offsets of the last checkpoint with newly written ones. If not all topics fit, those in
+/// use are preferred, and among them those that earlier checkpoints have.
 fn merged(
     known: &BTreeMap<String, TopicEnds>,
     mut written: BTreeMap<String, TopicEnds>,

@@ -7,15 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{Horizon, Sample};
 
-/// The offset is written many times a second. With more tables it keeps older numbers, which prove less.
+/// The most tables with unexplained deletes in the stored offset. With more, the offset keeps its older
+/// statistics.
 const TABLES_KEPT: usize = 200;
 
 /// What the server's statistics count for the tables of `sql/cleanup.sql`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeleteStatistics {
-    /// When the statistics began. A crash changes it too, and each server has its own.
+    /// When the server's statistics were last reset, which a crash also does. Each server has its own value.
     pub(crate) reset_us: i64,
-    /// The deleted rows of all tables.
+    /// The number of deleted rows in all outbox tables that have a cleanup.
     pub(crate) total: u64,
     /// By table OID: the deleted rows less those that the cleanup has recorded, unless that is 0.
     pub(crate) unexplained: BTreeMap<u32, i64>,
@@ -42,7 +43,7 @@ impl Horizon {
         (earlier.lsn <= sample.lsn.as_u64()).then_some(&earlier.statistics)
     }
 
-    /// `statistics` were read before the WAL had reached `lsn`.
+    /// Merges delete statistics, which were read before the WAL had reached `lsn`, into the stored ones.
     pub(super) fn add_deletes(&mut self, mut lsn: u64, mut statistics: DeleteStatistics) {
         // A dropped partition takes its deletes out of the total.
         if let Some(earlier) = &self.deletes

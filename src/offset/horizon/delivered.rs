@@ -11,7 +11,7 @@ use foldhash::quality::FixedState;
 use crate::common::record::FastMap;
 use crate::common::xid::{FullXid, Xid};
 
-/// The most named events: 4 MB.
+/// The most delivered events that are remembered individually (4 MB). Further events are only counted.
 const CAPACITY: usize = 225_000;
 
 /// Identifies an event by its table's label, and the text of its id column.
@@ -19,23 +19,25 @@ pub(crate) fn event_key(table: &str, id: &[u8]) -> u64 {
     FixedState::default().hash_one((table, id))
 }
 
-/// The events of some transactions.
+/// Streamed outbox events that wait for the stored offset to pass their transactions.
 #[derive(Debug, Default)]
 pub(crate) struct EventBatch {
-    /// Each key with its top-level transaction.
+    /// The [`event_key`] and the top-level transaction of each event.
     named: Vec<(u64, Xid)>,
     unnamed: u64,
 }
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DeliveredEvents {
-    /// The newest top-level transaction by key, so that a resent event counts once.
+    /// The newest top-level transaction of each delivered event, by [`event_key`], so that a resent event
+    /// counts once.
     named: FastMap<u64, Xid>,
-    /// `None` if events were delivered without being counted.
+    /// How many delivered events are only counted, not remembered individually; `None` if that number is
+    /// unknown.
     unnamed: Option<u64>,
 }
 
-/// The delivered events that a run is done with.
+/// The delivered events that a verification run has compared with their rows, and that can be forgotten.
 #[derive(Debug, Default)]
 pub(crate) struct ComparedEvents {
     pub(crate) named: Vec<u64>,
@@ -51,7 +53,7 @@ impl EventBatch {
         }
     }
 
-    /// Leaves `other` empty.
+    /// Moves all events of `other` into this batch.
     pub(crate) fn append(&mut self, other: &mut Self) {
         self.named.append(&mut other.named);
         self.unnamed += std::mem::take(&mut other.unnamed);
@@ -82,13 +84,13 @@ impl DeliveredEvents {
         self.named.contains_key(&key)
     }
 
-    /// The transaction of a named event, which is 0 if a snapshot has read its row. `xmax` is a recent transaction
-    /// id, which gives the others their epoch.
+    /// The transaction of the delivered event `key`; zero if a snapshot has read its row. `xmax` supplies the
+    /// epoch.
     pub(crate) fn xid(&self, key: u64, xmax: FullXid) -> Option<FullXid> {
         self.named.get(&key).map(|xid| widen(*xid, xmax))
     }
 
-    /// Each named event with its [`DeliveredEvents::xid`].
+    /// The key and the transaction of each individually remembered event. `xmax` supplies the epoch.
     pub(crate) fn named(&self, xmax: FullXid) -> impl Iterator<Item = (u64, FullXid)> {
         self.named
             .iter()

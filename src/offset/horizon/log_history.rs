@@ -6,7 +6,8 @@ use crate::common::xid::FullXid;
 /// How many earlier end offsets are remembered while a long transaction is open.
 const ENDS_KEPT: usize = 4;
 
-/// The members have short names, because the offset is written many times a second.
+/// What background verification remembers about a topic's retention, and about the rows that are routed to
+/// the topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogHistory {
     /// The newest transaction with a row for the topic.
@@ -15,18 +16,20 @@ pub(crate) struct LogHistory {
     pub(crate) log_starts: i64,
     /// Retention has deleted no record of this transaction or a later one; 0 if it has deleted none at all.
     pub(crate) complete_from: FullXid,
-    /// Nor one with a later timestamp than this.
+    /// Retention has deleted no record of the topic with a later timestamp than this.
     pub(crate) deleted_until_ms: i64,
     /// The age at which the topic deletes records, if that is known.
     pub(crate) expiry_ms: Option<i64>,
-    /// The records of this transaction and later ones follow those that were read.
+    /// The records of this transaction and later ones follow the offsets up to which the topic has been read.
     pub(super) read_xmax: Option<FullXid>,
-    /// The same for the end offsets of the last runs, oldest first.
+    /// The topic's end offsets at recent runs, oldest first, each with a transaction id from which all
+    /// records follow those offsets. They are not stored.
     pub(super) ends: Vec<(FullXid, Vec<i64>)>,
 }
 
 impl LogHistory {
-    /// For a topic of which an offset of 0.4.0 has only the read position.
+    /// A history that knows only the newest transaction with a row for the topic, as in an offset of release
+    /// 0.4.0.
     pub(super) fn needed_by(xid: FullXid) -> Self {
         Self {
             needed_by: xid,
@@ -34,14 +37,16 @@ impl LogHistory {
         }
     }
 
-    /// `ends` are those that were stored with this history.
+    /// Restores the topic's last end offsets after a restart. `ends` must have been stored together with this
+    /// history.
     pub(crate) fn recall_ends(&mut self, ends: Vec<i64>) {
         if self.ends.is_empty() {
             self.ends.extend(self.read_xmax.map(|xmax| (xmax, ends)));
         }
     }
 
-    /// `xmax` was read after `ends`. Runs have settled the transactions below `settled`.
+    /// Remembers the topic's end offsets, which were read before `xmax`. Forgets older end offsets that only
+    /// transactions below `settled` need.
     pub(crate) fn add_ends(&mut self, xmax: FullXid, ends: Vec<i64>, settled: FullXid) {
         self.read_xmax = Some(xmax);
         self.ends.push((xmax, ends));
@@ -81,7 +86,7 @@ impl LogHistory {
         self.ends.clear();
     }
 
-    /// The server uses the transaction ids from `xid` on again.
+    /// Adjusts the history to a restored server, which uses the transaction ids from `xid` on again.
     pub(crate) fn rewind(&mut self, xid: FullXid) {
         self.complete_from = self.complete_from.min(xid.max(FullXid::new(1)));
         self.needed_by = self.needed_by.min(xid);

@@ -30,7 +30,7 @@ pub(crate) use followed_topic::{FollowedTopic, LogAnchor, ReadPartition};
 pub(crate) use log_history::LogHistory;
 pub(crate) use tracker::HorizonTracker;
 pub(crate) use verified::{
-    Baseline, ChangeCounts, MissingEvents, NewestRow, RowChecksum, Unverified, Verified,
+    Baseline, ChangeCounts, MissingEvents, NewestRow, RowChecksum, Unverified, VerifiedPosition,
     VerifiedRouting,
 };
 pub(crate) use xid_ranges::XidRanges;
@@ -38,16 +38,15 @@ pub(crate) use xid_ranges::XidRanges;
 /// How far back samples and witnesses are kept, for a forked timeline.
 const HISTORY_MS: i64 = 24 * 3_600_000;
 
-/// How long a late table is remembered if nobody recovers it.
+/// How long a table that entered the publication late is remembered if nobody recovers its earlier rows.
 const LATE_TABLE_MS: i64 = 7 * HISTORY_MS;
 
-/// How many are kept. An older sample only makes a recovery read more, and an older witness is as good
-/// as a newer one.
+/// The most samples in the stored offset. Falling back to an older sample only makes a recovery read more
+/// rows.
 const SAMPLES_KEPT: usize = 12;
 const WITNESSES_KEPT: usize = 6;
 
-/// The offset is written many times a second, so only this many tables have a witness, and only a few
-/// of them a history.
+/// The most tables whose last delivered event is stored, because the offset is written many times a second.
 const TABLES_WITH_WITNESS: usize = 50;
 const TABLES_WITH_HISTORY: usize = 4;
 
@@ -56,7 +55,7 @@ const TABLES_WITH_HISTORY: usize = 4;
 pub(crate) struct Sample {
     pub(crate) lsn: Lsn,
     pub(crate) xmin: FullXid,
-    /// By the server's clock, like all times here.
+    /// When the sample was taken, by the Postgres server's clock.
     pub(crate) time_ms: i64,
     /// No transaction that was open at the sample began earlier.
     pub(crate) began_ms: i64,
@@ -65,11 +64,11 @@ pub(crate) struct Sample {
 /// A delivered event. While its row exists, a cleanup by age has not reached the later ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Witness {
-    /// The text of its id column.
+    /// The text of the event's id column.
     pub(crate) id: String,
-    /// The first offset that includes it.
+    /// The LSN of the first stored offset that includes the event.
     pub(crate) lsn: Lsn,
-    /// Its top-level transaction; 0 for a row of a snapshot.
+    /// The event's top-level transaction; [`Xid::INVALID`] for a row of a snapshot.
     pub(crate) xid: Xid,
     pub(crate) commit_ms: i64,
     /// The value of the table's time column.
@@ -82,9 +81,9 @@ pub(crate) struct Witness {
 pub(crate) enum Scope {
     #[default]
     Unknown,
-    /// It began with a snapshot of all rows.
+    /// The connector began with a snapshot of all rows.
     All,
-    /// At least those from this transaction id and time in milliseconds on.
+    /// The connector is responsible at least for the rows that were committed after this point.
     From(XidTime),
 }
 
@@ -96,11 +95,12 @@ pub(crate) struct LateJoin {
     /// The outbox table, as `schema.table`.
     pub(crate) table: String,
     pub(crate) noticed_ms: i64,
-    /// The outbox table's last event before that.
+    /// The outbox table's last delivered event before the late addition to the publication was noticed.
     pub(crate) witness: Option<Witness>,
 }
 
-/// What a recovery found when it began. Its own work hides both facts from the next start.
+/// The state of the slot and the WAL when a recovery began. It is stored because the recovery changes both,
+/// and may be interrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct RecoveryMark {
     /// The slot was missing or invalidated, so a slot that is ahead is the recovery's own.
@@ -114,23 +114,27 @@ pub(crate) struct RecoveryMark {
 pub(crate) struct StoredRouting {
     pub(crate) properties: u32,
     pub(crate) converters: u32,
-    /// The `xmax` and time at which they last changed.
+    /// When the routing properties or the converters last changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) changed: Option<XidTime>,
 }
 
+/// What the stored offset says about outbox rows and topics, so that recovery and verification can tell
+/// delivered rows from others even without the slot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Horizon {
-    /// Oldest first.
+    /// Pairs of an LSN and the oldest transaction that was open at that LSN, oldest first.
     pub(crate) samples: Vec<Sample>,
-    /// By outbox table, oldest first.
+    /// A few delivered events of each outbox table, oldest first.
     pub(crate) witnesses: BTreeMap<String, Vec<Witness>>,
-    /// See [`Horizon::deletes_before`].
+    /// The server's delete statistics, with which a recovery detects rows that were deleted during a gap.
     pub(crate) deletes: Option<EarlierDeletes>,
     pub(crate) scope: Scope,
-    /// Oldest first. They say nothing about delivery, so they outlast `offsets set`.
+    /// Earlier end offsets of the topics, oldest first. They say nothing about delivery, so they outlast
+    /// `offsets set`.
     pub(crate) checkpoints: Vec<Checkpoint>,
-    /// A checksum of the publication's members, all of which were examined for `late`.
+    /// A checksum of the publication's tables and schemas, as of the last search for tables that were added
+    /// late.
     pub(crate) members: u64,
     pub(crate) late: Vec<LateJoin>,
     /// For outbox tables that left the publication: the last sample before that.
@@ -140,12 +144,13 @@ pub(crate) struct Horizon {
     /// The time of the oldest row that an earlier release has found missing. It is kept for that release until
     /// a run has compared all rows.
     pub(crate) missing_since_ms: Option<i64>,
-    /// It says nothing about delivery, so it outlasts `offsets set`.
-    pub(crate) verified: Option<Verified>,
-    /// How many delivered events it has yet to compare, if they were counted.
+    /// How far background verification has come. This does not depend on the offset's LSN, so it outlasts
+    /// `offsets set`.
+    pub(crate) verified: Option<VerifiedPosition>,
+    /// How many delivered events background verification has yet to compare, if they were counted.
     pub(crate) uncompared: Option<u64>,
     pub(crate) open_cause: Option<OpenCause>,
-    /// Unlike `verified`, it is also stored while background verification is off.
+    /// Checksums of the connector's routing, which are stored even while background verification is off.
     pub(crate) routing: Option<StoredRouting>,
     pub(crate) recovering: Option<RecoveryMark>,
     /// Without an unsent condition: the delivered rows of transactions below this one are marked as sent.
@@ -168,17 +173,19 @@ impl Horizon {
             .copied()
     }
 
-    /// The witnesses of a table, oldest first.
+    /// The remembered delivered events of an outbox table, oldest first.
     pub(crate) fn witnesses_of(&self, table: &str) -> &[Witness] {
         self.witnesses.get(table).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a table without a witness has had no event.
+    /// Whether there has been room for the last event of every table, so that a table without one has had no
+    /// event.
     pub(crate) fn has_all_witnesses(&self) -> bool {
         self.witnesses.len() < TABLES_WITH_WITNESS
     }
 
-    /// For another cluster, whose transaction ids are unrelated.
+    /// Drops the samples and checkpoints after a move to another cluster, whose transaction ids are
+    /// unrelated.
     pub(crate) fn forget_transaction_ids(&mut self) {
         self.samples.clear();
         self.checkpoints.clear();

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{
-    ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon, Sample, Verified,
-    Witness,
+    ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon, Sample,
+    VerifiedPosition, Witness,
 };
 use crate::common::lsn::Lsn;
 use crate::common::xid::XidTime;
@@ -13,10 +13,10 @@ use crate::kafka::TopicEnds;
 
 /// The horizon of a running connector, shared by the stream and the offset store. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct HorizonTracker(Arc<Mutex<State>>);
+pub(crate) struct HorizonTracker(Arc<Mutex<TrackerState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct TrackerState {
     horizon: Horizon,
     samples: VecDeque<Sample>,
     witnesses: VecDeque<(String, Witness)>,
@@ -37,11 +37,11 @@ impl HorizonTracker {
     /// Continues from the horizon that is stored with `offset`.
     pub(crate) fn reset(&self, mut horizon: Horizon, offset: Option<Lsn>) {
         horizon.recovering = None;
-        *self.state() = State {
+        *self.state() = TrackerState {
             delivered: DeliveredEvents::of_count(horizon.uncompared),
             horizon,
             offset,
-            ..State::default()
+            ..TrackerState::default()
         };
     }
 
@@ -65,7 +65,8 @@ impl HorizonTracker {
         self.state().cannot_recover = !can_recover;
     }
 
-    /// Whether late tables wait until they can be recovered.
+    /// Whether tables that entered the publication late cannot be recovered yet, for example for lack of a
+    /// privilege.
     pub(crate) fn is_recovery_postponed(&self) -> bool {
         let state = self.state();
         state.cannot_recover && !state.horizon.late.is_empty()
@@ -98,12 +99,12 @@ impl HorizonTracker {
         self.state().samples.push_back(sample);
     }
 
-    /// `statistics` were read before the sample at `lsn`.
+    /// Queues delete statistics, which were read before `lsn`, until the stored offset has reached that LSN.
     pub(crate) fn add_deletes(&self, lsn: Lsn, statistics: DeleteStatistics) {
         self.state().deletes.push_back((lsn, statistics));
     }
 
-    /// It is stored with the next offset, whichever that is.
+    /// Records the topics' end offsets. They are stored with the next offset, whatever its LSN.
     pub(crate) fn add_checkpoint(&self, at: XidTime, ends: BTreeMap<String, TopicEnds>) {
         self.state().horizon.add_checkpoint(at, ends);
     }
@@ -114,7 +115,8 @@ impl HorizonTracker {
             .push_back((table.to_owned(), witness));
     }
 
-    /// The last transaction of `events` ends at `end`.
+    /// Queues streamed events for verification until the stored offset has reached `end`, the end of their
+    /// last commit.
     pub(crate) fn add_events(&self, end: Lsn, events: EventBatch) {
         self.state().events.push_back((end, events));
     }
@@ -127,23 +129,25 @@ impl HorizonTracker {
         self.state().delivered.unnamed()
     }
 
-    /// Begins a proof, which expects no row for the events so far.
-    pub(crate) fn begin_verifying(&self, position: Verified) {
+    /// Starts background verification at `position`, and forgets the events that were delivered so far.
+    pub(crate) fn begin_verifying(&self, position: VerifiedPosition) {
         let mut state = self.state();
         state.horizon.verified = Some(position);
         state.delivered = DeliveredEvents::of_count(Some(0));
         state.changed = true;
     }
 
-    /// The stream counts no events while verification is off.
+    /// Marks the number of delivered events as unknown, because the stream counts none while verification is
+    /// off.
     pub(crate) fn stop_counting_events(&self) {
         self.state().delivered = DeliveredEvents::of_count(None);
     }
 
-    /// Stores the result of a run, unless `is_current` says otherwise. Both parts must reach the same offset.
+    /// Sets the verified position and forgets the `compared` events in one step, so that the same offset
+    /// stores both changes. Does nothing if `is_current` returns false.
     pub(crate) fn set_verified(
         &self,
-        position: Option<Verified>,
+        position: Option<VerifiedPosition>,
         compared: Option<&ComparedEvents>,
         is_current: impl FnOnce() -> bool,
     ) {
@@ -205,7 +209,7 @@ impl HorizonTracker {
         (state.horizon != Horizon::default()).then(|| state.horizon.encode())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, TrackerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

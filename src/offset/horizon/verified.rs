@@ -1,6 +1,6 @@
 //! How far background verification has come. It is stored with the offset, so that the next process
-//! continues where this one has ended. `encoding::position` has the stored format, which includes the few types
-//! here that derive `Serialize` as they are.
+//! continues where this one has ended. `encoding::position` has the stored format. The few types here
+//! that derive `Serialize` are part of that format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,12 @@ use crate::common::xid::{FullXid, XidTime};
 /// How many rows a position remembers in order to detect a restore of the server.
 const NEWEST_ROWS_KEPT: usize = 6;
 
-/// How long something stays listed as not verified.
+/// How long a period that could not be verified stays listed.
 const UNVERIFIED_MS: i64 = super::HISTORY_MS;
 
 /// How far background verification has compared outbox rows with Kafka, and what it has found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Verified {
+pub(crate) struct VerifiedPosition {
     /// The rows of transactions below this id are *settled*: they have been compared with Kafka, or predate verification.
     pub(crate) below: FullXid,
     /// All rows committed before this time have been compared with Kafka, or predate verification; 0 at first.
@@ -38,7 +38,7 @@ pub(crate) struct Verified {
     pub(crate) events: u64,
     /// The start time of the Postgres server as of the last run. Another value reveals a restart or a restore.
     pub(crate) server_start_ms: i64,
-    /// When release 0.4.0 made its first run. Set only until [`Verified::migrate`] has converted its position.
+    /// When release 0.4.0 made its first run. Set only until [`VerifiedPosition::migrate`] has converted its position.
     pub(crate) legacy_first_run: Option<XidTime>,
     pub(crate) routing: VerifiedRouting,
     /// The OIDs of the tables, partitions and children that the last run has compared, sorted.
@@ -93,16 +93,17 @@ pub(crate) struct ChangeCounts {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Baseline {
-    /// The rows that have a verdict, or precede the proof.
+    /// The number of rows that have been compared with Kafka, or that predate verification.
     pub(crate) rows: u64,
-    /// The updates and deletes in the server's statistics, if it counts them.
+    /// The total of updated rows in the server's statistics, if the server counts them.
     pub(crate) updates: Option<u64>,
     pub(crate) deletes: Option<u64>,
-    /// No transaction from this one on has made one of those updates.
+    /// All updates that the statistics had counted were made by transactions below this id.
     pub(crate) updated_below: FullXid,
-    /// Every row that was inserted before this time is among them.
+    /// Every row that was inserted before this time has been compared with Kafka, or predates verification.
     pub(crate) judged_until_ms: i64,
-    /// No time column of those rows has a later value, and none is NULL.
+    /// The latest value of the time column in the rows that verification has passed; `None` if that is
+    /// unknown, or a row has NULL.
     pub(crate) newest_us: Option<i64>,
 }
 
@@ -126,28 +127,29 @@ pub(crate) struct RowChecksum {
 #[serde(default)]
 pub(crate) struct MissingEvents {
     pub(crate) count: u64,
-    /// These include the transactions of all of them.
+    /// Includes the transaction of every missing event.
     pub(crate) xids: XidRanges,
-    /// Of some of them, which stay missing when their topic's retention passes them.
+    /// The record fingerprints of some missing events, which stay missing even after their topic's retention
+    /// time.
     pub(crate) fingerprints: Vec<u64>,
     /// The topics that have lost records, so that an absent key need not have had a tombstone.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) lost_topics: BTreeSet<String>,
 }
 
-/// Rows or a period without proof.
+/// A period whose rows could not all be verified.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Unverified {
-    /// `None` if their number is unknown.
+    /// The number of rows that could not be verified; `None` if it is unknown.
     pub(crate) rows: Option<u64>,
-    /// 0 is the beginning.
+    /// The start of the unverified period; 0 if the period includes the oldest rows.
     pub(crate) from_ms: i64,
     pub(crate) until_ms: i64,
 }
 
 impl Baseline {
-    /// Before the first run of a proof that covers all rows.
+    /// The baseline before the first run, if verification covers all rows.
     pub(crate) const OF_NO_ROWS: Self = Self {
         rows: 0,
         updates: None,
@@ -175,7 +177,7 @@ impl MissingEvents {
     }
 }
 
-impl Verified {
+impl VerifiedPosition {
     pub(crate) fn has_run(&self) -> bool {
         !self.members.is_empty()
     }
@@ -192,7 +194,7 @@ impl Verified {
             .collect()
     }
 
-    /// Gives a position of 0.4.0, which compared all rows of `scope`, what it lacks.
+    /// Fills in what a position of release 0.4.0 lacks. That release compared all rows of `scope`.
     pub(crate) fn migrate(&mut self, scope: Scope) {
         let Some(began) = self.legacy_first_run.take() else {
             return;
@@ -209,7 +211,7 @@ impl Verified {
         }
     }
 
-    /// The server was restored, and uses the transaction ids from `xid` on again.
+    /// Moves the position back for a restored server, which uses the transaction ids from `xid` on again.
     pub(crate) fn rewind(&mut self, xid: FullXid) {
         self.below = xid;
         self.beginning.xid = self.beginning.xid.min(xid);
@@ -224,7 +226,8 @@ impl Verified {
         }
     }
 
-    /// In another cluster, every row has a new transaction id, as after a rewrite.
+    /// Resets the position for another cluster, in which every row has a new transaction id, as after a table
+    /// rewrite.
     pub(crate) fn move_to_other_cluster(&mut self) {
         self.rewind(FullXid::ZERO);
         self.members.clear();
@@ -245,7 +248,7 @@ impl Verified {
         thin(&mut self.newest_rows, NEWEST_ROWS_KEPT, |row| row.time_ms);
     }
 
-    /// Extends what is listed for `reason`.
+    /// Extends the unverified period and the row count that are listed for `reason`.
     pub(crate) fn add_unverified(&mut self, reason: &str, more: Unverified) {
         let empty = Unverified { rows: None, ..more };
         let entry = self.unverified.entry(reason.to_owned()).or_insert(empty);
@@ -254,7 +257,8 @@ impl Verified {
         entry.until_ms = entry.until_ms.max(more.until_ms);
     }
 
-    /// Stops listing a reason, and claims no proof for its period.
+    /// Stops listing the unverified period of `reason`, and moves the start of the verified period past its
+    /// end.
     pub(crate) fn pass_unverified(&mut self, reason: &str) {
         if let Some(period) = self.unverified.remove(reason) {
             self.from_ms = self.from_ms.max(period.until_ms);
@@ -269,7 +273,7 @@ impl Verified {
         self.from_ms = old.fold(self.from_ms, |ms, (_, one)| ms.max(one.until_ms));
     }
 
-    /// Without the read positions that do not fit into an offset.
+    /// A copy of the position without the topics and read positions that do not fit into a stored offset.
     pub(crate) fn to_store(&self) -> Self {
         let mut stored = self.clone();
         shrink_to_store(&mut stored.topics);
@@ -283,7 +287,7 @@ mod tests {
 
     #[test]
     fn the_proof_begins_after_a_period_that_is_no_longer_listed() {
-        let mut verified = Verified::default();
+        let mut verified = VerifiedPosition::default();
         for (reason, until_ms) in [("old", 5), ("older", 3), ("recent", 20)] {
             let period = Unverified {
                 until_ms,

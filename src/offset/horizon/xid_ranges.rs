@@ -8,7 +8,8 @@ use crate::common::xid::FullXid;
 
 const RANGES_KEPT: usize = 16;
 
-/// Each range has its first id and the one after its last. They are sorted, and apart.
+/// A set of transaction ids as a few sorted, disjoint ranges. To stay small, it may include ids that were
+/// never added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredRanges", into = "StoredRanges")]
 pub(crate) struct XidRanges(Vec<Range<FullXid>>);
@@ -59,7 +60,7 @@ impl XidRanges {
         });
     }
 
-    /// Joins the closest ranges while there are too many.
+    /// Inserts a range, merges it with its neighbours, and joins the closest ranges while there are too many.
     fn add_range(&mut self, added: Range<FullXid>) {
         let ranges = &mut self.0;
         let at = ranges.partition_point(|range| range.start <= added.start);

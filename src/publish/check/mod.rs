@@ -14,7 +14,7 @@ use crate::common::error::Failure;
 use crate::common::text::counted;
 use crate::comparison::recovery::horizon::LateTables;
 use crate::comparison::recovery::{Facts, Recovery, SwitchCheck};
-use crate::comparison::{Comparison, State};
+use crate::comparison::{Comparison, RowState};
 use crate::config::internal::SourceConnector;
 use crate::config::{DeadLetters, SnapshotMode, Worker};
 use crate::deadletter::Log;
@@ -308,7 +308,7 @@ async fn decision(
     if let Some(recovery) = recovery.await? {
         let reason = recovery.reason.clone();
         let recovered = recovery.dry_run(session, &late_tables).await?;
-        let rows = counted(recovered.report.count(State::Missing), "row", "rows");
+        let rows = counted(recovered.report.count(RowState::Missing), "row", "rows");
         let text = format!("{reason}; would recover {rows}, then stream");
         return Ok(Outcome::Warning(text));
     }

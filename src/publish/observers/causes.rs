@@ -10,7 +10,7 @@ use tracing::info;
 
 use crate::common::error::{Class, Failure};
 use crate::common::xid::{FullXid, XidTime};
-use crate::comparison::{Finished, TableDoubts};
+use crate::comparison::{FinishedRun, TableDoubts};
 use crate::observability::{LossCause, Telemetry};
 use crate::offset::{CauseOfLoss, HorizonTracker, OpenCause};
 use crate::publish::requests::SourceRequests;
@@ -19,21 +19,24 @@ use crate::source::Coverage;
 /// How many tables the text of an ended cause names.
 const NAMED_TABLES: usize = 5;
 
-/// Cheap to clone.
+/// The incidents that may have lost a connector's events, until verification clears them. Clones share their
+/// state.
 #[derive(Clone)]
 pub(in crate::publish) struct LossCauses {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<OpenCauses>>,
     horizon: HorizonTracker,
     telemetry: Telemetry,
     requests: SourceRequests,
 }
 
 #[derive(Default)]
-struct State {
+struct OpenCauses {
     causes: Vec<Cause>,
-    /// A transaction id and time before which a new cause cannot have begun; `None` before the first check.
+    /// A cause of loss that is noticed from now on began after this point; `None` before the first check of
+    /// the publication.
     checked: Option<XidTime>,
-    /// The latest doubts of all runs, by table. A cause can be noticed after a run has compared its rows.
+    /// The rows that verification runs could not account for, by table. A cause of loss can be noticed after
+    /// a run has compared its rows.
     doubts: HashMap<String, TableDoubts>,
 }
 
@@ -47,11 +50,12 @@ struct Cause {
     /// The `schema.table` of some of the tables that the publication has lacked.
     labels: Vec<String>,
     since: XidTime,
-    /// `None` while it is going on.
+    /// When the cause of loss ended; `None` while it is going on.
     ended: Option<Instant>,
-    /// It concerns no transaction from this one on.
+    /// The cause of loss affects no transaction from this one on. Set by the first run after the cause has
+    /// ended.
     xmax: Option<FullXid>,
-    /// Why its rows cannot be proven.
+    /// Why verification cannot rule out that this cause has lost events.
     doubt: Option<String>,
     error: Option<RunError>,
 }
@@ -79,7 +83,8 @@ impl Cause {
         }
     }
 
-    /// The text of a problem describes the present and has a remedy, so it no longer holds after its end.
+    /// Describes the cause for an operator. A problem's own message is in the present tense and has a remedy,
+    /// so it is shown only while the problem lasts.
     fn description(&self) -> String {
         match &self.kind {
             CauseOfLoss::LostLog { topic } => {
@@ -107,7 +112,11 @@ impl Cause {
         self.doubt.is_none() && self.error.as_ref().is_none_or(|error| error.is_retriable)
     }
 
-    fn find_doubt(&self, run: &Finished, doubts: &HashMap<String, TableDoubts>) -> Option<String> {
+    fn find_doubt(
+        &self,
+        run: &FinishedRun,
+        doubts: &HashMap<String, TableDoubts>,
+    ) -> Option<String> {
         let is_compared = |oid: &u32| run.tables.iter().any(|table| table.oids.contains(oid));
         if !self.tables.iter().all(is_compared) {
             return Some("its table is gone, or is no outbox table any more".to_owned());
@@ -128,7 +137,7 @@ impl Cause {
     }
 }
 
-impl State {
+impl OpenCauses {
     /// The point before which a cause that is noticed now cannot have begun.
     fn earliest_start(&self) -> XidTime {
         self.checked.unwrap_or_default()
@@ -165,7 +174,8 @@ impl LossCauses {
         }
     }
 
-    /// Continues from the stored offset. Call this before the first check of an attempt.
+    /// Restores the cause of loss that the stored offset has. Call this at each start, before the publication
+    /// is checked.
     pub(in crate::publish) fn recall(&self) {
         let (_, horizon) = self.horizon.current();
         let mut state = self.state();
@@ -188,19 +198,21 @@ impl LossCauses {
         }
     }
 
-    /// What to pass to [`LossCauses::checked`] after the next check of the publication.
+    /// The current point in the server's history, to pass to [`LossCauses::checked`] after the next check of
+    /// the publication.
     pub(in crate::publish) fn now(&self) -> Option<XidTime> {
         self.horizon
             .newest_sample()
             .map(|sample| sample.oldest_open())
     }
 
-    /// A check has reported every cause that began before `now`.
+    /// Records that a check of the publication has reported every cause of loss that began before `now`.
     pub(in crate::publish) fn checked(&self, now: Option<XidTime>) {
         self.state().checked = now;
     }
 
-    /// Replaces the causes that are going on. They concern the unpublished tables, and perhaps all others.
+    /// Replaces the ongoing causes of loss with `problems`. These affect the unpublished tables and, with
+    /// `concerns_all`, every other table.
     pub(in crate::publish) fn set_current(
         &self,
         problems: &[String],
@@ -227,7 +239,8 @@ impl LossCauses {
         self.publish_and_request(&state);
     }
 
-    /// `tables` has the OID of the table with this label.
+    /// Adds the cause that the tables named in `label` entered the publication late. `tables` has their OIDs;
+    /// if it is empty, any table may be affected.
     pub(in crate::publish) fn add_late_table(&self, label: &str, tables: &[u32]) {
         let mut state = self.state();
         let is_open = |oid: &u32| {
@@ -291,8 +304,9 @@ impl LossCauses {
         )
     }
 
-    /// A run that began at `began` has compared the rows of all transactions below `settled`.
-    pub(super) fn compared(&self, began: Instant, run: &Finished, settled: FullXid) {
+    /// Clears the causes of loss that `run` has ruled out. The run began at `began`, and has compared the
+    /// rows of all transactions below `settled`.
+    pub(super) fn compared(&self, began: Instant, run: &FinishedRun, settled: FullXid) {
         let state = &mut *self.state();
         for table in &run.tables {
             let known = state.doubts.entry(table.label.clone());
@@ -332,12 +346,13 @@ impl LossCauses {
         self.publish(&state);
     }
 
-    /// Reports the causes, which a standby has withdrawn and a new attempt's offset may lack.
+    /// Reports and stores the open causes of loss again, since a standby withdraws them and a reloaded offset
+    /// may lack them.
     pub(super) fn resume(&self) {
         self.publish(&self.state());
     }
 
-    fn publish_and_request(&self, state: &State) {
+    fn publish_and_request(&self, state: &OpenCauses) {
         self.publish(state);
         if state
             .causes
@@ -348,7 +363,7 @@ impl LossCauses {
         }
     }
 
-    fn publish(&self, state: &State) {
+    fn publish(&self, state: &OpenCauses) {
         let shown = |cause: &Cause| LossCause {
             text: cause.description(),
             noticed: cause.noticed,
@@ -372,7 +387,7 @@ impl LossCauses {
         self.horizon.update(|horizon| horizon.open_cause = oldest);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, OpenCauses> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -19,10 +19,12 @@ use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, error, warn};
 use crate::common::xid::FullXid;
-use crate::comparison::{Finished, LOG_LOST, Request, Verification, explain_unverified};
+use crate::comparison::{
+    FinishedRun, LOG_LOST, Verification, VerificationRequest, explain_unverified,
+};
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, UnverifiedReport, VerificationReport};
-use crate::offset::{HorizonTracker, Unverified, Verified};
+use crate::offset::{HorizonTracker, Unverified, VerifiedPosition};
 use crate::publish::context::Context;
 use crate::publish::requests::SourceRequests;
 use crate::source::SessionFactory;
@@ -104,7 +106,7 @@ impl Verifier {
         if !self.connector.has_event_ids() {
             return;
         }
-        let has_missing = |stored: Verified| stored.missing.is_some();
+        let has_missing = |stored: VerifiedPosition| stored.missing.is_some();
         if self.interval.is_none() && !self.horizon.current().1.verified.is_some_and(has_missing) {
             self.horizon.update(|horizon| horizon.verified = None);
             while !self.causes.is_due() {
@@ -159,10 +161,10 @@ impl Verifier {
         &self,
         state: &mut VerifierState,
         is_requested: bool,
-    ) -> Result<Option<Finished>, Failure> {
+    ) -> Result<Option<FinishedRun>, Failure> {
         let tables = self.causes.due_tables().filter(|_| self.interval.is_none());
         let (session, connector) = self.sessions.connect(&self.connector, "verify").await?;
-        let request = Request {
+        let request = VerificationRequest {
             session: &session,
             connector: &connector,
             horizon: &self.horizon,
@@ -180,7 +182,7 @@ impl Verifier {
     fn finish(
         &self,
         began: std::time::Instant,
-        outcome: Result<Option<Finished>, Failure>,
+        outcome: Result<Option<FinishedRun>, Failure>,
         state: &mut VerifierState,
     ) -> Duration {
         let interval = self.interval.unwrap_or(SHORT_INTERVAL);
@@ -214,13 +216,19 @@ impl Verifier {
                 if !self.has_work(state) {
                     state.verification = Verification::default();
                 }
-                self.store(state.verification.position().map(Verified::to_store), &run);
+                self.store(
+                    state
+                        .verification
+                        .position()
+                        .map(VerifiedPosition::to_store),
+                    &run,
+                );
             }
         }
         interval
     }
 
-    fn store(&self, position: Option<Verified>, run: &Finished) {
+    fn store(&self, position: Option<VerifiedPosition>, run: &FinishedRun) {
         let compared = self.interval.map(|_| &run.compared);
         self.horizon
             .set_verified(position, compared, || !self.ended.is_cancelled());
@@ -252,7 +260,7 @@ impl Verifier {
         }
     }
 
-    fn proof(&self, position: Option<&Verified>) -> VerificationReport {
+    fn proof(&self, position: Option<&VerifiedPosition>) -> VerificationReport {
         let Some(position) = position else {
             return VerificationReport::default();
         };

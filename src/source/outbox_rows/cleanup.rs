@@ -16,10 +16,10 @@ pub(crate) struct CleanupSigns {
     pub(crate) has_rows: bool,
     /// The age of the oldest sampled row; `None` without a time column.
     pub(crate) oldest_days: Option<f64>,
-    /// Since the statistics were reset.
+    /// The number of rows deleted from the table since the server's statistics were reset.
     pub(crate) deleted: f64,
     pub(crate) inserted: f64,
-    /// The size of its files, which shows writes that the statistics lack.
+    /// The size of the table's files, which shows writes that the statistics lack.
     pub(crate) bytes: f64,
     /// `sql/cleanup.sql` is installed for the table.
     pub(crate) is_installed: bool,

@@ -8,7 +8,7 @@ pub(super) const INTEGERS: [u32; 3] = [20, 21, 23];
 const TIMESTAMP: u32 = 1114;
 const TIMESTAMPS: [u32; 2] = [TIMESTAMP, 1184];
 
-/// Usual names in lower case and without `_`, the most certain first.
+/// Usual names of a version column, in lower case and without `_`, the most certain first.
 const VERSION_NAMES: &[&str] = &[
     "aggregateversion",
     "entityversion",
@@ -45,15 +45,16 @@ pub(crate) struct RowColumns {
     pub(super) id_type: u32,
     pub(crate) key: Option<String>,
     pub(super) route: Option<String>,
-    /// Increases with each event of a key.
+    /// The name of the column that increases with each event of a key.
     pub(crate) version: Option<String>,
-    /// Only its name suggests that `version` is a version of the key. It may be one of the payload's schema.
+    /// The version column was chosen only by its name, so it may hold the version of the payload's schema
+    /// instead.
     pub(crate) version_is_guessed: bool,
-    /// Increases with each insert.
+    /// The name of the column that increases with each insert.
     pub(crate) sequence: Option<String>,
-    /// When the row was inserted.
+    /// The name of the column that says when a row was inserted.
     pub(crate) time: Option<String>,
-    /// `time` is a `timestamp`, which may be in any time zone.
+    /// The time column is a `timestamp without time zone`, so its values may be in any time zone.
     pub(crate) time_is_local: bool,
 }
 

@@ -38,7 +38,7 @@ pub(crate) use place::{BlockRange, RowPlace};
 use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, RENEWED, TIED, Tids, UNVERSIONED};
 pub(crate) use query::{Condition, UNKNOWN_COMMAND};
 pub(crate) use summary::{TableSummary, rfc3339};
-pub(crate) use survey::{Survey, counted_changes, counted_deletes};
+pub(crate) use survey::{TableSurvey, counted_changes, counted_deletes};
 pub(crate) use table::{ComparedTable, FoundRow, RowFilters, TableActivity};
 
 /// The values of [`Extra::Doubt`], each with its cause and remedy.
@@ -69,7 +69,8 @@ const ORDER_DOUBTS: [(&str, &str); 4] = [
 /// Identifies a row within one snapshot: its table's number, and the block and item of its `ctid`.
 pub(crate) type RowId = u64;
 
-/// Enough for the largest pages that Postgres supports.
+/// The bits of a [`RowId`] for the item number of a `ctid`; enough for the largest pages that Postgres
+/// supports.
 const ITEM_BITS: u32 = 14;
 const TID_BITS: u32 = u32::BITS + ITEM_BITS;
 
@@ -87,17 +88,17 @@ pub(crate) struct Selection {
 /// What Postgres knows about a row, besides its published columns.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RowDetails<'a> {
-    /// The index of its [`Selection`].
+    /// The index of the [`Selection`] that has returned the row.
     pub(crate) selection: usize,
     pub(crate) id: RowId,
-    /// The 64-bit id of the transaction that wrote it.
+    /// The transaction that wrote this version of the row: its `xmin` with the epoch.
     pub(crate) xid: FullXid,
     pub(crate) place: RowPlace,
     pub(crate) time: Option<&'a [u8]>,
     pub(crate) commit_time: Option<&'a [u8]>,
     pub(crate) version: Option<i64>,
     pub(crate) sequence: Option<i64>,
-    /// It does not meet `mark.unsent.condition`.
+    /// The row does not meet `mark.unsent.condition`.
     pub(crate) is_sent: bool,
 }
 
@@ -121,24 +122,25 @@ struct CurrentStatement {
 pub(crate) struct OutboxReader {
     snapshot: SnapshotReader,
     lsn: Lsn,
-    /// No transaction from this one on is visible.
+    /// The reader's snapshot sees neither this transaction nor a later one.
     pub(crate) xmax: FullXid,
     /// When the snapshot was opened, by the server's clock.
     pub(crate) time_ms: i64,
     /// `track_commit_timestamp` is on.
     pub(crate) has_commit_times: bool,
-    /// The selections whose statements have not been described yet, with their indexes.
+    /// The index and the table of each queued statement whose results have not begun to arrive.
     waiting: VecDeque<(usize, Arc<ComparedTable>)>,
     current: Option<CurrentStatement>,
-    /// By `tableoid`.
+    /// The descriptions of the tables and partitions from which the current statement has returned rows, by
+    /// OID.
     relations: FastMap<u32, Arc<Relation>>,
-    /// A row that follows the description of its table.
+    /// The buffered bytes of a row that is held back until the description of its table has been returned.
     deferred: Option<Range<usize>>,
     /// The rows to return from each of the statements that read the selections, if not all.
     wanted: Vec<Arc<HashSet<RowId>>>,
-    /// The number in a [`RowId`], by `tableoid`.
+    /// The number that stands for each table or partition in a [`RowId`], by OID.
     table_numbers: FastMap<u32, u64>,
-    /// The rows are those of [`OutboxReader::select_brief`].
+    /// The rows being read have only the columns that identify and date their records.
     is_brief: bool,
     /// The doubts about the order of [`OutboxReader::select_in_order`] that have yet to be logged.
     unreported_doubts: Vec<(&'static str, &'static str)>,
@@ -188,12 +190,13 @@ impl OutboxReader {
         xid.is_recent_at(self.xmax)
     }
 
-    /// Whether the server has not even ended the transaction before this one.
+    /// Whether `xid` is beyond the snapshot's `xmax`, so that this server has not reached it yet.
     pub(crate) fn is_future_xid(&self, xid: FullXid) -> bool {
         xid > self.xmax
     }
 
-    /// See [`SnapshotReader::yield_to_locks`].
+    /// Makes the reader release its table locks early, and give up if it blocks another session's lock
+    /// request.
     pub(crate) async fn yield_to_locks(&mut self, session: &Session) -> Result<(), Failure> {
         self.snapshot.yield_to_locks(session).await
     }
@@ -204,7 +207,7 @@ impl OutboxReader {
         self.start(selections, |one| query::select(one, has_commit_times));
     }
 
-    /// As [`OutboxReader::select`], but only the last `limit` rows that meet an SQL condition, the newest first.
+    /// Starts reading the last `limit` rows of `table` that meet an SQL condition, the newest first.
     pub(crate) fn select_latest(
         &mut self,
         table: &Arc<ComparedTable>,
@@ -220,8 +223,8 @@ impl OutboxReader {
         });
     }
 
-    /// As [`OutboxReader::select`], but a row has only what finds its record: the columns that identify
-    /// that record, and of the details `xid`, `time` and `commit_time`.
+    /// Starts reading `selections` with only the columns that identify a row's record, and the row's `xmin`
+    /// and times.
     pub(crate) fn select_brief(&mut self, selections: &[Selection]) {
         let has_commit_times = self.has_commit_times;
         self.start(selections, |one| query::select_brief(one, has_commit_times));
@@ -242,8 +245,8 @@ impl OutboxReader {
         }
     }
 
-    /// As [`OutboxReader::select`], but only the `wanted` rows, and each key's in the order of its events.
-    /// Those that are also `deferred` follow all others.
+    /// Starts reading the `wanted` rows of `selections`, each key's in the order of its events. Rows that are
+    /// also `deferred` follow all others.
     pub(crate) fn select_in_order(
         &mut self,
         selections: &[Selection],
@@ -297,12 +300,13 @@ impl OutboxReader {
         self.is_brief = false;
     }
 
-    /// See [`SnapshotReader::ask`].
+    /// Sends the next queued statement if none is running. Returns `false` once all statements have been
+    /// read.
     pub(crate) async fn ask(&mut self) -> Result<bool, Failure> {
         self.snapshot.ask().await
     }
 
-    /// See [`SnapshotReader::fill`].
+    /// Waits for more bytes from the server, unless a row is ready to be returned.
     pub(crate) async fn fill(&mut self) -> Result<(), Failure> {
         match self.deferred {
             Some(_) => Ok(()),
@@ -314,7 +318,8 @@ impl OutboxReader {
         self.snapshot.progress()
     }
 
-    /// As [`OutboxReader::next_row`], without the details.
+    /// The next received row or table description as an event of the stream; `None` asks for
+    /// [`OutboxReader::fill`].
     pub(crate) fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
         Ok(self.next_row()?.map(|event| match event {
             RowEvent::Relation(relation) => Event::Relation(relation),
@@ -405,7 +410,8 @@ impl OutboxReader {
         Ok(None)
     }
 
-    /// `None` if no row of the table has been read.
+    /// The id of the row with this `ctid` in the table `tableoid`; `None` if no row of that table has been
+    /// read.
     fn row_id(&self, tableoid: u32, Tid { block, item }: Tid) -> Option<RowId> {
         let table = self.table_numbers.get(&tableoid)?;
         Some(table << TID_BITS | u64::from(block) << ITEM_BITS | u64::from(item))

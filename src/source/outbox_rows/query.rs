@@ -9,7 +9,7 @@ use super::table::ComparedTable;
 use crate::common::xid::FullXid;
 use crate::postgres::{epoch_seconds, identifier, literal};
 
-/// The columns that follow the published ones.
+/// The columns that a query for outbox rows returns after the published ones, in this order.
 #[derive(Clone, Copy)]
 pub(super) enum Extra {
     TableOid,
@@ -22,7 +22,8 @@ pub(super) enum Extra {
     Sequence,
     /// The row does not meet `mark.unsent.condition`.
     Sent,
-    /// Why the row's place in its key's order is a guess: [`UNVERSIONED`] or [`CONTRADICTED`].
+    /// Why the row's place in its key's order is a guess: [`UNVERSIONED`], [`CONTRADICTED`], [`TIED`] or
+    /// [`RENEWED`].
     Doubt,
 }
 
@@ -83,14 +84,14 @@ const COMMIT_TIME: &str = "pg_xact_commit_timestamp(xmin)";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Condition {
     All,
-    /// Written by this transaction or a later one.
+    /// Selects the rows that this transaction or a later one has written.
     XidFrom(FullXid),
     XidBelow(FullXid),
-    /// From the first transaction to before the second.
+    /// Selects the rows whose `xmin` is at least the first id, and below the second.
     XidRange(FullXid, FullXid),
     Both(Box<[Condition; 2]>),
     Any(Vec<Condition>),
-    /// From the first block to the second. Postgres reads only these.
+    /// Selects the rows in these heap blocks. Postgres reads no other blocks.
     Blocks(BlockRange),
     /// The time column is between these values.
     TimeRange(i64, i64),
@@ -100,9 +101,10 @@ pub(crate) enum Condition {
     LastBefore(i64),
     /// The time column is at least this many microseconds since the epoch.
     TimeFrom(i64),
-    /// The same for the commit timestamp.
+    /// The row's commit timestamp is at least this many microseconds since the epoch.
     CommitTimeFrom(i64),
-    /// In one of these partitions or children, and written by this transaction or a later one.
+    /// Selects the rows of the partitions or children with these OIDs; given a transaction id, only those
+    /// from that id on.
     InTables(Vec<u32>, Option<FullXid>),
     IdIn(Vec<String>),
     /// The key column has one of these texts.
@@ -238,13 +240,14 @@ pub(super) fn insert_order(table: &ComparedTable) -> String {
     format!("{sequence}, {time}, age(xmin) DESC, {COMMAND_ID}, ctid")
 }
 
-/// The published columns and [`Extra`].
+/// A query for the selected rows, with their published columns and the [`Extra`] columns.
 pub(super) fn select(selection: &Selection, has_commit_times: bool) -> String {
     let columns = all_columns(&selection.table, has_commit_times);
     format!("SELECT {columns}, NULL FROM {}", selected(selection))
 }
 
-/// As [`select`], for a sample. A serial id has an index, whereas sorting by time may read the whole table.
+/// A query for the latest `limit` selected rows that meet `condition`. It sorts by a serial id if there is
+/// one, because that has an index, whereas sorting by time may read the whole table.
 pub(super) fn select_latest(selection: &Selection, condition: &str, limit: usize) -> String {
     let columns = &selection.table.columns;
     let serial = columns
@@ -263,8 +266,8 @@ pub(super) fn select_latest(selection: &Selection, condition: &str, limit: usize
     )
 }
 
-/// As [`select`], with NULL for all that neither identifies nor dates a record. Converting values to
-/// text is most of the server's work.
+/// A query for the selected rows, with NULL in each column that neither identifies nor dates a record.
+/// Converting values to text is most of the server's work.
 pub(super) fn select_brief(selection: &Selection, has_commit_times: bool) -> String {
     let table = &selection.table;
     let column = |name: &String| {
@@ -289,7 +292,8 @@ pub(super) fn select_brief(selection: &Selection, has_commit_times: bool) -> Str
     )
 }
 
-/// As [`select`], each key's rows in order. With `tids`, the server reads and sorts only those rows.
+/// A query for the selected rows, each key's in the order of its events. With `tids`, the server reads and
+/// sorts only those rows.
 pub(super) fn select_in_order(
     selection: &Selection,
     has_commit_times: bool,
@@ -315,7 +319,7 @@ pub(super) fn select_in_order(
     ordered_by_version(&rows, table)
 }
 
-/// What follows FROM.
+/// The SQL after `FROM` for the selected rows: the table and a `WHERE` clause.
 fn selected(Selection { table, conditions }: &Selection) -> String {
     any_of(table, conditions.iter().map(|one| one.sql(table)))
 }
@@ -337,7 +341,7 @@ fn any_of(table: &ComparedTable, conditions: impl Iterator<Item = String>) -> St
     format!("{} AND (false{conditions})", table.source())
 }
 
-/// The published columns, and those of [`Extra`] but the last.
+/// A select list of the published columns and all [`Extra`] columns except [`Extra::Doubt`].
 fn all_columns(table: &ComparedTable, has_commit_times: bool) -> String {
     let published = table
         .published

@@ -9,7 +9,7 @@ use super::{Condition, Selection};
 pub(crate) struct TableSummary {
     pub(crate) table: String,
     pub(crate) rows: String,
-    /// By role: id, key, time, version and sequence.
+    /// The name of the table's column for each role: id, key, time, version and sequence.
     pub(crate) columns: [(&'static str, Option<String>); 5],
 }
 

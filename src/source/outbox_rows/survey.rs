@@ -11,25 +11,29 @@ use crate::offset::{ChangeCounts, RowChecksum};
 use crate::postgres::{NamedRow, Session, epoch_microseconds, identifier, literal, number};
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Survey {
+pub(crate) struct TableSurvey {
     pub(crate) all: u64,
     pub(crate) selected: u64,
     /// The first and the last block that has a selected row, in any partition.
     pub(crate) blocks: BlockRange,
     pub(crate) oldest_xid: Option<FullXid>,
-    /// The settled rows: their number, their newest transaction, and the latest value of their time column.
+    /// The number of rows whose `xmin` is below the id up to which all transactions have ended and are
+    /// delivered.
     pub(crate) settled: u64,
+    /// The newest `xmin` below the id up to which all transactions have ended and are delivered.
     pub(crate) newest_xid: Option<FullXid>,
+    /// The latest value of the time column in the rows whose transactions have all ended and are delivered.
     pub(crate) newest_us: Option<i64>,
     pub(crate) has_null_time: bool,
     /// The transaction that has added or last altered the time column.
     pub(crate) time_column_xid: Option<FullXid>,
-    /// By the server's clock, without planning and network.
+    /// How long the scan took by the server's clock, without planning and network.
     pub(crate) duration: Duration,
 }
 
 impl OutboxReader {
-    /// The rows from the first transaction to before the second. It selects more if an id is too old to compare.
+    /// A condition for the rows whose `xmin` is in `from..to`. It selects more rows if an id is too old to
+    /// compare.
     pub(crate) fn between(&self, from: FullXid, to: FullXid) -> Condition {
         if from >= to {
             Condition::Any(Vec::new())
@@ -42,14 +46,16 @@ impl OutboxReader {
         }
     }
 
-    /// The rows below the transaction `settled` are the settled ones. Also counts the rows of each of `counted`.
+    /// Scans `table` once, to locate the `selected` rows and to describe the rows whose `xmin` is below
+    /// `settled`. The returned row has the number of rows that meet each of the `counted` conditions, under
+    /// the given column name.
     pub(crate) async fn survey(
         &mut self,
         table: &ComparedTable,
         selected: &Condition,
         settled: FullXid,
         counted: &[(&str, Condition)],
-    ) -> Result<(Survey, NamedRow), Failure> {
+    ) -> Result<(TableSurvey, NamedRow), Failure> {
         let attempt = format!("scan table {} for new rows", table.label);
         let mut counts = String::new();
         for (name, rows) in counted {
@@ -89,7 +95,7 @@ impl OutboxReader {
         let newest_xid = row.optional_number("newest_age")?.map(xid_of_age);
         let time_column_xid: Option<Xid> = row.optional_number("time_column_xid")?;
         let duration_us = row.text("duration_us")?.unwrap_or_default();
-        let survey = Survey {
+        let survey = TableSurvey {
             // The clock may have stepped back.
             duration: Duration::from_micros(duration_us.parse().unwrap_or(0)),
             all,
@@ -111,7 +117,7 @@ impl OutboxReader {
         Ok((survey, row))
     }
 
-    /// The number of published columns, and their checksum in one of the `rows`.
+    /// The checksum of the published columns in any one of the `rows`; `None` if there is no such row.
     pub(crate) async fn row_checksum(
         &mut self,
         table: &ComparedTable,
@@ -179,7 +185,8 @@ pub(crate) async fn counted_changes(
     Ok((row.get("is_standby") == Some("f")).then_some(counts))
 }
 
-/// The deletes of [`counted_changes`].
+/// The number of deleted rows of these tables in the server's statistics. `None` on a standby, which counts
+/// none.
 pub(crate) async fn counted_deletes(
     session: &Session,
     tables: &[u32],

@@ -25,13 +25,14 @@ pub(crate) struct ComparedTable {
     pub(crate) state: Table,
     /// The names of the columns that the stream has.
     pub(super) published: Vec<String>,
-    /// The columns that decide a record's topic, id and timestamp, if its content does not count.
+    /// The columns that decide a record's topic, id and timestamp; `None` if finding a row's record needs all
+    /// columns.
     identifying: Option<Vec<String>>,
-    /// The value of the time column in rows that existed when it was added.
+    /// The value of the time column in the rows that existed when that column was added.
     pub(super) time_of_older_rows: Option<String>,
-    /// `mark.unsent.condition`.
+    /// The SQL condition of the property `mark.unsent.condition`.
     pub(crate) unsent_condition: Option<String>,
-    /// The tables that hold its rows, by OID.
+    /// The tables, partitions or children that hold the outbox table's rows, by OID.
     pub(super) members: BTreeMap<u32, Member>,
 }
 
@@ -68,24 +69,27 @@ pub(crate) struct FoundRow {
     pub(crate) time_us: Option<i64>,
 }
 
-/// What has happened to a table. A crash or failover resets the server's statistics.
+/// Whether a table has had deletes, updates or a rewrite. A crash or failover resets the statistics behind
+/// this.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TableActivity {
     pub(crate) has_deletes: bool,
     pub(crate) has_updates: bool,
-    /// The last transaction that may have truncated or rewritten it.
+    /// The last transaction that may have truncated or rewritten the table.
     pub(crate) replaced_by: Option<FullXid>,
 }
 
 impl TableActivity {
-    /// No transaction from `xid` on has updated a row. Earlier ones have renewed `xmin` as a rewrite does.
+    /// Records that only transactions below `xid` have updated rows, and treats their updates as a table
+    /// rewrite.
     pub(crate) fn limit_updates(&mut self, xid: FullXid) {
         self.has_updates = false;
         self.replaced_by = self.replaced_by.max(xid.previous());
     }
 }
 
-/// `None` if another transform may route by content, or a schema registry is involved.
+/// The columns that decide a record's topic, id and timestamp. `None` if another transform may route by
+/// content, or a schema registry is involved.
 fn identifying_columns(connector: &SourceConnector, router: &Router) -> Option<Vec<String>> {
     let transforms = &connector.routing.transforms;
     let converters = &connector.routing.converters;
@@ -139,8 +143,8 @@ fn members(
 }
 
 impl ComparedTable {
-    /// The connector's outbox tables. `router_of` finds a table's router by schema and name. Row filters wait
-    /// for a lock on their table; without them, the tables must not be used to read rows.
+    /// Lists the connector's outbox tables that have a router. `router_of` finds a table's router by schema
+    /// and name.
     pub(crate) async fn read_all<'c>(
         session: &Session,
         connector: &SourceConnector,
@@ -355,7 +359,7 @@ impl ComparedTable {
         self.members.keys().copied()
     }
 
-    /// This table with some of its members; `None` if it has none of them.
+    /// This table with only the partitions or children whose OIDs are wanted; `None` if none is.
     pub(crate) fn with_members(&self, is_wanted: impl Fn(u32) -> bool) -> Option<Self> {
         let mut part = self.member_oids().any(&is_wanted).then(|| self.clone())?;
         part.members.retain(|oid, _| is_wanted(*oid));
@@ -373,7 +377,8 @@ impl ComparedTable {
             .is_none_or(|names| names.iter().any(|name| name == column))
     }
 
-    /// Whether a record is found by its UUID, so that a brief row lacks its content.
+    /// Whether the table's records are found by their UUIDs alone, so that a brief read omits the key and the
+    /// payload.
     pub(crate) fn is_brief_without_content(&self) -> bool {
         self.identifying.is_some()
     }
@@ -385,7 +390,7 @@ impl ComparedTable {
             .position(|name| Some(name) == self.columns.id.as_ref())
     }
 
-    /// The schemas and names under which the stream sends its rows.
+    /// The schemas and names under which the stream sends this table's rows.
     pub(crate) fn sent_names(&self) -> BTreeSet<&TableName> {
         self.members
             .values()
@@ -413,7 +418,8 @@ impl ComparedTable {
         )
     }
 
-    /// The stream's description of a member, from that of the statement that reads it.
+    /// Describes the table or partition `tableoid` as the stream would, from the result columns of
+    /// `statement`.
     pub(super) fn relation(&self, tableoid: u32, statement: &Relation) -> Option<Relation> {
         let member = self.members.get(&tableoid)?;
         let (schema, table) = member.sent_name.clone();
@@ -427,7 +433,8 @@ impl ComparedTable {
         })
     }
 
-    /// What follows FROM, with a WHERE clause for the members and their row filters.
+    /// The SQL after `FROM`: the table, and a `WHERE` clause for its compared partitions or children and
+    /// their row filters.
     pub(super) fn source(&self) -> String {
         let name = self.state.qualified();
         let mut by_filter: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
@@ -479,7 +486,8 @@ impl OutboxReader {
         Ok(!self.snapshot.query(&attempt, &sql).await?.is_empty())
     }
 
-    /// Of these members, or of all. A standby does not count replayed changes, so it must assume them.
+    /// Reads whether the table, or only its partitions or children `members`, has had deletes, updates or a
+    /// rewrite. A standby does not count replayed changes, so it always reports deletes and updates.
     pub(crate) async fn activity(
         &mut self,
         table: &ComparedTable,

@@ -12,7 +12,7 @@ use crate::common::xid::FullXid;
 
 const HISTORIES: u64 = 20_000;
 
-/// What a history shows, or how it breaks a rule.
+/// What a simulated history demonstrates, or which rule it breaks.
 type Outcome = Result<&'static str, &'static str>;
 
 /// A calm history has rewrites, updates and restarts, but nothing that could leave a row without proof.
@@ -52,7 +52,8 @@ fn step(world: &mut World, verifier: &mut Verifier, kind: Kind) {
     }
 }
 
-/// The table may have rows of an earlier relay, whose records may have expired.
+/// Starts verifying a table that may have rows of an earlier relay. Also returns the index of the first
+/// covered event.
 fn begin(world: &mut World, kind: Kind) -> (Verifier, usize) {
     for _ in 0..world.rng.usize(..4) {
         world.write();

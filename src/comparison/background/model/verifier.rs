@@ -6,21 +6,21 @@ use super::world::{Row, World};
 use crate::common::lsn::Lsn;
 use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::background::absence::{KeyRecord, LogFacts, Outcome, Related};
-use crate::comparison::background::standing::{
-    Census, Judge, RowFacts, Standing, Start, TableFacts,
+use crate::comparison::background::row_class::{
+    Census, Judge, RowClass, RowFacts, RunStart, TableFacts,
 };
 use crate::comparison::background::tally::{Closing, Tally};
 use crate::comparison::background::window::{Moment, Window};
 use crate::comparison::fingerprints::Fingerprint;
 use crate::offset::{
     Baseline, ChangeCounts, DeliveredEvents, Horizon, LogHistory, NewestRow, RowChecksum, Sample,
-    Verified,
+    VerifiedPosition,
 };
 
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
-    pub(super) position: Verified,
-    /// The events that runs have judged, and those that the last run has found missing.
+    pub(super) position: VerifiedPosition,
+    /// The indexes of the events to which a run has given a final outcome.
     pub(super) judged: HashSet<usize>,
     pub(super) missing: Vec<usize>,
     known_missing: HashSet<Fingerprint>,
@@ -31,7 +31,7 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// With an initial snapshot, or else after the rows so far.
+    /// Starts verification with an initial snapshot of all rows, or else after the existing rows.
     pub(super) fn begin(world: &World, has_snapshot: bool) -> Self {
         let mut verifier = Self::default();
         verifier.position.started_ms = world.now_ms;
@@ -44,7 +44,7 @@ impl Verifier {
         verifier
     }
 
-    /// Call this only if the stream has delivered all commits.
+    /// Adds a sample of the oldest open transaction. Call this only if the stream has delivered all commits.
     pub(super) fn sample(&mut self, world: &World) {
         let began = world.open.iter().map(|(_, ms)| *ms);
         self.horizon.samples.push(Sample {
@@ -68,7 +68,7 @@ impl Verifier {
         }
     }
 
-    fn start(&mut self, world: &World) -> Start {
+    fn start(&mut self, world: &World) -> RunStart {
         let mut previous = self.position.clone();
         let now = Moment {
             xmin: world.xmin(),
@@ -106,7 +106,7 @@ impl Verifier {
             deletes: world.deletes,
         });
         let baseline = previous.baseline.unwrap_or_default();
-        Start {
+        RunStart {
             window: Window::after(position, now, delivered_below, self.earlier),
             previous,
             horizon: self.horizon.clone(),
@@ -175,10 +175,10 @@ impl Verifier {
                 column_timestamp_ms: None,
                 is_log_lost: world.lost_log.is_some(),
             };
-            let outcome = match judge.standing(&facts) {
-                Standing::Skipped => continue,
-                Standing::Earlier if row.xid < start.window.below => continue,
-                Standing::Old if !judge.is_in_proof(&facts) => Outcome::Unchanged,
+            let outcome = match judge.classify(&facts) {
+                RowClass::Skipped => continue,
+                RowClass::Earlier if row.xid < start.window.below => continue,
+                RowClass::Old if !judge.is_in_proof(&facts) => Outcome::Unchanged,
                 _ if is_in_log(facts.fingerprint) => Outcome::Verified,
                 _ => judge.absence(&facts, &log, &related(world, row)),
             };
@@ -236,7 +236,7 @@ impl Verifier {
     }
 }
 
-fn census(world: &World, start: &Start) -> Census {
+fn census(world: &World, start: &RunStart) -> Census {
     let rows = &world.disk.rows;
     let below = |xid| rows.iter().filter(move |row| row.xid < xid);
     let settled = below(start.window.settled).count() as u64;

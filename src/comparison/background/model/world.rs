@@ -32,13 +32,13 @@ pub(super) struct Row {
 pub(super) struct Event {
     pub(super) key: u8,
     pub(super) commit_ms: i64,
-    /// It is in the proof, and the stream has skipped it or Kafka has lost its record.
+    /// Verification covers the event, and the stream has skipped the event or Kafka has lost its record.
     pub(super) is_lost: bool,
-    /// Retention has deleted its record, and the log was replaced before a run could notice that. Or compaction
-    /// has, in favour of a record that is lost.
+    /// Retention has deleted the event's record, and the topic was replaced before a run could notice that.
+    /// Or compaction has removed the record in favour of one that is lost.
     pub(super) looks_lost: bool,
     pub(super) was_streamed: bool,
-    /// A restore can bring its row back, which no run may have seen.
+    /// The event's row has been deleted. A restore can bring the row back, although no run may have seen it.
     pub(super) was_deleted: bool,
 }
 
@@ -66,7 +66,8 @@ pub(super) struct World {
     pub(super) events: Vec<Event>,
     pub(super) disk: Disk,
     backup: Option<Disk>,
-    /// Since the last run. Deleted rows that come back then make up for renewed ones in every count.
+    /// The server was restored since the last run. Deleted rows that come back then offset updated ones in
+    /// every count.
     pub(super) is_restored: bool,
     pub(super) was_ever_restored: bool,
     /// The row of each open transaction, and when that began.
@@ -215,7 +216,7 @@ impl World {
         }
     }
 
-    /// It may add a time column, which gives every row the time of the migration.
+    /// Rewrites the table, and may add a time column, which gives every row the time of the migration.
     pub(super) fn rewrite(&mut self) {
         self.commit_all();
         let xid = self.new_xid();
@@ -244,7 +245,7 @@ impl World {
         self.deletes += 1;
     }
 
-    /// As `retention.bytes` does, whatever the age of the records.
+    /// Deletes some of the oldest records whatever their age, as `retention.bytes` does.
     pub(super) fn expire(&mut self) {
         let kept = self.log.split_off(self.rng.usize(..=self.log.len()));
         self.log_start = kept.first().map_or(self.log_end, |record| record.offset);
@@ -291,7 +292,7 @@ impl World {
         self.lost_log = self.lost_log.max(Some(is_replaced));
     }
 
-    /// It may be a crash, or a restore of the disk as it was at an earlier restart.
+    /// Restarts the server: cleanly, by a crash, or from the disk as it was at an earlier restart.
     pub(super) fn restart_postgres(&mut self, may_restore: bool) {
         self.open.clear();
         self.catch_up();

@@ -7,22 +7,25 @@ use std::collections::HashSet;
 use super::Closing;
 use crate::common::xid::FullXid;
 use crate::comparison::background::absence::Outcome;
-use crate::comparison::background::standing::{Judge, RowFacts, Standing};
+use crate::comparison::background::row_class::{Judge, RowClass, RowFacts};
 use crate::offset::ComparedEvents;
 
 #[derive(Debug, Default)]
 pub(super) struct EventRows {
-    /// The named events that have a row.
+    /// The keys of the delivered events whose rows this run passes for good.
     settled: HashSet<u64>,
     unsettled: HashSet<u64>,
-    /// New settled rows with a record that are not among the named events.
+    /// The number of new rows that this run passes, that have a record, and that match no individually
+    /// remembered event.
     unnamed: u64,
-    /// The same without a record. The stream may never have had these.
+    /// The number of new rows that this run passes, that lack a record, and that match no individually
+    /// remembered event. The stream may never have had these rows.
     unnamed_absent: u64,
-    /// The unsettled rows that the run has seen, and those of them that are new.
+    /// How many rows the run has seen that a later run must compare again, because an older transaction is
+    /// still open.
     seen_unsettled: u64,
     new_unsettled: u64,
-    /// One of them is neither old, nor verified, nor missing.
+    /// A row that a later run must compare again is neither dated as old, nor verified, nor missing.
     has_undecided: bool,
 }
 
@@ -37,26 +40,26 @@ impl EventRows {
         &mut self,
         judge: &Judge<'_>,
         row: &RowFacts,
-        standing: Standing,
+        class: RowClass,
         outcome: Outcome,
     ) {
         let is_named = judge.start.delivered.contains(row.event);
         if !judge.is_settled(row) {
             self.unsettled.extend(is_named.then_some(row.event));
             self.seen_unsettled += 1;
-            self.new_unsettled += u64::from(standing.is_new());
-            self.has_undecided |= standing != Standing::Old
-                && !matches!(outcome, Outcome::Verified | Outcome::Missing);
+            self.new_unsettled += u64::from(class.is_new());
+            self.has_undecided |=
+                class != RowClass::Old && !matches!(outcome, Outcome::Verified | Outcome::Missing);
         } else if is_named {
             self.settled.insert(row.event);
-        } else if standing.is_new() && outcome == Outcome::Verified {
+        } else if class.is_new() && outcome == Outcome::Verified {
             self.unnamed += 1;
-        } else if standing.is_new() {
+        } else if class.is_new() {
             self.unnamed_absent += 1;
         }
     }
 
-    /// The unnamed events that no provably new row stands for.
+    /// How many of the delivered events that were only counted have no provably new row to account for them.
     pub(super) fn unnamed_without_new_row(&self, judge: &Judge<'_>) -> u64 {
         let unnamed = judge.start.delivered.unnamed().unwrap_or(0);
         let unsettled = self
@@ -65,18 +68,19 @@ impl EventRows {
         unnamed.saturating_sub(self.unnamed + unsettled)
     }
 
-    /// The unsettled rows that are not provably new.
+    /// How many of the rows that are left to a later run are not provably new inserts.
     pub(super) fn renewable_unsettled(&self, judge: &Judge<'_>) -> u64 {
         judge.census.unsettled.saturating_sub(self.new_unsettled)
     }
 
-    /// Whether the run has seen every unsettled row, and none of them is in doubt.
+    /// Whether the run has seen every row that a later run must compare again, and none of those rows is in
+    /// doubt.
     pub(super) fn has_judged_all(&self, judge: &Judge<'_>) -> bool {
         judge.census.unsettled == self.seen_unsettled && !self.has_undecided
     }
 
-    /// The transaction below which the run is done with every named event of the stream. An update, such as
-    /// marking, can move the row of a settled transaction to a later run.
+    /// The transaction id below which the run has finished with every individually remembered event. An
+    /// update, such as marking, can move the row of an earlier transaction to a later run.
     pub(super) fn counted_below(&self, judge: &Judge<'_>) -> FullXid {
         let start = judge.start;
         let has_unseen_rows = judge.census.unsettled > self.seen_unsettled;
@@ -90,8 +94,8 @@ impl EventRows {
             .fold(start.window.settled, FullXid::min)
     }
 
-    /// The events that the run is done with, and whether some of them have no row. Further rows stand for unnamed
-    /// events: `found` ones for certain, and `absent` ones once no unsettled row can.
+    /// Matches the delivered events with the rows of this run. Further rows account for events that were only
+    /// counted: `found` rows for certain, and `absent` rows once no row of a later run can.
     pub(super) fn close(
         &self,
         judge: &Judge<'_>,

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use crate::comparison::background::absence::Outcome;
-use crate::comparison::background::standing::{Judge, RowFacts, Standing};
+use crate::comparison::background::row_class::{Judge, RowClass, RowFacts};
 use crate::comparison::fingerprints::Fingerprint;
 use crate::comparison::report::LISTED_IDS;
 use crate::offset::{MissingEvents, XidRanges};
@@ -17,9 +17,10 @@ pub(in crate::comparison::background) struct MissingRows {
     pub(in crate::comparison::background) count: u64,
     pub(in crate::comparison::background) ids: Vec<String>,
     pub(in crate::comparison::background) fingerprints: HashSet<Fingerprint>,
-    /// One of them was not missing before.
+    /// The run has found a missing event that was not missing before.
     pub(in crate::comparison::background) has_new: bool,
-    /// The same, and only the statistics show that it is a new row.
+    /// A row counts as missing only because the server's statistics, which can lag, show it to be a new
+    /// insert.
     pub(super) rests_on_statistics: bool,
     xids: XidRanges,
     /// The earlier missing events whose rows exist.
@@ -48,14 +49,14 @@ impl MissingRows {
         judge: &Judge<'_>,
         row: &RowFacts,
         id: &str,
-        standing: Standing,
+        class: RowClass,
         outcome: Outcome,
     ) {
-        if standing == Standing::Missing {
+        if class == RowClass::Missing {
             self.seen.insert(row.fingerprint);
         } else if judge.may_be_missing(row) {
-            match (standing, outcome) {
-                (Standing::Questioned, Outcome::Verified) => self.unidentified.found += 1,
+            match (class, outcome) {
+                (RowClass::Questioned, Outcome::Verified) => self.unidentified.found += 1,
                 (_, Outcome::Verified) => {}
                 (_, Outcome::Missing) => self.unidentified.missing += 1,
                 _ => self.unidentified.absent += 1,
@@ -64,8 +65,8 @@ impl MissingRows {
         if outcome != Outcome::Missing {
             return;
         }
-        self.has_new |= standing != Standing::Missing && !judge.may_be_missing(row);
-        self.rests_on_statistics |= standing == Standing::NewByStatistics;
+        self.has_new |= class != RowClass::Missing && !judge.may_be_missing(row);
+        self.rests_on_statistics |= class == RowClass::NewByStatistics;
         let has_room = self.fingerprints.len() < FINGERPRINTS_KEPT;
         if has_room && !self.fingerprints.insert(row.fingerprint) {
             return;
@@ -82,7 +83,7 @@ impl MissingRows {
         (self.seen.len() as u64).saturating_sub(self.count)
     }
 
-    /// How many of the unidentified missing events were repaired, and how many missing events have lost their rows.
+    /// Counts the previously missing events that were repaired or have lost their rows.
     pub(super) fn repaired_and_gone(
         &self,
         judge: &Judge<'_>,

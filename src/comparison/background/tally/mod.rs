@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::absence::Outcome;
 use super::reasons::{LOG_LOST, NOT_FOUND_AGAIN, ROWS_DELETED, TOPIC_UNREADABLE};
-use super::standing::{Judge, RowFacts, Standing};
+use super::row_class::{Judge, RowClass, RowFacts};
 use crate::common::xid::FullXid;
-use crate::comparison::Reason;
+use crate::comparison::AbsenceReason;
 use crate::comparison::fingerprints::Fingerprint;
-use crate::offset::{ChangeCounts, ComparedEvents, Unverified, Verified, XidRanges};
+use crate::offset::{ChangeCounts, ComparedEvents, Unverified, VerifiedPosition, XidRanges};
 use events::EventRows;
 use missing::{MissingRows, NoLongerMissing};
 use renewable::RenewableRows;
@@ -20,9 +20,11 @@ use renewable::RenewableRows;
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) missing: MissingRows,
-    /// The rows whose logs have lost records, and that are neither found nor missing.
+    /// The previously compared rows whose topics have lost records, and that are now neither found nor
+    /// provably missing.
     in_lost_logs: Doubtful,
-    /// Neither retention nor compaction explains the absence of one of them.
+    /// A topic that has lost records lacks a row's record, and neither retention nor compaction explains
+    /// that.
     has_unexplained_absence: bool,
     /// By table: the transaction of the newest unverified row that a consumer may lack.
     pub(super) newest_unverified: BTreeMap<usize, FullXid>,
@@ -31,7 +33,8 @@ pub(super) struct Tally {
     revoked: u64,
     /// The rows that are new and not verified, by the label of their reason.
     unverified: BTreeMap<&'static str, u64>,
-    /// The reasons of rows that may have been counted before, and so are listed without a number.
+    /// The labels of the reasons that are reported without a number of rows, because the rows may have been
+    /// counted before.
     doubts: BTreeSet<&'static str>,
     unproven: XidRanges,
     renewed_below: FullXid,
@@ -45,13 +48,14 @@ struct Doubtful {
     newest_xid: FullXid,
 }
 
-/// What the caller knows of a run besides its rows.
+/// The facts that a verification run needs to derive its next position, besides the outcomes of its rows.
 pub(super) struct Closing<'a> {
     /// The updates and deletes in the statistics, as of before the snapshot.
     pub(super) counted: Option<ChangeCounts>,
     /// The snapshot sees no transaction from this one on.
     pub(super) xmax: FullXid,
-    /// The unnamed events that were delivered before the snapshot.
+    /// How many events were delivered before the snapshot, and are only counted instead of remembered
+    /// individually.
     pub(super) unnamed_before: u64,
     /// An initial snapshot may have delivered the rows of tables that no run compares.
     pub(super) has_other_tables: bool,
@@ -68,44 +72,44 @@ impl Doubtful {
 
 impl Tally {
     pub(super) fn add(&mut self, judge: &Judge<'_>, row: &RowFacts, id: &str, outcome: Outcome) {
-        let standing = judge.standing(row);
-        self.events.add(judge, row, standing, outcome);
-        self.missing.add(judge, row, id, standing, outcome);
+        let class = judge.classify(row);
+        self.events.add(judge, row, class, outcome);
+        self.missing.add(judge, row, id, class, outcome);
         // A later run judges an unsettled row for good.
         if !judge.is_settled(row) {
             return;
         }
         let streamed_xid = judge.start.delivered.xid(row.event, judge.start.now.xmax);
         let is_original =
-            standing.is_new() && (streamed_xid == Some(row.xid) || judge.is_original(row));
+            class.is_new() && (streamed_xid == Some(row.xid) || judge.is_original(row));
         if !is_original && judge.window(row).selects(row.xid) {
             self.renewed_below = self.renewed_below.max(row.xid.next());
         }
         if outcome == Outcome::Missing {
-            let was_counted = standing == Standing::Questioned && !judge.may_be_missing(row);
+            let was_counted = class == RowClass::Questioned && !judge.may_be_missing(row);
             self.revoked += u64::from(was_counted && row.is_log_lost);
             return;
         }
         let is_verified = outcome == Outcome::Verified;
-        match standing {
-            Standing::Skipped => {}
-            Standing::New | Standing::NewByStatistics | Standing::Missing => {
+        match class {
+            RowClass::Skipped => {}
+            RowClass::New | RowClass::NewByStatistics | RowClass::Missing => {
                 self.add_uncounted(row, outcome);
             }
             // No run could have listed the rows of a new member.
-            Standing::Earlier if judge.table(row).is_new && !is_verified => {
+            RowClass::Earlier if judge.table(row).is_new && !is_verified => {
                 self.add_uncounted(row, outcome);
             }
-            Standing::Earlier => self.renewable.add(row, standing, outcome),
-            Standing::Undated | Standing::Old => {
-                self.renewable.add(row, standing, outcome);
+            RowClass::Earlier => self.renewable.add(row, class, outcome),
+            RowClass::Undated | RowClass::Old => {
+                self.renewable.add(row, class, outcome);
                 if !is_verified {
                     self.unproven.add(row.xid);
                 }
             }
-            Standing::Questioned if is_verified => {}
-            Standing::Questioned if judge.may_be_missing(row) && !row.is_log_lost => {}
-            Standing::Questioned => self.add_questioned(row, outcome),
+            RowClass::Questioned if is_verified => {}
+            RowClass::Questioned if judge.may_be_missing(row) && !row.is_log_lost => {}
+            RowClass::Questioned => self.add_questioned(row, outcome),
         }
     }
 
@@ -116,17 +120,17 @@ impl Tally {
         };
         *self.unverified.entry(label).or_default() += 1;
         self.unproven.add(row.xid);
-        if outcome != Outcome::Unverified(Reason::Compacted) {
+        if outcome != Outcome::Unverified(AbsenceReason::Compacted) {
             self.note_unverified(row.table, row.xid);
         }
     }
 
-    /// For a row without a record.
+    /// Counts a previously compared row whose record was looked for again, and was not found.
     fn add_questioned(&mut self, row: &RowFacts, outcome: Outcome) {
         self.unproven.add(row.xid);
         if row.is_log_lost {
             self.in_lost_logs.add(row.xid);
-            self.has_unexplained_absence |= outcome == Outcome::Unverified(Reason::Undated);
+            self.has_unexplained_absence |= outcome == Outcome::Unverified(AbsenceReason::Undated);
         } else {
             self.doubts.extend(reason_label(outcome));
         }
@@ -147,21 +151,22 @@ impl Tally {
             || (are_incomplete && !self.renewable.undated.is_empty())
     }
 
-    /// How many of the vanished rows cannot have been renewed, and so were deleted.
+    /// How many previously passed rows were certainly deleted, because no updated row can account for them.
     pub(super) fn deleted_rows(&self, judge: &Judge<'_>) -> u64 {
         let vanished = judge.vanished().unwrap_or(0);
         vanished.saturating_sub(self.renewable.count)
     }
 
-    /// The next position, without its logs, and the delivered events that the run is done with.
+    /// Returns the next verified position, whose topics are not updated yet, and the delivered events that
+    /// can be forgotten.
     pub(super) fn close(
         &mut self,
         judge: &Judge<'_>,
         closing: &Closing<'_>,
-    ) -> (Verified, ComparedEvents) {
+    ) -> (VerifiedPosition, ComparedEvents) {
         let start = judge.start;
         let counted_below = self.events.counted_below(judge);
-        let mut position = Verified {
+        let mut position = VerifiedPosition {
             below: start.window.settled,
             through_ms: start.window.time_before(counted_below, &start.horizon),
             server_start_ms: start.server_start_ms,
@@ -180,7 +185,7 @@ impl Tally {
             self.doubts.insert(ROWS_DELETED);
         }
         if self.renewable.may_hide_loss(judge, &self.events) {
-            self.doubts.insert(Reason::Undated.label());
+            self.doubts.insert(AbsenceReason::Undated.label());
             for (table, rows) in std::mem::take(&mut self.renewable.undated) {
                 self.note_unverified(table, rows.newest_xid);
             }
@@ -202,7 +207,8 @@ impl Tally {
         (position, events.compared)
     }
 
-    /// Why the comparison cannot clear the cause of a lost log, unless that log is a complete copy.
+    /// Why comparing the rows again cannot account for all records that a topic has lost, unless the topic is
+    /// a complete copy.
     pub(super) fn doubt_about_lost_logs(&self, judge: &Judge<'_>) -> Option<&'static str> {
         // The count of events does not tell the topics of the deleted rows.
         if judge.start.previous.events > judge.census.kept_in_proof {
@@ -214,18 +220,19 @@ impl Tally {
         }
     }
 
-    /// Whether the rows allow that the lost logs were replaced by complete copies.
+    /// Whether the outcomes of the rows are consistent with every replaced topic being a complete copy of its
+    /// predecessor.
     pub(super) fn allows_complete_copy(&self) -> bool {
         !self.has_unexplained_absence && self.revoked == 0
     }
 
-    /// Moves the proof's beginning past the rows of lost logs that are not verified any more. With a doubt, they are
-    /// listed until its cause is cleared.
+    /// Moves the beginning of verification past the rows that are no longer verified because their topics
+    /// have lost records. With `has_doubt`, the period of those rows is listed as unverified.
     pub(super) fn close_lost_logs(
         &self,
         judge: &Judge<'_>,
         has_doubt: bool,
-        position: &mut Verified,
+        position: &mut VerifiedPosition,
     ) {
         let Doubtful { rows, newest_xid } = self.in_lost_logs;
         let now_ms = judge.start.now.time_ms;

@@ -5,38 +5,40 @@ use std::collections::BTreeMap;
 use super::events::EventRows;
 use super::{Closing, Doubtful};
 use crate::comparison::background::absence::Outcome;
-use crate::comparison::background::standing::{Judge, RowFacts, Standing};
-use crate::offset::{Baseline, Verified};
+use crate::comparison::background::row_class::{Judge, RowClass, RowFacts};
+use crate::offset::{Baseline, VerifiedPosition};
 
-/// Only settled rows.
+/// Counts the rows that a run passes and that may be older rows with a new `xmin`, from an update or a table
+/// rewrite.
 #[derive(Debug, Default)]
 pub(super) struct RenewableRows {
     pub(super) count: u64,
-    /// Those that have their record, and those that may precede the proof and have it.
+    /// How many of the rows that are not provably new have their record in Kafka.
     found: u64,
     found_recently: u64,
-    /// By table, those that lack it and are not dated.
+    /// By table index: the rows without a record of which nothing shows whether they are new or updated.
     pub(super) undated: BTreeMap<usize, Doubtful>,
-    /// Those that may precede the proof and lack it.
+    /// The number of rows without a record that may predate verification.
     absent_earlier: u64,
     has_old: bool,
 }
 
 impl RenewableRows {
-    pub(super) fn add(&mut self, row: &RowFacts, standing: Standing, outcome: Outcome) {
-        self.count += u64::from(standing != Standing::Earlier);
-        match standing {
+    pub(super) fn add(&mut self, row: &RowFacts, class: RowClass, outcome: Outcome) {
+        self.count += u64::from(class != RowClass::Earlier);
+        match class {
             _ if outcome == Outcome::Verified => {
                 self.found += 1;
                 self.found_recently += u64::from(row.has_recent_record);
             }
-            Standing::Undated => self.undated.entry(row.table).or_default().add(row.xid),
-            Standing::Old => self.has_old = true,
+            RowClass::Undated => self.undated.entry(row.table).or_default().add(row.xid),
+            RowClass::Old => self.has_old = true,
             _ => self.absent_earlier += u64::from(outcome != Outcome::Unchanged),
         }
     }
 
-    /// How many of those with a record are new after all. Only as many can be as there are events for them.
+    /// How many possibly updated rows with a record count as new after all: at most one for each delivered
+    /// event that no other row accounts for.
     pub(super) fn new_rows(&self, judge: &Judge<'_>, events: &EventRows) -> u64 {
         let previous = &judge.start.previous;
         // A renewed row must not stand for an event whose row was deleted.
@@ -51,12 +53,13 @@ impl RenewableRows {
         found.min(events.unnamed_without_new_row(judge))
     }
 
-    /// Those without a record that may be new.
+    /// The number of rows without a record that may be new inserts, but are not provably so.
     pub(super) fn absent(&self) -> u64 {
         self.absent_earlier + self.undated.values().map(|rows| rows.rows).sum::<u64>()
     }
 
-    /// Without a delete, each vanished row is still in the table, and so is one of these.
+    /// Whether all rows that are not provably new must be updated ones: nothing was deleted, and at least as
+    /// many previously passed rows have lost their old `xmin`.
     fn are_all_renewed(&self, judge: &Judge<'_>, events: &EventRows) -> bool {
         judge.shows_renewal()
             && judge.shows_no_delete()
@@ -65,7 +68,7 @@ impl RenewableRows {
             && Some(self.count + events.renewable_unsettled(judge)) <= judge.vanished()
     }
 
-    /// Whether a new row without a record may be among them.
+    /// Whether a new row without a record may be among the rows that look updated.
     pub(super) fn may_hide_loss(&self, judge: &Judge<'_>, events: &EventRows) -> bool {
         let unexplained = self
             .count
@@ -78,7 +81,8 @@ impl RenewableRows {
             || !(self.undated.is_empty() || self.are_all_renewed(judge, events))
     }
 
-    /// Whether only its time column says that an absent row is a renewed one. An application can backdate that.
+    /// Whether only the time column, which an application can backdate, says that a row without a record is
+    /// an updated one.
     pub(super) fn lacks_renewal(&self, judge: &Judge<'_>) -> bool {
         self.has_old && judge.shows_no_renewal()
     }
@@ -88,7 +92,7 @@ impl RenewableRows {
         judge: &Judge<'_>,
         events: &EventRows,
         closing: &Closing<'_>,
-        position: &mut Verified,
+        position: &mut VerifiedPosition,
     ) {
         let census = judge.census;
         let previous = judge.start.previous.baseline;

@@ -8,14 +8,14 @@ mod world;
 
 use std::collections::BTreeMap;
 
-use crate::comparison::state::{Reason, State};
+use crate::comparison::state::{AbsenceReason, RowState};
 use observe::Verdicts;
 use setup::{Cleanup, Version};
 use world::{Event, HOUR, RETENTION, World};
 
 const HISTORIES: u64 = 100_000;
 
-/// What a history shows, or how it breaks a rule.
+/// What a simulated history demonstrates, or which rule it breaks.
 type Outcome = Result<&'static str, &'static str>;
 
 fn run(seed: u64) -> (Outcome, World) {
@@ -30,7 +30,8 @@ fn run(seed: u64) -> (Outcome, World) {
     (outcome, world)
 }
 
-/// Half of the histories lose the events of one transaction.
+/// Checks `walpost verify` against a simulated history. Half of the histories lose the events of one
+/// transaction.
 fn check_verification(world: &mut World) -> Outcome {
     world.setup.has_dump = false;
     world.commit_all();
@@ -53,11 +54,11 @@ fn check_verification(world: &mut World) -> Outcome {
     let is_missing = |index| {
         decisions
             .iter()
-            .any(|(at, one)| *at == index && one.state == State::Missing)
+            .any(|(at, one)| *at == index && one.state == RowState::Missing)
     };
     for (index, decision) in &decisions {
         let event = &world.events[*index];
-        if decision.state == State::Missing && (event.was_delivered || event.is_excluded) {
+        if decision.state == RowState::Missing && (event.was_delivered || event.is_excluded) {
             return Err("verify raises a false alarm");
         }
         if decision.is_to_be_published()
@@ -66,7 +67,7 @@ fn check_verification(world: &mut World) -> Outcome {
         {
             return Err("a repair overwrites newer state");
         }
-        if (decision.state == State::Unknown) != decision.reason.is_some() {
+        if (decision.state == RowState::Unknown) != decision.reason.is_some() {
             return Err("an unknown row has no reason");
         }
     }
@@ -127,7 +128,8 @@ fn check_recovery(world: &mut World) -> Outcome {
         && world.now - stopped_ms < RETENTION;
     let decisions = world.recover(shared);
     let mut all = decisions.iter().flatten();
-    let is_unordered = all.any(|(_, decision)| decision.reason == Some(Reason::UnknownOrder));
+    let is_unordered =
+        all.any(|(_, decision)| decision.reason == Some(AbsenceReason::UnknownOrder));
     let has_order = setup.has_commit_times
         || (setup.version == Version::OfAggregate && setup.has_sequence && setup.writers == 1);
     let is_lost = |one: &Event| !(one.has_row || one.was_delivered || one.is_excluded);

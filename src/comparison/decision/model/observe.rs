@@ -20,8 +20,8 @@ use crate::source::{Condition, FoundRow, TableActivity, has_cutoff};
 pub(super) type Verdicts = Vec<(usize, RowDecision)>;
 
 impl World {
-    /// `shared` is the position up to which the server has the stored offset's history. `None` if
-    /// rows of the gap may have been deleted.
+    /// Simulates a recovery on a server that has the stored offset's history up to the position `shared`.
+    /// `None` if rows of the gap may have been deleted.
     pub(super) fn recover(&self, shared: usize) -> Option<Verdicts> {
         let (mut table, mut rules) = self.rules(shared);
         let samples = self.samples(shared);
@@ -85,7 +85,7 @@ impl World {
         Some((position - 1, witness))
     }
 
-    /// For an offset at `position`.
+    /// The rules that walpost would derive from an offset that is stored after `position` events.
     pub(super) fn rules(&self, position: usize) -> (TableRules, Rules) {
         let is_comparable = self.setup.has_horizon && !self.setup.has_dump;
         // Only the checkpoints of the newest one's topic have end offsets.

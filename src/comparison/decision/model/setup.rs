@@ -25,7 +25,7 @@ pub(super) enum Cleanup {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Setup {
-    /// With a time column: how far it is from UTC.
+    /// How far the time column is from UTC, in milliseconds; `None` if the table has no time column.
     pub(super) zone: Option<i64>,
     pub(super) version: Version,
     pub(super) has_sequence: bool,

@@ -20,11 +20,11 @@ pub(super) struct Event {
     pub(super) inserted_ms: i64,
     pub(super) column_timestamp_ms: i64,
     pub(super) commit_ms: i64,
-    /// The first transaction id that was unused at its commit.
+    /// The first transaction id that was unused when the event was committed.
     pub(super) next_xid: FullXid,
     pub(super) has_row: bool,
     pub(super) was_delivered: bool,
-    /// The connector is not to publish it: `snapshot.mode` skipped it, or a fork removed it.
+    /// The connector must not publish the event: `snapshot.mode` skipped it, or a timeline fork removed it.
     pub(super) is_excluded: bool,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Record {
     pub(super) offset: i64,
     pub(super) key: u64,
     pub(super) timestamp_ms: i64,
-    /// `None` is another producer's.
+    /// The index of the record's event; `None` for a record of another producer.
     pub(super) event: Option<usize>,
 }
 
@@ -64,15 +64,15 @@ pub(super) struct World {
     next_xid: FullXid,
     xmax: FullXid,
     sequence: i64,
-    /// By key.
+    /// The last version of each key.
     versions: [i64; 3],
     open: Vec<Transaction>,
-    /// In commit order.
+    /// All committed events, in commit order.
     pub(super) events: Vec<Event>,
     pub(super) was_updated: bool,
     pub(super) rewritten_by: Option<FullXid>,
     pub(super) has_deletes: bool,
-    /// That of the schema's table `outbox`.
+    /// The cutoff that the cleanup of the schema's table `outbox` has recorded.
     pub(super) cutoff_ms: Option<i64>,
     pub(super) log: Vec<Record>,
     pub(super) topic_id: u32,
@@ -81,7 +81,7 @@ pub(super) struct World {
     pub(super) ends: [i64; PARTITIONS_MAX],
     acknowledged: [i64; PARTITIONS_MAX],
     pub(super) scope: Scope,
-    /// Positions in `events`: of the stream's start, of the stream, and of the stored offset.
+    /// The index of the first event that the connector is responsible for.
     pub(super) start: usize,
     pub(super) streamed: usize,
     pub(super) offset: usize,
@@ -140,7 +140,7 @@ impl World {
         self.now += self.rng.i64(1..500);
     }
 
-    /// Anything that may happen next, except for a gap.
+    /// Simulates one random action of the application, the connector or a server, but never a gap.
     pub(super) fn step(&mut self, is_streaming: bool) {
         let setup = self.setup;
         match self.rng.u8(..24) {

@@ -1,6 +1,6 @@
 //! Looks up what the stored horizon says about one table.
 
-use super::{GapRequest, History, is_same_row};
+use super::{GapRequest, WalHistory, is_same_row};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
@@ -38,14 +38,14 @@ pub(super) async fn select_gap(
     let stored = late.map_or(horizon.witnesses_of(&table.label), |late| {
         late.witness.as_slice()
     });
-    let is_shared = |lsn: Lsn| !matches!(request.history, History::Forked(fork) if lsn > fork);
+    let is_shared = |lsn: Lsn| !matches!(request.history, WalHistory::Forked(fork) if lsn > fork);
     for witness in stored.iter().rev().filter(|witness| is_shared(witness.lsn)) {
         let row = comparison
             .router
             .reader
             .find_row(table, &witness.id)
             .await?;
-        if request.history != History::Restored || is_same_row(witness, row) {
+        if request.history != WalHistory::Restored || is_same_row(witness, row) {
             gap.witness = Some(witness.clone());
             gap.row = row;
             break;
@@ -60,7 +60,7 @@ pub(super) async fn select_gap(
         .get(&table.label)
         .filter(|sample| is_shared(sample.lsn));
     gap.sample = match request.history {
-        History::Restored => before_witness,
+        WalHistory::Restored => before_witness,
         _ if late.is_some() => held.copied().or(before_witness),
         _ => horizon
             .samples
@@ -69,14 +69,14 @@ pub(super) async fn select_gap(
             .rfind(|sample| is_shared(sample.lsn)),
     };
     let is_comparable = |xid: &FullXid| {
-        request.history != History::OtherCluster && comparison.router.reader.is_recent_xid(*xid)
+        request.history != WalHistory::OtherCluster && comparison.router.reader.is_recent_xid(*xid)
     };
     let newest = gap.sample.map(|sample| sample.xmin);
     gap.from_xid = newest.filter(is_comparable);
     // A sample from lost WAL says nothing about the transactions that now have its ids.
     let samples = Vec::from_iter(horizon.samples.iter().copied().filter(|sample| {
         is_comparable(&sample.xmin)
-            && (request.history == History::Same || Some(sample.xmin) <= newest)
+            && (request.history == WalHistory::Same || Some(sample.xmin) <= newest)
     }));
     let first_xid = match horizon.scope {
         Scope::From(start) => Some(start.xid).filter(is_comparable),
@@ -117,14 +117,15 @@ pub(super) async fn select_gap(
 }
 
 impl GapRequest {
-    /// Set if the whole table has entered the publication late.
+    /// The late addition of `table` to the publication, if that concerns the whole table.
     fn late_table(&self, table: &ComparedTable) -> Option<&LateJoin> {
         self.horizon.late.iter().find(|late| {
             late.table == table.label && table.members_of(late.oid).len() == table.member_count()
         })
     }
 
-    /// Otherwise, its partitions or children that have.
+    /// The OIDs of the partitions or children of `table` that entered the publication late; empty if the
+    /// whole table did.
     pub(super) fn late_members(&self, table: &ComparedTable) -> Vec<u32> {
         let joins = self.horizon.late.iter();
         let joins =
@@ -132,7 +133,7 @@ impl GapRequest {
         joins.flat_map(|late| table.members_of(late.oid)).collect()
     }
 
-    /// See [`Gap::last_delivered_ms`].
+    /// A time after which no committed event of `table` has been delivered, if the stored offset shows one.
     fn last_delivered_ms(&self, table: &str, is_late: bool) -> Option<i64> {
         let horizon = &self.horizon;
         // An interrupted recovery has delivered events too.

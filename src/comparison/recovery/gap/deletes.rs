@@ -17,7 +17,7 @@ use std::time::Duration;
 use rdkafka::Message as _;
 use tokio::time::{Instant, sleep_until};
 
-use super::{GapRequest, History};
+use super::{GapRequest, WalHistory};
 use crate::common::error::Failure;
 use crate::comparison::Comparison;
 use crate::comparison::decision::{TableRules, UNEXPLAINED_DELETES};
@@ -40,7 +40,8 @@ const LATE_STATISTICS: &str = "a cleanup has removed its last delivered event, a
 const NO_STATISTICS: &str = "a cleanup has removed its last delivered event, and the server's \
     statistics do not reach back to the offset, so other deletes would go unnoticed";
 
-/// A table whose witness a cleanup may have removed. Its cutoff does not show that nothing else has deleted rows.
+/// A table from which a cleanup may have removed the last delivered event. The cleanup's cutoff does not show
+/// that nothing else has deleted rows.
 pub(super) struct CleanedTable {
     oid: u32,
     pub(super) label: String,
@@ -55,7 +56,8 @@ struct UnexplainedDeletes {
 }
 
 impl CleanedTable {
-    /// For a table without another sign of deletes. `None` if its evidence does not rest on a cutoff.
+    /// Returns `Some` if only a cleanup's cutoff suggests that `table` still has the rows of the gap. Call
+    /// this for a table without another sign of deletes.
     pub(super) fn of(
         table: &ComparedTable,
         rules: &TableRules,
@@ -65,7 +67,7 @@ impl CleanedTable {
         if gap.row.is_some() || (gap.witness.is_none() && !rules.activity.has_deletes) {
             return None;
         }
-        let sample = gap.sample.filter(|_| request.history == History::Same);
+        let sample = gap.sample.filter(|_| request.history == WalHistory::Same);
         let statistics = sample.and_then(|sample| request.horizon.deletes_before(sample));
         Some(Self {
             oid: table.oid(),
@@ -105,7 +107,8 @@ impl CleanedTable {
         }
     }
 
-    /// Until the statistics are final, they may lack deletes that the cleanup has counted.
+    /// Why something other than the cleanup may have deleted rows of the table. Unless `is_final`, the
+    /// statistics `now` may still lack deletes that the cleanup has counted.
     fn doubt(&self, now: Option<&DeleteStatistics>, is_final: bool) -> Option<String> {
         let both = self.before_gap.zip(now);
         let Some((before, now)) = both.filter(|(before, now)| before.reset_us == now.reset_us)
@@ -161,8 +164,8 @@ pub(super) async fn find_deletes(
     Ok(has_deletes.then(|| UNEXPLAINED_DELETES.to_owned()))
 }
 
-/// For a table without rows, whose statistics show no delete yet. If it has been written to, either its rows
-/// were deleted at once, or their inserts have not committed. Only the final statistics tell which.
+/// Whether an empty table has had deletes that the statistics do not show yet. If the table has been written
+/// to, this waits for the statistics, because the inserts may also be uncommitted.
 async fn has_unreported_deletes(
     session: &Session,
     table: &ComparedTable,

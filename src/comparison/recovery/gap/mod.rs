@@ -16,7 +16,7 @@ use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::decision::Rules;
 use crate::comparison::fingerprints::is_uuid;
 use crate::comparison::judge::compare;
-use crate::comparison::{Comparison, Reason, Report, last_routing_change};
+use crate::comparison::{AbsenceReason, Comparison, ComparisonReport, last_routing_change};
 use crate::offset::Checkpoint;
 use crate::offset::{Horizon, Scope, Witness};
 use crate::source::{ComparedTable, Condition, FoundRow, Selection};
@@ -28,19 +28,20 @@ const FORCE: &str = "\"walpost recover --force\"";
 
 /// How the server's WAL relates to the WAL that the stored offset refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum History {
+pub(crate) enum WalHistory {
     Same,
-    /// They agree up to this LSN.
+    /// The server's WAL agrees with that of the stored offset up to this LSN, at which the timeline forked.
     Forked(Lsn),
-    /// They agree up to an unknown LSN.
+    /// The server was restored, so its WAL agrees with that of the stored offset only up to an unknown LSN.
     Restored,
-    /// Neither LSNs nor transaction ids are comparable.
+    /// The stored offset is from another cluster, database or slot, so neither LSNs nor transaction ids are
+    /// comparable.
     OtherCluster,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct GapRequest {
-    pub(crate) history: History,
+    pub(crate) history: WalHistory,
     pub(crate) horizon: Horizon,
     pub(crate) has_offset: bool,
     /// Nothing suggests that events after the stored offset were delivered.
@@ -81,7 +82,7 @@ impl<'a> GapSearch<'a> {
     pub(crate) async fn find_gap(
         &mut self,
         request: &GapRequest,
-    ) -> Result<(Report, BTreeMap<String, Witness>), Failure> {
+    ) -> Result<(ComparisonReport, BTreeMap<String, Witness>), Failure> {
         let has_slot = request.slot_provides_from.is_some();
         if self.comparison.connector.wants_messages() && !has_slot {
             let reason = "logical messages exist only in the WAL, so those of the gap are lost";
@@ -130,8 +131,10 @@ impl<'a> GapSearch<'a> {
                 tables.push((Selection { table, conditions }, rules));
             }
         }
-        let has_lost_commits = matches!(request.history, History::Forked(_) | History::Restored)
-            && self.keeps_sent_rows().await?;
+        let has_lost_commits = matches!(
+            request.history,
+            WalHistory::Forked(_) | WalHistory::Restored
+        ) && self.keeps_sent_rows().await?;
         if has_lost_commits {
             self.comparison.find_all_topics().await?;
         }
@@ -142,7 +145,7 @@ impl<'a> GapSearch<'a> {
             publishes: true,
             is_recovery: true,
             force: request.force,
-            ids_are_stable: request.history == History::Same,
+            ids_are_stable: request.history == WalHistory::Same,
             unmatched_from_ms: has_lost_commits.then_some(from_ms),
             ..Rules::default()
         };
@@ -165,7 +168,8 @@ impl<'a> GapSearch<'a> {
         Ok((report, witnesses))
     }
 
-    /// If marking deletes rows, a record without a row does not show a lost commit.
+    /// Whether every table with an unsent condition has a sent row. If marking deletes rows instead, a record
+    /// without a row does not show a lost commit.
     async fn keeps_sent_rows(&mut self) -> Result<bool, Failure> {
         for table in self
             .comparison
@@ -188,18 +192,18 @@ impl<'a> GapSearch<'a> {
 }
 
 impl GapRequest {
-    /// Those whose transaction ids hold on this server.
+    /// The stored checkpoints, unless their transaction ids are those of another cluster.
     pub(crate) fn checkpoints(&self) -> &[Checkpoint] {
         match self.history {
-            History::OtherCluster => &[],
+            WalHistory::OtherCluster => &[],
             _ => &self.horizon.checkpoints,
         }
     }
 
-    /// The horizon's scope in terms of this server.
+    /// Which rows the connector is responsible for, without a transaction id from another cluster.
     pub(crate) fn scope(&self) -> Scope {
         match (self.horizon.scope, self.history) {
-            (Scope::From(start), History::OtherCluster) => {
+            (Scope::From(start), WalHistory::OtherCluster) => {
                 Scope::From(XidTime::new(FullXid::ZERO, start.time_ms))
             }
             (scope, _) => scope,
@@ -208,7 +212,7 @@ impl GapRequest {
 }
 
 /// Fails if the report has rows that only an operator may publish.
-fn refuse_doubtful_rows(report: &Report) -> Result<(), Failure> {
+fn refuse_doubtful_rows(report: &ComparisonReport) -> Result<(), Failure> {
     let Some(worst) = report.needing_force.keys().next() else {
         return Ok(());
     };
@@ -218,7 +222,7 @@ fn refuse_doubtful_rows(report: &Report) -> Result<(), Failure> {
         format!("{rows}, such as event {id:?}")
     });
     let afterwards = match worst {
-        Reason::MayOverwrite | Reason::UnknownOrder => {
+        AbsenceReason::MayOverwrite | AbsenceReason::UnknownOrder => {
             " and lists them; then resend the newest event of their keys"
         }
         _ => "",

@@ -79,7 +79,8 @@ async fn has_new_row_below(
         .await
 }
 
-/// No cleanup by age removes a row and keeps an earlier one.
+/// Whether the row of the table's last delivered event is gone while that of an earlier event exists. No
+/// cleanup by age causes that.
 async fn lacks_only_newest_witness(
     comparison: &mut Comparison,
     table: &ComparedTable,

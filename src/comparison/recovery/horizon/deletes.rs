@@ -11,10 +11,12 @@ use crate::postgres::{Session, number};
 
 const ATTEMPT: &str = "count the deletes from the outbox";
 
-/// Older numbers only prove less, and a reading costs a scan for each table.
+/// How often the delete statistics are read. Older numbers only prove less, and each read costs a scan for
+/// each table.
 const READING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// One row for each table that has a cleanup, and at least one if the server counts deletes.
+/// A query for the deletes of each outbox table that has a cleanup. It returns at least one row if the server
+/// counts deletes.
 const COUNTED: &str = "WITH RECURSIVE member (outbox, cleanup, oid) AS (\
     SELECT o.oid, c.oid, o.oid FROM pg_class o JOIN pg_class c USING (relnamespace) \
     WHERE o.relname = 'outbox' AND c.relname = 'walpost_cleanup' \
@@ -27,7 +29,8 @@ const COUNTED: &str = "WITH RECURSIVE member (outbox, cleanup, oid) AS (\
     GROUP BY outbox, cleanup) t ON true \
     WHERE NOT pg_is_in_recovery() AND current_setting('track_counts')::boolean";
 
-/// `None` if the server counts no deletes, as a standby does.
+/// Reads the deletes from outbox tables that their cleanups have not recorded. `None` if the server counts no
+/// deletes, as on a standby.
 pub(in crate::comparison::recovery) async fn read_deletes(
     session: &Session,
 ) -> Result<Option<DeleteStatistics>, Failure> {
@@ -83,7 +86,7 @@ impl DeleteWatch {
             .is_none_or(|at| at.elapsed() >= READING_INTERVAL)
     }
 
-    /// Delivery does not depend on the statistics, so a failure only leaves the older ones.
+    /// Reads the delete statistics. Delivery does not depend on them, so a failure only keeps the older ones.
     pub(super) async fn read(&mut self, session: &Session) {
         self.read_at = Some(Instant::now());
         match read_deletes(session).await {

@@ -7,6 +7,6 @@ mod sampler;
 mod witnesses;
 
 pub(super) use deletes::read_deletes;
-pub(crate) use reading::Reading;
+pub(crate) use reading::ServerReading;
 pub(crate) use sampler::{LateTables, Sampler, SamplerTask, postpone_recovery};
 pub(crate) use witnesses::Witnesses;

@@ -18,8 +18,9 @@ use crate::source::catalog::members_checksum;
 
 const ATTEMPT: &str = "read the oldest open transaction";
 
-/// The LSN is evaluated last, so every transaction that is not reported as open has ended before it. A
-/// standby's replay LSN trails a commit that has just become visible, but its receive LSN does not.
+/// A query for the open transactions and the end of the WAL. The LSN is evaluated last, so every transaction
+/// that is not reported as open has ended before it. A standby's replay LSN trails a commit that has just
+/// become visible, but its receive LSN does not.
 const READING: &str = "SELECT txid_snapshot_xmin(s) AS xmin, txid_snapshot_xmax(s) AS xmax, xids, \
     pg_size_bytes(current_setting('wal_segment_size')) AS segment_size, \
     current_setting('wal_block_size') AS page_size, \
@@ -37,29 +38,29 @@ const READING: &str = "SELECT txid_snapshot_xmin(s) AS xmin, txid_snapshot_xmax(
     array_agg(pid) FILTER (WHERE coalesce(state, 'disabled') = 'disabled') AS hidden \
     FROM pg_stat_activity WHERE usesysid IS NOT NULL AND datname = current_database()) a";
 
-/// Sizes of the headers of a WAL segment's first page, and of any other page.
+/// The size in bytes of the header of a WAL segment's first page.
 const LONG_PAGE_HEADER: u64 = 40;
 const SHORT_PAGE_HEADER: u64 = 24;
 
-/// Bounds the memory that a transaction costs which stays open for days.
+/// The most remembered readings of the server, which bounds memory while a transaction stays open for days.
 const READINGS_KEPT: usize = 100_000;
 
-/// The server's state at one moment.
+/// The Postgres server's WAL position and open transactions at one moment.
 #[derive(Debug, Clone)]
-pub(crate) struct Reading {
+pub(crate) struct ServerReading {
     pub(crate) lsn: Lsn,
-    /// Every earlier transaction of this database has ended.
+    /// Every transaction of this database below this id has ended.
     pub(crate) xmin: FullXid,
     /// No transaction from this one on has ended.
     pub(crate) xmax: FullXid,
     pub(crate) time_ms: i64,
     /// The start of the oldest transaction that `pg_stat_activity` shows to our role.
     oldest_visible_ms: i64,
-    /// The virtual ids of the transactions whose start it hides.
+    /// The virtual ids of the transactions whose start `pg_stat_activity` hides from the connector's role.
     hidden: Vec<String>,
     /// Transactions may be open without a session: prepared ones, or those of a standby's primary.
     has_sessionless: bool,
-    /// See [`Catalog::publication_checksum`](crate::source::Catalog::publication_checksum).
+    /// A checksum of the tables and schemas in the publication.
     pub(crate) members: u64,
 }
 
@@ -76,7 +77,8 @@ pub(crate) struct OpenTransactions {
 }
 
 impl OpenTransactions {
-    /// `previous` is the newest sample of an earlier attempt.
+    /// Starts tracking open transactions after `previous`, the newest sample from before the connector
+    /// (re)started.
     pub(crate) fn after(previous: Option<Sample>) -> Self {
         Self {
             earliest_ms: previous.map_or(0, |sample| sample.began_ms),
@@ -84,7 +86,7 @@ impl OpenTransactions {
         }
     }
 
-    pub(crate) fn sample(&mut self, reading: &Reading) -> Sample {
+    pub(crate) fn sample(&mut self, reading: &ServerReading) -> Sample {
         let last_ms = self
             .last_reading_ms
             .replace(reading.time_ms)
@@ -114,13 +116,13 @@ impl OpenTransactions {
     }
 }
 
-impl Reading {
+impl ServerReading {
     /// The point in the server's history at which the reading was taken.
     pub(crate) fn xid_time(&self) -> XidTime {
         XidTime::new(self.xmax, self.time_ms)
     }
 
-    /// `version` is the server's `server_version_num`.
+    /// Queries the server's WAL position and open transactions. `version` is its `server_version_num`.
     pub(crate) async fn take(
         session: &Session,
         publication: &str,
@@ -164,7 +166,8 @@ fn oldest_xid(xids: &[Xid], xmax: FullXid) -> FullXid {
     widened.fold(xmax, FullXid::min)
 }
 
-/// The insert LSN skips the header of an empty page. An idle stream would never reach it.
+/// The end of the last WAL record. At the start of a page, the insert LSN lies behind the page's header,
+/// where an idle stream never arrives.
 fn end_of_last_record(insert: Lsn, segment_size: u64, page_size: u64) -> Lsn {
     let raw = insert.as_u64();
     let header = match (raw.checked_rem(segment_size), raw.checked_rem(page_size)) {
@@ -179,8 +182,8 @@ fn end_of_last_record(insert: Lsn, segment_size: u64, page_size: u64) -> Lsn {
 mod tests {
     use super::*;
 
-    fn reading(time_ms: i64, (xmin, xmax): (u64, u64), hidden: &[&str]) -> Reading {
-        Reading {
+    fn reading(time_ms: i64, (xmin, xmax): (u64, u64), hidden: &[&str]) -> ServerReading {
+        ServerReading {
             lsn: Lsn::MIN,
             xmin: FullXid::new(xmin),
             xmax: FullXid::new(xmax),
@@ -208,7 +211,7 @@ mod tests {
     fn on_a_standby_a_transaction_is_dated_by_its_id() {
         let mut open = OpenTransactions::default();
         let mut began = |ms, xids| {
-            let reading = Reading {
+            let reading = ServerReading {
                 has_sessionless: true,
                 ..reading(ms, xids, &[])
             };

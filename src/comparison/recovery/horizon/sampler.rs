@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, debug};
 
 use super::deletes::DeleteWatch;
-use super::reading::{OpenTransactions, Reading};
+use super::reading::{OpenTransactions, ServerReading};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
@@ -35,12 +35,12 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct LateTables {
     pub(crate) connector: Arc<SourceConnector>,
     pub(crate) horizon: HorizonTracker,
-    /// `server_version_num`.
+    /// The server's `server_version_num`.
     pub(crate) version: u32,
 }
 
 impl LateTables {
-    /// With a copy of the stored horizon, for commands that run outside the connector.
+    /// Works on a copy of the stored horizon, for commands that run outside the connector.
     pub(crate) fn stored(connector: &Arc<SourceConnector>, facts: &Facts) -> Self {
         let horizon = HorizonTracker::default();
         horizon.reset(facts.horizon.clone(), facts.offset());
@@ -51,7 +51,8 @@ impl LateTables {
         }
     }
 
-    /// Adds them to the horizon. The stream awaits this, so it must not wait behind a migration.
+    /// Adds the tables that entered the publication late to the horizon. The stream awaits this, so it must
+    /// not wait behind a migration.
     pub(crate) async fn find(&self, session: &Session) -> Result<(), Failure> {
         if !self.connector.has_event_ids() {
             return Ok(());
@@ -74,7 +75,8 @@ impl LateTables {
             && !self.horizon.is_recovery_postponed()
     }
 
-    /// Ends the attempt if the next one has tables to recover.
+    /// Returns an error that restarts the connector if a table that entered the publication late is due for
+    /// recovery.
     pub(crate) fn restart_if_found(&self) -> Result<(), Failure> {
         if self.is_recovery_due() {
             let cause = "its earlier rows are recovered first";
@@ -144,7 +146,8 @@ pub(crate) async fn postpone_recovery(
     }))
 }
 
-/// Records that `table` is among the `added` ones, and holds its horizon while it misses events.
+/// Records whether `table` is among those `added` late to the publication, and keeps its last sample for as
+/// long as the stream lacks some of its events.
 fn note_membership(horizon: &mut Horizon, mut table: ComparedTable, added: &[LateTable]) {
     let label = table.label.clone();
     let witness = horizon.witnesses_of(&label).last().cloned();
@@ -175,7 +178,8 @@ pub(crate) struct Sampler {
     pub(crate) late_tables: LateTables,
     open_transactions: OpenTransactions,
     deletes: DeleteWatch,
-    /// Set once the stream awaits the sampler's session, which then must not wait for a lock on a table.
+    /// The credentials for opening another session. Set once the stream shares the sampler's session, which
+    /// then must not wait for a lock on a table.
     credentials: Option<Arc<CredentialSource>>,
     has_warned: bool,
 }
@@ -193,7 +197,10 @@ impl Sampler {
 
     /// Adds a sample to the horizon. `None` without a horizon, or if the server refuses the query: delivery
     /// does not depend on it.
-    pub(crate) async fn sample(&mut self, session: &Session) -> Result<Option<Reading>, Failure> {
+    pub(crate) async fn sample(
+        &mut self,
+        session: &Session,
+    ) -> Result<Option<ServerReading>, Failure> {
         let late = &self.late_tables;
         if !late.connector.has_event_ids() {
             return Ok(None);
@@ -202,7 +209,8 @@ impl Sampler {
             self.deletes.read(session).await;
         }
         let reading = async {
-            let reading = Reading::take(session, &late.connector.publication.name, late.version);
+            let reading =
+                ServerReading::take(session, &late.connector.publication.name, late.version);
             let reading = reading.await?;
             let session = match late.sample_before_change(reading.members) {
                 Some(_) => &self.own_session_or(session).await?,
@@ -234,7 +242,8 @@ impl Sampler {
         }
     }
 
-    /// Starts an unknown scope now. The slot must exist, so that it has every transaction that ends later.
+    /// Records that the connector is responsible for all rows from now on, unless its scope is known. The
+    /// slot must exist, so that it has every transaction that ends later.
     pub(crate) async fn start_scope(&mut self, session: &Session) -> Result<(), Failure> {
         let horizon = self.late_tables.horizon.clone();
         if horizon.current().1.scope == Scope::Unknown
@@ -330,7 +339,7 @@ impl Sampler {
     }
 }
 
-/// Dropping it ends the task.
+/// The handle of the task that samples the oldest open transaction. Dropping the handle ends the task.
 pub(crate) struct SamplerTask {
     late_tables: LateTables,
     samples: mpsc::Receiver<Option<Lsn>>,
@@ -349,7 +358,8 @@ impl SamplerTask {
         sample.ok_or_else(|| Failure::internal("the horizon's task has ended unexpectedly"))
     }
 
-    /// See [`LateTables::restart_if_found`].
+    /// Returns an error that restarts the connector if a table that entered the publication late is due for
+    /// recovery.
     pub(crate) fn restart_for_late_tables(&self) -> Result<(), Failure> {
         self.late_tables.restart_if_found()
     }

@@ -15,17 +15,17 @@ use crate::records::{router_of, timestamp_micros};
 use crate::source::RowColumns;
 use crate::source::row::{Change, Operation, Relation};
 
-/// A longer id would bloat the offset.
+/// The longest event id that is stored as a table's last delivered event. A longer id would bloat the offset.
 const ID_BYTES_MAX: usize = 128;
 
 pub(crate) struct Witnesses {
     connector: Arc<SourceConnector>,
     ownership: Ownership,
     horizon: HorizonTracker,
-    /// By OID. Partitions share their table.
+    /// The positions of the id and time columns, by the OID of a table or partition.
     columns: FastMap<u32, Columns>,
     tables: Vec<Table>,
-    /// The tables with a row in the open transaction, and those with a committed one in the open batch.
+    /// The indexes of the tables that have a row in the open transaction.
     open: Vec<usize>,
     committed: Vec<usize>,
 }
@@ -39,7 +39,7 @@ struct Columns {
 #[derive(Default)]
 struct Table {
     label: String,
-    /// The buffers are reused, since every row passes through here.
+    /// The id and time of the table's last row in the open transaction. The buffers are reused for every row.
     open: RowText,
     is_open: bool,
     committed: RowText,

@@ -18,7 +18,8 @@ use crate::kafka::TopicEnds;
 use cause::StoredCause;
 use position::StoredPosition;
 
-/// LSN, transaction id and time.
+/// The values of the newest sample, from which the other stored LSNs, transaction ids and times are
+/// differences.
 #[derive(Clone, Copy, Default)]
 struct Base {
     lsn: u64,
@@ -26,10 +27,12 @@ struct Base {
     time_ms: i64,
 }
 
-/// LSN, `xmin`, time, and the age of the oldest open transaction.
+/// A sample's LSN, `xmin` and time as distances before the [`Base`], and the age of its oldest open
+/// transaction.
 type StoredSample = (i64, i64, i64, i64);
 
-/// Id, LSN, transaction id, commit time, and the microseconds from the row's time to its commit.
+/// A witness's event id; its LSN, transaction id and commit time as distances before the [`Base`]; and the
+/// microseconds from its row's time to its commit.
 type StoredWitness = (String, i64, i32, i64, Option<i64>);
 
 /// A topic's id, its end offsets at the newest checkpoint, and how far those of older ones are below them.
@@ -58,7 +61,7 @@ struct StoredHorizon {
     recovering: Option<RecoveryMark>,
     #[serde(skip_serializing_if = "Option::is_none")]
     marked_below: Option<FullXid>,
-    /// The `xmax` and time of each checkpoint, newest first.
+    /// The transaction id and time of each checkpoint as distances before the [`Base`], newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     checkpoints: Vec<(i64, i64)>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -275,7 +278,7 @@ mod tests {
     use super::super::tests::at_second;
     use super::*;
     use crate::common::xid::Xid;
-    use crate::offset::{CauseOfLoss, OpenCause, Verified};
+    use crate::offset::{CauseOfLoss, OpenCause, VerifiedPosition};
 
     #[test]
     fn a_horizon_survives_its_encoding_and_other_text_is_rejected() {
@@ -295,10 +298,10 @@ mod tests {
             held: [(table.clone(), at_second(2).0)].into(),
             recovered: vec![(table, 6)],
             missing_since_ms: Some(2),
-            verified: Some(Verified {
+            verified: Some(VerifiedPosition {
                 below: FullXid::new(9),
                 members: vec![4],
-                ..Verified::default()
+                ..VerifiedPosition::default()
             }),
             uncompared: Some(3),
             routing: Some(StoredRouting {

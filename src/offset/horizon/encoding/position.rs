@@ -1,4 +1,4 @@
-//! The stored form of a [`Verified`]. The names and the order of its members are released.
+//! The stored form of a [`VerifiedPosition`]. The names and the order of its members are released.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::common::xid::{FullXid, XidTime};
 use crate::offset::horizon::verified::Renewals;
 use crate::offset::horizon::{
     Baseline, FollowedTopic, LogAnchor, LogHistory, MissingEvents, NewestRow, ReadPartition,
-    RowChecksum, Unverified, Verified, VerifiedRouting, XidRanges,
+    RowChecksum, Unverified, VerifiedPosition, VerifiedRouting, XidRanges,
 };
 
 /// A row's transaction id, the number of columns in its checksum, that checksum, and when a run read the row.
@@ -73,7 +73,7 @@ struct StoredHistory {
 }
 
 impl StoredPosition {
-    pub(super) fn encode(position: &Verified) -> Self {
+    pub(super) fn encode(position: &VerifiedPosition) -> Self {
         let mut stored = Self {
             below: position.below,
             through_ms: position.through_ms,
@@ -106,8 +106,8 @@ impl StoredPosition {
         stored
     }
 
-    pub(super) fn decode(self) -> Verified {
-        Verified {
+    pub(super) fn decode(self) -> VerifiedPosition {
+        VerifiedPosition {
             topics: self.decode_topics(),
             below: self.below,
             through_ms: self.through_ms,
@@ -241,11 +241,11 @@ mod tests {
     use super::*;
     use crate::offset::Scope;
 
-    fn encode(position: &Verified) -> String {
+    fn encode(position: &VerifiedPosition) -> String {
         serde_json::to_string(&StoredPosition::encode(position)).unwrap()
     }
 
-    fn decode(text: &str) -> Verified {
+    fn decode(text: &str) -> VerifiedPosition {
         serde_json::from_str::<StoredPosition>(text)
             .unwrap()
             .decode()
@@ -288,9 +288,9 @@ mod tests {
             compacted_until_ms: None,
         };
         let topics = (0..500).map(|n| (format!("outbox.event.{n}"), topic.clone()));
-        let position = Verified {
+        let position = VerifiedPosition {
             topics: topics.collect(),
-            ..Verified::default()
+            ..VerifiedPosition::default()
         };
         let bounded = position.to_store();
         let text = encode(&bounded);

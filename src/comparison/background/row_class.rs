@@ -20,24 +20,25 @@ use std::collections::HashSet;
 use super::window::{Moment, Window};
 use crate::common::xid::FullXid;
 use crate::comparison::fingerprints::Fingerprint;
-use crate::offset::{DeliveredEvents, Horizon, Verified};
+use crate::offset::{DeliveredEvents, Horizon, VerifiedPosition};
 
 /// How far the clock of a time column may differ from the server's.
 pub(super) const CLOCK_SKEW_MS: i64 = 60_000;
 
-/// What a run knows when it has taken its snapshot.
+/// What a run of background verification knows once it has taken its snapshot of the database.
 #[derive(Debug, Default)]
-pub(super) struct Start {
-    pub(super) previous: Verified,
+pub(super) struct RunStart {
+    pub(super) previous: VerifiedPosition,
     pub(super) horizon: Horizon,
     pub(super) now: Moment,
     pub(super) window: Window,
     pub(super) delivered: DeliveredEvents,
     pub(super) server_start_ms: i64,
-    /// After a restart of the server, which may have been a restore: it may have used the transaction ids from
-    /// this one on again.
+    /// Set after a restart of the server, which may have been a restore: the first transaction id that may
+    /// have been used again.
     pub(super) restored_from: Option<FullXid>,
-    /// How many updates and deletes the statistics have counted since the previous run, if they can tell.
+    /// How many updates the server's statistics have counted since the previous run; `None` if they cannot
+    /// tell.
     pub(super) updates: Option<u64>,
     pub(super) deletes: Option<u64>,
 }
@@ -46,29 +47,33 @@ pub(super) struct Start {
 #[derive(Debug, Default)]
 pub(super) struct Census {
     pub(super) tables: Vec<TableFacts>,
-    /// The rows that the previous run has settled, and that still have their `xmin`.
+    /// The number of rows that the previous run has passed, and that have been neither deleted nor updated
+    /// since.
     pub(super) kept: u64,
-    /// After a lost log, those of them that do not precede the proof.
+    /// How many already passed, unchanged rows do not predate verification. Counted only after a topic has
+    /// lost records.
     pub(super) kept_in_proof: u64,
     pub(super) settled: u64,
     pub(super) unsettled: u64,
-    /// The latest value of a time column among the settled rows.
+    /// The latest value of a time column among the rows that this run or an earlier one passes.
     pub(super) newest_us: Option<i64>,
     /// A time column has a NULL, which an update may replace with any time.
     pub(super) has_null_time: bool,
 }
 
-/// Those members of a table that earlier runs have compared, or its other members.
+/// What a run knows about one part of an outbox table: its previously compared partitions and children, or
+/// its new ones.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TableFacts {
     pub(super) is_new: bool,
-    /// Its time column may have been added since the previous run, with the time of the migration.
+    /// The table's time column may have been added since the previous run, and filled with the time of that
+    /// migration.
     pub(super) has_new_time_column: bool,
     /// How far the time column can be from UTC.
     pub(super) zone_ms: i64,
-    /// The statistics count no update at all.
+    /// The server's statistics count no update of the table at all.
     pub(super) was_never_updated: bool,
-    /// The last transaction that may have truncated or rewritten it.
+    /// The last transaction that may have truncated or rewritten the table.
     pub(super) replaced_by: Option<FullXid>,
 }
 
@@ -78,107 +83,108 @@ pub(super) struct RowFacts {
     pub(super) table: usize,
     pub(super) xid: FullXid,
     pub(super) time_us: Option<i64>,
-    /// See [`crate::offset::event_key`].
+    /// Identifies the row's event among the delivered ones; see [`crate::offset::event_key`].
     pub(super) event: u64,
     pub(super) fingerprint: Fingerprint,
-    /// `None` without `mark.unsent.condition`.
+    /// Whether the row is marked as sent; `None` without `mark.unsent.condition`.
     pub(super) is_sent: Option<bool>,
-    /// Its record's timestamp, if a column sets that.
+    /// The timestamp of the row's record, if a column sets it.
     pub(super) column_timestamp_ms: Option<i64>,
-    /// One of the last runs has read its record.
+    /// One of the last runs has read the row's record from Kafka.
     pub(super) has_recent_record: bool,
-    /// The log of its topic has lost records since the previous run.
+    /// The row's topic has lost records since the previous run.
     pub(super) is_log_lost: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// This run does not compare it.
+pub(super) enum RowClass {
+    /// This run does not compare the row with Kafka.
     Skipped,
-    /// No run has compared it.
+    /// No earlier run has compared the row with Kafka.
     New,
-    /// The same, unless the statistics have yet to count an update.
+    /// The row is a new insert according to the server's statistics, which may have yet to count an update.
     NewByStatistics,
-    /// It is new or renewed.
+    /// Nothing shows whether the row is a new insert, or an older row that was updated or rewritten.
     Undated,
-    /// It is renewed: its time column dates it before the previous run.
+    /// The row has a new `xmin`, but its time column dates its insert before the previous run.
     Old,
-    /// It may precede the proof's beginning.
+    /// The row may predate the point at which verification began.
     Earlier,
-    /// An earlier run has found it missing.
+    /// An earlier run has found the row's event missing from Kafka.
     Missing,
-    /// It has a verdict, but there is evidence that the verdict may not hold any more.
+    /// An earlier run has passed the row, but a restore, a topic's loss of records or a repair may have
+    /// changed the result.
     Questioned,
 }
 
-impl Standing {
+impl RowClass {
     pub(super) fn is_new(self) -> bool {
         matches!(self, Self::New | Self::NewByStatistics)
     }
 }
 
-/// The facts of one run, and what follows from them for a row.
+/// Classifies rows, and explains absent records, from the facts of one verification run.
 pub(super) struct Judge<'a> {
-    pub(super) start: &'a Start,
+    pub(super) start: &'a RunStart,
     pub(super) census: &'a Census,
     pub(super) known_missing: &'a HashSet<Fingerprint>,
 }
 
 impl Judge<'_> {
-    pub(super) fn standing(&self, row: &RowFacts) -> Standing {
+    pub(super) fn classify(&self, row: &RowFacts) -> RowClass {
         let is_selected = self.window(row).selects(row.xid);
         if self.known_missing.contains(&row.fingerprint) {
-            Standing::Missing
+            RowClass::Missing
         } else if !is_selected && !self.is_settled(row) {
-            Standing::Skipped
+            RowClass::Skipped
         } else if self.start.delivered.contains(row.event) {
-            Standing::New
+            RowClass::New
         } else if is_selected {
-            self.standing_in_window(row)
+            self.classify_in_window(row)
         } else {
-            self.standing_below_window(row)
+            self.classify_below_window(row)
         }
     }
 
-    fn standing_in_window(&self, row: &RowFacts) -> Standing {
+    fn classify_in_window(&self, row: &RowFacts) -> RowClass {
         let previous = &self.start.previous;
         let is_old = self.is_dated_old(row) && !self.table(row).is_new;
         if row.xid < previous.beginning.xid {
-            Standing::Earlier
+            RowClass::Earlier
         } else if !self.may_have_renewed_rows() || self.is_dated_new(row) {
-            Standing::New
+            RowClass::New
         } else if self.is_original(row) && !self.may_be_copy(row) {
             // Without an earlier run, nothing confirms the statistics.
             if is_old && previous.baseline.is_none() {
-                Standing::Undated
+                RowClass::Undated
             } else {
-                Standing::NewByStatistics
+                RowClass::NewByStatistics
             }
         } else if row.is_log_lost || self.may_be_missing(row) {
-            Standing::Questioned
+            RowClass::Questioned
         } else if is_old {
-            Standing::Old
+            RowClass::Old
         } else {
-            Standing::Undated
+            RowClass::Undated
         }
     }
 
-    fn standing_below_window(&self, row: &RowFacts) -> Standing {
+    fn classify_below_window(&self, row: &RowFacts) -> RowClass {
         let previous = &self.start.previous;
         let may_be_restored = self.start.restored_from.is_some_and(|xid| row.xid >= xid);
         let is_in_doubt = row.xid >= previous.beginning.xid && (may_be_restored || row.is_log_lost);
         if !previous.has_run() {
-            Standing::Earlier
+            RowClass::Earlier
         } else if may_be_restored && self.is_dated_new(row) && !self.is_dated_old(row) {
-            Standing::New
+            RowClass::New
         } else if is_in_doubt || self.may_be_missing(row) {
-            Standing::Questioned
+            RowClass::Questioned
         } else {
-            Standing::Skipped
+            RowClass::Skipped
         }
     }
 
-    /// How many of the rows that the previous run has settled were deleted or renewed since.
+    /// How many of the rows that the previous run has passed were deleted, updated or rewritten since.
     pub(super) fn vanished(&self) -> Option<u64> {
         let baseline = self.start.previous.baseline?;
         Some(baseline.rows.saturating_sub(self.census.kept))
@@ -194,7 +200,7 @@ impl Judge<'_> {
         missing.saturating_sub(self.known_missing.len() as u64)
     }
 
-    /// Whether the row may be one of those.
+    /// Whether the row may be one of the missing events whose fingerprints are not remembered.
     pub(super) fn may_be_missing(&self, row: &RowFacts) -> bool {
         let missing = self.start.previous.missing.as_ref();
         self.unidentified_missing() > 0 && missing.is_some_and(|all| all.xids.contains(row.xid))
@@ -216,7 +222,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Whether a row of the window seems to have the `xmin` of its insert.
+    /// Whether a row with a new `xmin` seems to have got that from its insert, and not from an update or a
+    /// rewrite.
     pub(super) fn is_original(&self, row: &RowFacts) -> bool {
         let table = self.table(row);
         let start = self.start;
@@ -246,12 +253,13 @@ impl Judge<'_> {
         self.table(row).is_new || !self.start.previous.has_run()
     }
 
-    /// A migration can move rows into a new table, partition or cluster, where they look inserted.
+    /// Whether a migration may have moved the row into a new table, partition or cluster, where it looks
+    /// newly inserted.
     fn may_be_copy(&self, row: &RowFacts) -> bool {
         self.is_first_sight(row) && self.vanished().is_some()
     }
 
-    /// A crash resets the statistics, which then show none either.
+    /// Whether the statistics show no update since the previous run, and no crash can have reset them.
     pub(super) fn shows_no_update(&self) -> bool {
         self.start.updates == Some(0) && self.start.restored_from.is_none()
     }
@@ -260,13 +268,14 @@ impl Judge<'_> {
         self.start.deletes == Some(0) && self.start.restored_from.is_none()
     }
 
-    /// Whether the statistics or the catalog show what may have renewed rows since the previous run.
+    /// Whether the statistics or the catalog show an update or a table rewrite since the previous run.
     pub(super) fn shows_renewal(&self) -> bool {
         let start = self.start;
         start.updates > Some(0) || start.previous.renewals.may_be_unsettled || self.shows_rewrite()
     }
 
-    /// Whether they show the contrary. A standby has no statistics, and neither has a new cluster of the old one.
+    /// Whether the statistics and the catalog rule out updates and table rewrites since the previous run. A
+    /// standby has no statistics, and a new cluster lacks those of the old one.
     pub(super) fn shows_no_renewal(&self) -> bool {
         let start = self.start;
         let tables = &self.census.tables;
@@ -286,7 +295,8 @@ impl Judge<'_> {
         row.time_us.filter(|_| !self.table(row).has_new_time_column)
     }
 
-    /// Whether the row is later than all earlier ones. That holds whichever clock the column follows.
+    /// Whether the row's time column is later than that of all previously passed rows. That holds whichever
+    /// clock the column follows.
     fn is_dated_new(&self, row: &RowFacts) -> bool {
         let previous = &self.start.previous;
         let newest_us = match previous.baseline {
@@ -299,7 +309,7 @@ impl Judge<'_> {
         newest_us.is_some() && self.time_us(row) > newest_us
     }
 
-    /// Every row that was inserted before this time has a verdict, or precedes the proof.
+    /// The time before which every inserted row has been compared with Kafka, or predates verification.
     pub(super) fn judged_until_ms(&self) -> i64 {
         let baseline = self.start.previous.baseline;
         baseline.map_or_else(
@@ -314,12 +324,13 @@ impl Judge<'_> {
             .is_some_and(|us| us.div_euclid(1_000) + margin_ms < self.judged_until_ms())
     }
 
-    /// By its time column, the row was not inserted before this time.
+    /// The earliest time of the row's insert by its time column, allowing for a skewed clock.
     pub(super) fn inserted_from_ms(&self, row: &RowFacts) -> Option<i64> {
         Some(self.inserted_ms(row)? - CLOCK_SKEW_MS)
     }
 
-    /// The same, if the column's clock is right.
+    /// The earliest time of the row's insert by its time column, assuming a correct clock; `None` if the
+    /// column does not date the row.
     pub(super) fn inserted_ms(&self, row: &RowFacts) -> Option<i64> {
         let previous = &self.start.previous;
         // A migration may still be filling the column.
@@ -333,7 +344,7 @@ impl Judge<'_> {
         Some(time_us.div_euclid(1_000) - self.table(row).zone_ms)
     }
 
-    /// This transaction and later ones did not begin before this time.
+    /// A time before which neither the transaction `xid` nor a later one began; 0 if none is known.
     pub(super) fn began_after_ms(&self, xid: FullXid) -> i64 {
         let mut samples = self.start.horizon.samples.iter();
         let sample = samples.rfind(|sample| sample.xmin <= xid);
