@@ -38,6 +38,7 @@ pub use crate::admin::offsets::PartitionOffset;
 pub use crate::common::state::{ConnectorState as State, Target};
 pub use answers::{Info, Kind, Refusal, Status, TaskId};
 pub(crate) use answers::{InstanceStatus, TaskStatus};
+pub(crate) use brokers::KafkaOutage;
 pub use letters::{LetterAction, WaitingLetters};
 pub(crate) use locate::EventSearchResult;
 

@@ -30,7 +30,7 @@ pub use probe::probe;
 
 use crate::config::{Login, Writers};
 use crate::observability::{Health, MetricsFormat, Observability, ProcessStatus};
-use crate::worker::herder::{Away, Herder};
+use crate::worker::herder::{Herder, KafkaOutage};
 use crate::worker::verdict::{self, Verdict};
 use peers::Peers;
 
@@ -118,14 +118,14 @@ async fn status(
         _ if has("scope=worker") => None,
         Ok(statuses) => {
             // Pollers must not cost a Kafka connection, or wait for one.
-            let away = if has("probe=kafka") {
+            let outage = if has("probe=kafka") {
                 probe_kafka(&herder).await
             } else {
                 herder.last_kafka_away()
             };
             let login = headers.get(header::AUTHORIZATION).cloned();
             let seen = gather::see(&herder, statuses, &peers, login).await;
-            Some(Verdict::new(Ok(&seen), away))
+            Some(Verdict::new(Ok(&seen), outage))
         }
         Err(refusal) => Some(Verdict::new(Err(&refusal), None)),
     };
@@ -135,11 +135,11 @@ async fn status(
 
 /// Probes Kafka repeatedly. Returns `None` once a broker responds, or the outage once it has lasted
 /// long enough to report.
-async fn probe_kafka(herder: &Herder) -> Option<Away> {
+async fn probe_kafka(herder: &Herder) -> Option<KafkaOutage> {
     loop {
-        let away = herder.kafka_away().await?;
-        if away.since.elapsed().as_secs_f64() >= verdict::NOTICEABLE {
-            return Some(away);
+        let outage = herder.kafka_away().await?;
+        if outage.since.elapsed().as_secs_f64() >= verdict::NOTICEABLE {
+            return Some(outage);
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

@@ -15,7 +15,7 @@ pub(super) mod words;
 use serde::Serialize;
 
 use crate::observability::{ConnectorStatus, Direction};
-use crate::worker::herder::{Away, Refusal, State, Status};
+use crate::worker::herder::{KafkaOutage, Refusal, State, Status};
 pub(crate) use commands::ConfigFiles;
 use notes::{ProblemNote, STALL_SECONDS, Severity, notes};
 use words::{duration, lasting, many, rate, sentence};
@@ -115,12 +115,15 @@ impl ConnectorVerdict {
 
 impl Verdict {
     /// Derives the overall health from the connectors in `seen`, which is an error until the worker
-    /// knows its connectors. `away` is set if no broker responds.
-    pub(super) fn new(seen: Result<&[ObservedConnector], &Refusal>, away: Option<Away>) -> Self {
+    /// knows its connectors. `outage` is set if no broker responds.
+    pub(super) fn new(
+        seen: Result<&[ObservedConnector], &Refusal>,
+        outage: Option<KafkaOutage>,
+    ) -> Self {
         let known = seen.unwrap_or_default();
         let mut connectors: Vec<_> = known.iter().map(ConnectorVerdict::new).collect();
         connectors.sort_by(|one, other| (one.level, &one.name).cmp(&(other.level, &other.name)));
-        let kafka = away.and_then(kafka_outage);
+        let kafka = outage.and_then(kafka_outage);
         let (level, headline, summary) = match (&kafka, seen, connectors.first()) {
             // A failed connector does not resume with Kafka.
             (Some(outage), _, worst) if worst.is_none_or(|it| it.level != Severity::Failed) => (
@@ -205,8 +208,8 @@ fn standbys(seen: &[ObservedConnector]) -> Vec<&str> {
     standbys.map(|it| it.name.as_str()).collect()
 }
 
-fn kafka_outage(away: Away) -> Option<ProblemNote> {
-    let seconds = away.since.elapsed().as_secs_f64();
+fn kafka_outage(outage: KafkaOutage) -> Option<ProblemNote> {
+    let seconds = outage.since.elapsed().as_secs_f64();
     (seconds >= NOTICEABLE).then(|| ProblemNote {
         level: if seconds < STALL_SECONDS {
             Severity::Waiting
@@ -215,7 +218,7 @@ fn kafka_outage(away: Away) -> Option<ProblemNote> {
         },
         title: "No response".to_owned(),
         lasting: Some(lasting(seconds)),
-        cause: away.cause,
+        cause: outage.cause,
         remedy: String::new(),
         runbook: "docs/troubleshooting.md#kafka-errors".to_owned(),
     })

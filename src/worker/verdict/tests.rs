@@ -5,7 +5,7 @@ use crate::observability::{
     About, Backlog, ConnectorStatus, Direction, Observability, Obstacle, ProcessStatus,
     State as Doing, Trouble,
 };
-use crate::worker::herder::{Away, InstanceStatus, Kind, State, Status};
+use crate::worker::herder::{InstanceStatus, KafkaOutage, Kind, State, Status};
 
 fn about(name: &str, direction: Direction) -> About {
     About {
@@ -261,7 +261,7 @@ fn all_is_well_only_if_nothing_waits_for_a_person() {
 fn a_kafka_outage_comes_first_unless_a_connector_has_failed() {
     let headline = |seen: ObservedConnector, seconds| {
         let since = std::time::Instant::now() - std::time::Duration::from_secs(seconds);
-        Verdict::new(Ok(&[seen]), Some(Away { since, cause: None })).headline
+        Verdict::new(Ok(&[seen]), Some(KafkaOutage { since, cause: None })).headline
     };
     let healthy = || seen("a", State::Running, working(Direction::Source));
     assert_eq!(headline(healthy(), 0), "All is well");
@@ -289,8 +289,8 @@ fn a_level_does_not_improve_because_kafka_was_probed() {
         (working(Direction::Source), 4, Severity::Waiting),
     ] {
         let since = std::time::Instant::now() - std::time::Duration::from_secs(outage);
-        let away = Some(Away { since, cause: None });
-        let verdict = Verdict::new(Ok(&[seen("a", State::Running, figures)]), away);
+        let outage = Some(KafkaOutage { since, cause: None });
+        let verdict = Verdict::new(Ok(&[seen("a", State::Running, figures)]), outage);
         assert_eq!(verdict.level, expected);
     }
 }

@@ -199,9 +199,9 @@ impl Fleet {
         let login = headers.get(header::AUTHORIZATION).cloned();
         let (verdict, seen) = match statuses {
             Ok(statuses) => {
-                let (seen, away) =
+                let (seen, outage) =
                     tokio::join!(see(herder, statuses, &peers, login), herder.kafka_away());
-                (Verdict::new(Ok(&seen), away), seen)
+                (Verdict::new(Ok(&seen), outage), seen)
             }
             Err(refusal) => (Verdict::new(Err(&refusal), None), Vec::new()),
         };
