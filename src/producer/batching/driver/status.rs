@@ -129,7 +129,7 @@ pub(super) fn code_of(error: Error) -> Code {
         Error::TimedOut => Code::MessageTimedOut,
         Error::Disconnected => Code::BrokerTransportFailure,
         Error::BadResponse => Code::BadMessage,
-        Error::InvalidState => Code::State,
+        Error::OtherCluster | Error::InvalidState => Code::State,
     }
 }
 

@@ -25,6 +25,7 @@ struct Topic {
 }
 
 pub(super) struct Cluster {
+    id: Option<String>,
     brokers: BTreeMap<i32, Address>,
     topics: BTreeMap<Arc<str>, Topic>,
     stale: BTreeSet<Arc<str>>,
@@ -46,6 +47,7 @@ impl From<Broker> for Address {
 impl Cluster {
     pub(super) fn new(config: &Config) -> Self {
         Self {
+            id: None,
             brokers: BTreeMap::new(),
             topics: BTreeMap::new(),
             stale: BTreeSet::new(),
@@ -56,6 +58,11 @@ impl Cluster {
             max_age: config.metadata_max_age,
             all_requested_at: None,
         }
+    }
+
+    /// Returns the first id that a broker has reported.
+    pub(super) fn get_or_set_id(&mut self, reported: &str) -> &str {
+        self.id.get_or_insert_with(|| reported.to_owned())
     }
 
     pub(super) fn address(&self, broker: i32) -> Option<&Address> {

@@ -115,6 +115,15 @@ impl<R: Record> Machine<R> {
             self.on_lookup_lost(now);
             return self.cluster.refresh_all();
         }
+        // The producer id and the stored offset belong to one cluster. The other clients may still
+        // be connected to it, so they would not notice that records go elsewhere.
+        if let Some(reported) = response.cluster_id.as_deref() {
+            let known = self.cluster.get_or_set_id(reported);
+            if known != reported {
+                let attempt = format!("query cluster {known:?}: a broker belongs to {reported:?}");
+                return self.fail_transaction(Fault::new(attempt, Error::OtherCluster));
+            }
+        }
         self.cluster.set_brokers(response.brokers);
         let mut topics = BTreeMap::new();
         for topic in &response.topics {

@@ -137,6 +137,8 @@ pub(crate) enum Error {
     Disconnected,
     /// The response does not match its request.
     BadResponse,
+    /// An address now leads to another cluster.
+    OtherCluster,
     /// The call is not allowed in the current state.
     InvalidState,
 }

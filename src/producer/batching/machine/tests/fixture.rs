@@ -265,7 +265,7 @@ fn success(request: Request) -> Response {
             Response::Metadata(MetadataResponse {
                 throttle_time_ms,
                 brokers: vec![broker(0), broker(1)],
-                cluster_id: None,
+                cluster_id: Some("first".to_owned()),
                 topics: topics.into_iter().map(topic).collect(),
             })
         }

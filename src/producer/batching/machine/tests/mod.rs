@@ -116,6 +116,24 @@ fn a_silent_unregistered_or_outdated_broker_is_not_asked_forever() {
 }
 
 #[test]
+fn the_leaders_of_another_cluster_get_no_records() {
+    for config in [at_least_once(), exactly_once()] {
+        let mut fixture = Fixture::warm(config);
+        fixture
+            .machine
+            .send(&"payments".into(), 0, vec![Event::Ordinary], fixture.now);
+        fixture.run(1000, |response| {
+            if let Response::Metadata(metadata) = response {
+                metadata.cluster_id = Some("second".to_owned());
+            }
+        });
+        assert_eq!(fixture.sent, [Metadata]);
+        assert_eq!(fixture.fatal, Some(Error::OtherCluster));
+        assert_eq!(fixture.rejected, [Purged]);
+    }
+}
+
+#[test]
 fn a_suspect_is_alone_in_its_batch_and_in_flight() {
     let mut fixture = Fixture::warm(at_least_once());
     fixture.send(0, 2);
