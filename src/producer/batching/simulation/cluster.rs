@@ -202,13 +202,12 @@ impl Cluster {
         } else {
             leaders.len() - 1
         };
-        let (error, leader) = if faults.occurs(Fault::StaleMetadata) {
-            (code::LEADER_NOT_AVAILABLE, -1)
+        let leader: i32 = if faults.occurs(Fault::StaleMetadata) {
+            -1
         } else {
-            (code::NONE, leaders[epoch].into())
+            leaders[epoch].into()
         };
         PartitionMetadata {
-            error,
             partition: partition_of(index),
             leader,
             leader_epoch: i32::try_from(epoch).unwrap(),
@@ -413,7 +412,6 @@ fn partition_result(index: usize, answer: Answer) -> PartitionResult {
         partition: partition_of(index),
         error: code::NONE,
         base_offset: -1,
-        log_append_time_ms: -1,
         invalid_records: Vec::new(),
     };
     match answer {

@@ -103,7 +103,6 @@ fn metadata(body: kafka::MetadataResponse) -> Response {
         .map(|node| broker(node.node_id, &node.host, node.port));
     let topics = body.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|entry| PartitionMetadata {
-            error: entry.error_code,
             partition: entry.partition_index,
             leader: entry.leader_id.0,
             leader_epoch: entry.leader_epoch,
@@ -177,7 +176,6 @@ fn produce(body: kafka::ProduceResponse) -> Response {
                 partition: entry.index,
                 error: entry.error_code,
                 base_offset: entry.base_offset,
-                log_append_time_ms: entry.log_append_time_ms,
                 invalid_records: invalid_records.collect(),
             }
         });

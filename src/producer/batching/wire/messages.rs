@@ -154,7 +154,6 @@ pub(crate) struct TopicMetadata {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PartitionMetadata {
-    pub(crate) error: i16,
     pub(crate) partition: i32,
     /// -1 if there is none.
     pub(crate) leader: i32,
@@ -208,8 +207,6 @@ pub(crate) struct PartitionResult {
     pub(crate) partition: i32,
     pub(crate) error: i16,
     pub(crate) base_offset: i64,
-    /// -1 unless the topic uses `LogAppendTime`.
-    pub(crate) log_append_time_ms: i64,
     /// The indexes in the batch of the records that the broker blames. They may be out of range.
     pub(crate) invalid_records: Vec<i32>,
 }

@@ -251,7 +251,6 @@ fn success(request: Request) -> Response {
     match request {
         Request::Metadata { topics } => {
             let partition = |partition| PartitionMetadata {
-                error,
                 partition,
                 leader: partition % 2,
                 leader_epoch: 1,
@@ -295,7 +294,6 @@ fn success(request: Request) -> Response {
                 partition: entry.partition,
                 error,
                 base_offset: entry.batch.read().identity.base_sequence.into(),
-                log_append_time_ms: -1,
                 invalid_records: Vec::new(),
             }),
         }),

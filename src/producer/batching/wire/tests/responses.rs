@@ -38,7 +38,6 @@ fn response(api: Api) -> Response {
                 name: "orders".into(),
                 id: 10,
                 partitions: vec![PartitionMetadata {
-                    error: 9,
                     partition: 2,
                     leader: 1,
                     leader_epoch: 4,
@@ -76,7 +75,6 @@ fn response(api: Api) -> Response {
                 partition: 2,
                 error: 87,
                 base_offset: 100,
-                log_append_time_ms: 200,
                 invalid_records: vec![1],
             }),
         }),
