@@ -37,11 +37,7 @@ const RULES: &[(&str, Option<Role>, Rule)] = &[
     ("client.id", None, Same("client.id")),
     ("client.dns.lookup", None, Convert(dns_lookup)),
     ("client.rack", Some(Consumer), Same("client.rack")),
-    (
-        "connections.max.idle.ms",
-        None,
-        Same("connections.max.idle.ms"),
-    ),
+    ("connections.max.idle.ms", None, Convert(max_idle)),
     ("reconnect.backoff.ms", None, Same("reconnect.backoff.ms")),
     // `Settings::translate` handles the maximum backoffs.
     ("reconnect.backoff.max.ms", None, Skip),
@@ -302,6 +298,14 @@ fn receive_buffer(name: &str, value: &str, out: &mut Translation) {
 fn socket_buffer(ours: &str, name: &str, value: &str, out: &mut Translation) {
     if let Some(bytes) = parse_integer(name, value, out) {
         out.set(ours, name, &bytes.max(0).to_string());
+    }
+}
+
+/// Sets the idle timeout. No timeout is -1 in Java and 0 in librdkafka, which takes only 32 bits.
+fn max_idle(name: &str, value: &str, out: &mut Translation) {
+    if let Some(millis) = parse_integer(name, value, out) {
+        let millis = millis.clamp(0, i64::from(i32::MAX));
+        out.set("connections.max.idle.ms", name, &millis.to_string());
     }
 }
 

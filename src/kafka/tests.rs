@@ -49,6 +49,12 @@ fn java_names_become_librdkafkas() {
         ),
         ("retry.backoff.ms", "1000", "retry.backoff.max.ms", "1000"),
         ("retry.backoff.max.ms", "500", "retry.backoff.max.ms", "500"),
+        (
+            "connections.max.idle.ms",
+            "-1",
+            "connections.max.idle.ms",
+            "0",
+        ),
         ("send.buffer.bytes", "-1", "socket.send.buffer.bytes", "0"),
         (
             "receive.buffer.bytes",
