@@ -158,8 +158,9 @@ impl Fingerprints {
     }
 }
 
-/// Hashes are spread evenly, so a value tells its place in a sorted bucket. That touches two or three cache
-/// lines, where a binary search among millions waits for memory at almost every step.
+/// Looks up a fingerprint in a sorted bucket, starting at the position that its value predicts.
+/// Hashes are spread evenly, so this touches two or three cache lines, where a binary search waits
+/// for memory at almost every step.
 fn find(bucket: &[Entry], Fingerprint(wanted): Fingerprint) -> Option<usize> {
     let wanted = unpack(pack(wanted));
     let at = |index: usize| unpack(bucket[index]) & !SEEN;

@@ -34,11 +34,12 @@ pub(super) struct LetteredEvent {
     insert: Insert,
 }
 
-/// What tells the insert of a lettered event from a later one with the same id, such as a resend.
+/// The facts that distinguish the insert of a dead-lettered event from a later insert with the same
+/// id, such as a resend.
 #[derive(Clone, Copy)]
 struct Insert {
     xid: Option<Xid>,
-    /// The value of the row's time column, if the letter has it.
+    /// The value of the row's time column, if the dead-letter record has it.
     time_us: Option<i64>,
     committed_by_ms: i64,
 }

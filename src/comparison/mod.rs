@@ -234,8 +234,9 @@ impl Comparison {
         self.deferred.clear();
     }
 
-    /// Visits the selected rows. A brief row is quicker to read, but has only its fingerprint, topic, times
-    /// and transaction id. Returns `false` if the rows must be visited again, and not briefly.
+    /// Passes each selected row and its event id to `visit`. [`RowForm::Brief`] is quicker, but
+    /// yields only a row's fingerprint, topic, times and transaction id. Returns `false` if the
+    /// rows must be read again with all their columns.
     async fn identify_rows(
         &mut self,
         form: RowForm,

@@ -252,8 +252,9 @@ impl RowRouter {
         self.records.earliest_timestamp_ms
     }
 
-    /// Passes each selected row to `visit`, with its event id and the value of its id column. Returns `false`
-    /// if a brief row may have got another fingerprint than the whole row would.
+    /// Passes each selected row to `visit`, with its event id and the value of its id column.
+    /// Returns `false` if `form` left out columns that may be needed to match a row with its Kafka
+    /// record, so the rows must be read again with all their columns.
     pub(super) async fn read_identified(
         &mut self,
         selections: &[Selection],

@@ -104,8 +104,9 @@ impl Topics {
         scan.await.map(drop)
     }
 
-    /// Marks the `expected` records that the topics have from the server's time `from_ms` on. Collects
-    /// the others from `unmatched_from_ms` on.
+    /// Reads `topics` from the server's time `from_ms` on, and marks the `expected` fingerprints
+    /// that they have as seen. Also collects the ids of unexpected records with timestamps from
+    /// `unmatched_from_ms` on.
     pub(super) async fn scan(
         &mut self,
         topics: Vec<String>,

@@ -64,7 +64,8 @@ pub(super) struct KeyRecord {
 }
 
 impl LogFacts {
-    /// What either of two topics may have lost.
+    /// Combines the facts of two topics, so that a record counts as possibly removed if retention
+    /// or compaction may have removed it from either topic.
     pub(super) fn or(self, other: Self) -> Self {
         Self {
             complete_from: self.complete_from.max(other.complete_from),

@@ -262,7 +262,8 @@ impl Follower {
         Ok((recent, truncated))
     }
 
-    /// Looks up the log start offsets again. Call this after a search, which retention may have overtaken.
+    /// Looks up the log start offsets again. Call this after searching the topics, because
+    /// retention may have deleted records during the search.
     pub(super) async fn list_starts(
         &mut self,
         topics: &Topics,

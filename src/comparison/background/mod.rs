@@ -151,7 +151,8 @@ struct Run {
 }
 
 impl Verification {
-    /// Continues from the stored position, unless that is this process's own.
+    /// Restarts verification from the `stored` position, unless that is the stored form of the
+    /// position in memory.
     pub(crate) fn recall(&mut self, stored: Option<VerifiedPosition>) {
         if self.position.as_ref().map(VerifiedPosition::to_store) == stored {
             return;
@@ -178,7 +179,7 @@ impl Verification {
         &self.missing_ids
     }
 
-    /// How long the next run must wait, so that scans take their share of the time at most.
+    /// How long the next verification run must wait, which limits the share of time spent on scans.
     pub(crate) fn pause(&self) -> Duration {
         self.pause
     }

@@ -47,15 +47,16 @@ pub(super) struct RunStart {
 #[derive(Debug, Default)]
 pub(super) struct Census {
     pub(super) tables: Vec<TableFacts>,
-    /// The number of rows that the previous run has passed, and that have been neither deleted nor updated
-    /// since.
+    /// The number of rows that earlier verification runs have finished with, and that have been
+    /// neither deleted nor updated since.
     pub(super) kept: u64,
-    /// How many already passed, unchanged rows do not predate verification. Counted only after a topic has
-    /// lost records.
+    /// How many unchanged rows earlier verification runs have finished with, excluding those that
+    /// predate verification. Counted only after a topic has lost records.
     pub(super) kept_in_proof: u64,
     pub(super) settled: u64,
     pub(super) unsettled: u64,
-    /// The latest value of a time column among the rows that this run or an earlier one passes.
+    /// The latest value of a time column among the rows that verification has finished with by the
+    /// end of this run.
     pub(super) newest_us: Option<i64>,
     /// A time column has a NULL, which an update may replace with any time.
     pub(super) has_null_time: bool,
@@ -112,8 +113,8 @@ pub(super) enum RowClass {
     Earlier,
     /// An earlier run has found the row's event missing from Kafka.
     Missing,
-    /// An earlier run has passed the row, but a restore, a topic's loss of records or a repair may have
-    /// changed the result.
+    /// An earlier verification run has finished with the row, but a restore, a topic's loss of
+    /// records or a repair may have changed the result.
     Questioned,
 }
 
@@ -184,7 +185,8 @@ impl Judge<'_> {
         }
     }
 
-    /// How many of the rows that the previous run has passed were deleted, updated or rewritten since.
+    /// How many of the rows that earlier verification runs have finished with were deleted, updated
+    /// or rewritten since the previous run.
     pub(super) fn vanished(&self) -> Option<u64> {
         let baseline = self.start.previous.baseline?;
         Some(baseline.rows.saturating_sub(self.census.kept))
@@ -295,8 +297,8 @@ impl Judge<'_> {
         row.time_us.filter(|_| !self.table(row).has_new_time_column)
     }
 
-    /// Whether the row's time column is later than that of all previously passed rows. That holds whichever
-    /// clock the column follows.
+    /// Whether the row's time column is later than that of all rows that earlier verification runs
+    /// have finished with. This test works whichever clock the column follows.
     fn is_dated_new(&self, row: &RowFacts) -> bool {
         let previous = &self.start.previous;
         let newest_us = match previous.baseline {

@@ -44,7 +44,8 @@ pub(super) struct Search<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct Options {
     pub(super) form: RowForm,
-    /// Search for the known missing events too. Otherwise only a recent record ends their absence.
+    /// Search the topics for the known missing events too. Otherwise they count as repaired only if
+    /// they match a recently read record.
     pub(super) rechecks_missing: bool,
 }
 
@@ -97,7 +98,8 @@ enum Step {
 }
 
 impl Piece {
-    /// Splits the piece so that none has more than `rows` rows.
+    /// Splits this range of heap blocks into ranges with at most `rows` selected rows each, but at
+    /// least one block.
     fn split(self, parts: &[Part], rows: u64) -> Vec<Self> {
         let part = &parts[self.part];
         if part.survey.selected <= rows {

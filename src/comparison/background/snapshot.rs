@@ -61,10 +61,11 @@ pub(super) struct Part {
 /// Row counts from the scan of a table, which reveal deletes, truncations and restores.
 #[derive(Default)]
 pub(super) struct PartRows {
-    /// The number of rows whose `xmin` the previous run had already passed.
+    /// The number of rows whose `xmin` is below the position that the previous verification run
+    /// reached.
     pub(super) kept: u64,
-    /// The number of rows whose `xmin` the previous run had passed, but which a restored server may have
-    /// assigned again.
+    /// The number of rows whose `xmin` is below the previous verified position, but is an id that a
+    /// restored server may have assigned again.
     pub(super) restored: u64,
     /// The number of rows that are no newer than a recent replacement of the table's file. A rewrite keeps
     /// such rows, and a truncation does not.
@@ -73,7 +74,8 @@ pub(super) struct PartRows {
 }
 
 impl Snapshot {
-    /// Takes the snapshot, and waits for the connector to deliver it.
+    /// Takes the database snapshot for a verification run, and waits for the connector to deliver
+    /// the commits that the snapshot sees.
     pub(super) async fn open(
         request: &VerificationRequest<'_>,
         mut previous: VerifiedPosition,
@@ -266,8 +268,8 @@ impl Snapshot {
         parts.filter_map(|part| part.survey.oldest_xid).min()
     }
 
-    /// Remembers the newest row that the run has passed, which shows after a restart whether the server was
-    /// restored to an earlier point.
+    /// Remembers the newest row that the verification run has finished with. After a restart, that
+    /// row shows whether the server was restored to an earlier point.
     pub(super) async fn note_newest_row(
         &mut self,
         start: &RunStart,

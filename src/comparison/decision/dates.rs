@@ -94,8 +94,9 @@ impl TableRules {
         unended.map(|point| point.time_ms).max().max(by_sample)
     }
 
-    /// Whether the row's transaction id is that of its insert. Older rows than the horizon knows may come
-    /// from a dump. A crash resets the statistics that show updates, so the time column must agree.
+    /// Whether the row's `xmin` is that of its insert. A row that predates all stored transaction
+    /// ids may come from a dump, and does not qualify. The time column must agree too, because a
+    /// crash resets the Postgres statistics that show updates.
     pub(crate) fn has_original_xid(&self, row: &Order) -> bool {
         let Some(open_ms) = self.open_until_ms(row.xid) else {
             return false;
@@ -120,9 +121,10 @@ impl TableRules {
         }
     }
 
-    /// Whether a record with the row's id and other content may be the row's. `record_ms` is when it was written,
-    /// if that is known. Only another converter explains such a record of an unchanged row, so there a doubt
-    /// counts against the record.
+    /// Whether a record with the row's id but other content may have been published for this row.
+    /// `record_ms` is when the record was written, if known. For a row that was never updated, only
+    /// a changed converter explains such a record, so `record_ms` must be known and must not
+    /// precede the last time at which the row's transaction is known not to have ended.
     pub(crate) fn may_have_record_from(&self, row: &Order, record_ms: Option<i64>) -> bool {
         let is_older = record_ms.is_some_and(|ms| {
             self.committed_from_ms(row) > Some(ms.saturating_add(RECORD_SKEW_MS))
@@ -148,8 +150,8 @@ impl TableRules {
         other.seems_older_than(&Order { xid, ..*row })
     }
 
-    /// Whether no horizon can date the row, and its time column dates it before the gap.
-    /// `published_us` is the latest time of a published row.
+    /// Whether the row's time column dates it before the gap, in cases where its transaction id
+    /// cannot date it. `published_us` is the latest time of a published row.
     pub(super) fn is_dated_before_gap(&self, row: &Order, published_us: Option<i64>) -> bool {
         let gap = &self.gap;
         let from_us = self.gap_from_us();

@@ -30,10 +30,11 @@ pub(crate) struct Gap {
     pub(crate) witness: Option<Witness>,
     /// The row of the table's last delivered event, if that row still exists.
     pub(crate) row: Option<FoundRow>,
-    /// When the transaction of an offset without a horizon was committed.
+    /// The commit time of the stored offset's transaction, which dates the gap if the offset has no
+    /// samples of transaction ids.
     pub(crate) offset_time_ms: Option<i64>,
-    /// An offset without a horizon is stored, and the table has no row. A failover resets the statistics,
-    /// so they cannot show that it never had one.
+    /// The table is empty, and the stored offset has no samples of transaction ids. Rows may have
+    /// been deleted even if the Postgres statistics count none, because a failover resets them.
     pub(crate) is_empty: bool,
     /// The operator has asked with `--since` to compare the rows from this time on as well.
     pub(crate) since_ms: Option<i64>,
@@ -57,7 +58,8 @@ impl TableRules {
         }
     }
 
-    /// Selects the gap's rows. `None` if no horizon bounds them.
+    /// Returns the conditions that select the rows which the stream may have skipped; `None` if no
+    /// stored transaction id marks the start of the gap.
     pub(crate) fn select(&self) -> Option<Vec<Condition>> {
         let mut conditions = vec![Condition::XidFrom(self.gap.from_xid?)];
         match (&self.gap.witness, self.gap.row) {
@@ -83,9 +85,9 @@ impl TableRules {
             .is_some_and(|from| xid < from || is_witness)
     }
 
-    /// The lowest value of the time column in a row of the gap. The witness shows whether the column's
-    /// clock is behind the server's. It says nothing about the time zone of later rows, which changes
-    /// with daylight saving time or with the writer.
+    /// The lowest value that the time column can have in a row of the gap. The last delivered event
+    /// shows whether the column's clock is behind the server's, but not the time zone of later
+    /// rows, which changes with daylight saving time or with the writer.
     pub(super) fn gap_from_us(&self) -> Option<i64> {
         let gap = &self.gap;
         let us = |ms: i64| ms.saturating_mul(1_000);
@@ -104,8 +106,8 @@ impl TableRules {
     }
 
     /// Why rows of the gap may have been deleted, assuming that rows are deleted oldest first.
-    /// `cutoff_us` is what the table's cleanup has recorded. Without a horizon, a delivered row can still
-    /// refute the reason.
+    /// `cutoff_us` is what the table's cleanup has recorded. If the offset has no samples of
+    /// transaction ids, finding a delivered row can still refute the reason.
     pub(crate) fn find_deletes(&self, cutoff_us: Option<i64>) -> Option<String> {
         let gap = &self.gap;
         let gap_ms = gap

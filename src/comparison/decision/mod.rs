@@ -93,7 +93,8 @@ pub(super) struct PublishedSpan {
     latest_us: Option<i64>,
 }
 
-/// A row that the connector has passed, and whose record is not in its topic.
+/// A row whose record is not in its topic, although the connector has streamed past the row's
+/// commit.
 struct Absence<'a> {
     row: &'a Row,
     table: &'a TableRules,
@@ -117,7 +118,8 @@ impl Evidence {
         }
     }
 
-    /// The decision on a row that is not published.
+    /// Decides the state of a row whose record was not found in Kafka, and whether a recovery or
+    /// repair publishes the row.
     pub(super) fn decide(&self, row: &Row, tables: &[TableRules], rules: &Rules) -> RowDecision {
         if matches!(row.routed, Routed::Dropped) {
             return RowState::Dropped.into();

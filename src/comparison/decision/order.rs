@@ -91,7 +91,8 @@ impl Precedence {
     }
 }
 
-/// What either of two sources says, unless the other contradicts it.
+/// Combines two orderings, in which `Equal` means unknown. Returns `Equal` if they contradict each
+/// other.
 pub(super) fn agreed(one: Ordering, other: Ordering) -> Ordering {
     if one == other.reverse() {
         Equal

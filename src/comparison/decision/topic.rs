@@ -73,7 +73,8 @@ pub(crate) struct LastRecord {
 }
 
 impl Topic {
-    /// Takes the end offsets that `checkpoints` have for this log. `id` is 0 if the topic has none.
+    /// Loads the earlier end offsets of topic `name` from `checkpoints`, or marks the topic as
+    /// replaced if they contradict its current state. `id` is 0 if Kafka reports no topic id.
     pub(crate) fn recall(&mut self, name: &str, id: u32, checkpoints: &[Checkpoint]) {
         self.is_replaced = self.partitions.is_empty() && checkpoints.is_empty();
         for checkpoint in checkpoints {
@@ -122,7 +123,8 @@ impl Absence<'_> {
         !self.topic.is_replaced && self.is_log_complete()
     }
 
-    /// Whether a later tombstone may have removed the record, and then itself.
+    /// Whether compaction may have removed the row's record because of a later tombstone, which has
+    /// since expired.
     pub(super) fn tombstone_may_have_expired(&self) -> bool {
         self.topic.may_be_compacted
             && !self.topic.has_lost_records
@@ -137,8 +139,10 @@ impl Absence<'_> {
         !self.topic.may_be_compacted && until_ms.is_some() && self.committed_from_ms <= until_ms
     }
 
-    /// Whether compaction may have removed the row's record in favour of a later record of its key. A
-    /// compacted topic needs no unused offsets as evidence, because a copy of such a topic has none.
+    /// Whether compaction may have removed the row's record in favour of a later record of its key.
+    /// Always true for a compacted topic, even one with consecutive offsets, because copying a
+    /// topic renumbers its records. Any other topic must have a gap in its offsets where the record
+    /// could have been.
     pub(super) fn may_be_compacted_away(&self) -> bool {
         self.topic.is_compacted()
             || self

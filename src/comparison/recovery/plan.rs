@@ -213,8 +213,8 @@ impl Recovery {
         self.mark = Some(mark);
     }
 
-    /// Takes the late tables that `tracker` has found since the offset was read. On another cluster
-    /// every table looks late.
+    /// Adds to the recovery the tables that entered the publication late, according to `tracker`.
+    /// On another cluster it adds none, because every table looks late there.
     pub(crate) fn add_late_tables(&mut self, tracker: &HorizonTracker) {
         let (_, current) = tracker.current();
         self.request.horizon.members = current.members;

@@ -22,7 +22,8 @@ pub(crate) struct DeleteStatistics {
     pub(crate) unexplained: BTreeMap<u32, i64>,
 }
 
-/// Statistics whose unexplained deletes all precede `lsn`.
+/// Postgres statistics of deletes from outbox tables. All counted deletes that no cleanup has
+/// recorded happened before `lsn`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EarlierDeletes {
     lsn: u64,

@@ -35,7 +35,8 @@ pub(crate) use verified::{
 };
 pub(crate) use xid_ranges::XidRanges;
 
-/// How far back samples and witnesses are kept, for a forked timeline.
+/// How long the offset keeps transaction samples and delivered event ids, which a recovery needs
+/// after a failover to a lagging standby.
 const HISTORY_MS: i64 = 24 * 3_600_000;
 
 /// How long a table that entered the publication late is remembered if nobody recovers its earlier rows.
@@ -158,7 +159,8 @@ pub(crate) struct Horizon {
 }
 
 impl Sample {
-    /// The point that the transactions which were open at the sample, and all later ones, follow.
+    /// A lower bound for the id and the start time of every transaction that was open at this
+    /// sample or began later.
     pub(crate) fn oldest_open(&self) -> XidTime {
         XidTime::new(self.xmin, self.began_ms)
     }
@@ -222,7 +224,8 @@ impl Horizon {
     }
 }
 
-/// Keeps `count` entries whose ages grow about exponentially, with only one older than the history.
+/// Thins `entries` towards `count`, so that their ages grow about exponentially and at most one is
+/// older than [`HISTORY_MS`].
 fn thin<T>(entries: &mut Vec<T>, count: usize, time_ms: impl Fn(&T) -> i64) {
     let Some(now) = entries.last().map(&time_ms) else {
         return;

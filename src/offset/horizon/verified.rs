@@ -43,7 +43,8 @@ pub(crate) struct VerifiedPosition {
     pub(crate) routing: VerifiedRouting,
     /// The OIDs of the tables, partitions and children that the last run has compared, sorted.
     pub(crate) members: Vec<u32>,
-    /// The state of the tables at the last run; `None` if nothing is known about the rows that it has passed.
+    /// The state of the tables at the last verification run; `None` if nothing is known about the
+    /// rows that it finished with.
     pub(crate) baseline: Option<Baseline>,
     pub(crate) renewals: Renewals,
     /// Includes the transaction of every compared row whose record no run has seen in Kafka.
@@ -74,7 +75,8 @@ pub(crate) struct VerifiedRouting {
 /// Which rows an update or a table rewrite may have *renewed*: given a newer `xmin` than that of their insert.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Renewals {
-    /// A row that verification has yet to pass may be the updated version of a row that it has already compared.
+    /// A row that verification has not finished with may be the updated version of a row that it
+    /// has already compared.
     pub(crate) may_be_unsettled: bool,
     /// A row whose `xmin` is below this id may have been updated or rewritten, so its `xmin` does not date its insert.
     pub(crate) below: FullXid,
@@ -102,13 +104,13 @@ pub(crate) struct Baseline {
     pub(crate) updated_below: FullXid,
     /// Every row that was inserted before this time has been compared with Kafka, or predates verification.
     pub(crate) judged_until_ms: i64,
-    /// The latest value of the time column in the rows that verification has passed; `None` if that is
-    /// unknown, or a row has NULL.
+    /// The latest value of the time column in the rows that verification has finished with; `None`
+    /// if that is unknown, or a row has NULL.
     pub(crate) newest_us: Option<i64>,
 }
 
-/// The newest row that the verification run at `time_ms` has passed. If the row is unchanged after a restart,
-/// the server was not restored to a point before the transaction `xid`.
+/// The newest row that the verification run at `time_ms` finished with. If the row is unchanged
+/// after a restart, the server was not restored to a point before the transaction `xid`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NewestRow {
     pub(crate) xid: FullXid,

@@ -12,14 +12,16 @@ use crate::offset::ComparedEvents;
 
 #[derive(Debug, Default)]
 pub(super) struct EventRows {
-    /// The keys of the delivered events whose rows this run passes for good.
+    /// The keys of the delivered events whose rows this verification run finishes with, and does
+    /// not leave to a later run.
     settled: HashSet<u64>,
     unsettled: HashSet<u64>,
-    /// The number of new rows that this run passes, that have a record, and that match no individually
-    /// remembered event.
+    /// The number of new rows that this verification run finishes with, that have a Kafka record,
+    /// and that match no individually remembered delivered event.
     unnamed: u64,
-    /// The number of new rows that this run passes, that lack a record, and that match no individually
-    /// remembered event. The stream may never have had these rows.
+    /// The number of new rows that this verification run finishes with, that lack a Kafka record,
+    /// and that match no individually remembered delivered event. The stream may never have had
+    /// these rows.
     unnamed_absent: u64,
     /// How many rows the run has seen that a later run must compare again, because an older transaction is
     /// still open.

@@ -78,7 +78,8 @@ impl MissingRows {
         }
     }
 
-    /// At least so many rows of earlier missing events are no longer missing.
+    /// A lower bound for the number of previously missing events whose rows still exist, and that
+    /// are no longer missing.
     pub(super) fn resolved_rows(&self) -> u64 {
         (self.seen.len() as u64).saturating_sub(self.count)
     }

@@ -50,7 +50,8 @@ struct Doubtful {
 
 /// The facts that a verification run needs to derive its next position, besides the outcomes of its rows.
 pub(super) struct Closing<'a> {
-    /// The updates and deletes in the statistics, as of before the snapshot.
+    /// The numbers of updated and deleted rows in the Postgres statistics, read before the run took
+    /// its snapshot.
     pub(super) counted: Option<ChangeCounts>,
     /// The snapshot sees no transaction from this one on.
     pub(super) xmax: FullXid,
@@ -141,7 +142,8 @@ impl Tally {
         *newest = xid.max(*newest);
     }
 
-    /// Whether an outcome may change in a few seconds, when the statistics have counted the latest statements.
+    /// Whether a row's outcome may change in a few seconds, when the Postgres statistics have
+    /// counted the latest updates and deletes.
     pub(super) fn awaits_statistics(&self, judge: &Judge<'_>) -> bool {
         let start = judge.start;
         let are_incomplete =
@@ -151,7 +153,8 @@ impl Tally {
             || (are_incomplete && !self.renewable.undated.is_empty())
     }
 
-    /// How many previously passed rows were certainly deleted, because no updated row can account for them.
+    /// How many of the rows that earlier verification runs have finished with were certainly
+    /// deleted, because no updated row can account for them.
     pub(super) fn deleted_rows(&self, judge: &Judge<'_>) -> u64 {
         let vanished = judge.vanished().unwrap_or(0);
         vanished.saturating_sub(self.renewable.count)

@@ -8,8 +8,8 @@ use crate::comparison::background::absence::Outcome;
 use crate::comparison::background::row_class::{Judge, RowClass, RowFacts};
 use crate::offset::{Baseline, VerifiedPosition};
 
-/// Counts the rows that a run passes and that may be older rows with a new `xmin`, from an update or a table
-/// rewrite.
+/// Counts the rows that a verification run finishes with and that may be older rows with a new
+/// `xmin`, from an update or a table rewrite.
 #[derive(Debug, Default)]
 pub(super) struct RenewableRows {
     pub(super) count: u64,
@@ -58,8 +58,8 @@ impl RenewableRows {
         self.absent_earlier + self.undated.values().map(|rows| rows.rows).sum::<u64>()
     }
 
-    /// Whether all rows that are not provably new must be updated ones: nothing was deleted, and at least as
-    /// many previously passed rows have lost their old `xmin`.
+    /// Whether all rows that are not provably new must be updated ones: nothing was deleted, and at
+    /// least as many rows from earlier verification runs have lost their old `xmin`.
     fn are_all_renewed(&self, judge: &Judge<'_>, events: &EventRows) -> bool {
         judge.shows_renewal()
             && judge.shows_no_delete()

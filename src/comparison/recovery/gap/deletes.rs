@@ -182,8 +182,8 @@ async fn has_unreported_deletes(
     Ok(counted.is_none_or(|counts| counts.deletes > 0))
 }
 
-/// Whether the newest record that the comparison has read is without a row. For an offset without a
-/// witness, it stands for the last delivered event.
+/// Whether the newest Kafka record in the compared period matches no outbox row. That record stands
+/// for the last delivered event if the stored offset names none.
 pub(super) async fn lacks_row_of_newest_record(
     comparison: &mut Comparison,
 ) -> Result<bool, Failure> {
@@ -202,7 +202,8 @@ pub(super) async fn lacks_row_of_newest_record(
     Ok(count_records_without_row(comparison, newest.into_iter().collect()).await? > 0)
 }
 
-/// Counts those of some records, given with their event ids, that belong to no row.
+/// Counts the Kafka records in `unmatched` that match no outbox row. `unmatched` maps each record's
+/// fingerprint to its event id.
 pub(super) async fn count_records_without_row(
     comparison: &mut Comparison,
     mut unmatched: HashMap<Fingerprint, String>,

@@ -234,7 +234,9 @@ fn refuse_doubtful_rows(report: &ComparisonReport) -> Result<(), Failure> {
     .coded(LogCode::RecoveryRejected))
 }
 
-/// Whether the row is certainly the witness's. A restored sequence gives its ids to other rows.
+/// Whether `row` is certainly the row of the delivered event `witness`. An equal id proves that
+/// only for a UUID, because a restored sequence reuses its ids; otherwise the time column must
+/// match.
 fn is_same_row(witness: &Witness, row: Option<FoundRow>) -> bool {
     let has_same_time = |row: FoundRow| row.time_us.is_some() && row.time_us == witness.row_time_us;
     row.is_some_and(|row| is_uuid(&witness.id) || has_same_time(row))

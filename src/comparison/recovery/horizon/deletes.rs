@@ -72,7 +72,8 @@ pub(in crate::comparison::recovery) async fn read_deletes(
     }))
 }
 
-/// Holds the newest statistics until a sample has dated them.
+/// Polls the Postgres statistics of deletes from outbox tables, and holds the result for the next
+/// sample of the server's WAL position.
 #[derive(Default)]
 pub(super) struct DeleteWatch {
     read_at: Option<Instant>,
@@ -98,7 +99,8 @@ impl DeleteWatch {
         }
     }
 
-    /// Whether the statistics have changed since the last sample.
+    /// Whether the Postgres statistics of deletes from outbox tables have changed since the last
+    /// call of [`Self::take_for_sample`].
     pub(super) fn has_news(&self) -> bool {
         self.has_news
     }

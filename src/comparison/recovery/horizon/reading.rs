@@ -64,8 +64,8 @@ pub(crate) struct ServerReading {
     pub(crate) members: u64,
 }
 
-/// Turns readings into samples. A transaction with an unknown start is dated by the last reading
-/// without it.
+/// Estimates from successive readings of the server when its oldest open transaction began. A
+/// transaction with an unknown start is dated by the last reading without it.
 #[derive(Debug, Default)]
 pub(crate) struct OpenTransactions {
     /// No open transaction got its id before this time.

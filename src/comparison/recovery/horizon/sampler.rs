@@ -62,7 +62,8 @@ impl LateTables {
         self.find_if_changed(session, members.await?).await
     }
 
-    /// The newest sample, if the publication had other `members` then.
+    /// The newest sample of the oldest open transaction, if the publication has changed since.
+    /// `members` is the checksum of the publication's current tables and schemas.
     fn sample_before_change(&self, members: u64) -> Option<Sample> {
         self.horizon
             .newest_sample()
@@ -254,7 +255,8 @@ impl Sampler {
         Ok(())
     }
 
-    /// A new session while the stream runs, and `shared` before.
+    /// Opens a new Postgres session if the stream is running, and otherwise returns a clone of
+    /// `shared`.
     async fn own_session_or(&self, shared: &Session) -> Result<Session, Failure> {
         let Some(credentials) = &self.credentials else {
             return Ok(shared.clone());
@@ -263,7 +265,8 @@ impl Sampler {
         Session::open(&database, "horizon").await
     }
 
-    /// Samples about every second while WAL advances.
+    /// Starts a task that samples the oldest open transaction about every second while WAL
+    /// advances.
     pub(crate) fn spawn(
         mut self,
         credentials: Arc<CredentialSource>,
@@ -352,7 +355,8 @@ impl SamplerTask {
         self.requested.notify_one();
     }
 
-    /// Resolves after each try, with the sample's LSN if it succeeded. Cancel-safe.
+    /// Waits for the next attempt to sample the oldest open transaction, and returns the sample's
+    /// LSN if it succeeded. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Lsn>, Failure> {
         let sample = self.samples.recv().await;
         sample.ok_or_else(|| Failure::internal("the horizon's task has ended unexpectedly"))

@@ -162,7 +162,8 @@ impl Witnesses {
         }
     }
 
-    /// Passes the batch's witnesses to the horizon, in commit order.
+    /// Queues each table's last committed event in the batch, in commit order, to be stored with
+    /// the offset.
     pub(crate) fn on_batch_sealed(&mut self) {
         let tables = &mut self.tables;
         self.committed
