@@ -11,7 +11,8 @@ use crate::common::lsn::Lsn;
 use crate::common::xid::XidTime;
 use crate::kafka::TopicEnds;
 
-/// The horizon of a running connector, shared by the stream and the offset store. Cheap to clone.
+/// Tracks which outbox rows a running connector has delivered and verified, as the [`Horizon`] to
+/// store with its offset. The stream and the offset store share it. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HorizonTracker(Arc<Mutex<TrackerState>>);
 

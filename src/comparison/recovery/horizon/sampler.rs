@@ -124,8 +124,8 @@ impl LateTables {
     }
 }
 
-/// Why the automatic recovery of late tables has to wait, if it does. The stream continues meanwhile,
-/// because one table must not stop the others.
+/// Why the automatic recovery of tables that entered the publication late has to wait, if it does.
+/// The stream continues meanwhile, because one table must not stop the others.
 pub(crate) async fn postpone_recovery(
     session: &Session,
     connector: &SourceConnector,
