@@ -473,8 +473,17 @@ async fn a_position_is_withheld_if_its_records_may_have_expired_in_flight() {
             .unwrap();
         producer.seal(Some(end(4)));
         let acknowledged = async {
-            while producer.client.pending_reports() > 0 {
-                tokio::time::sleep(Duration::from_millis(10)).await;
+            loop {
+                while producer.client.pending_reports() > 0 {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+                producer.acknowledged = producer.tracker.advance();
+                if producer.acknowledged.is_some() {
+                    break;
+                }
+                // After a pause, a record is sent only once its topic has been looked up again.
+                producer.dispatcher.changed().await;
+                producer.dispatch();
             }
         };
         tokio::time::timeout(PATIENCE, acknowledged).await.unwrap();
