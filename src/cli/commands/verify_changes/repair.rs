@@ -73,22 +73,24 @@ pub(super) async fn repair(
     }
     let suspects = |report: &Report| report.count(|it| it.is_difference() || it.needs_row());
     let mut follow_ups = 0;
+    repairer.allow_unmarked_rows(report);
     loop {
         let before = suspects(report);
-        let requested_rows = repairer.requestable_rows(report);
         let is_cut = report.tables.values().any(|it| it.repair.is_cut);
-        let tables = repairer.request(report).await?;
+        let Requested { tables, rows } = repairer.request(report).await?;
         if tables.is_empty() {
             break;
         }
         info!(tables = tables.len(), "comparing the repaired tables again");
         let again = comparison.compare(&Selection::Named(tables)).await?;
         report.tables.extend(again.tables);
+        repairer.allow_unmarked_rows(report);
         if is_cut && suspects(report) < before {
             continue;
         }
-        // A key that changed during one comparison is judged only by the next.
-        let has_new_rows = !repairer.requestable_rows(report).is_subset(&requested_rows);
+        // A row can move to another key after its table was read, or during the repair.
+        let mut remaining = report.tables.values().flat_map(|it| &it.repair.rows);
+        let has_new_rows = remaining.any(|key| !rows.contains(key));
         if !has_new_rows || follow_ups == MAX_FOLLOW_UPS {
             break;
         }
@@ -112,6 +114,15 @@ fn needed_deletes(table: &TableReport) -> u64 {
     }
 }
 
+/// What one pass of a repair has asked the connector for.
+#[derive(Default)]
+struct Requested {
+    /// The tables that must be compared again.
+    tables: BTreeSet<String>,
+    /// The rows that were named by their keys.
+    rows: BTreeSet<TableKey>,
+}
+
 struct Repairer<'a> {
     api: &'a ConnectorApi,
     max_deletes: u64,
@@ -121,16 +132,13 @@ struct Repairer<'a> {
 }
 
 impl Repairer<'_> {
-    /// The keys whose rows a request for this report would name.
-    fn requestable_rows(&self, report: &Report) -> BTreeSet<TableKey> {
-        let mut rows = BTreeSet::new();
-        for table in report.tables.values() {
-            rows.extend(table.repair.rows.iter().cloned());
-            if self.owns_topics {
-                rows.extend(table.repair.unmarked_rows.iter().cloned());
+    /// Adds the rows with unmarked records to those that are requested, if the operator vouches for the topics.
+    fn allow_unmarked_rows(&self, report: &mut Report) {
+        if self.owns_topics {
+            for table in report.tables.values_mut() {
+                table.repair.rows.append(&mut table.repair.unmarked_rows);
             }
         }
-        rows
     }
 
     /// Returns the tables that have got their tombstones and a snapshot.
@@ -159,9 +167,9 @@ impl Repairer<'_> {
         Ok(tables)
     }
 
-    /// Returns the tables that must be compared again.
-    async fn request(&mut self, report: &mut Report) -> Result<BTreeSet<String>, Failure> {
+    async fn request(&mut self, report: &mut Report) -> Result<Requested, Failure> {
         let mut tables = BTreeSet::new();
+        let mut rows = BTreeSet::new();
         let mut has_asked = false;
         for (table, found) in &mut report.tables {
             let repair = &mut found.repair;
@@ -169,10 +177,8 @@ impl Repairer<'_> {
             if self.done.needed_deletes.is_some() || (repair.may_be_shared && !self.owns_topics) {
                 keys.clear();
             }
+            rows.extend(repair.rows.iter().cloned());
             keys.append(&mut repair.rows);
-            if self.owns_topics {
-                keys.append(&mut repair.unmarked_rows);
-            }
             let all_rows =
                 repair.needs_snapshot && (self.owns_topics || found.risks.unmarked_rows == 0);
             let is_asked = all_rows || !keys.is_empty();
@@ -190,7 +196,10 @@ impl Repairer<'_> {
             tables.extend((is_asked || repair.is_cut).then(|| table.clone()));
             has_asked |= is_asked;
         }
-        Ok(if has_asked { tables } else { BTreeSet::new() })
+        if !has_asked {
+            return Ok(Requested::default());
+        }
+        Ok(Requested { tables, rows })
     }
 
     /// `unit` is the name in the report, which is the root's for merged partitions.
