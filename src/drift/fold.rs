@@ -21,8 +21,9 @@ struct Key {
     /// Its kind, and the cells of each of its encodings. A snapshot would publish the first.
     row: Option<(Kind, Vec<u32>)>,
     logs: SmallVec<[Log; 1]>,
-    /// `Some` if it has records from during the comparison: for each column, whether all of them omit it.
-    later: Option<Vec<bool>>,
+    /// `Some` if it has records from during the comparison: for each column that all of them may omit, the cell
+    /// that they have in its place.
+    later: Option<Vec<Option<u32>>>,
 }
 
 /// A key's last record in one partition and with one encoding. Compaction keeps each of these.
@@ -88,10 +89,12 @@ impl Fold {
     /// A record that has arrived during the comparison.
     pub(super) fn add_later_record(&mut self, entry: &Entry<'_>) {
         let later = &mut self.key(entry).later;
-        let omitted = later.get_or_insert_with(|| vec![true; entry.cells.len()]);
+        let omitted = later.get_or_insert_with(|| entry.cells.iter().copied().map(Some).collect());
         omitted.truncate(entry.cells.len());
-        for (is_omitted, cell) in omitted.iter_mut().zip(entry.cells) {
-            *is_omitted &= can_be_omitted(*cell);
+        for (placeholder, cell) in omitted.iter_mut().zip(entry.cells) {
+            if !can_be_omitted(*cell) {
+                *placeholder = None;
+            }
         }
     }
 
@@ -192,17 +195,48 @@ impl Key {
         }
     }
 
-    /// The later records have the key's present state, except for the values that all of them omit.
-    fn judge_changed(&self, omitted: &[bool]) -> (KeyStatus, Vec<usize>) {
-        if let ([log], Some((_, row))) = (&self.logs[..], &self.row)
+    /// The later records have the key's present state, except for the values that all of them omit. The earlier
+    /// records must prove each of those values.
+    fn judge_changed(&self, omitted: &[Option<u32>]) -> (KeyStatus, Vec<usize>) {
+        let mut unproven = Vec::new();
+        for (at, placeholder) in omitted.iter().enumerate() {
+            if placeholder.is_some_and(|cell| self.is_unproven(at, cell)) {
+                unproven.push(at);
+            }
+        }
+        // An old key never has a row. If it is changed, its table is compared again.
+        if unproven.is_empty() || self.is_old {
+            return (KeyStatus::Changed, Vec::new());
+        }
+        if let [log] = &self.logs[..]
             && let (KeyStatus::Stale, mut columns) = self.judge_log(log)
         {
-            columns.retain(|at| omitted.get(*at) == Some(&true) && can_be_omitted(row[*at]));
+            columns.retain(|at| unproven.contains(at));
             if !columns.is_empty() {
                 return (KeyStatus::Stale, columns);
             }
         }
-        (KeyStatus::Changed, Vec::new())
+        (KeyStatus::Incomplete, unproven)
+    }
+
+    /// Whether the earlier records leave the value of column `at` in doubt, where the later ones have `placeholder`.
+    fn is_unproven(&self, at: usize, placeholder: u32) -> bool {
+        let Some((_, row)) = &self.row else {
+            // The row has arrived after the table was read. A consumer keeps an orphan's value, except for a null.
+            return !is_null(placeholder) && self.logs.iter().any(|log| log.kind != Kind::Deleted);
+        };
+        let Some(&value) = row.get(at) else {
+            // The row cannot be converted, so there is no value to compare.
+            return !is_null(placeholder);
+        };
+        if !can_be_omitted(value) || have_same_value(value, placeholder) {
+            return false;
+        }
+        let has_value = |log: &Log| {
+            let cells = log.cells.get(at);
+            cells.is_some_and(|[_, known]| have_same_value(*known, value))
+        };
+        self.logs.is_empty() || !self.logs.iter().all(has_value)
     }
 
     fn judge_log(&self, log: &Log) -> (KeyStatus, Vec<usize>) {
@@ -350,6 +384,56 @@ mod tests {
                 "{row} | {records} | {later}"
             );
         }
+    }
+
+    #[test]
+    fn earlier_records_must_prove_a_value_that_later_ones_omit() {
+        for (row, records, later, expected) in [
+            // A row moves onto an orphaned key, after or before the table is read.
+            ("", "xy", "aP", "incomplete1"),
+            ("aB", "xy", "aP", "stale1"),
+            ("aB", "0xy 1xy", "aP", "incomplete1"),
+            ("aB", "0xb 1xy", "aP", "incomplete1"),
+            ("aB", "", "aP", "incomplete1"),
+            ("aB", "", "aN", "incomplete1"),
+            ("aB", "ab -", "aP", "incomplete1"),
+            ("aB", "xP", "aP", "incomplete1"),
+            ("!", "xy", "aP", "incomplete1"),
+        ] {
+            let state = judge(row, records, later, true);
+            assert_eq!(state, expected, "{row} | {records} | {later}");
+        }
+    }
+
+    #[test]
+    fn ordinary_writes_only_change_a_key() {
+        for (row, records, later) in [
+            ("aB", "xb yP", "aP"),
+            ("aB", "0xb 1yb", "aP"),
+            ("aB", "ab", "aN"),
+            ("aB", "", "xb aP"),
+            ("an", "", "aN"),
+            ("aP", "", "aP"),
+            ("", "xy", "aP -"),
+            ("", "xy", "- aP"),
+            ("", "xy", "ab aP"),
+            ("", "xy", "aN"),
+            ("", "xy -", "aP"),
+            ("", "", "aP"),
+        ] {
+            let state = judge(row, records, later, true);
+            assert_eq!(state, "changed", "{row} | {records} | {later}");
+        }
+    }
+
+    #[test]
+    fn an_old_key_with_a_later_placeholder_is_changed() {
+        let mut fold = Fold::default();
+        add("xy", |entry| fold.add_record(entry));
+        add("aP", |entry| fold.add_later_record(entry));
+        fold.keys.get_mut(&1).unwrap().is_old = true;
+        let found = fold.drain(|_| true, |_| 2).next().unwrap();
+        assert_eq!(found.state, KeyStatus::Changed);
     }
 
     #[test]

@@ -211,7 +211,7 @@ fn a_connector_that_stops_after_its_offset_was_read_has_no_gap() {
 #[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_repair_goes_on_for_a_row_that_has_moved_onto_an_orphaned_key() {
     let create = "alter table orders alter note set storage external;
-                  insert into orders (id, note) select n, repeat(md5(n::text), 99) from generate_series(1, 3) n";
+                  insert into orders (id, note) select n, repeat(md5(n::text), 99) from generate_series(0, 3) n";
     let mut site = Site::new("moved_onto", create, |it| it);
     site.hide("delete from orders where id in (1, 2)");
     let pauses = Pauses::new();
@@ -228,7 +228,11 @@ fn a_repair_goes_on_for_a_row_that_has_moved_onto_an_orphaned_key() {
     site.walpost.signal(Signal::CONT);
     // The record has a placeholder, for which a consumer keeps the orphan's value.
     site.deliver("update orders set id = 1 where id = 3");
+    // Only the second comparison finds that this key has nothing but a placeholder.
+    site.deliver("update orders set id = 5 where id = 0");
     waiting.release();
     let finished = repairing.join().unwrap();
-    finished.expect(0).says(&["the topics equal their tables"]);
+    finished
+        .expect(0)
+        .says(&["incomplete     1", "the topics equal their tables"]);
 }
