@@ -12,14 +12,16 @@ use crate::common::error::Failure;
 pub(super) struct RowCounts {
     pub(super) total: u64,
     pub(super) dropped: u64,
-    /// Poison rows, which have no topic.
+    /// The number of selected outbox rows that cannot be turned into a Kafka record, and so have no
+    /// topic.
     pub(super) unrouted: u64,
     /// For each compared table, whether any of its selected rows is routed to a record.
     pub(super) tables_with_records: Vec<bool>,
 }
 
-/// Counts the selected rows, and returns the fingerprints that the topics lack. If there are too
-/// many for memory, rows and topics are read once for each range of fingerprints.
+/// Counts the selected outbox rows, and returns the fingerprints of their records that are not in
+/// Kafka. If there are too many for memory, rows and topics are read once for each range of
+/// fingerprints.
 pub(super) async fn find_absent(
     comparison: &mut Comparison,
     table_rules: &[TableRules],

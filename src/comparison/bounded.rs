@@ -35,7 +35,8 @@ impl HashFilter {
     }
 }
 
-/// The hashes that one round of a search covers.
+/// The range of hash values that one pass of a search covers, when the search takes several passes
+/// to bound its memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct HashRange {
     first: u64,
@@ -52,7 +53,7 @@ impl HashRange {
         (self.first..=self.last).contains(&hash)
     }
 
-    /// The range of the next round, if any hash is left.
+    /// The range of hashes for the next pass of a search; `None` if this range was the last.
     pub(super) fn next(self) -> Option<Self> {
         let first = self.last.checked_add(1)?;
         Some(Self {
@@ -95,7 +96,7 @@ impl<V: Default> RangeMap<V> {
     }
 }
 
-/// A set of rows, as a bitmap for each page.
+/// A set of table rows by physical location, as a bitmap for each heap page.
 #[derive(Default)]
 pub(super) struct RowSet {
     words: HashMap<u64, u64>,

@@ -42,7 +42,9 @@ enum Shared {
 }
 
 impl EditedRows {
-    /// Finds the wanted rows whose records are `absent`, but whose ids have a record with other content.
+    /// Finds the outbox rows that may have been edited since they were published: their expected
+    /// record is in `absent`, but Kafka has one with the same event id and other content. Only rows
+    /// that pass `is_wanted` are examined.
     pub(super) async fn find(
         comparison: &mut Comparison,
         absent: &Fingerprints,

@@ -32,7 +32,9 @@ impl TableRules {
         }
     }
 
-    /// The rules for verifying `table`, whose server has the history that `horizon` describes.
+    /// Collects what verification needs to estimate when the rows of `table` were committed: the
+    /// table's statistics, and the transaction history that the stored offset has in `horizon`. The
+    /// connector has yet to read the transactions from `pending_from` on.
     pub(super) async fn for_verification(
         comparison: &mut Comparison,
         table: &ComparedTable,
@@ -83,8 +85,9 @@ impl TableRules {
         Ok(rules)
     }
 
-    /// The rules for `table`, with its statistics. `samples`, `checkpoints` and `scope` must be valid on this
-    /// server.
+    /// Reads the update and delete statistics of `table`, and combines them with the stored history
+    /// from which the commit times of its rows are estimated. The transaction ids in `samples`,
+    /// `checkpoints` and `scope` must be valid on this server.
     pub(super) async fn with_dates(
         comparison: &mut Comparison,
         table: &ComparedTable,
@@ -214,7 +217,8 @@ pub(super) async fn gather_evidence(
     Ok((evidence, search))
 }
 
-/// Looks for the last records of the absent rows' keys, a range of keys at a time.
+/// Searches the topics for the last record of each key that has an outbox row without a record. It
+/// takes one range of key hashes at a time, to bound memory.
 pub(super) struct KeySearch {
     keys: Arc<HashFilter>,
     topics: Vec<String>,
@@ -224,7 +228,8 @@ pub(super) struct KeySearch {
 }
 
 impl KeySearch {
-    /// Replaces the last records in `evidence` with those of the next range, and returns that range.
+    /// Reads the last Kafka record of each key in the next range of key hashes into `evidence`, in
+    /// place of the previous range's records. Returns the range, or `None` if none is left.
     pub(super) async fn read_next(
         &mut self,
         comparison: &mut Comparison,

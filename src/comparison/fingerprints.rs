@@ -20,10 +20,11 @@ const SEEN: u64 = 1;
 const BUCKET_BITS: u32 = 12;
 const BUCKETS: usize = 1 << BUCKET_BITS;
 
-/// A fingerprint without its highest byte, which its bucket tells. Little-endian.
+/// The lower seven bytes of a fingerprint, little-endian. The highest byte follows from the bucket
+/// that holds the entry.
 type Entry = [u8; 7];
 
-/// The most fingerprints in one range: 74 MB.
+/// The most record fingerprints that one pass over the rows and topics keeps in memory (74 MB).
 const CAPACITY: usize = 10_500_000;
 
 impl Fingerprint {
@@ -62,7 +63,8 @@ pub(super) fn is_uuid(id: &str) -> bool {
     uuid::Uuid::try_parse_ascii(id.as_bytes()).is_ok()
 }
 
-/// The fingerprints of a range of buckets. The range shrinks when it exceeds its capacity.
+/// A set of record fingerprints, in buckets by their leading bits. When the set exceeds its
+/// capacity, it narrows its range of buckets and leaves the others to a later pass.
 #[derive(Debug)]
 pub(super) struct Fingerprints {
     first_bucket: usize,

@@ -15,7 +15,8 @@ use super::state::{RowDecision, RowState};
 use crate::common::error::Failure;
 use crate::source::Selection;
 
-/// Compares the rows of `tables`, which are selections with their rules.
+/// Compares the selected rows of each outbox table with Kafka, and reports how many are published,
+/// missing or in another state.
 pub(super) async fn compare(
     comparison: &mut Comparison,
     tables: Vec<(Selection, TableRules)>,
@@ -51,8 +52,8 @@ pub(super) async fn compare(
     Ok(report)
 }
 
-/// Explains why rows are absent. If their keys have too many records for memory, it does so in several rounds,
-/// each for a range of keys.
+/// Decides why outbox rows have no record in Kafka. If their keys have too many records for memory,
+/// it does so in several rounds, each for a range of keys.
 pub(super) struct Judge<'a> {
     absent: &'a Fingerprints,
     tables: &'a [TableRules],
@@ -64,7 +65,8 @@ pub(super) struct Judge<'a> {
 }
 
 impl<'a> Judge<'a> {
-    /// Gathers the evidence for deciding about the selected rows for which `is_wanted` is true.
+    /// Reads the evidence that may explain why the `absent` records are not in Kafka, for the
+    /// selected rows that pass `is_wanted`.
     pub(super) async fn new(
         comparison: &mut Comparison,
         absent: &'a Fingerprints,
@@ -96,7 +98,8 @@ impl<'a> Judge<'a> {
         Ok(round.is_some())
     }
 
-    /// The decision on a row; `None` if its key is outside the range of the current round.
+    /// Decides the state of an outbox row, such as published or missing; `None` if its key is
+    /// outside the range of keys that is being examined.
     pub(super) fn decide(&self, row: &Row) -> Option<RowDecision> {
         let key = row.record().and_then(|record| record.key);
         if !self.round.contains(key.unwrap_or(0)) {

@@ -21,15 +21,15 @@ use crate::postgres::row::Cell;
 use crate::records::timestamp_micros;
 use crate::source::ComparedTable;
 
-/// An event that is pending in the dead-letter queue, or was discarded from it. A replayed event belongs in
-/// its topic.
+/// An event that is pending in the dead-letter queue, or was discarded from it. Replayed events are
+/// left out, because they must be in their topics.
 pub(super) struct LetteredEvent {
     pub(super) id: String,
     pub(super) table: Option<String>,
     pub(super) aggregate: Option<Vec<u8>>,
     pub(super) state: RowState,
-    /// The dead-letter record is gone. Only the audit record of its discard is left, which does not tell the
-    /// event from a resent row.
+    /// The dead-letter record has been deleted. Only the audit record of its discard is left, which
+    /// cannot distinguish the event from a later row with the same id.
     pub(super) is_deleted: bool,
     insert: Insert,
 }

@@ -78,7 +78,8 @@ const CACHED_ROWS: usize = 100_000;
 /// commits that became visible late.
 const SCAN_MARGIN_MS: i64 = 60_000;
 
-/// The rows of one snapshot, and access to the topics.
+/// A comparison of outbox rows with Kafka. It holds a reader of one Postgres snapshot, and a reader
+/// of the connector's topics.
 pub(crate) struct Comparison {
     connector: Arc<SourceConnector>,
     tables: Vec<ComparedTable>,
@@ -93,7 +94,7 @@ pub(crate) struct Comparison {
     deferred: HashSet<RowId>,
 }
 
-/// The connector's outbox tables that a router takes.
+/// Lists the connector's outbox tables to which an outbox event router applies.
 pub(crate) async fn outbox_tables(
     session: &Session,
     connector: &SourceConnector,
@@ -101,7 +102,8 @@ pub(crate) async fn outbox_tables(
     routed_tables(session, connector, RowFilters::Read).await
 }
 
-/// Lists the connector's outbox tables that a router takes, with or without their row filters.
+/// Lists the connector's outbox tables to which an outbox event router applies, with or without the
+/// publication's row filters.
 async fn routed_tables(
     session: &Session,
     connector: &SourceConnector,
@@ -127,7 +129,9 @@ fn no_table() -> Failure {
 }
 
 impl Comparison {
-    /// Takes a snapshot of the server of `session`, or imports a slot's, which ends at its point.
+    /// Opens a comparison of outbox rows with Kafka, in a new snapshot of the server of `session`.
+    /// If `exported` is set, it imports a replication slot's snapshot instead, given by its name
+    /// and WAL position.
     pub(crate) async fn open(
         session: &Session,
         connector: &SourceConnector,
@@ -164,7 +168,8 @@ impl Comparison {
         Ok(names.len())
     }
 
-    /// Logs how much has been read, until the result is dropped. A row or record counts each time.
+    /// Periodically logs how many rows and records have been read, including repeated reads, until
+    /// the guard is dropped.
     pub(crate) fn log_progress(&self) -> DropGuard {
         progress::log_reading(
             Arc::clone(&self.router.progress),
@@ -172,7 +177,8 @@ impl Comparison {
         )
     }
 
-    /// The rows and columns of the last comparison.
+    /// Describes for each outbox table which rows the last comparison selected, and which columns
+    /// it used.
     pub(crate) fn summary(&self) -> Vec<TableSummary> {
         self.selections.iter().map(Selection::summary).collect()
     }
@@ -184,7 +190,8 @@ impl Comparison {
         reader
     }
 
-    /// Makes later scans cover the topics of rows that are not selected.
+    /// Finds the topics of all outbox rows, so that later scans of Kafka also cover those to which
+    /// no selected row is routed.
     async fn find_all_topics(&mut self) -> Result<(), Failure> {
         let selections = self.in_every_table(&Condition::OnePerRoute);
         self.router.read(&selections, |_, _| {}).await
@@ -198,7 +205,9 @@ impl Comparison {
         self.tables.iter().map(selection).collect()
     }
 
-    /// Selects at least the rows since a time. `None` if nothing dates the table's rows.
+    /// Returns SQL conditions that select at least the rows of `table` written since `since_ms`.
+    /// `None` if there is no time column, commit timestamp or stored transaction id to select them
+    /// by.
     fn rows_since(
         &self,
         table: &ComparedTable,
@@ -226,7 +235,7 @@ impl Comparison {
         is_usable.then(|| vec![Condition::XidFrom(sample.xmin)])
     }
 
-    /// Sets the rows that are visited from now on.
+    /// Sets which rows of each outbox table the comparison reads from now on.
     fn select(&mut self, selections: Vec<Selection>) {
         self.selections = selections;
         self.cache = None;

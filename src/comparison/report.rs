@@ -11,17 +11,19 @@ pub(super) const LISTED_IDS: usize = 1_000;
 pub(crate) struct ComparisonReport {
     counts: [u64; RowState::ALL.len()],
     pub(crate) missing_ids: Vec<String>,
-    /// Absent events whose key may have a later event in Kafka. Publishing them changes its order.
+    /// The number of events that Kafka lacks although it may have a later event of the same key.
+    /// Publishing them puts that key's events out of order.
     pub(crate) overtaken: u64,
     pub(crate) overtaken_ids: Vec<String>,
     /// How many absent events are not published, because they could overwrite a later event on a compacted
     /// topic.
     pub(crate) superseded: u64,
-    /// Missing events of a compacted topic whose key has several, in an unknown order. A repair leaves
-    /// them out, and a forced recovery publishes them.
+    /// The number of missing events of a compacted topic that share their key with other missing
+    /// events, in an unknown order. A repair leaves them out, and a forced recovery publishes them.
     pub(crate) unordered: u64,
     pub(crate) unordered_ids: Vec<String>,
-    /// Missing events that are later than their key's last record, but have a lower version.
+    /// The number of missing events that are later than their key's last Kafka record, but have a
+    /// lower value in the version column.
     pub(crate) lower_versions: u64,
     /// Events in Kafka whose rows a failover or restore has removed.
     pub(crate) removed_rows: u64,
@@ -36,7 +38,8 @@ pub(crate) struct ComparisonReport {
     pub(super) has_new_missing: bool,
 }
 
-/// The rows that Kafka lacks for one reason that need not be a loss.
+/// A group of outbox rows whose records Kafka lacks for the same reason, such as retention, which
+/// need not be a loss.
 #[derive(Debug, Default)]
 pub(crate) struct UnknownRows {
     pub(crate) count: u64,

@@ -10,7 +10,8 @@ use crate::config::Converter;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Horizon, HorizonTracker, StoredRouting};
 
-/// The date of a routing change that the connector has yet to start with. It follows every row.
+/// The placeholder for when the routing settings changed, until the connector starts with the new
+/// settings. It is later than every row.
 const NOT_YET: XidTime = XidTime::MAX;
 
 /// The checksum of a connector that was built through the Rust API, and so has no properties.
@@ -24,8 +25,9 @@ pub(crate) fn last_routing_change(
     last_change(routing_of(connector), horizon)
 }
 
-/// Stores the checksums of the connector's routing, and dates a change `now`, or else at the next start. Call
-/// this before the connector publishes.
+/// Records checksums of the settings that turn rows into records, to be stored with the offset. A
+/// change counts as made at `now`, or at the next start if that is `None`. Call this before the
+/// connector publishes.
 pub(crate) fn note_routing(
     connector: &SourceConnector,
     tracker: &HorizonTracker,

@@ -47,7 +47,7 @@ pub(crate) enum Routed {
 #[derive(Debug, Clone)]
 pub(crate) struct RoutedRecord {
     pub(super) fingerprint: Fingerprint,
-    /// An index into [`RowRouter::topic_names`].
+    /// The index of the record's topic in [`RowRouter::topic_names`].
     pub(super) topic: usize,
     /// A hash of topic and key.
     pub(super) key: Option<u64>,
@@ -73,7 +73,7 @@ pub(crate) struct Order {
     pub(super) time_us: Option<i64>,
     pub(super) xid: FullXid,
     pub(super) place: RowPlace,
-    /// The row does not meet `mark.unsent.condition`.
+    /// The outbox row is marked as sent: it does not meet `mark.unsent.condition`.
     pub(super) is_sent: bool,
 }
 
@@ -107,8 +107,8 @@ pub(super) fn topic_and_key(topic: &str, key: &[u8]) -> u64 {
     FixedState::default().hash_one((topic, key))
 }
 
-/// A hash that stays the same if the value changes, or the key's JSON quotes and envelope. `None` for a UUID,
-/// which identifies its record by itself.
+/// A hash of a record's topic, event id and key, which ignores the key's JSON quotes and schema
+/// envelope. `None` if the id is a UUID, which identifies its record by itself.
 pub(super) fn id_and_key(topic: &str, id: &str, key: Option<&[u8]>) -> Option<u64> {
     (!is_uuid(id)).then(|| FixedState::default().hash_one((topic, id, key.map(decode_event_id))))
 }
@@ -197,7 +197,8 @@ pub(super) struct RowRouter {
     pub(super) progress: Arc<AtomicU64>,
 }
 
-/// Reduces records to [`RoutedRecord`]s, and collects their topics.
+/// Reduces the Kafka records of outbox rows to the hashes and facts that a comparison needs, and
+/// collects their topic names.
 struct RecordDigester {
     id_header: String,
     partitioner: KeyPartitioner,
@@ -242,7 +243,7 @@ impl RowRouter {
         &self.records.topic_names
     }
 
-    /// Gives these topics their indexes before any row is read.
+    /// Adds `names` to the list of topics to which rows refer by index, before any row is read.
     pub(super) fn add_topics<'a>(&mut self, names: impl Iterator<Item = &'a String>) {
         names.for_each(|name| _ = self.records.topic_index(name));
     }

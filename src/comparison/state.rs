@@ -165,8 +165,8 @@ pub(super) struct RowDecision {
     pub(super) is_superseded: bool,
     /// The row stops a recovery unless the operator passes `--force`.
     pub(super) needs_force: bool,
-    /// The row belongs to a gap and looks like a poison event. A recovery still passes it to the connector,
-    /// which decides, logs and counts that.
+    /// The stream has skipped the row, and the row seems impossible to publish. A recovery still
+    /// passes it to the connector, whose error handling decides, logs and counts that.
     pub(super) is_retried: bool,
 }
 

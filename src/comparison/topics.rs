@@ -24,7 +24,8 @@ use crate::kafka::{
 };
 use crate::offset::Checkpoint;
 
-/// Bounds the memory for records that belong to no selected row.
+/// The most Kafka records without a selected outbox row that a comparison collects, which bounds
+/// its memory.
 const UNMATCHED_MAX: usize = 100_000;
 
 /// How long to wait for a topic that a broker calls unknown, as one does that has just started or has stale
@@ -32,7 +33,8 @@ const UNMATCHED_MAX: usize = 100_000;
 const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_secs(5);
 const UNKNOWN_TOPIC_POLL: Duration = Duration::from_millis(250);
 
-/// Kafka's default, for a topic whose configuration may not be read.
+/// Kafka's default `delete.retention.ms`, which is assumed for a topic whose configuration may not
+/// be read.
 pub(super) const DELETE_RETENTION_MS: i64 = 86_400_000;
 
 pub(super) struct Topics {
@@ -50,7 +52,7 @@ pub(super) struct Topics {
     pub(super) last_start_ms: Option<i64>,
     /// The topics that a scan has found.
     existing: HashSet<String>,
-    /// Since when the comparison waits for unknown topics.
+    /// When the comparison began to wait for topics that a broker reports as unknown.
     waits_since: Option<Instant>,
     unmatched: HashMap<Fingerprint, String>,
     /// The topics in which a scan has found a record without an event id.
@@ -193,7 +195,8 @@ impl Topics {
         Ok(state)
     }
 
-    /// Whether a record's timestamp is its commit time or later.
+    /// Whether Kafka timestamps are no earlier than the commits of their rows, which holds unless a
+    /// column sets the timestamps.
     pub(super) fn dates_records(&self) -> bool {
         !self.has_column_timestamps
     }
@@ -203,7 +206,8 @@ impl Topics {
         self.blocking(|reader, _| reader.topic_names()).await
     }
 
-    /// The event ids of the records that scans have collected.
+    /// Takes the event ids, by fingerprint, of the scanned Kafka records that matched no selected
+    /// outbox row.
     pub(super) fn take_unmatched(&mut self) -> HashMap<Fingerprint, String> {
         std::mem::take(&mut self.unmatched)
     }
@@ -217,7 +221,8 @@ impl Topics {
         self.existing.contains(topic)
     }
 
-    /// Fails if a scan has not found a topic that is known to exist, since all its records look absent.
+    /// Remembers the topics that a scan has found. Fails if one of the `asked` topics is known to
+    /// exist and was not found, because all its records would look absent.
     fn note_existing(
         &mut self,
         asked: &[String],
@@ -337,7 +342,8 @@ impl Topics {
         }
     }
 
-    /// The state of `topics` after the last scan, in their order.
+    /// Reads the retention settings and partition state of each of `topics`, which must have been
+    /// scanned. The earlier end offsets in `checkpoints` reveal a replaced topic.
     pub(super) async fn describe(
         &self,
         topics: &[String],

@@ -13,13 +13,15 @@ use crate::offset::Horizon;
 use crate::postgres::Session;
 use crate::source::{Condition, TableActivity};
 
-/// The rows of one snapshot whose records are in Kafka, for the marking sweep.
+/// Finds the outbox rows of one Postgres snapshot whose records are in Kafka, so that they can be
+/// marked as sent.
 pub(crate) struct PublishedRows {
     comparison: Comparison,
 }
 
 impl PublishedRows {
-    /// Takes the snapshot. `progress` grows with each row and record that is read.
+    /// Takes the Postgres snapshot whose outbox rows are compared with Kafka. `progress` grows with
+    /// each row and record that is read.
     pub(crate) async fn open(
         session: &Session,
         connector: &SourceConnector,

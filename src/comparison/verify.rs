@@ -53,7 +53,8 @@ pub(crate) async fn wait_for_connector(
     Ok(())
 }
 
-/// Gives each row of a period its state, and chooses the rows of a repair.
+/// Carries out `walpost verify`: checks the outbox rows of a period against Kafka, and chooses
+/// those that a repair publishes.
 pub(crate) struct Verifier<'a> {
     comparison: &'a mut Comparison,
 }

@@ -16,13 +16,14 @@ const MEMBER: &str = "walpost_drift";
 pub(crate) enum DriftCause {
     /// The stream continues after changes that it has not read.
     Gap,
-    /// `errors.tolerance=all`.
+    /// A row that could not be published was skipped under `errors.tolerance=all`.
     SkippedRow,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DriftMark {
-    /// Changes with each cause, so that a comparison cannot clear one that began after it.
+    /// Changes with each incident that may make topics differ from their tables, so that a
+    /// comparison cannot clear the warning for an incident after its start.
     pub(crate) id: String,
     pub(crate) since_ms: i64,
     pub(crate) has_gap: bool,
@@ -33,7 +34,8 @@ pub(crate) struct DriftMark {
 pub(crate) struct Drift(Mutex<Option<DriftMark>>);
 
 impl Drift {
-    /// An invalid member counts as a gap, so that it still warns.
+    /// Reads an offset's warning that topics may differ from their tables. An invalid one counts as
+    /// skipped changes, so that it still warns.
     pub(super) fn recalled(offset: Option<&Map<String, Value>>) -> Self {
         let decode = |member: &Value| {
             let mark = serde_json::from_str(member.as_str().unwrap_or_default());
@@ -63,7 +65,8 @@ impl Drift {
         }
     }
 
-    /// Removes the mark, unless it has another id than `id`. Returns whether none is left.
+    /// Removes the warning that topics may differ from their tables, unless it has another id than
+    /// `id`. Returns whether none is left.
     pub(crate) fn clear(&self, id: Option<&str>) -> bool {
         let mut state = self.state();
         state.take_if(|mark| id.is_none_or(|id| mark.id == id));

@@ -54,7 +54,7 @@ impl Gap {
         }
     }
 
-    /// What an operator can do.
+    /// Advises an operator how to continue when resuming would skip changes.
     pub(crate) fn remedy(&self, mode: Mode) -> String {
         if mode == Mode::Outbox {
             return format!("{}; {}", self.outbox_remedy(), losses::OF_DELETED_ROWS);

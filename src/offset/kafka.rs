@@ -49,7 +49,8 @@ pub(super) struct KafkaStore {
     /// offset.
     fallback: Option<TopicLocation>,
     pub(super) read_end: ReadEnd,
-    /// Most commands only read, and need no connection for it.
+    /// The producer for the offsets topic. It is created on first use, because most commands only
+    /// read.
     producer: OnceLock<PolledProducer<LoggingContext>>,
     trouble: Arc<ClientErrors>,
 }
@@ -145,7 +146,7 @@ impl KafkaStore {
         Ok(self.read_all().await?.own)
     }
 
-    /// The same, with the offsets of other connectors.
+    /// Reads the connector's newest offset, and the offsets of the other connectors in the store.
     pub(super) async fn read_all(&self) -> Result<StoreContents, Failure> {
         let primary = self.read_from(&self.primary).await?;
         let has_offset = primary
@@ -300,7 +301,8 @@ struct ConnectorEntries {
 }
 
 impl ConnectorEntries {
-    /// Keeps only walpost's values, because Connect's other connectors can have very many keys.
+    /// Remembers another connector's offset if walpost may have written it. Connect's other
+    /// connectors can have very many keys.
     fn note_other(&mut self, message: &impl rdkafka::Message) {
         let key = String::from_utf8_lossy(message.key().unwrap_or_default()).into_owned();
         let value = String::from_utf8_lossy(message.payload().unwrap_or_default());

@@ -55,7 +55,8 @@ async fn the_newest_value_of_the_connectors_own_key_is_read() {
     assert_eq!(other.read().await.unwrap(), Some(members(105)));
 }
 
-/// Else it would come back together with the prefix.
+/// An offset that is left under an earlier `topic.prefix` would apply again if that prefix were
+/// restored.
 #[tokio::test]
 async fn positions_of_former_prefixes_can_be_forgotten_too() {
     let mock = mock(&["offsets"]);

@@ -85,7 +85,7 @@ pub struct OffsetStore {
     loaded: Option<Map<String, Value>>,
     /// What is stored instead of the mark of an unfinished snapshot, once a recovery has begun.
     recovery_offset: OnceLock<Map<String, Value>>,
-    /// See [`OffsetStore::loaded_others`].
+    /// The offsets that were loaded for other connector names or values of `topic.prefix`.
     others: Vec<OtherOffset>,
     backend: Backend,
 }
@@ -198,7 +198,8 @@ impl OffsetStore {
         &self.metadata.drift
     }
 
-    /// The same in the offset that [`OffsetStore::load`] has read.
+    /// The warning that topics may differ from their tables, if the offset that
+    /// [`OffsetStore::load`] has read has one.
     pub(crate) fn loaded_drift(&self) -> Option<DriftMark> {
         Drift::recalled(self.loaded.as_ref()).mark()
     }
@@ -218,7 +219,7 @@ impl OffsetStore {
         &self.metadata.snapshots
     }
 
-    /// The same, unless the connector publishes an outbox.
+    /// The state of incremental snapshots; `None` if the connector publishes an outbox.
     pub(crate) fn snapshots_if_any(&self) -> Option<&SnapshotLog> {
         (self.metadata.mode == Mode::ChangeEvents).then_some(&self.metadata.snapshots)
     }
@@ -236,7 +237,8 @@ impl OffsetStore {
             .as_str()
     }
 
-    /// The horizon of the offset that [`OffsetStore::load`] has read.
+    /// The history of delivered and verified outbox rows in the offset that [`OffsetStore::load`]
+    /// has read.
     pub(crate) fn loaded_horizon(&self) -> Horizon {
         self.loaded
             .as_ref()
@@ -248,13 +250,13 @@ impl OffsetStore {
             })
     }
 
-    /// Stores the tracker's horizon with each later offset.
+    /// Stores the tracker's history of delivered and verified outbox rows with each later offset.
     pub(crate) fn track_horizon(&mut self, tracker: HorizonTracker) {
         self.metadata.horizon = tracker;
     }
 
-    /// Whether the outbox tables tracked since [`OffsetStore::recall`], or the horizon, have changes
-    /// that are not stored yet.
+    /// Whether the state that is kept with the offset, such as the outbox tables and their delivery
+    /// history, has changes that are not stored yet.
     pub(crate) fn has_unstored_metadata(&self) -> bool {
         self.metadata.ownership.is_owed()
             || self.metadata.horizon.has_unstored_changes()
@@ -303,12 +305,14 @@ impl OffsetStore {
         Ok(stored)
     }
 
-    /// The mode of the offset that was loaded; `None` unless walpost has stored it.
+    /// Whether the loaded offset is for an outbox or for change events; `None` unless walpost has
+    /// stored it.
     pub(crate) fn loaded_mode(&self) -> Option<Mode> {
         self.loaded.as_ref().and_then(Mode::of_offset)
     }
 
-    /// [`OffsetStore::load`], to show or delete the offset.
+    /// Reads the stored offset without checking it against `change.events`, in order to show or
+    /// delete it.
     pub(crate) async fn load_in_any_mode(&mut self) -> Result<Option<StoredOffset>, Failure> {
         self.loaded = self.read_with_others().await?;
         self.loaded

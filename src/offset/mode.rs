@@ -46,14 +46,16 @@ impl Mode {
         }
     }
 
-    /// `None` if Debezium wrote the offset.
+    /// Whether an offset was stored for an outbox or for change events; `None` if Debezium wrote
+    /// it.
     pub(super) fn of_offset(members: &Map<String, Value>) -> Option<Self> {
         [Mode::Outbox, Mode::ChangeEvents]
             .into_iter()
             .find(|mode| members.contains_key(mode.identity_members()[0]))
     }
 
-    /// Fails if an offset of `connector`, which runs in this mode, has the other one.
+    /// Fails if `connector` publishes an outbox and its offset was stored for change events, or the
+    /// reverse.
     pub(super) fn verify(self, stored: Option<Mode>, connector: &str) -> Result<(), Failure> {
         let Some(stored) = stored.filter(|stored| *stored != self) else {
             return Ok(());

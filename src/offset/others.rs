@@ -12,7 +12,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 /// The result of one read of a store.
 pub(super) struct StoreContents {
     pub(super) own: Option<Map<String, Value>>,
-    /// The other offsets, by key.
+    /// The offsets of other connectors or values of `topic.prefix`, by key.
     pub(super) others: BTreeMap<String, Map<String, Value>>,
 }
 
@@ -23,7 +23,7 @@ pub(crate) struct OtherOffset {
     pub(crate) topic_prefix: String,
     pub(crate) mode: Mode,
     pub(crate) identity: OffsetIdentity,
-    /// `None` during a snapshot.
+    /// The LSN of the other connector's offset; `None` during a snapshot.
     pub(crate) lsn: Option<Lsn>,
     pub(crate) tables: OwnTables,
 }
@@ -34,7 +34,8 @@ struct SourcePartition {
 }
 
 impl OtherOffset {
-    /// `None` for an offset that is invalid or names no slot, such as Debezium's.
+    /// Decodes another connector's offset; `None` for one that is invalid or names no slot, such as
+    /// Debezium's.
     fn decode(key: &str, members: &Map<String, Value>) -> Option<Self> {
         let (connector, partition): (String, SourcePartition) = serde_json::from_str(key).ok()?;
         let stored = StoredOffset::decode(members).ok()?;
@@ -48,7 +49,8 @@ impl OtherOffset {
         })
     }
 
-    /// The timeline does not count, because a slot can survive a failover.
+    /// Whether this offset belongs to the cluster and database of `here`. The timeline does not
+    /// count, because a slot can survive a failover.
     pub(crate) fn has_database_of(&self, here: &OffsetIdentity) -> bool {
         self.identity.system_id == here.system_id && self.identity.database == here.database
     }
@@ -77,7 +79,8 @@ impl OffsetStore {
         &self.others
     }
 
-    /// Those of them that name the slot given to [`OffsetStore::identify`].
+    /// The loaded offsets of other connectors that name the slot given to
+    /// [`OffsetStore::identify`].
     pub(crate) fn others_of_slot(&self) -> Vec<&OtherOffset> {
         let here = self.metadata.identity.as_ref();
         let others = self.others.iter();

@@ -27,7 +27,7 @@ impl Own {
     }
 }
 
-/// By OID, the schema and name of each table that it was a partition of.
+/// For each table OID, the schema and name of every table that it has been a partition of.
 pub(super) type Roots = BTreeMap<u32, BTreeSet<(String, String)>>;
 
 /// The connector's outbox tables, by OID.
@@ -59,9 +59,11 @@ struct State {
     departed: BTreeSet<u32>,
     /// Outbox tables that are not partitioned. [`Own::PartitionOf`] such a table means inheritance.
     unpartitioned: BTreeSet<u32>,
-    /// The roots that tables have lost, by a detach or a rename. Their column rules still apply.
+    /// The partition roots that tables had before a detach or a rename. The column masks and
+    /// filters for those roots still apply.
     lost_roots: Roots,
-    /// Those of them under which changes before `until` were written. They are stored with the offset.
+    /// The former partition roots under which changes before the LSN `until` were written. They are
+    /// stored with the offset.
     pending_roots: Roots,
     /// There are changes that are not stored yet.
     dirty: bool,
@@ -87,7 +89,8 @@ impl Ownership {
         };
     }
 
-    /// Adds the roots of the stored offset. Call this after [`Ownership::recall`].
+    /// Adds the former partition roots that the stored offset lists. Call this after
+    /// [`Ownership::recall`].
     pub(super) fn recall_roots(&self, stored: Roots) {
         let mut state = self.state();
         for (oid, roots) in stored {
@@ -157,7 +160,8 @@ impl Ownership {
         self.state().find(oid).cloned()
     }
 
-    /// Whether it was an outbox table, and the offset has passed its rows from that time.
+    /// Whether the table `oid` used to be an outbox table, and the offset has passed its rows from
+    /// that time.
     pub(crate) fn has_departed(&self, oid: u32) -> bool {
         self.state().departed.contains(&oid)
     }
@@ -235,7 +239,8 @@ impl Ownership {
         state.encoded.clone().filter(|text| text != NO_TABLES)
     }
 
-    /// Encodes the lost roots that changes after the offset `at` may still need; `None` if there are none.
+    /// Encodes the former partition roots that changes after the offset `at` may still need; `None`
+    /// if there are none.
     pub(super) fn encode_roots_for_offset(&self, at: Option<Lsn>) -> Option<String> {
         let mut state = self.state();
         if state.until.is_some() && at >= state.until {

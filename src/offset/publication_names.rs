@@ -5,12 +5,14 @@ use serde_json::{Map, Value};
 const CURRENT: &str = "walpost_publication";
 const PREVIOUS: &str = "walpost_previous_publication";
 
-/// Debezium's offsets, and those of earlier releases, have neither name.
+/// The current and the previous publication that an offset names. Debezium's offsets, and those of
+/// earlier releases, name neither.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct PublicationNames {
-    /// The one with which the offset was reached.
+    /// The publication from which the connector was streaming when it stored the offset.
     pub(crate) current: Option<String>,
-    /// The one before that. A transaction that was open during the switch may still need it.
+    /// The publication before the last change of `publication.name`. A transaction that was open
+    /// during the change may still need it.
     pub(crate) previous: Option<String>,
 }
 

@@ -16,7 +16,8 @@ use crate::common::lsn::Lsn;
 const WORK: &str = "walpost_snapshots";
 const KNOWN: &str = "walpost_snapshot_tables";
 
-/// The members of an offset, whose text belongs to the connector.
+/// The state of incremental snapshots in an offset, as texts that the offset store does not
+/// interpret.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct SnapshotMembers {
     /// The snapshots that are unfinished or have failed.
@@ -30,7 +31,7 @@ pub(crate) struct SnapshotLog(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Those of the last offset, which is at the LSN `at`.
+    /// The state of incremental snapshots in the last offset, which is at the LSN `at`.
     current: SnapshotMembers,
     at: Option<Lsn>,
     later: VecDeque<Version>,
@@ -43,7 +44,8 @@ struct State {
 struct Version {
     lsn: Lsn,
     members: SnapshotMembers,
-    /// It counts rows as published that Kafka has not acknowledged.
+    /// This version of the snapshot state counts rows as published that Kafka has not acknowledged
+    /// yet.
     awaits_rows: bool,
 }
 
@@ -73,7 +75,8 @@ impl SnapshotLog {
         self.state().current.clone()
     }
 
-    /// Before the stream starts: replaces the tables for the next offset.
+    /// Sets the tables that need no automatic snapshot, for the next offset. Call this before the
+    /// stream starts.
     pub(crate) fn set_known(&self, known: Arc<str>) {
         self.state().current.known = Some(known);
     }
@@ -83,7 +86,8 @@ impl SnapshotLog {
         self.state().at = Some(at);
     }
 
-    /// Adds the state at the resume point `lsn`, and returns its number.
+    /// Queues the state of incremental snapshots as of the resume point `lsn`, and returns its
+    /// version number.
     pub(crate) fn push(&self, lsn: Lsn, members: SnapshotMembers, awaits_rows: bool) -> u64 {
         let mut state = self.state();
         state.later.push_back(Version {
@@ -112,12 +116,13 @@ impl SnapshotLog {
         state.stored = state.encoded;
     }
 
-    /// The number of the newest durable state.
+    /// The version number of the newest state of incremental snapshots that is durably stored.
     pub(crate) fn stored(&self) -> u64 {
         self.state().stored
     }
 
-    /// Whether the last offset should be written again.
+    /// Whether the last offset should be written again, because the state of incremental snapshots
+    /// has changed.
     pub(super) fn has_unstored(&self) -> bool {
         self.state().is_next_due()
     }

@@ -58,7 +58,7 @@ pub struct ServerFacts {
     pub past_timelines: Vec<(u32, Lsn)>,
 }
 
-/// What the operator configured.
+/// The connector's settings that decide whether a start resumes, takes a snapshot or stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
     /// Connector name, for the commands in messages.
@@ -102,7 +102,7 @@ pub enum Decision {
     SnapshotAgain {
         /// What to do with the slot.
         slot: SlotFate,
-        /// For the log.
+        /// Why the snapshot is taken, for the log.
         reason: String,
     },
     /// No offset is stored: stream from the slot's confirmed LSN. Rows older than the slot are not
@@ -124,7 +124,7 @@ pub enum Decision {
     Done,
     /// Another client streams from the slot: try again later.
     Wait {
-        /// A description of that client.
+        /// A description of the client that streams from the slot.
         holder: String,
     },
     /// Stop with this error.
@@ -179,7 +179,8 @@ pub fn decide(
     decide_in_mode(stored, slot, server, policy, Mode::Outbox)
 }
 
-/// [`decide`] for either mode.
+/// Decides whether a connector for an outbox or for change events creates the slot, takes a
+/// snapshot, resumes, waits or stops.
 pub(crate) fn decide_in_mode(
     stored: Option<&StoredOffset>,
     slot: Option<&SlotFacts>,
@@ -323,7 +324,8 @@ impl StartupState<'_> {
         }
     }
 
-    /// See [`Gap::Foreign`].
+    /// The reason to stop if the stored offset belongs to another cluster, database or slot, or to
+    /// a later timeline.
     fn foreign_offset(&self) -> Option<Gap> {
         let identity = self.stored?.identity.as_ref()?;
         let server = self.server;

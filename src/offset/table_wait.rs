@@ -10,7 +10,8 @@ use super::value::{OffsetMetadata, encode_unfinished_snapshot};
 use super::{Mode, OffsetStore};
 use crate::common::error::Failure;
 
-/// Its value is a [`TableWait`] as JSON text, because Connect allows no nested members.
+/// The offset's member that records a wait for the connector's tables to be created. Its value is a
+/// [`TableWait`] as JSON text, because Connect allows no nested members.
 const MEMBER: &str = "walpost_table_wait";
 
 /// The state of the database when a connector was registered, or began to wait.
@@ -60,7 +61,8 @@ impl TableWait {
 }
 
 impl OffsetStore {
-    /// The wait in what [`OffsetStore::load`] has read.
+    /// The record that the connector has waited for its tables to be created, if
+    /// [`OffsetStore::load`] has read one.
     pub(crate) fn loaded_table_wait(&self) -> Option<TableWait> {
         self.loaded.as_ref().and_then(TableWait::decode)
     }

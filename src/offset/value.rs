@@ -20,7 +20,7 @@ use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 pub struct OffsetIdentity {
     /// System identifier of the cluster.
     pub system_id: String,
-    /// Timeline when it was stored.
+    /// The server's timeline when the offset was stored.
     pub timeline: u32,
     /// Replication slot.
     pub slot: String,
@@ -259,7 +259,8 @@ pub(super) fn decode_lost_roots(members: &Map<String, Value>) -> Option<Roots> {
     ownership::decode_roots(members.get(LOST_ROOTS)?.as_str()?)
 }
 
-/// The horizon of an offset. An invalid one counts as none, which no recovery relies on.
+/// Decodes an offset's history of delivered and verified outbox rows. An invalid history counts as
+/// empty, so that no recovery relies on it.
 pub(super) fn decode_horizon(members: &Map<String, Value>, at: Option<Lsn>) -> Horizon {
     let text = members.get(HORIZON).and_then(Value::as_str);
     let mut horizon = text.and_then(Horizon::decode).unwrap_or_default();

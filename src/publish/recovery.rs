@@ -36,7 +36,7 @@ use crate::source::{CreatedSlot, Replication, ReplicationSlot, TableSummary};
 pub(crate) struct Recovered {
     pub(crate) cause: RecoveryCause,
     pub(crate) report: ComparisonReport,
-    /// The slot before the recovery.
+    /// Whether the recovery has to create, replace or keep the replication slot.
     pub(crate) slot: SlotFate,
     /// The last time that the stored offset knows of.
     pub(crate) offset_ms: Option<i64>,
@@ -44,7 +44,8 @@ pub(crate) struct Recovered {
 }
 
 impl<'c> Attempt<'c> {
-    /// Recovers, and starts the stream unless `walpost recover` has asked for it.
+    /// Publishes the outbox rows that the stream has skipped, and then starts the stream, unless
+    /// the recovery is run by `walpost recover`.
     pub(super) async fn recover(
         self,
         mut ready: Prepared,
@@ -164,7 +165,8 @@ impl<'c> Attempt<'c> {
 }
 
 impl Recovery {
-    /// Compares under a new snapshot, and changes nothing.
+    /// Reports what a recovery would publish, by comparing a new snapshot of the outbox with Kafka.
+    /// Changes nothing.
     pub(crate) async fn dry_run(
         mut self,
         session: &Session,
@@ -204,8 +206,9 @@ impl Recovery {
         failure.within(&format!("{}; cannot recover", self.reason))
     }
 
-    /// The horizon once the rows of a snapshot that ends at `end` are published. `witnesses` are those
-    /// that exist.
+    /// The delivery history to store with the offset once a recovery has published the rows of its
+    /// snapshot, which ends at `end`. `witnesses` has each table's last delivered event, if its row
+    /// still exists.
     fn next_horizon(&self, end: Lsn, witnesses: BTreeMap<String, Witness>) -> Horizon {
         let mut horizon = self.request.horizon.clone();
         let late = std::mem::take(&mut horizon.late);
@@ -245,7 +248,8 @@ impl Recovery {
     }
 }
 
-/// Precedes publishing, because a repeated recovery takes the events of an interrupted one for delivered.
+/// Warns if a recovery may publish events out of order. Call this before publishing, because a
+/// repeated recovery counts the events of an interrupted one as delivered.
 fn warn_about_order(report: &ComparisonReport) {
     if report.has_key_in_several_tables {
         warn!(

@@ -14,7 +14,8 @@ const RECORD_SKEW_MS: i64 = 1_000;
 pub(super) enum Outcome {
     /// The row's event is published, dead-lettered or dropped on purpose.
     Verified,
-    /// The row keeps the result of earlier runs, because the absence of its record proves nothing.
+    /// The row keeps the result of earlier verification runs, because the absence of its Kafka
+    /// record proves nothing.
     Unchanged,
     Unverified(AbsenceReason),
     /// The row's topic, or the dead-letter queue, cannot be read.
@@ -29,7 +30,7 @@ pub(super) struct LogFacts {
     pub(super) complete_from: FullXid,
     /// Retention has removed no record with a later timestamp than this, unless a column sets the timestamps.
     pub(super) deleted_until_ms: i64,
-    /// Records up to this timestamp are older than `retention.ms`.
+    /// Kafka records up to this timestamp are older than their topic's `retention.ms`.
     pub(super) expired_ms: Option<i64>,
     /// The topic may have been compacted until this time.
     pub(super) compacted_until_ms: Option<i64>,
@@ -104,8 +105,8 @@ impl Judge<'_> {
         self.start.previous.routing.changed.unwrap_or_default()
     }
 
-    /// Whether an earlier run has seen this row's record, supposing that the row is an updated one and not a
-    /// new insert.
+    /// Whether an earlier verification run has seen this row's record in Kafka, supposing that the
+    /// row is an updated one and not a new insert.
     pub(super) fn is_in_proof(&self, row: &RowFacts) -> bool {
         let previous = &self.start.previous;
         let from_ms = previous
@@ -257,7 +258,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Whether a run has seen the records of all rows with this `xmin`, under today's routing.
+    /// Whether a verification run has seen the Kafka records of all rows that share this row's
+    /// `xmin`, since the routing last changed.
     fn is_in_proven_transaction(&self, row: &RowFacts) -> bool {
         let previous = &self.start.previous;
         let rerouted_below = self.last_rerouting().xid;

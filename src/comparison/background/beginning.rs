@@ -35,8 +35,8 @@ pub(crate) fn begin_with_snapshot(
     tracker.begin_verifying(position);
 }
 
-/// Starts or resumes background verification for a stream from `at`. Call this before the stream delivers its
-/// first event, and after [`note_routing`].
+/// Starts or resumes background verification for a replication stream that begins at `at`. Call
+/// this before the stream delivers its first event, and after [`note_routing`].
 pub(crate) async fn begin_with_stream(
     session: &Session,
     connector: &SourceConnector,
@@ -87,8 +87,8 @@ pub(crate) async fn begin_with_stream(
     Ok(())
 }
 
-/// The starting position for checking a cause of a possible loss while background verification is off. It
-/// covers all rows of the connector.
+/// The starting position for a one-off verification after an incident that may have lost events,
+/// while background verification is off. It covers all rows that the connector is responsible for.
 pub(super) fn for_cause(connector: &SourceConnector, horizon: &Horizon) -> VerifiedPosition {
     let mut position = match horizon.scope {
         Scope::All => of_all_rows(connector),
@@ -125,8 +125,8 @@ fn starting_at(
     }
 }
 
-/// Brings a stored position up to date at a start. A change of the routing is dated `now`, because earlier
-/// rows have other records than the current routing gives them.
+/// Updates the stored verification position when the connector starts. A change of the routing
+/// settings is recorded as made at `now`, because earlier rows were published as different records.
 fn resumed(
     mut position: VerifiedPosition,
     connector: &SourceConnector,

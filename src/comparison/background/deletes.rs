@@ -11,8 +11,9 @@ use super::snapshot::{Part, Snapshot};
 use crate::common::error::Failure;
 use crate::source::counted_deletes;
 
-/// For each table part of `snapshot`, the time until which rows may have been deleted without having been
-/// streamed. `deleted_rows` already compared rows are known to be gone.
+/// For each group of tables or partitions in `snapshot`, the time until which rows may have been
+/// deleted without having been streamed; `None` if nothing suggests that. `deleted_rows` is the
+/// number of already compared rows that are known to be gone.
 pub(super) async fn deleted_until_ms(
     snapshot: &mut Snapshot,
     start: &RunStart,
@@ -53,7 +54,9 @@ pub(super) async fn deleted_until_ms(
     Ok(until_ms)
 }
 
-/// Whether the row of an event that was just delivered is gone, which the statistics may not show yet.
+/// Whether the row of the table's last delivered event is gone although the cleanup job, which has
+/// deleted rows before `cutoff_us`, has not reached it. The Postgres statistics may not show that
+/// delete yet.
 fn lacks_witness(parts: &[Part], part: &Part, cutoff_us: Option<i64>) -> bool {
     let Some(witness) = &part.witness else {
         return false;

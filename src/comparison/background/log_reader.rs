@@ -121,7 +121,8 @@ impl LogReader {
     }
 }
 
-/// The reading of one partition.
+/// The state of one pass over a Kafka partition's new records, which also checks the partition for
+/// truncation.
 struct Progress {
     known_end: i64,
     start: i64,
@@ -179,7 +180,8 @@ mod tests {
         ReadPartition { end, anchor }
     }
 
-    /// Offsets 0 to 9 have been read; the checksum of the last record is 7.
+    /// Simulates a further read of a partition whose offsets 0 to 9 were read before, and whose
+    /// last record had the checksum 7.
     fn read(
         (log_start, end): (i64, i64),
         anchors: Anchors,

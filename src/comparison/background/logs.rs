@@ -29,7 +29,7 @@ use crate::offset::{FollowedTopic, LogHistory, ReadPartition, VerifiedPosition};
 pub(super) struct Follower {
     logs: BTreeMap<String, Log>,
     pub(super) recent: RecentRecords,
-    /// How often a log was found to have lost records.
+    /// How many times a Kafka topic was found to have lost records by truncation or replacement.
     pub(super) losses: u32,
 }
 
@@ -46,7 +46,7 @@ struct Log {
     is_unreadable: bool,
     /// The topic has had records, but its read positions did not fit into the stored offset.
     lacks_position: bool,
-    /// The log start offsets.
+    /// The log start offset of each partition of the topic.
     starts: Vec<i64>,
     /// The topic's configuration; `None` unless the topic exists and may be read.
     settings: Option<TopicSettings>,
@@ -76,7 +76,8 @@ impl Log {
         }
     }
 
-    /// Starts over with a log that was truncated or replaced. Returns whether it had records to lose.
+    /// Resets the read positions of a topic that was truncated or replaced, and now has the topic
+    /// id `id`. Returns whether the topic had records to lose.
     fn start_over(&mut self, id: u32) -> bool {
         let had_records =
             self.lacks_position || self.ends().iter().sum::<i64>() > self.history.log_starts;
@@ -125,7 +126,7 @@ impl Follower {
         }
     }
 
-    /// Reads all logs to their ends.
+    /// Reads the new records of all topics that verification follows, up to their end offsets.
     pub(super) async fn follow(
         &mut self,
         topics: &mut Topics,
@@ -281,7 +282,9 @@ impl Follower {
         Ok(())
     }
 
-    /// Notes what retention has deleted. `xmax` must have been read after the log start offsets.
+    /// Records, for each topic whose log start offsets have advanced, up to which transaction and
+    /// time retention may have deleted records. `xmax` must have been read after the log start
+    /// offsets.
     pub(super) async fn note_retention(
         &mut self,
         topics: &Topics,
@@ -387,8 +390,9 @@ impl Follower {
         search.await
     }
 
-    /// Puts the topics that existing rows are routed to into `position`. `needed` has the newest transaction
-    /// of this run's rows for each topic, and `now.xid` must have been read after the topics.
+    /// Copies into `position` the read offsets and retention history of each topic to which
+    /// existing outbox rows are routed. `needed` has the newest transaction of this run's rows for
+    /// each topic, and `now.xid` must have been read after the topics.
     pub(super) fn store(
         &self,
         position: &mut VerifiedPosition,

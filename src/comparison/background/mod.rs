@@ -78,7 +78,8 @@ const DUTY_CYCLE: u32 = 100;
 /// is no longer missing: on a compacted topic, or if there are too many missing events to remember.
 const DUTY_CYCLE_OF_SEARCHES: u32 = 3;
 
-/// The missing events that an offset remembers.
+/// The fingerprints of the events that the stored verification position lists as missing from
+/// Kafka.
 pub(super) fn known_missing(stored: Option<&VerifiedPosition>) -> HashSet<Fingerprint> {
     let missing = stored.iter().flat_map(|stored| &stored.missing);
     let fingerprints = missing.flat_map(|missing| &missing.fingerprints);
@@ -92,11 +93,13 @@ pub(crate) struct VerificationRequest<'a> {
     pub(crate) horizon: &'a HorizonTracker,
     /// Limits the run to the tables with these OIDs, and to those that earlier runs have compared.
     pub(crate) tables: Option<&'a [u32]>,
-    /// Search for the missing events again, however long that took the last time.
+    /// Whether to search the topics again for the events that are known to be missing, however long
+    /// the last search took.
     pub(crate) rechecks: bool,
-    /// The run may end without a result, to be repeated in a few seconds.
+    /// The verification run may end without a result, to be repeated in a few seconds.
     pub(crate) may_defer: bool,
-    /// Is called with a topic that has lost records, before its rows are compared again.
+    /// A callback that receives the name of each topic that has lost records, before the topic's
+    /// outbox rows are compared again.
     pub(crate) on_lost_log: &'a (dyn Fn(&str) + Sync),
 }
 
@@ -136,7 +139,8 @@ pub(crate) struct Verification {
     earlier: [Moment; 2],
     missing: HashSet<Fingerprint>,
     missing_ids: Vec<String>,
-    /// When to search for the missing events again; `None` is now.
+    /// When to search Kafka again for the events that are known to be missing; `None` means in the
+    /// next verification run.
     recheck_at: Option<Instant>,
     pause: Duration,
     /// The topics about which a warning has been logged, each with that warning.

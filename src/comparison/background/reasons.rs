@@ -9,7 +9,8 @@ pub(super) const LOGICAL_MESSAGES: &str = "logical_messages";
 pub(super) const TOPIC_UNREADABLE: &str = "topic_unreadable";
 pub(crate) const LOG_LOST: &str = "log_lost";
 
-/// A clause that explains a label of [`VerifiedPosition::unverified`].
+/// Explains to an operator why rows could not be verified. `label` names the reason, and is a key
+/// of [`VerifiedPosition::unverified`].
 pub(crate) fn explain_unverified(label: &str, position: &VerifiedPosition) -> String {
     let text = match label {
         ROWS_DELETED => "rows may have been deleted before they were compared",

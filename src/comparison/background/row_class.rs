@@ -43,7 +43,7 @@ pub(super) struct RunStart {
     pub(super) deletes: Option<u64>,
 }
 
-/// What a scan of the tables has found.
+/// The row counts and times that a verification run has collected by scanning the outbox tables.
 #[derive(Debug, Default)]
 pub(super) struct Census {
     pub(super) tables: Vec<TableFacts>,
@@ -58,7 +58,7 @@ pub(super) struct Census {
     /// The latest value of a time column among the rows that verification has finished with by the
     /// end of this run.
     pub(super) newest_us: Option<i64>,
-    /// A time column has a NULL, which an update may replace with any time.
+    /// An outbox row has NULL in its time column, which an update may replace with any time.
     pub(super) has_null_time: bool,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct TableFacts {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RowFacts {
-    /// An index into [`Census::tables`].
+    /// The index of the row's outbox table in [`Census::tables`].
     pub(super) table: usize,
     pub(super) xid: FullXid,
     pub(super) time_us: Option<i64>,
@@ -196,7 +196,8 @@ impl Judge<'_> {
         self.vanished() != Some(0) || self.start.previous.renewals.may_be_unsettled
     }
 
-    /// How many missing events have no remembered fingerprint.
+    /// How many events are counted as missing from Kafka without a remembered fingerprint that
+    /// would identify them.
     pub(super) fn unidentified_missing(&self) -> u64 {
         let missing = self.start.previous.missing_events();
         missing.saturating_sub(self.known_missing.len() as u64)

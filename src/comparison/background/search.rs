@@ -52,7 +52,8 @@ pub(super) struct Options {
 #[derive(Default)]
 pub(super) struct Searched {
     pub(super) tally: Tally,
-    /// By topic: the newest transaction of a compared row.
+    /// For each topic, the newest transaction among the compared outbox rows that are routed to the
+    /// topic.
     pub(super) needed: BTreeMap<String, FullXid>,
     /// The topics had to be searched, because some rows matched none of the recently read records.
     pub(super) has_searched: bool,
@@ -71,7 +72,7 @@ struct Piece {
 struct Batch {
     pieces: Vec<Piece>,
     rows: u64,
-    /// The records that no scan has found yet.
+    /// The fingerprints of the expected records that no scan of the Kafka topics has found yet.
     absent: Fingerprints,
     /// The indexes of the topics to search, in the router's list of topic names.
     topics: BTreeSet<usize>,
@@ -205,7 +206,8 @@ impl Filter<'_> {
 }
 
 impl Search<'_> {
-    /// Gives each selected row its outcome. `None` if the rows must be read again with all their columns.
+    /// Looks for the Kafka record of each selected outbox row, and counts the outcomes. `None` if
+    /// the rows must be read again with all their columns.
     pub(super) async fn run(mut self) -> Result<Option<Searched>, Failure> {
         // Rows have the indexes of their topics, which the router assigns as it meets them.
         self.snapshot.router.add_topics(self.follower.lost());

@@ -37,9 +37,11 @@ pub(super) struct Snapshot {
     /// The updates and deletes in the server's statistics, read before the snapshot was taken.
     pub(super) counted: Option<ChangeCounts>,
     pub(super) unnamed_before: u64,
-    /// The publication leaves out tables that a router would take.
+    /// The connector is configured for outbox tables or partitions that this verification run does
+    /// not compare, such as those that the publication lacks.
     pub(super) has_other_tables: bool,
-    /// Some rows may be absent because their table is about to be published and recovered.
+    /// Some rows may be absent from Kafka only because their table is about to be added to the
+    /// publication, after which a recovery publishes them.
     pub(super) awaits_recovery: bool,
     /// The time that the server has spent scanning the tables for new rows in this run.
     pub(super) survey_time: Duration,
@@ -353,8 +355,8 @@ async fn first_reused_xid(
     Ok(previous.beginning.xid)
 }
 
-/// The outbox tables that a run compares. With `wanted`, only tables that have one of the `wanted` or `known`
-/// OIDs.
+/// The outbox tables that a verification run compares with Kafka. If `wanted` is set, these are
+/// only the tables that have one of the `wanted` or `known` OIDs.
 fn compared_tables(
     mut tables: Vec<ComparedTable>,
     connector: &SourceConnector,
@@ -448,7 +450,8 @@ async fn read_server(
     .await
 }
 
-/// Returns the stored offset once it has reached `end`, or the connector takes too long.
+/// Waits until the connector's stored offset reaches `end` or stops advancing, and returns that
+/// offset.
 async fn wait_until_stored(
     request: &VerificationRequest<'_>,
     end: Lsn,

@@ -25,7 +25,8 @@ use crate::source::{Condition, Selection};
 /// The most event ids that one SQL statement looks up.
 const IDS_AT_ONCE: usize = 50_000;
 
-/// The most keys with a tombstone that are told apart: 9 MB. With more, every key may have one.
+/// The most record keys for which verification remembers a tombstone (9 MB). At this limit, it
+/// assumes that any key may have a tombstone.
 const TOMBSTONES_KEPT: usize = 450_000;
 
 pub(super) struct Suspect {
@@ -40,7 +41,8 @@ pub(super) struct Suspects {
     pub(super) rows: Vec<Suspect>,
     /// The search has read the topics from their start.
     is_search_complete: bool,
-    /// By key: the newest transaction with a tombstone, once the rows have been read for that.
+    /// For each hash of a record key, the newest transaction whose outbox row is a tombstone for
+    /// that key; `None` until the rows have been searched for tombstones.
     tombstones: Option<HashMap<u64, FullXid>>,
 }
 

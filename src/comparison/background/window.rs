@@ -7,7 +7,8 @@
 use crate::common::xid::{FullXid, XidTime};
 use crate::offset::Horizon;
 
-/// The server's state just before a snapshot.
+/// The Postgres server's time and range of open transactions just before a verification run takes
+/// its snapshot.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Moment {
     /// Every transaction below this id had ended.
@@ -19,15 +20,18 @@ pub(super) struct Moment {
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Window {
-    /// Earlier runs have compared the rows below this transaction.
+    /// Earlier verification runs have compared with Kafka the rows whose `xmin` is below this
+    /// transaction id.
     pub(super) below: FullXid,
     pub(super) settled: FullXid,
-    /// Rows from this transaction on are compared provisionally, although an older transaction may be open.
-    /// `None` while the connector has not delivered the whole snapshot.
+    /// Rows from this transaction id on are compared now, and again by a later verification run
+    /// because an older transaction may be open. `None` while the connector has not delivered all
+    /// commits that the run's snapshot sees.
     pub(super) unsettled_from: Option<FullXid>,
     /// The time through which earlier runs have compared all rows.
     pub(super) previous_ms: i64,
-    /// The beginnings of two earlier runs and of this one.
+    /// The Postgres server's state at the start of two earlier verification runs and of the current
+    /// one, oldest first.
     moments: [Moment; 3],
 }
 
@@ -66,7 +70,8 @@ impl Window {
         times.fold(self.previous_ms, i64::max)
     }
 
-    /// Extends the window to the oldest transactions, for a table or partition that no run has compared.
+    /// Extends the range of transactions to verify back to the oldest, for a table or partition
+    /// that no verification run has compared.
     pub(super) fn of_new_member(self) -> Self {
         Self {
             below: FullXid::ZERO,

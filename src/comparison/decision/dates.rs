@@ -13,13 +13,15 @@ use crate::source::TableActivity;
 /// How far from UTC a `timestamp` column can be.
 pub(crate) const MAX_ZONE_OFFSET_MS: i64 = 14 * 3_600_000;
 
-/// How long a transaction may have been open, if no sample shows it.
+/// How long a transaction is assumed to stay open at most, if the stored offset has no samples of
+/// the open transactions.
 pub(super) const OVERLAP_US: i64 = 3_600_000_000;
 
-/// How far the clocks of the writers may differ.
+/// How far the clocks of the applications that insert outbox rows may differ from each other.
 const CLOCK_SKEW_US: i64 = 60_000_000;
 
-/// How far the clock of a record's timestamp may be behind the time column, beyond what is known.
+/// A margin for how far a Kafka record's timestamp may precede its row's time column, in addition
+/// to any measured difference between the clocks.
 const RECORD_SKEW_MS: i64 = 1_000;
 
 #[derive(Debug, Clone, Default)]
@@ -35,14 +37,15 @@ pub(crate) struct TableRules {
     /// Known points of the server's history, which give a lower bound for the commit time of each later
     /// transaction.
     pub(crate) unended: Vec<XidTime>,
-    /// Nothing reads the topics again from their start if a record seems absent.
+    /// The topics are scanned only once: no second scan from their start confirms that a record is
+    /// absent.
     pub(crate) scans_once: bool,
     pub(crate) gap: Gap,
 }
 
 impl TableRules {
-    /// Takes the points that date transactions from `checkpoints` and `scope`. Call this after the other
-    /// fields are set.
+    /// Collects from `checkpoints` and `scope` the pairs of a transaction id and a time that give
+    /// lower bounds for the commit times of rows. Call this after the other fields are set.
     pub(crate) fn set_dates(&mut self, checkpoints: &[Checkpoint], scope: Scope) {
         self.unended = Vec::from_iter(checkpoints.iter().map(|one| one.at));
         // The scope of another cluster has the transaction id 0.
@@ -140,7 +143,7 @@ impl TableRules {
             .or(sample.map(|sample| sample.time_ms))
     }
 
-    /// A hint that `row` was inserted after `other`.
+    /// Whether `row` seems to have been inserted after `other`. This is a hint and no proof.
     pub(super) fn seems_later(&self, row: &Order, other: &Order) -> bool {
         let xid = if self.may_have_changed(row) {
             FullXid::ZERO
@@ -150,8 +153,9 @@ impl TableRules {
         other.seems_older_than(&Order { xid, ..*row })
     }
 
-    /// Whether the row's time column dates it before the gap, in cases where its transaction id
-    /// cannot date it. `published_us` is the latest time of a published row.
+    /// Whether the row's time column shows that the row precedes the gap that the stream has
+    /// skipped, in cases where its transaction id cannot show that. `published_us` is the latest
+    /// time of a published row.
     pub(super) fn is_dated_before_gap(&self, row: &Order, published_us: Option<i64>) -> bool {
         let gap = &self.gap;
         let from_us = self.gap_from_us();

@@ -18,20 +18,23 @@ pub(crate) const UNEXPLAINED_DELETES: &str = "rows were deleted from it (or the 
 const EMPTY: &str = "it is empty, as when the application deletes its rows at once, and the offset has no \
     horizon that shows otherwise";
 
-/// What the stored offset and the server say about where a table's gap begins. The default is no gap.
+/// What the stored offset and the server say about the start of a table's gap: the commits that the
+/// replication slot cannot deliver. The default is no gap.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Gap {
-    /// The stored offset has samples of transaction ids that bound the gap. Debezium's offsets have none.
+    /// The stored offset has samples of transaction ids, which show from which transaction on rows
+    /// may be undelivered. Debezium's offsets have none.
     pub(crate) has_horizon: bool,
-    /// The newest stored sample from the part of the WAL history that this server shares.
+    /// The newest stored sample of the oldest open transaction that is still valid on this server,
+    /// after any failover or restore.
     pub(crate) sample: Option<Sample>,
     /// The rows of transactions below this id are delivered. `None` if no stored id is valid on this server.
     pub(crate) from_xid: Option<FullXid>,
     pub(crate) witness: Option<Witness>,
     /// The row of the table's last delivered event, if that row still exists.
     pub(crate) row: Option<FoundRow>,
-    /// The commit time of the stored offset's transaction, which dates the gap if the offset has no
-    /// samples of transaction ids.
+    /// The commit time of the stored offset's transaction. It shows when undelivered rows begin if
+    /// the offset has no samples of transaction ids.
     pub(crate) offset_time_ms: Option<i64>,
     /// The table is empty, and the stored offset has no samples of transaction ids. Rows may have
     /// been deleted even if the Postgres statistics count none, because a failover resets them.
@@ -40,9 +43,10 @@ pub(crate) struct Gap {
     pub(crate) since_ms: Option<i64>,
     /// No event of the table that was committed after this time has been delivered.
     pub(crate) last_delivered_ms: Option<i64>,
-    /// The table entered the publication late, so later events may have been streamed.
+    /// The table or one of its partitions may have had rows before it was added to the publication,
+    /// so newer events may have been streamed while older ones were not.
     pub(crate) is_late: bool,
-    /// The rows are selected for being unsent, whatever their age.
+    /// A recovery selects the table's rows by `mark.unsent.condition`, whatever their age.
     pub(crate) is_unsent: bool,
 }
 
@@ -74,8 +78,8 @@ impl TableRules {
         Some(conditions)
     }
 
-    /// Whether the rows of the transaction `xid` were delivered before the gap. That includes the transaction
-    /// of the last delivered event.
+    /// Whether the stored offset shows that the rows of the transaction `xid` were delivered. That
+    /// includes the transaction of the table's last delivered event.
     pub(super) fn is_below_horizon(&self, xid: FullXid) -> bool {
         let mut witness = self.gap.witness.iter().zip(self.gap.row);
         let is_witness =
@@ -85,9 +89,9 @@ impl TableRules {
             .is_some_and(|from| xid < from || is_witness)
     }
 
-    /// The lowest value that the time column can have in a row of the gap. The last delivered event
-    /// shows whether the column's clock is behind the server's, but not the time zone of later
-    /// rows, which changes with daylight saving time or with the writer.
+    /// The lowest value that the time column can have in a row that the stream has skipped. The
+    /// last delivered event shows whether the column's clock is behind the server's, but not the
+    /// time zone of later rows, which changes with daylight saving time or with the writer.
     pub(super) fn gap_from_us(&self) -> Option<i64> {
         let gap = &self.gap;
         let us = |ms: i64| ms.saturating_mul(1_000);
@@ -105,9 +109,10 @@ impl TableRules {
         bounds.into_iter().flatten().min()
     }
 
-    /// Why rows of the gap may have been deleted, assuming that rows are deleted oldest first.
-    /// `cutoff_us` is what the table's cleanup has recorded. If the offset has no samples of
-    /// transaction ids, finding a delivered row can still refute the reason.
+    /// Why rows that the stream has skipped may have been deleted, assuming that rows are deleted
+    /// oldest first. `cutoff_us` is the time up to which the table's cleanup job has deleted rows.
+    /// If the offset has no samples of transaction ids, finding a delivered row can still refute
+    /// the reason.
     pub(crate) fn find_deletes(&self, cutoff_us: Option<i64>) -> Option<String> {
         let gap = &self.gap;
         let gap_ms = gap

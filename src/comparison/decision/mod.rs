@@ -38,22 +38,25 @@ pub(super) struct Rules {
     pub(super) checkpoints: Vec<Checkpoint>,
     /// Rows from before this point may have been published with another routing.
     pub(super) rerouted: Option<XidTime>,
-    /// Missing rows will be published.
+    /// The comparison is for a recovery or repair, which will publish the rows that Kafka lacks.
     pub(super) publishes: bool,
     pub(super) is_recovery: bool,
-    /// A recovery publishes doubtful rows instead of stopping.
+    /// The operator has passed `--force`, so a recovery does not stop at rows that could duplicate
+    /// or overwrite an event, but publishes them.
     pub(super) force: bool,
     pub(super) reads_from_start: bool,
     /// No restore or failover has given the ids of delivered events to other rows.
     pub(super) ids_are_stable: bool,
-    /// Collect the records from this time on that match no selected row.
+    /// If set, scans of the topics collect the records from this timestamp on that match no
+    /// selected outbox row.
     pub(super) unmatched_from_ms: Option<i64>,
     /// The events that background verification has found missing. They stay missing even after their topic's
     /// retention time.
     pub(super) known_missing: HashSet<Fingerprint>,
     /// Until when each topic was compacted, as background verification has seen it.
     pub(super) compacted_until_ms: BTreeMap<String, i64>,
-    /// Background verification has found events missing since these topics have lost records.
+    /// The topics that were truncated or replaced, after which background verification has found
+    /// events missing.
     pub(super) lost_topics: BTreeSet<String>,
 }
 
@@ -64,7 +67,8 @@ impl Rules {
     }
 }
 
-/// What is known about the connector, the topics and the published rows.
+/// The facts about the connector, its topics and its published rows that may explain why an outbox
+/// row has no record in Kafka.
 #[derive(Default)]
 pub(super) struct Evidence {
     pub(super) is_exactly_once: bool,
@@ -79,7 +83,8 @@ pub(super) struct Evidence {
     pub(super) topics: Vec<Topic>,
     /// The dead-lettered and discarded events, by [`super::letters::letter_key`].
     pub(super) letters: HashMap<u64, Vec<LetteredEvent>>,
-    /// For the keys of absent rows: the last record in each partition that has the key.
+    /// For each key of an outbox row that was not found in Kafka, by hash: the key's last record in
+    /// each partition that has one.
     pub(super) last_records: HashMap<u64, Vec<LastRecord>>,
     /// For each compared table, the span of its rows that were found in Kafka, if any was.
     pub(super) published: Vec<Option<PublishedSpan>>,
@@ -206,7 +211,8 @@ impl Absence<'_> {
         decision
     }
 
-    /// Why a recovery must not publish a row of the gap without an operator.
+    /// Why a recovery needs `--force` to publish this row: the row may overwrite a later event,
+    /// predate the connector, or be a duplicate. `None` if publishing is safe.
     fn doubt(&self, may_overwrite: bool) -> Option<AbsenceReason> {
         if may_overwrite || self.tombstone_may_have_expired() {
             Some(AbsenceReason::MayOverwrite)
@@ -244,8 +250,8 @@ impl Absence<'_> {
         }
     }
 
-    /// Whether the row provably predates the gap. Only then may a recovery leave out a row which Kafka may
-    /// never have had.
+    /// Whether the row provably predates the commits that the stream has skipped. Only then may a
+    /// recovery leave out a row which Kafka may never have had.
     fn precedes_gap(&self) -> bool {
         let is_forced = self.rules.force && self.table.gap.since_ms.is_some();
         let latest_us = self.evidence.published[self.row.table].and_then(|span| span.latest_us);
@@ -271,7 +277,8 @@ impl Absence<'_> {
             .is_some_and(|ms| committed_ms > ms)
     }
 
-    /// Whether the topic dates from before the gap.
+    /// Whether the row's topic is known to have received records before the gap in the stream that
+    /// is being recovered.
     fn has_old_records(&self) -> bool {
         let table = self.table;
         let published = self.evidence.published[self.row.table];

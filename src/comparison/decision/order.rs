@@ -22,10 +22,12 @@ use crate::comparison::rows::{Order, Row, TableRow, compare};
 use crate::comparison::state::{AbsenceReason, RowDecision};
 use crate::source::{RowId, UNKNOWN_COMMAND};
 
-/// How a row relates to another by each kind of evidence; `Equal` if that kind cannot tell.
+/// Which of two outbox rows is the later event, according to each kind of evidence; `Equal` if that
+/// kind cannot tell.
 pub(super) struct Precedence {
     pub(super) by_commit: Ordering,
-    /// The order of two rows if one was committed before the other can have been.
+    /// The order of two rows by their ranges of possible commit times; `Equal` if the ranges
+    /// overlap.
     pub(super) by_dates: Ordering,
     /// The order of two rows by their version column, if the order of their inserts agrees.
     pub(super) by_versions: Ordering,
@@ -121,7 +123,8 @@ struct Candidate {
     is_only_row: bool,
     /// No version occurs twice among the key's rows. Otherwise versions do not order the key's events.
     has_distinct_versions: bool,
-    /// The candidate provably follows every other row of its key.
+    /// The row that was chosen as its key's last event provably follows every other row to publish
+    /// with that key.
     is_last: bool,
 }
 
@@ -131,7 +134,7 @@ impl Evidence {
         self.topics.iter().any(|topic| topic.keeps_last_record())
     }
 
-    /// The row's key, if its topic keeps only the last record of each.
+    /// The hash of the row's record key, if the row goes to a compacted topic.
     pub(crate) fn compacted_key(&self, row: &Row) -> Option<u64> {
         let record = row.record()?;
         record
@@ -179,7 +182,9 @@ impl LastEvents {
         known.is_last &= order.known().is_gt();
     }
 
-    /// Changes the decision on a row that would be published, if its key's last event is not known.
+    /// Adjusts `decision` for a row that would be published to a compacted topic, if it is unknown
+    /// which row of its key is the last. A recovery then needs `--force`, and a repair leaves the
+    /// row out.
     pub(crate) fn judge(&self, row: &Row, decision: RowDecision, rules: &Rules) -> RowDecision {
         let known = row.record().and_then(|record| self.keys.get(&record.key?));
         if !decision.is_to_be_published() || known.is_none_or(|known| known.is_last) {
@@ -195,7 +200,8 @@ impl LastEvents {
         }
     }
 
-    /// The rows to publish after all others, however the server sorts the tables.
+    /// The rows to publish after all others, because each is the last of several events of its key
+    /// on a compacted topic.
     pub(crate) fn deferred(&self) -> HashSet<RowId> {
         let is_chosen = |known: &&Candidate| {
             !known.is_only_row && (known.is_last || known.row.order.sequence.is_some())

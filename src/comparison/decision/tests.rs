@@ -37,7 +37,7 @@ fn span(oldest: Order, latest_us: Option<i64>) -> PublishedSpan {
     PublishedSpan { oldest, latest_us }
 }
 
-/// A partition without records, which it has lost up to `log_start`.
+/// An empty partition, whose records before the offset `log_start` were deleted.
 fn emptied(log_start: i64) -> Partition {
     Partition {
         log_start,
@@ -47,7 +47,8 @@ fn emptied(log_start: i64) -> Partition {
 }
 
 impl Case {
-    /// A row of transaction 105 without a time column, and a topic that has lost no record.
+    /// A test case that verifies a row of transaction 105 without a time column, against a topic
+    /// that has lost no record.
     fn verified() -> Self {
         let record = RoutedRecord {
             fingerprint: Fingerprint::of("t", "1", None, None),
@@ -90,7 +91,8 @@ impl Case {
         }
     }
 
-    /// A row of transaction 105 in the recovery of a gap, whose offset has events up to time 2,000.
+    /// A test case that recovers a row of transaction 105, with a stored offset that covers the
+    /// events up to time 2,000.
     fn recovered() -> Self {
         let mut case = Self::verified();
         case.rules.is_recovery = true;
@@ -135,7 +137,8 @@ impl Case {
         self
     }
 
-    /// At the horizon, the partition of topic 1 ended at `end`. The topic now has the id `id`.
+    /// Makes the stored offset say that the test topic had the id 1 and the end offset `end` before
+    /// transaction 100. The topic now has the id `id`.
     fn ended(&mut self, end: i64, id: u32) -> &mut Self {
         let ends = crate::kafka::TopicEnds {
             id: 1,
@@ -153,7 +156,8 @@ impl Case {
         self
     }
 
-    /// The topic is compacted, and the key's last record has this timestamp and row.
+    /// Makes the test topic compacted, and gives the key of the tested row a last record with this
+    /// timestamp and outbox row.
     fn behind(&mut self, timestamp_ms: i64, row: Option<Order>) -> &mut Self {
         self.topic().may_be_compacted = true;
         let last = LastRecord {
@@ -167,7 +171,8 @@ impl Case {
         self
     }
 
-    /// As [`Case::behind`], with versions, and with a hole where the row's record may have been.
+    /// Gives the tested row the version `own`, and its key's last record on a compacted topic the
+    /// version `other`. An unused offset before that record may have held the row's record.
     fn versions(&mut self, own: i64, other: i64) -> &mut Self {
         self.row.order.version = Some(own);
         self.behind(
@@ -181,7 +186,8 @@ impl Case {
         self
     }
 
-    /// Transaction 105 had ended at time 1,100, and 106 had not at 1,200.
+    /// Adds samples to the test case which show that transaction 105 had ended at time 1,100, and
+    /// 106 had not at 1,200.
     fn sampled_between(&mut self) -> &mut Self {
         self.table
             .samples
@@ -379,7 +385,8 @@ fn witness() -> Witness {
     }
 }
 
-/// The horizon is at `time_ms`, and the witness's row has the transaction id `row_xid`.
+/// Rules for a test table whose transactions below 100 were delivered as of `time_ms`. `witness` is
+/// its last delivered event, and `row_xid` the `xmin` of that event's row, if the row exists.
 fn table_at(time_ms: i64, witness: Option<Witness>, row_xid: Option<u64>) -> TableRules {
     let gap = Gap {
         has_horizon: true,

@@ -27,7 +27,7 @@ pub(crate) struct Topic {
     pub(crate) partitions: Vec<Partition>,
     /// The topic's retention and cleanup policy are unknown, for lack of the `DescribeConfigs` ACL.
     pub(crate) is_unreadable: bool,
-    /// Records up to this timestamp are older than `retention.ms`.
+    /// Kafka records up to this timestamp are older than their topic's `retention.ms`.
     pub(crate) expired_ms: Option<i64>,
     /// Tombstones up to this timestamp are older than `delete.retention.ms`.
     pub(crate) tombstones_expired_ms: i64,
@@ -66,7 +66,8 @@ pub(crate) struct LastRecord {
     pub(crate) partition: usize,
     pub(crate) offset: i64,
     pub(crate) timestamp_ms: Option<i64>,
-    /// The latest timestamp of a record, up to this one, whose preceding offset has no record.
+    /// The latest timestamp among the partition's records, up to the key's last one, that directly
+    /// follow an unused offset. Compaction may have removed a record at such an offset.
     pub(crate) after_hole_ms: Option<i64>,
     /// The outbox row of the record, if that row exists.
     pub(crate) row: Option<TableRow>,
@@ -158,7 +159,8 @@ impl Absence<'_> {
         order.unwrap_or(Ordering::Greater)
     }
 
-    /// Whether the row of a last record of its key has a higher version.
+    /// Whether this row's version column is lower than that of a row which produced its key's last
+    /// record in a partition.
     pub(super) fn has_lower_version(&self) -> bool {
         let mut rows = self.last_records().iter().filter_map(|last| last.row);
         rows.any(|other| {
@@ -167,7 +169,8 @@ impl Absence<'_> {
         })
     }
 
-    /// The row's place relative to a record of its key; `Equal` without proof.
+    /// Whether the row's event is earlier (`Less`) or later (`Greater`) than `last`, a Kafka record
+    /// with the same key; `Equal` without proof.
     fn compare_with(&self, last: &LastRecord, tables: &[TableRules]) -> Ordering {
         let written_ms = last
             .timestamp_ms
@@ -218,7 +221,8 @@ impl Absence<'_> {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// The earliest timestamp that the record can have. Retention goes by this.
+    /// The earliest timestamp that the row's Kafka record can have, which decides whether retention
+    /// may have deleted the record.
     fn record_ms(&self) -> Option<i64> {
         let by_column = self
             .row
@@ -234,7 +238,8 @@ impl Absence<'_> {
         !self.topic.is_unreadable && (expired_ms.is_none() || self.record_ms() > expired_ms)
     }
 
-    /// The end offsets at the last checkpoint before the row's commit.
+    /// The newest stored end offsets of the topic's partitions from before the row's commit. The
+    /// row's record cannot precede them.
     fn earlier_ends(&self) -> Option<&[i64]> {
         let mut checkpoints = self.topic.earlier_ends.iter();
         let (_, ends) = checkpoints.rfind(|(at, _)| self.follows(*at))?;
@@ -248,7 +253,8 @@ impl Absence<'_> {
         first_ms.is_some() && first_ms < self.committed_from_ms
     }
 
-    /// Whether every partition that the record can have gone to reaches back to the row's commit.
+    /// Whether each partition to which the row may be routed still starts before the row's commit,
+    /// so that retention cannot have deleted the row's record.
     fn is_log_complete(&self) -> bool {
         let partitions = &self.topic.partitions;
         let ends = self.earlier_ends();

@@ -33,7 +33,8 @@ pub(crate) struct LocateRequest<'a> {
     pub(crate) horizon: &'a Horizon,
     /// The connector has yet to read the rows of this transaction and later ones.
     pub(crate) pending_from: Option<FullXid>,
-    /// The sinks' topics, which are searched for events without a row.
+    /// The topics that sink connectors subscribe to, which are also searched for events whose
+    /// outbox rows are gone.
     pub(crate) subscriptions: Vec<&'a Subscription>,
 }
 
@@ -112,8 +113,8 @@ impl<'a> Locator<'a> {
         Self { comparison }
     }
 
-    /// The events of the target: first those without a row, then the rows in their order. An id
-    /// always has at least one.
+    /// Finds the events with the requested id or key: first those without an outbox row, then the
+    /// others in row order. A search by id always returns at least one entry.
     pub(crate) async fn locate(
         &mut self,
         request: &LocateRequest<'_>,
@@ -185,8 +186,8 @@ impl<'a> Locator<'a> {
         Ok(rows)
     }
 
-    /// For each table, the types of its rows by id. They only help to tell events apart, so a search
-    /// does without them if they cannot be read.
+    /// For each outbox table, the event types of `rows` by event id. They only help to tell events
+    /// apart, so a search does without them if they cannot be read.
     async fn event_types(&self, rows: &[(Row, String)]) -> Vec<HashMap<String, String>> {
         let mut types = Vec::new();
         for (index, table) in self.comparison.tables.iter().enumerate() {
@@ -200,7 +201,8 @@ impl<'a> Locator<'a> {
         types
     }
 
-    /// The topics of all rows, and the readable ones that the routing can produce or a sink reads.
+    /// The topics in which to look for an event: those to which outbox rows are routed, and the
+    /// readable ones that the routing can produce or a sink reads.
     async fn possible_topics(
         &mut self,
         subscriptions: &[&Subscription],
@@ -245,8 +247,9 @@ impl<'a> Locator<'a> {
         }
     }
 
-    /// The state of each row, and the target's records. Reads more only while a state is in doubt:
-    /// the topics' tails if `tails_first`, the whole topics, and then all rows as `verify --all` does.
+    /// Returns the delivery state of each of `rows`, and the Kafka records with the requested id or
+    /// key. The search widens only while a state is in doubt: recent records if `tails_first`, then
+    /// whole topics, then all rows as `verify --all` does.
     async fn find_rows(
         &mut self,
         request: &LocateRequest<'_>,
@@ -349,7 +352,7 @@ impl<'a> Locator<'a> {
         Ok(states)
     }
 
-    /// The target's events in the dead-letter queue that are not among the `known` ones.
+    /// The dead-lettered events with the id or key `target`, except for those in `known`.
     async fn letters_without_row(
         &self,
         target: &Target,

@@ -29,7 +29,8 @@ pub enum Target {
 }
 
 impl Target {
-    /// The text as given and, for a UUID, as Postgres prints it.
+    /// The forms of the requested id or key to search for: the text as given and, for a UUID, as
+    /// Postgres prints it.
     pub(super) fn spellings(&self) -> Vec<String> {
         let (Self::Id(text) | Self::Key(text)) = self;
         let uuid = Uuid::try_parse(text).ok().map(|uuid| uuid.to_string());
@@ -82,7 +83,8 @@ pub(super) struct FoundRecord {
     pub(super) record: OwnedMessage,
 }
 
-/// Collects the target's records on the thread of a scan.
+/// Collects the Kafka records with the id or key that `walpost locate` looks for, on the thread
+/// that scans the topics.
 pub(super) struct RecordSearch {
     target: Target,
     /// The fingerprints of the rows that were found, whose records may have another key than the one looked

@@ -33,7 +33,8 @@ pub(crate) struct Facts {
     past_timelines: Vec<(u32, Lsn)>,
     /// A probe has found that the slot has changes from a time when the publication did not exist.
     lacks_publication: bool,
-    /// The connector has waited for its tables, and has not delivered their rows yet.
+    /// The connector had to wait for its configured tables to be created, and has not delivered
+    /// their existing rows yet.
     pub(crate) has_waited: bool,
     mode: Mode,
     /// The state of incremental snapshots in the stored offset. Only [`Facts::read`] sets this field.
@@ -88,7 +89,8 @@ impl Facts {
         })
     }
 
-    /// Reads the facts from outside the connector, and creates nothing.
+    /// Reads the stored offset and the state of the slot and the server, for a command that runs
+    /// outside the connector. Creates nothing.
     pub(crate) async fn read(
         worker: &Worker,
         connector: &SourceConnector,
@@ -138,7 +140,8 @@ impl Facts {
         })
     }
 
-    /// Fails if the connector cannot start on this server yet, or would change its records.
+    /// Fails if the server is a standby that the connector cannot stream from yet, or if taking
+    /// over Debezium's offset would change the format of the records.
     pub(crate) fn verify(&self, connector: &SourceConnector) -> Result<(), Failure> {
         if self.server.in_recovery {
             self.verify_standby_usable()?;
@@ -146,9 +149,10 @@ impl Facts {
         verify_takeover(connector, self.stored.as_ref(), self.slot.is_some())
     }
 
-    /// Fails if the slot has changes that only the connector's previous publication can deliver; before a
-    /// recovery, only if the switch can still be undone. Any other check that passes updates the horizon, so
-    /// that the tables of the new publication do not count as added late.
+    /// Checks a change of `publication.name`. Fails if the slot has changes that only the previous
+    /// publication can deliver; before a recovery, only if the change can still be undone. Any
+    /// other check that passes updates the remembered checksum of the publication's tables, so that
+    /// they do not look newly added.
     pub(crate) async fn verify_publication_switch(
         &mut self,
         connector: &SourceConnector,
@@ -189,7 +193,8 @@ impl Facts {
         Ok(())
     }
 
-    /// Where the slot continues; `None` if it is unusable, has a gap, or a snapshot or recovery is unfinished.
+    /// The LSN from which streaming would resume; `None` if the slot is unusable, resuming would
+    /// skip changes, or a snapshot or recovery is unfinished.
     fn resumes_from(&self, connector: &SourceConnector) -> Option<Lsn> {
         let slot = slot_facts(self.slot.clone()?);
         if self.server.in_recovery {
@@ -205,7 +210,8 @@ impl Facts {
         self.offset().max(slot.confirmed)
     }
 
-    /// Finds out whether the slot has changes from a time without the publication, which is a gap.
+    /// Finds out whether the slot has changes from a time when the publication did not exist, which
+    /// Postgres cannot decode.
     pub(crate) async fn probe_publication(
         &mut self,
         connector: &SourceConnector,
@@ -265,8 +271,8 @@ impl Facts {
         ownership
     }
 
-    /// The stored offset's [`SnapshotMembers::known`] tables, unless their OIDs are those of another
-    /// database.
+    /// The stored offset's list of tables that need no automatic snapshot, unless their OIDs are
+    /// those of another database.
     pub(crate) fn known_tables(&self) -> Option<&str> {
         self.stored_in_this_database()?;
         self.snapshots.known.as_deref()
@@ -332,7 +338,8 @@ impl Facts {
     }
 }
 
-/// Turns the rejection of a new publication into a gap that `walpost recover --force` accepts.
+/// Turns the rejection of a changed `publication.name` into an error which says that
+/// `walpost recover --force` recovers anyway.
 fn suggest_force(failure: Failure) -> Failure {
     match failure.code() {
         code @ LogCode::PublicationMismatch => Failure::gap(format!(

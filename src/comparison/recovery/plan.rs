@@ -62,14 +62,16 @@ pub(crate) struct Recovery {
     pub(crate) reason: String,
     pub(crate) request: GapRequest,
     pub(crate) slot: SlotFate,
-    /// Where an intact slot is read from afterwards. Otherwise the stream follows the snapshot.
+    /// Where streaming resumes after the recovery if the slot is intact. With `None`, it starts at
+    /// the position of the recovery's snapshot.
     pub(crate) resume: Option<(ResumePoint, Option<Partial>)>,
     mark: Option<RecoveryMark>,
 }
 
 impl Recovery {
-    /// The recovery that replaces `decision`, if any. `command` is set for `walpost recover`. The horizon
-    /// of `late_tables` must be the stored one.
+    /// Plans a recovery of events from the outbox tables, if one must replace the startup
+    /// `decision`. `command` is set for `walpost recover`. `late_tables` must have been initialized
+    /// from the stored offset.
     pub(crate) async fn plan(
         session: &Session,
         facts: &Facts,
@@ -165,7 +167,7 @@ impl Recovery {
         }
     }
 
-    /// A recovery without a stored offset.
+    /// The plan for a recovery of a connector that has no stored offset.
     fn new(facts: &Facts, slot: SlotFate, options: RecoverOptions) -> Self {
         Self {
             cause: RecoveryCause::NoOffset,
@@ -213,8 +215,9 @@ impl Recovery {
         self.mark = Some(mark);
     }
 
-    /// Adds to the recovery the tables that entered the publication late, according to `tracker`.
-    /// On another cluster it adds none, because every table looks late there.
+    /// Adds to the recovery the tables that may have had rows before they were added to the
+    /// publication, according to `tracker`. On another cluster it adds none, because every table
+    /// looks newly added there.
     pub(crate) fn add_late_tables(&mut self, tracker: &HorizonTracker) {
         let (_, current) = tracker.current();
         self.request.horizon.members = current.members;
@@ -225,7 +228,8 @@ impl Recovery {
         };
     }
 
-    /// The horizon to store while the recovery runs.
+    /// The delivery history to store with the offset while a recovery runs. It includes the
+    /// original state of the slot and the WAL, so that an interrupted recovery can be repeated.
     pub(crate) fn interrupted_horizon(&self) -> Horizon {
         Horizon {
             recovering: self.mark,
@@ -234,8 +238,8 @@ impl Recovery {
     }
 }
 
-/// Whether the server has restarted since the newest sample, and lacks transactions that it had then. A slot
-/// that is exactly at the stored offset rules out a restore.
+/// Whether Postgres has restarted since the connector last sampled its transaction ids, and lacks
+/// transactions that it had then. A slot that is exactly at the stored offset rules out a restore.
 async fn was_restored(
     session: &Session,
     facts: &Facts,

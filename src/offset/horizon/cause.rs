@@ -13,7 +13,8 @@ pub(crate) enum CauseOfLoss {
     Problem { message: String },
 }
 
-/// A cause that may have lost events, and that no comparison of rows with Kafka has cleared yet.
+/// An incident that may have lost events, and that no comparison of outbox rows with Kafka has
+/// cleared yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OpenCause {
     pub(crate) kind: CauseOfLoss,

@@ -9,8 +9,8 @@ use super::{Horizon, thin};
 use crate::common::xid::XidTime;
 use crate::kafka::TopicEnds;
 
-/// The most checkpoints in the stored offset, which must stay small because it is written many times a
-/// second.
+/// The most sets of earlier topic end offsets in the stored offset, which must stay small because
+/// it is written many times a second.
 const CHECKPOINTS_KEPT: usize = 5;
 const TOPICS_KEPT: usize = 16;
 const PARTITIONS_KEPT: usize = 100;
@@ -26,8 +26,8 @@ pub(crate) struct Checkpoint {
 }
 
 impl Horizon {
-    /// Adds a checkpoint unless no end offset has changed. The producer must have known `written` before `at`
-    /// was read.
+    /// Records the topics' end offsets, `written`, as of the point `at`, unless none has changed.
+    /// The producer must have known `written` before `at` was read.
     pub(super) fn add_checkpoint(&mut self, at: XidTime, written: BTreeMap<String, TopicEnds>) {
         let known = self.checkpoints.last().map(|newest| &newest.topics);
         let topics = merged(known.unwrap_or(&BTreeMap::new()), written);

@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Horizon, Sample};
 
-/// The most tables with unexplained deletes in the stored offset. With more, the offset keeps its older
-/// statistics.
+/// The most tables for which the stored offset counts deletes that no cleanup job has recorded.
+/// With more, the offset keeps its older statistics.
 const TABLES_KEPT: usize = 200;
 
-/// What the server's statistics count for the tables of `sql/cleanup.sql`.
+/// The numbers of deleted rows in the Postgres statistics, for the outbox tables that the job in
+/// `sql/cleanup.sql` cleans up.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeleteStatistics {
     /// When the server's statistics were last reset, which a crash also does. Each server has its own value.
@@ -38,7 +39,8 @@ impl DeleteStatistics {
 }
 
 impl Horizon {
-    /// The statistics of deletes that cannot have removed a row of the gap after `sample`.
+    /// The stored statistics of deleted outbox rows, if they date from the LSN of `sample` or
+    /// earlier, so that those deletes cannot have removed a row that was committed later.
     pub(crate) fn deletes_before(&self, sample: Sample) -> Option<&DeleteStatistics> {
         let earlier = self.deletes.as_ref()?;
         (earlier.lsn <= sample.lsn.as_u64()).then_some(&earlier.statistics)

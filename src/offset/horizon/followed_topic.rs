@@ -8,7 +8,8 @@ use super::log_history::LogHistory;
 pub(super) const TOPICS_STORED: usize = 32;
 const PARTITIONS_STORED: usize = 128;
 
-/// The most topics that an offset lists without their read positions.
+/// The most topics that the stored offset lists without the positions up to which verification has
+/// read them.
 const FURTHER_TOPICS_STORED: usize = 32;
 
 /// What background verification knows about a topic to which outbox rows are routed.

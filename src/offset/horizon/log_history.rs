@@ -57,8 +57,9 @@ impl LogHistory {
         }
     }
 
-    /// Retention has moved the log start offsets to `starts`, before `xmax` was read. `checkpoints` are further end
-    /// offsets, each with its `xmax`. No deleted record is later than `until_ms`.
+    /// Records that retention has moved the topic's log start offsets to `starts`, before `xmax`
+    /// was read, and works out from which transaction on all records remain. `checkpoints` are
+    /// earlier end offsets, each with its `xmax`. No deleted record is later than `until_ms`.
     pub(crate) fn note_deleted<'a>(
         &mut self,
         starts: &[i64],

@@ -39,11 +39,12 @@ pub(crate) use xid_ranges::XidRanges;
 /// after a failover to a lagging standby.
 const HISTORY_MS: i64 = 24 * 3_600_000;
 
-/// How long a table that entered the publication late is remembered if nobody recovers its earlier rows.
+/// How long the offset remembers that a table may have had rows before it was added to the
+/// publication, if nobody recovers those rows.
 const LATE_TABLE_MS: i64 = 7 * HISTORY_MS;
 
-/// The most samples in the stored offset. Falling back to an older sample only makes a recovery read more
-/// rows.
+/// The most samples of the oldest open transaction in the stored offset. Falling back to an older
+/// sample only makes a recovery read more rows.
 const SAMPLES_KEPT: usize = 12;
 const WITNESSES_KEPT: usize = 6;
 
@@ -51,18 +52,21 @@ const WITNESSES_KEPT: usize = 6;
 const TABLES_WITH_WITNESS: usize = 50;
 const TABLES_WITH_HISTORY: usize = 4;
 
-/// Once the offset has reached `lsn`, the events of every transaction below `xmin` are delivered.
+/// The server's WAL position and oldest open transaction at one moment. Once the stored offset has
+/// reached `lsn`, the events of every transaction below `xmin` are delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sample {
     pub(crate) lsn: Lsn,
     pub(crate) xmin: FullXid,
     /// When the sample was taken, by the Postgres server's clock.
     pub(crate) time_ms: i64,
-    /// No transaction that was open at the sample began earlier.
+    /// A lower bound for the start time of every transaction that was open when the server was
+    /// sampled.
     pub(crate) began_ms: i64,
 }
 
-/// A delivered event. While its row exists, a cleanup by age has not reached the later ones.
+/// A delivered event that the stored offset remembers. While its outbox row exists, a cleanup that
+/// deletes the oldest rows first has not deleted any later row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Witness {
     /// The text of the event's id column.
@@ -91,12 +95,14 @@ pub(crate) enum Scope {
 /// A table that entered the publication after it may have had rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LateJoin {
-    /// The table that was added, which may be a partition or child of the outbox table.
+    /// The OID of the table that was added to the publication, which may be a partition or child of
+    /// the outbox table.
     pub(crate) oid: u32,
     /// The outbox table, as `schema.table`.
     pub(crate) table: String,
     pub(crate) noticed_ms: i64,
-    /// The outbox table's last delivered event before the late addition to the publication was noticed.
+    /// The outbox table's last delivered event before the connector noticed that the table, or a
+    /// partition of it, had been added to the publication.
     pub(crate) witness: Option<Witness>,
 }
 
@@ -104,9 +110,11 @@ pub(crate) struct LateJoin {
 /// and may be interrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct RecoveryMark {
-    /// The slot was missing or invalidated, so a slot that is ahead is the recovery's own.
+    /// The replication slot was missing or invalidated when the recovery began, so a slot that is
+    /// now ahead of the stored offset was created by that recovery.
     pub(crate) slot_lost: bool,
-    /// The end of the server's WAL, if that was before the offset.
+    /// The end of the server's WAL when the recovery began, if that was before the stored offset,
+    /// as after a restore.
     pub(crate) wal_end: Option<u64>,
 }
 
@@ -134,11 +142,12 @@ pub(crate) struct Horizon {
     /// Earlier end offsets of the topics, oldest first. They say nothing about delivery, so they outlast
     /// `offsets set`.
     pub(crate) checkpoints: Vec<Checkpoint>,
-    /// A checksum of the publication's tables and schemas, as of the last search for tables that were added
-    /// late.
+    /// A checksum of the publication's tables and schemas, as of the last check for newly added
+    /// tables.
     pub(crate) members: u64,
     pub(crate) late: Vec<LateJoin>,
-    /// For outbox tables that left the publication: the last sample before that.
+    /// For each outbox table that has left the publication, the last sample of the oldest open
+    /// transaction from before it left. A recovery of the table's rows starts there.
     pub(crate) held: BTreeMap<String, Sample>,
     /// Outbox tables whose commits before an LSN were recovered, so that the stream skips them.
     pub(crate) recovered: Vec<(String, u64)>,
@@ -154,7 +163,8 @@ pub(crate) struct Horizon {
     /// Checksums of the connector's routing, which are stored even while background verification is off.
     pub(crate) routing: Option<StoredRouting>,
     pub(crate) recovering: Option<RecoveryMark>,
-    /// Without an unsent condition: the delivered rows of transactions below this one are marked as sent.
+    /// The delivered outbox rows of transactions below this id have been marked as sent. Used only
+    /// without `mark.unsent.condition`.
     pub(crate) marked_below: Option<FullXid>,
 }
 
@@ -167,7 +177,8 @@ impl Sample {
 }
 
 impl Horizon {
-    /// The newest sample that an offset of `lsn` has reached.
+    /// The newest sample of the oldest open transaction that was taken at or before the WAL
+    /// position `lsn`.
     pub(crate) fn sample_at(&self, lsn: Lsn) -> Option<Sample> {
         self.samples
             .iter()
@@ -180,14 +191,14 @@ impl Horizon {
         self.witnesses.get(table).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether there has been room for the last event of every table, so that a table without one has had no
-    /// event.
+    /// Whether the stored offset has had room for the last delivered event of every outbox table,
+    /// so that a table without an entry has had no event.
     pub(crate) fn has_all_witnesses(&self) -> bool {
         self.witnesses.len() < TABLES_WITH_WITNESS
     }
 
-    /// Drops the samples and checkpoints after a move to another cluster, whose transaction ids are
-    /// unrelated.
+    /// Forgets the stored history of open transactions and topic end offsets after a move to
+    /// another Postgres cluster, whose transaction ids are unrelated.
     pub(crate) fn forget_transaction_ids(&mut self) {
         self.samples.clear();
         self.checkpoints.clear();

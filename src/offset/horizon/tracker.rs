@@ -30,12 +30,14 @@ struct TrackerState {
     /// Kafka has acknowledged or committed all events up to this LSN.
     stored: Option<Lsn>,
     changed: bool,
-    /// The role cannot compare all outbox tables with Kafka, which a recovery does.
+    /// The connector's Postgres role cannot compare all outbox tables with Kafka, so it cannot
+    /// recover skipped events from the tables.
     cannot_recover: bool,
 }
 
 impl HorizonTracker {
-    /// Continues from the horizon that is stored with `offset`.
+    /// Discards all tracked state, and continues from the stored `offset` and from `horizon`, the
+    /// delivery history that was stored with it.
     pub(crate) fn reset(&self, mut horizon: Horizon, offset: Option<Lsn>) {
         horizon.recovering = None;
         *self.state() = TrackerState {
@@ -46,7 +48,8 @@ impl HorizonTracker {
         };
     }
 
-    /// Continues from `horizon` after a recovery, with the samples that no offset has reached yet.
+    /// Replaces the tracked delivery history with `horizon` after a recovery. Queued samples of
+    /// open transactions, whose LSNs no stored offset has reached yet, are kept.
     pub(crate) fn replace_keeping_new_samples(&self, mut horizon: Horizon) {
         horizon.recovering = None;
         let mut state = self.state();
@@ -66,14 +69,15 @@ impl HorizonTracker {
         self.state().cannot_recover = !can_recover;
     }
 
-    /// Whether tables that entered the publication late cannot be recovered yet, for example for lack of a
-    /// privilege.
+    /// Whether the rows that tables had before they were added to the publication cannot be
+    /// recovered yet, for example for lack of a privilege.
     pub(crate) fn is_recovery_postponed(&self) -> bool {
         let state = self.state();
         state.cannot_recover && !state.horizon.late.is_empty()
     }
 
-    /// The newest offset, and its horizon.
+    /// The LSN of the newest offset that is stored or being stored, and a copy of the delivery
+    /// history that is kept with the offset.
     pub(crate) fn current(&self) -> (Option<Lsn>, Horizon) {
         let state = self.state();
         (state.offset, state.horizon.clone())
@@ -88,7 +92,8 @@ impl HorizonTracker {
         self.state().stored = Some(lsn);
     }
 
-    /// Changes the horizon, which is then stored even if the offset does not advance.
+    /// Applies `change` to the delivery history that is kept with the offset. If anything changes,
+    /// the offset is stored again even if its LSN does not advance.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Horizon)) {
         let mut state = self.state();
         let before = state.horizon.clone();
@@ -164,7 +169,8 @@ impl HorizonTracker {
         state.horizon.missing_since_ms = None;
     }
 
-    /// The newest sample, even if the offset has not reached it.
+    /// The newest sample of the server's oldest open transaction, even if the stored offset has not
+    /// reached the sample's LSN.
     pub(crate) fn newest_sample(&self) -> Option<Sample> {
         let state = self.state();
         state
@@ -174,20 +180,23 @@ impl HorizonTracker {
             .copied()
     }
 
-    /// Whether WAL has advanced since the newest sample.
+    /// Whether the server's oldest open transaction should be sampled: there is no sample yet, or
+    /// the offset has passed the LSN of the newest one.
     pub(crate) fn needs_sample(&self) -> bool {
         let newest = self.newest_sample();
         newest.is_none_or(|sample| self.state().offset > Some(sample.lsn))
     }
 
-    /// Whether storing the same offset again would store a newer horizon.
+    /// Whether the delivery history that is kept with the offset has changed, so that the offset
+    /// should be stored again at the same LSN.
     pub(crate) fn has_unstored_changes(&self) -> bool {
         let state = self.state();
         let is_reached = |sample: &Sample| state.offset >= Some(sample.lsn);
         state.changed || state.samples.front().is_some_and(is_reached)
     }
 
-    /// The text to store with the offset `at`; `None` if nothing is known.
+    /// Adds the queued samples and events up to the LSN `at` to the delivery history, and encodes
+    /// that history for storing with the offset; `None` if it is empty.
     pub(crate) fn encode_for_offset(&self, at: Lsn) -> Option<String> {
         let state = &mut *self.state();
         while let Some(sample) = state.samples.pop_front_if(|sample| sample.lsn <= at) {

@@ -12,7 +12,8 @@ use super::xid_ranges::XidRanges;
 use super::{Scope, thin};
 use crate::common::xid::{FullXid, XidTime};
 
-/// How many rows a position remembers in order to detect a restore of the server.
+/// How many outbox rows background verification remembers in order to detect a restore of the
+/// server.
 const NEWEST_ROWS_KEPT: usize = 6;
 
 /// How long a period that could not be verified stays listed.
@@ -32,13 +33,15 @@ pub(crate) struct VerifiedPosition {
     pub(crate) from_ms: i64,
     /// No record that verification covers has an earlier timestamp than this, unless a column sets the timestamps.
     pub(crate) started_ms: i64,
-    /// Background verification is off, and this position exists only to check a cause of a possible loss.
+    /// Background verification is off, and this position exists only for a one-off check after an
+    /// incident that may have lost events.
     pub(crate) is_for_cause: bool,
     /// The number of rows that were found published, dead-lettered or dropped.
     pub(crate) events: u64,
     /// The start time of the Postgres server as of the last run. Another value reveals a restart or a restore.
     pub(crate) server_start_ms: i64,
-    /// When release 0.4.0 made its first run. Set only until [`VerifiedPosition::migrate`] has converted its position.
+    /// When release 0.4.0 made its first verification run. Set only until
+    /// [`VerifiedPosition::migrate`] has converted the position that it stored.
     pub(crate) legacy_first_run: Option<XidTime>,
     pub(crate) routing: VerifiedRouting,
     /// The OIDs of the tables, partitions and children that the last run has compared, sorted.
@@ -47,9 +50,11 @@ pub(crate) struct VerifiedPosition {
     /// rows that it finished with.
     pub(crate) baseline: Option<Baseline>,
     pub(crate) renewals: Renewals,
-    /// Includes the transaction of every compared row whose record no run has seen in Kafka.
+    /// Ranges of transaction ids that include the `xmin` of every compared row whose record no
+    /// verification run has seen in Kafka.
     pub(crate) unproven: XidRanges,
-    /// The newest compared row of each of a few earlier runs, oldest first.
+    /// The newest compared outbox row of each of a few earlier verification runs, oldest first.
+    /// They reveal a restore of the server.
     pub(crate) newest_rows: Vec<NewestRow>,
     /// The topics to which existing rows are routed, by name.
     pub(crate) topics: BTreeMap<String, FollowedTopic>,
@@ -91,7 +96,8 @@ pub(crate) struct ChangeCounts {
     pub(crate) deletes: u64,
 }
 
-/// The tables as a run has found them, which lets the next run tell new rows from updated ones.
+/// The row counts and statistics of the outbox tables at one verification run, which let the next
+/// run tell new rows from updated ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Baseline {
@@ -129,12 +135,14 @@ pub(crate) struct RowChecksum {
 #[serde(default)]
 pub(crate) struct MissingEvents {
     pub(crate) count: u64,
-    /// Includes the transaction of every missing event.
+    /// Ranges of transaction ids that include the transaction of every event that is missing from
+    /// Kafka.
     pub(crate) xids: XidRanges,
     /// The record fingerprints of some missing events, which stay missing even after their topic's retention
     /// time.
     pub(crate) fingerprints: Vec<u64>,
-    /// The topics that have lost records, so that an absent key need not have had a tombstone.
+    /// The topics that were truncated or replaced. In these, an expired tombstone is not accepted
+    /// as the reason why a key has no record.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) lost_topics: BTreeSet<String>,
 }
@@ -151,7 +159,8 @@ pub(crate) struct Unverified {
 }
 
 impl Baseline {
-    /// The baseline before the first run, if verification covers all rows.
+    /// The state of the outbox tables that the first verification run starts from if it covers all
+    /// rows: no row has been compared yet.
     pub(crate) const OF_NO_ROWS: Self = Self {
         rows: 0,
         updates: None,
@@ -196,7 +205,8 @@ impl VerifiedPosition {
             .collect()
     }
 
-    /// Fills in what a position of release 0.4.0 lacks. That release compared all rows of `scope`.
+    /// Fills in the fields that a verification position stored by release 0.4.0 lacks. That release
+    /// compared all rows of `scope`.
     pub(crate) fn migrate(&mut self, scope: Scope) {
         let Some(began) = self.legacy_first_run.take() else {
             return;

@@ -15,7 +15,8 @@ const HISTORIES: u64 = 20_000;
 /// What a simulated history demonstrates, or which rule it breaks.
 type Outcome = Result<&'static str, &'static str>;
 
-/// A calm history has rewrites, updates and restarts, but nothing that could leave a row without proof.
+/// Which incidents a simulated history has. A calm one has rewrites, updates and restarts, but
+/// nothing that could keep a row from being verified.
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
     Calm,

@@ -20,7 +20,7 @@ use crate::offset::{
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
     pub(super) position: VerifiedPosition,
-    /// The indexes of the events to which a run has given a final outcome.
+    /// The indexes of the simulated events to which a verification run has given a final outcome.
     pub(super) judged: HashSet<usize>,
     pub(super) missing: Vec<usize>,
     known_missing: HashSet<Fingerprint>,
@@ -55,7 +55,8 @@ impl Verifier {
         });
     }
 
-    /// A new process knows only what the offset has, which may lack fingerprints of missing events.
+    /// Simulates a restart of the connector. The new process knows only what the stored offset has,
+    /// which may lack fingerprints of missing events.
     pub(super) fn restart(&mut self, world: &mut World, changes_routing: bool) {
         world.delivered = DeliveredEvents::of_count(world.delivered.count());
         self.earlier = Default::default();

@@ -16,7 +16,9 @@ pub(super) struct Setup {
     pub(super) has_markers: bool,
     /// How far the application's clock is ahead.
     pub(super) skew_ms: i64,
-    /// Some rows are dated minutes back. None is updated or rewritten then, which is a documented limit.
+    /// The simulated application sets the time column of some rows minutes into the past. Such a
+    /// history has no updates or table rewrites, because verification is documented not to cover
+    /// that combination.
     pub(super) backdates: bool,
 }
 
@@ -34,8 +36,9 @@ pub(super) struct Event {
     pub(super) commit_ms: i64,
     /// Verification covers the event, and the stream has skipped the event or Kafka has lost its record.
     pub(super) is_lost: bool,
-    /// Retention has deleted the event's record, and the topic was replaced before a run could notice that.
-    /// Or compaction has removed the record in favour of one that is lost.
+    /// Verification may report the event as lost although Kafka has removed its record normally: by
+    /// retention, if the topic was replaced before a run noticed, or by compaction in favour of a
+    /// record that was then lost.
     pub(super) looks_lost: bool,
     pub(super) was_streamed: bool,
     /// The event's row has been deleted. A restore can bring the row back, although no run may have seen it.
@@ -66,8 +69,8 @@ pub(super) struct World {
     pub(super) events: Vec<Event>,
     pub(super) disk: Disk,
     backup: Option<Disk>,
-    /// The server was restored since the last run. Deleted rows that come back then offset updated ones in
-    /// every count.
+    /// The simulated server was restored since the last verification run. Deleted rows that have
+    /// come back can then cancel out updated rows in the row counts.
     pub(super) is_restored: bool,
     pub(super) was_ever_restored: bool,
     /// The row of each open transaction, and when that began.
@@ -77,7 +80,8 @@ pub(super) struct World {
     pub(super) updates: u64,
     pub(super) deletes: u64,
     pub(super) server_start_ms: i64,
-    /// Stands for the transforms and converters.
+    /// A number that represents the simulated connector's transforms and converters. Changing it
+    /// gives every row a different record.
     pub(super) routing: u8,
     pub(super) delivered: DeliveredEvents,
     pub(super) log: Vec<Record>,
@@ -135,7 +139,8 @@ impl World {
         open.fold(self.disk.next_xid, FullXid::min)
     }
 
-    /// A change of the routing gives every row another record, and an edit only one with a serial id.
+    /// The fingerprint of a simulated row's Kafka record. It changes with the routing settings, and
+    /// also with the payload if event ids come from a sequence.
     pub(super) fn fingerprint(&self, row: &Row) -> Fingerprint {
         let payload = [
             self.routing,

@@ -27,7 +27,8 @@ pub(super) struct EventRows {
     /// still open.
     seen_unsettled: u64,
     new_unsettled: u64,
-    /// A row that a later run must compare again is neither dated as old, nor verified, nor missing.
+    /// Among the rows that a later verification run must compare again, at least one is in doubt:
+    /// it was not verified, found missing, or shown to be an old row.
     has_undecided: bool,
 }
 
@@ -61,7 +62,8 @@ impl EventRows {
         }
     }
 
-    /// How many of the delivered events that were only counted have no provably new row to account for them.
+    /// How many delivered events cannot be accounted for by a provably new outbox row, among those
+    /// that the connector has only counted and not remembered by id.
     pub(super) fn unnamed_without_new_row(&self, judge: &Judge<'_>) -> u64 {
         let unnamed = judge.start.delivered.unnamed().unwrap_or(0);
         let unsettled = self
@@ -81,8 +83,9 @@ impl EventRows {
         judge.census.unsettled == self.seen_unsettled && !self.has_undecided
     }
 
-    /// The transaction id below which the run has finished with every individually remembered event. An
-    /// update, such as marking, can move the row of an earlier transaction to a later run.
+    /// The transaction id below which this verification run has finished with every delivered event
+    /// that is remembered by id. An update, such as marking a row as sent, can move the row of an
+    /// earlier transaction to a later run.
     pub(super) fn counted_below(&self, judge: &Judge<'_>) -> FullXid {
         let start = judge.start;
         let has_unseen_rows = judge.census.unsettled > self.seen_unsettled;
@@ -96,8 +99,10 @@ impl EventRows {
             .fold(start.window.settled, FullXid::min)
     }
 
-    /// Matches the delivered events with the rows of this run. Further rows account for events that were only
-    /// counted: `found` rows for certain, and `absent` rows once no row of a later run can.
+    /// Matches the delivered events with the outbox rows of this verification run, to find the
+    /// events that can be forgotten and to notice deleted rows. Events that are not remembered by
+    /// id are matched by count. `found` and `absent` add possibly new rows to that count, with and
+    /// without a Kafka record.
     pub(super) fn close(
         &self,
         judge: &Judge<'_>,

@@ -8,7 +8,8 @@ use crate::comparison::fingerprints::Fingerprint;
 use crate::comparison::report::LISTED_IDS;
 use crate::offset::{MissingEvents, XidRanges};
 
-/// The most missing events whose fingerprints a process remembers: 5 MB. An offset has the first few.
+/// The most missing events whose fingerprints a process remembers (5 MB). The stored offset has
+/// only the first few.
 const FINGERPRINTS_KEPT: usize = 450_000;
 const FINGERPRINTS_STORED: usize = 64;
 
@@ -23,12 +24,14 @@ pub(in crate::comparison::background) struct MissingRows {
     /// insert.
     pub(super) rests_on_statistics: bool,
     xids: XidRanges,
-    /// The earlier missing events whose rows exist.
+    /// The fingerprints of the events that earlier verification runs have found missing, and whose
+    /// outbox rows still exist.
     seen: HashSet<Fingerprint>,
     unidentified: Unidentified,
 }
 
-/// The rows that may be missing events without a remembered fingerprint, by their outcome.
+/// Counts, by outcome, the outbox rows that may belong to events which earlier verification runs
+/// have counted as missing without remembering their fingerprints.
 #[derive(Debug, Default)]
 struct Unidentified {
     missing: u64,
@@ -39,7 +42,8 @@ struct Unidentified {
 pub(super) struct NoLongerMissing {
     /// How many missing events without a remembered fingerprint are in Kafka now.
     pub(super) repaired: u64,
-    /// How many missing events have lost their rows before a repair.
+    /// How many events that were missing from Kafka have had their outbox rows deleted before a
+    /// repair could publish them.
     pub(super) gone: u64,
 }
 

@@ -29,12 +29,13 @@ pub(super) struct Tally {
     /// By table: the transaction of the newest unverified row that a consumer may lack.
     pub(super) newest_unverified: BTreeMap<usize, FullXid>,
     verified: u64,
-    /// Missing rows that an earlier run has counted as verified.
+    /// The number of rows that an earlier verification run has counted as verified, and whose
+    /// records are now missing from Kafka.
     revoked: u64,
-    /// The rows that are new and not verified, by the label of their reason.
+    /// The number of new outbox rows that could not be verified, by the label of the reason.
     unverified: BTreeMap<&'static str, u64>,
-    /// The labels of the reasons that are reported without a number of rows, because the rows may have been
-    /// counted before.
+    /// The labels of the reasons for which rows could not be verified, where no number of rows is
+    /// reported because the rows may have been counted before.
     doubts: BTreeSet<&'static str>,
     unproven: XidRanges,
     renewed_below: FullXid,
@@ -60,7 +61,7 @@ pub(super) struct Closing<'a> {
     pub(super) unnamed_before: u64,
     /// An initial snapshot may have delivered the rows of tables that no run compares.
     pub(super) has_other_tables: bool,
-    /// Whether the run has read this record.
+    /// Tells whether verification has recently read a Kafka record with the given fingerprint.
     pub(super) is_recent: &'a dyn Fn(Fingerprint) -> bool,
 }
 
@@ -275,7 +276,8 @@ fn reason_label(outcome: Outcome) -> Option<&'static str> {
     }
 }
 
-/// The period that a run covers.
+/// The time span of the current verification run, as an unverified period with `rows` affected
+/// rows.
 pub(super) fn period(judge: &Judge<'_>, rows: Option<u64>) -> Unverified {
     let start = judge.start;
     let settled_ms = start

@@ -37,8 +37,8 @@ impl RenewableRows {
         }
     }
 
-    /// How many possibly updated rows with a record count as new after all: at most one for each delivered
-    /// event that no other row accounts for.
+    /// How many of the rows that have a Kafka record, and may be either inserted or updated, count
+    /// as inserted: at most one for each delivered event that no other row accounts for.
     pub(super) fn new_rows(&self, judge: &Judge<'_>, events: &EventRows) -> u64 {
         let previous = &judge.start.previous;
         // A renewed row must not stand for an event whose row was deleted.

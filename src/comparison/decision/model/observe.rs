@@ -16,12 +16,13 @@ use crate::kafka::TopicEnds;
 use crate::offset::{Checkpoint, Sample, Scope, Witness};
 use crate::source::{Condition, FoundRow, TableActivity, has_cutoff};
 
-/// The decisions on the absent rows, with the indexes of their events, in the order of publishing.
+/// The decision on each simulated row that Kafka lacks, with the index of the row's event, in the
+/// order of publishing.
 pub(super) type Verdicts = Vec<(usize, RowDecision)>;
 
 impl World {
-    /// Simulates a recovery on a server that has the stored offset's history up to the position `shared`.
-    /// `None` if rows of the gap may have been deleted.
+    /// Simulates a recovery on a server that has the stored offset's history up to the position
+    /// `shared`. `None` if undelivered rows may have been deleted.
     pub(super) fn recover(&self, shared: usize) -> Option<Verdicts> {
         let (mut table, mut rules) = self.rules(shared);
         let samples = self.samples(shared);

@@ -8,7 +8,8 @@ use super::world::HOUR;
 pub(super) enum Version {
     None,
     OfAggregate,
-    /// Aggregates are deleted, and created again with versions from 1.
+    /// The simulated table has a column of aggregate versions, which start again at 1 when an
+    /// aggregate is deleted and recreated.
     OfRecreated,
     /// A column `version` with the payload's schema version.
     OfSchema,
@@ -19,7 +20,7 @@ pub(super) enum Cleanup {
     None,
     Recorded,
     Unrecorded,
-    /// Each row is deleted in its own transaction.
+    /// Each outbox row is deleted by the transaction that inserts it.
     AtOnce,
 }
 
@@ -35,7 +36,8 @@ pub(super) struct Setup {
     pub(super) has_updates: bool,
     pub(super) has_rewrites: bool,
     pub(super) cleanup: Cleanup,
-    /// The schema also has the table `outbox`, whose cleanup records its cutoff.
+    /// The simulated outbox table shares its schema with another, named `outbox`, whose cleanup job
+    /// records up to which time it has deleted rows.
     pub(super) is_second_table: bool,
     pub(super) is_compacted: bool,
     pub(super) is_shared: bool,

@@ -72,7 +72,8 @@ pub(super) struct World {
     pub(super) was_updated: bool,
     pub(super) rewritten_by: Option<FullXid>,
     pub(super) has_deletes: bool,
-    /// The cutoff that the cleanup of the schema's table `outbox` has recorded.
+    /// The time up to which the cleanup job has deleted rows from the table named `outbox`, as the
+    /// job has recorded it.
     pub(super) cutoff_ms: Option<i64>,
     pub(super) log: Vec<Record>,
     pub(super) topic_id: u32,
@@ -89,7 +90,8 @@ pub(super) struct World {
 }
 
 impl World {
-    /// A connector that has just started, perhaps after some rows.
+    /// Creates a random simulation in which the connector has just started, and the outbox table
+    /// may have earlier rows.
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let mut world = Self {
@@ -140,7 +142,8 @@ impl World {
         self.now += self.rng.i64(1..500);
     }
 
-    /// Simulates one random action of the application, the connector or a server, but never a gap.
+    /// Simulates one random action of the application, the connector or a server. No such action
+    /// makes the stream skip events.
     pub(super) fn step(&mut self, is_streaming: bool) {
         let setup = self.setup;
         match self.rng.u8(..24) {
@@ -261,7 +264,8 @@ impl World {
         }
     }
 
-    /// Delivers what has committed. Without exactly-once delivery, the offset is stored later.
+    /// Simulates the delivery of committed events to Kafka. Without exactly-once delivery, the
+    /// offset is stored later.
     fn stream(&mut self) {
         self.offset = self.streamed;
         let mut written = [false; PARTITIONS_MAX];
@@ -324,7 +328,7 @@ impl World {
         });
     }
 
-    /// Hours pass. No transaction stays open that long.
+    /// Advances the simulated clock by hours. No transaction stays open that long.
     pub(super) fn wait(&mut self, is_streaming: bool) {
         self.commit_all();
         if is_streaming {
@@ -377,8 +381,9 @@ impl World {
         self.rewritten_by = Some(self.renew(0..self.events.len()));
     }
 
-    /// Deletes the oldest rows. Without a horizon, nothing would show that a cutoff has reached a
-    /// transaction that was open at the offset.
+    /// Simulates a cleanup job that deletes the oldest outbox rows. Undelivered rows are deleted
+    /// only where a recovery could notice that. If the job records its cutoff time, that takes
+    /// stored samples of the open transactions.
     pub(super) fn clean_up(&mut self, is_streaming: bool) {
         if self.setup.is_second_table && is_streaming {
             self.tick();

@@ -9,7 +9,8 @@ use crate::comparison::decision::{Gap, TableRules};
 use crate::offset::{LateJoin, Scope};
 use crate::source::{ComparedTable, Condition};
 
-/// The rows that may belong to the table's gap, and the rules for them.
+/// Returns SQL conditions for the rows of `table` that the stream may have skipped, and the rules
+/// for deciding which of those rows to publish.
 pub(super) async fn select_gap(
     comparison: &mut Comparison,
     table: &ComparedTable,
@@ -117,15 +118,16 @@ pub(super) async fn select_gap(
 }
 
 impl GapRequest {
-    /// The late addition of `table` to the publication, if that concerns the whole table.
+    /// The record that `table` was added to the publication after it may have had rows; `None` if
+    /// it was not, or only some of its partitions were.
     fn late_table(&self, table: &ComparedTable) -> Option<&LateJoin> {
         self.horizon.late.iter().find(|late| {
             late.table == table.label && table.members_of(late.oid).len() == table.member_count()
         })
     }
 
-    /// The OIDs of the partitions or children of `table` that entered the publication late; empty if the
-    /// whole table did.
+    /// The OIDs of the partitions or children of `table` that were added to the publication after
+    /// they may have had rows; empty if that applies to the whole table.
     pub(super) fn late_members(&self, table: &ComparedTable) -> Vec<u32> {
         let joins = self.horizon.late.iter();
         let joins =

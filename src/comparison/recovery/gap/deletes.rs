@@ -31,7 +31,8 @@ use crate::source::{Catalog, ComparedTable, Condition, TableWrites, counted_chan
 /// An idle session reports its deletes to the statistics after ten seconds.
 const STATISTICS_DELAY: Duration = Duration::from_secs(11);
 
-/// Before this version, an idle session can keep its deletes unreported until its next transaction.
+/// Before this major version of Postgres, an idle session can keep its deletes out of the
+/// statistics until its next transaction.
 const TIMELY_STATISTICS_SINCE: u32 = 15;
 
 const LATE_STATISTICS: &str = "a cleanup has removed its last delivered event, and before Postgres 15 \
@@ -40,8 +41,8 @@ const LATE_STATISTICS: &str = "a cleanup has removed its last delivered event, a
 const NO_STATISTICS: &str = "a cleanup has removed its last delivered event, and the server's \
     statistics do not reach back to the offset, so other deletes would go unnoticed";
 
-/// A table from which a cleanup may have removed the last delivered event. The cleanup's cutoff does not show
-/// that nothing else has deleted rows.
+/// An outbox table whose cleanup job may have deleted the row of the last delivered event. A
+/// recovery must still check that nothing else has deleted undelivered rows.
 pub(super) struct CleanedTable {
     oid: u32,
     pub(super) label: String,
@@ -56,8 +57,9 @@ struct UnexplainedDeletes {
 }
 
 impl CleanedTable {
-    /// Returns `Some` if only a cleanup's cutoff suggests that `table` still has the rows of the gap. Call
-    /// this for a table without another sign of deletes.
+    /// Returns `Some` if the only evidence that `table` still has its undelivered rows is the time
+    /// up to which its cleanup job has deleted. Call this for a table without another sign of
+    /// deletes.
     pub(super) fn of(
         table: &ComparedTable,
         rules: &TableRules,
@@ -126,8 +128,8 @@ impl CleanedTable {
     }
 }
 
-/// Why rows of the gap may have been deleted; `None` if there is evidence that they were not.
-/// The rows' snapshot was taken before `since`.
+/// Why rows that the stream has skipped may have been deleted from `table`; `None` if there is
+/// evidence that they were not. The rows' snapshot was taken before `since`.
 pub(super) async fn find_deletes(
     comparison: &mut Comparison,
     table: &ComparedTable,

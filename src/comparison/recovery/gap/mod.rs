@@ -48,17 +48,20 @@ pub(crate) struct GapRequest {
     pub(crate) offset_is_newest: bool,
     /// When the offset's transaction was committed, if it has one.
     pub(crate) offset_time_ms: Option<i64>,
-    /// If the slot is intact: it provides the rows of this transaction and later ones, unless their table
-    /// is late.
+    /// Set if the replication slot is intact: it will deliver the rows of this transaction and
+    /// later ones, except for rows written before their table was added to the publication.
     pub(crate) slot_provides_from: Option<FullXid>,
-    /// Also compare the tables that have no gap.
+    /// Whether a recovery also compares with Kafka the tables of which the stream has skipped no
+    /// rows.
     pub(crate) all_tables: bool,
-    /// Also compare the rows since this time.
+    /// A recovery also compares the rows written since this time with Kafka, even if the stored
+    /// offset says that they were delivered.
     pub(crate) since_ms: Option<i64>,
     pub(crate) force: bool,
 }
 
-/// Chooses the rows of a recovery among those of a comparison.
+/// Finds the outbox rows that a recovery must publish, because Kafka lacks them and the replication
+/// slot cannot deliver them.
 pub(crate) struct GapSearch<'a> {
     comparison: &'a mut Comparison,
 }
@@ -68,17 +71,20 @@ impl<'a> GapSearch<'a> {
         Self { comparison }
     }
 
-    /// Leaves out the tables that the stream will not continue. They are recovered once they are published.
+    /// Limits the recovery to the tables that are in the publication. Any other table is recovered
+    /// once it is added.
     pub(crate) fn keep_published_tables(&mut self) {
         self.comparison
             .tables
             .retain_mut(ComparedTable::keep_published);
     }
 
-    /// Chooses the rows to publish. Also returns the witnesses that exist, as the rows are now.
+    /// Chooses the outbox rows that a recovery publishes. Also returns each table's last delivered
+    /// event whose row still exists, updated from that row.
     ///
     /// # Errors
-    /// `Gap` without evidence that the tables have the gap's rows and that Kafka never had them.
+    /// `Gap` without evidence that the tables still have the skipped rows and that Kafka never had
+    /// them.
     pub(crate) async fn find_gap(
         &mut self,
         request: &GapRequest,
@@ -168,8 +174,9 @@ impl<'a> GapSearch<'a> {
         Ok((report, witnesses))
     }
 
-    /// Whether every table with an unsent condition has a sent row. If marking deletes rows instead, a record
-    /// without a row does not show a lost commit.
+    /// Whether every table with `mark.unsent.condition` has a row that is marked as sent. If sent
+    /// rows are deleted instead, a Kafka record without a row does not show that Postgres has lost
+    /// a commit.
     async fn keeps_sent_rows(&mut self) -> Result<bool, Failure> {
         for table in self
             .comparison
@@ -192,7 +199,8 @@ impl<'a> GapSearch<'a> {
 }
 
 impl GapRequest {
-    /// The stored checkpoints, unless their transaction ids are those of another cluster.
+    /// The earlier end offsets of the topics that the stored offset lists, unless their transaction
+    /// ids are those of another Postgres cluster.
     pub(crate) fn checkpoints(&self) -> &[Checkpoint] {
         match self.history {
             WalHistory::OtherCluster => &[],
@@ -211,7 +219,7 @@ impl GapRequest {
     }
 }
 
-/// Fails if the report has rows that only an operator may publish.
+/// Fails if the report has rows that a recovery may publish only with `--force`.
 fn refuse_doubtful_rows(report: &ComparisonReport) -> Result<(), Failure> {
     let Some(worst) = report.needing_force.keys().next() else {
         return Ok(());

@@ -15,8 +15,9 @@ use crate::comparison::Comparison;
 use crate::offset::Horizon;
 use crate::source::{ComparedTable, Condition};
 
-/// Whether the server, which started at `started_ms` after the newest sample, lacks transactions
-/// that it had at that sample.
+/// Whether Postgres lacks transactions that the stored offset's history, `horizon`, shows it once
+/// had, as after a restore. The server must have started, at `started_ms`, after the newest sample
+/// of that history.
 pub(in crate::comparison::recovery) async fn lacks_transactions(
     comparison: &mut Comparison,
     horizon: &Horizon,

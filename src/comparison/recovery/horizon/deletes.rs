@@ -11,8 +11,8 @@ use crate::postgres::{Session, number};
 
 const ATTEMPT: &str = "count the deletes from the outbox";
 
-/// How often the delete statistics are read. Older numbers only prove less, and each read costs a scan for
-/// each table.
+/// How often the Postgres statistics of deleted outbox rows are read. Each read costs a scan for
+/// each table, and stale numbers only make a recovery more cautious.
 const READING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A query for the deletes of each outbox table that has a cleanup. It returns at least one row if the server

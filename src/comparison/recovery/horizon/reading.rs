@@ -42,7 +42,8 @@ const READING: &str = "SELECT txid_snapshot_xmin(s) AS xmin, txid_snapshot_xmax(
 const LONG_PAGE_HEADER: u64 = 40;
 const SHORT_PAGE_HEADER: u64 = 24;
 
-/// The most remembered readings of the server, which bounds memory while a transaction stays open for days.
+/// The most remembered pairs of the server's `xmax` and time, which bounds memory while a
+/// transaction stays open for days.
 const READINGS_KEPT: usize = 100_000;
 
 /// The Postgres server's WAL position and open transactions at one moment.
@@ -72,7 +73,7 @@ pub(crate) struct OpenTransactions {
     earliest_ms: i64,
     last_reading_ms: Option<i64>,
     hidden_since_ms: HashMap<String, i64>,
-    /// `xmax` and time of earlier readings, oldest first.
+    /// The server's `xmax` and time at each earlier poll of its open transactions, oldest first.
     history: VecDeque<XidTime>,
 }
 
@@ -117,7 +118,7 @@ impl OpenTransactions {
 }
 
 impl ServerReading {
-    /// The point in the server's history at which the reading was taken.
+    /// The server's `xmax` and time when its state was read.
     pub(crate) fn xid_time(&self) -> XidTime {
         XidTime::new(self.xmax, self.time_ms)
     }

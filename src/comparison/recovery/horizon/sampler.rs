@@ -30,7 +30,8 @@ use crate::source::{Catalog, ComparedTable, LateTable, RowFilters, Server};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Finds outbox tables that were added to the publication since the newest sample.
+/// Finds outbox tables that were added to the publication since the connector last checked. The
+/// slot lacks their earlier rows.
 #[derive(Clone)]
 pub(crate) struct LateTables {
     pub(crate) connector: Arc<SourceConnector>,
@@ -40,7 +41,8 @@ pub(crate) struct LateTables {
 }
 
 impl LateTables {
-    /// Works on a copy of the stored horizon, for commands that run outside the connector.
+    /// Creates a search for tables that were newly added to the publication, for commands that run
+    /// outside the connector. It works on a copy of the stored offset's state.
     pub(crate) fn stored(connector: &Arc<SourceConnector>, facts: &Facts) -> Self {
         let horizon = HorizonTracker::default();
         horizon.reset(facts.horizon.clone(), facts.offset());
@@ -51,8 +53,9 @@ impl LateTables {
         }
     }
 
-    /// Adds the tables that entered the publication late to the horizon. The stream awaits this, so it must
-    /// not wait behind a migration.
+    /// Finds the outbox tables that were added to the publication after they may have had rows, and
+    /// records them for recovery. The stream awaits this, so it must not wait for a migration's
+    /// locks.
     pub(crate) async fn find(&self, session: &Session) -> Result<(), Failure> {
         if !self.connector.has_event_ids() {
             return Ok(());
@@ -76,8 +79,8 @@ impl LateTables {
             && !self.horizon.is_recovery_postponed()
     }
 
-    /// Returns an error that restarts the connector if a table that entered the publication late is due for
-    /// recovery.
+    /// Returns an error that restarts the connector if it is time to recover the rows that a table
+    /// had before it was added to the publication.
     pub(crate) fn restart_if_found(&self) -> Result<(), Failure> {
         if self.is_recovery_due() {
             let cause = "its earlier rows are recovered first";
@@ -124,8 +127,9 @@ impl LateTables {
     }
 }
 
-/// Why the automatic recovery of tables that entered the publication late has to wait, if it does.
-/// The stream continues meanwhile, because one table must not stop the others.
+/// Why the connector cannot yet recover the rows that tables had before they were added to the
+/// publication, if anything prevents that. The stream continues meanwhile, because one table must
+/// not stop the others.
 pub(crate) async fn postpone_recovery(
     session: &Session,
     connector: &SourceConnector,
@@ -147,8 +151,9 @@ pub(crate) async fn postpone_recovery(
     }))
 }
 
-/// Records whether `table` is among those `added` late to the publication, and keeps its last sample for as
-/// long as the stream lacks some of its events.
+/// Records in `horizon` whether `table` is among those newly `added` to the publication. While the
+/// stream lacks some of the table's events, this also keeps the transaction id from which to
+/// recover its rows.
 fn note_membership(horizon: &mut Horizon, mut table: ComparedTable, added: &[LateTable]) {
     let label = table.label.clone();
     let witness = horizon.witnesses_of(&label).last().cloned();
@@ -196,8 +201,9 @@ impl Sampler {
         }
     }
 
-    /// Adds a sample to the horizon. `None` without a horizon, or if the server refuses the query: delivery
-    /// does not depend on it.
+    /// Reads the server's WAL position and oldest open transaction, and queues them to be stored
+    /// with the offset. `None` if the connector's records have no event ids, or if the server
+    /// refuses the query, on which delivery does not depend.
     pub(crate) async fn sample(
         &mut self,
         session: &Session,
@@ -243,8 +249,9 @@ impl Sampler {
         }
     }
 
-    /// Records that the connector is responsible for all rows from now on, unless its scope is known. The
-    /// slot must exist, so that it has every transaction that ends later.
+    /// Records that the connector is responsible for the rows committed from now on, unless such a
+    /// starting point is already known. The slot must exist, so that it has every transaction that
+    /// ends later.
     pub(crate) async fn start_scope(&mut self, session: &Session) -> Result<(), Failure> {
         let horizon = self.late_tables.horizon.clone();
         if horizon.current().1.scope == Scope::Unknown
@@ -362,8 +369,8 @@ impl SamplerTask {
         sample.ok_or_else(|| Failure::internal("the horizon's task has ended unexpectedly"))
     }
 
-    /// Returns an error that restarts the connector if a table that entered the publication late is due for
-    /// recovery.
+    /// Returns an error that restarts the connector if it is time to recover the rows that a table
+    /// had before it was added to the publication.
     pub(crate) fn restart_for_late_tables(&self) -> Result<(), Failure> {
         self.late_tables.restart_if_found()
     }

@@ -106,12 +106,14 @@ impl Witnesses {
         })
     }
 
-    /// The position of the id column in the rows of a bound table.
+    /// The index of the event id column in the streamed rows of the table `oid`; `None` unless that
+    /// is a known outbox table or partition.
     pub(crate) fn id_position(&self, oid: u32) -> Option<usize> {
         self.columns.get(&oid).map(|columns| columns.id)
     }
 
-    /// What identifies the event of an inserted row for background verification.
+    /// A hash of the table and event id of an inserted or snapshotted outbox row, by which
+    /// background verification recognizes the event. `None` for other changes.
     pub(crate) fn event_key(&self, change: &Change<'_>) -> Option<u64> {
         if !matches!(
             change.operation,

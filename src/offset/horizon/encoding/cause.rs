@@ -10,8 +10,9 @@ const LOST_LOG_PREFIX: &str = "topic \"";
 const LOST_LOG_SUFFIX: &str = "\" has lost records, or was replaced";
 const PUBLISHED_LATE_SUFFIX: &str = " entered the publication late";
 
-/// The text of a cause is cut to this length, because the offset is written many times a second. A text that has
-/// lost its suffix is read back as a [`CauseOfLoss::Problem`].
+/// The description of an incident that may have lost events is cut to this length in the offset,
+/// which is written many times a second. A text that has lost its suffix is read back as a
+/// [`CauseOfLoss::Problem`].
 const STORED_CHARS: usize = 300;
 
 #[derive(Serialize, Deserialize)]

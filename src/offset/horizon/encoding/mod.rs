@@ -18,8 +18,8 @@ use crate::kafka::TopicEnds;
 use cause::StoredCause;
 use position::StoredPosition;
 
-/// The values of the newest sample, from which the other stored LSNs, transaction ids and times are
-/// differences.
+/// The newest sampled LSN, transaction id and time. To stay short, the offset stores other such
+/// values as differences from these.
 #[derive(Clone, Copy, Default)]
 struct Base {
     lsn: u64,
@@ -27,21 +27,24 @@ struct Base {
     time_ms: i64,
 }
 
-/// A sample's LSN, `xmin` and time as distances before the [`Base`], and the age of its oldest open
-/// transaction.
+/// The stored form of a sample of the oldest open transaction: its LSN, `xmin` and time as
+/// differences from those of the newest sample, and the age of that transaction.
 type StoredSample = (i64, i64, i64, i64);
 
-/// A witness's event id; its LSN, transaction id and commit time as distances before the [`Base`]; and the
-/// microseconds from its row's time to its commit.
+/// The stored form of a delivered event: its id; its LSN, transaction id and commit time as
+/// differences from the newest sampled values; and the microseconds from its row's time to its
+/// commit.
 type StoredWitness = (String, i64, i32, i64, Option<i64>);
 
-/// A topic's id, its end offsets at the newest checkpoint, and how far those of older ones are below them.
+/// The stored form of a topic's history: its id, its newest recorded end offsets, and how far each
+/// earlier set of end offsets is below those.
 type StoredEnds = (u32, Vec<i64>, Vec<Vec<i64>>);
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct StoredHorizon {
-    /// The LSN, transaction id and time of the [`Base`].
+    /// The newest sampled LSN, transaction id and time, relative to which the other stored values
+    /// are encoded.
     at: (u64, FullXid, i64),
     samples: Vec<StoredSample>,
     witnesses: BTreeMap<String, Vec<StoredWitness>>,
@@ -61,7 +64,8 @@ struct StoredHorizon {
     recovering: Option<RecoveryMark>,
     #[serde(skip_serializing_if = "Option::is_none")]
     marked_below: Option<FullXid>,
-    /// The transaction id and time of each checkpoint as distances before the [`Base`], newest first.
+    /// The transaction id and time of each recorded set of topic end offsets, newest first, as
+    /// differences from the newest sampled values.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     checkpoints: Vec<(i64, i64)>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -228,7 +232,8 @@ impl Horizon {
         serde_json::to_string(&stored).unwrap_or_default()
     }
 
-    /// `None` unless [`Horizon::encode`] wrote the text.
+    /// Parses the JSON text in which an offset stores the connector's delivery history; `None`
+    /// unless [`Horizon::encode`] wrote the text.
     pub(crate) fn decode(text: &str) -> Option<Self> {
         let stored: StoredHorizon = serde_json::from_str(text).ok()?;
         let (lsn, xid, time_ms) = stored.at;

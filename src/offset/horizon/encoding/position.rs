@@ -60,7 +60,8 @@ pub(super) struct StoredPosition {
     unreadable_topics: Vec<String>,
 }
 
-/// A [`LogHistory`] with short member names, because the offset is written many times a second.
+/// The stored form of what verification remembers about a topic's retention. Its member names are
+/// short, because the offset is written many times a second.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct StoredHistory {
