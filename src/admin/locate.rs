@@ -3,7 +3,7 @@
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::comparison::{Comparison, LocateRequest, LocatedEvent, Locator, RowState, Target};
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
@@ -52,7 +52,7 @@ pub(crate) async fn locate(
 async fn find_poison(
     worker: &Worker,
     connector: &SourceConnector,
-    facts: &Facts,
+    facts: &StartupFacts,
     events: &mut [LocatedEvent],
 ) {
     // The row of a poison event may have been deleted.

@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use crate::common::error::Failure;
 use crate::common::text::counted;
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::config::SnapshotRequest;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::key_list::{KeyColumn, KeyGroup, KeyTerms, NamedKeys, key_from_json};
@@ -229,7 +229,7 @@ async fn takes_unlocated_keys(
         overlaps.extend(siblings.map(|(_, name)| overlap(name)));
         // Only a transform can merge topics, and reading the offset is slow.
         if overlaps.is_empty() && !connector.routing.transforms.is_empty() {
-            let facts = Facts::read(&config.worker, connector, session).await?;
+            let facts = StartupFacts::read(&config.worker, connector, session).await?;
             let mut published = published_in(&facts);
             published.update(captured);
             let former = published.former_partitions(root);

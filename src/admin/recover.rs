@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::common::error::Failure;
 use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{Facts, RecoverOptions, Recovery, SwitchCheck};
+use crate::comparison::recovery::{RecoverOptions, Recovery, StartupFacts, SwitchCheck};
 use crate::config::internal::{Config, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::offset::Policy;
@@ -29,7 +29,7 @@ pub(crate) async fn dry_run(
 ) -> Result<Recovered, Failure> {
     let configured = config.single_source("recover")?;
     let (session, connector) = connect(config, configured, "recover").await?;
-    let mut facts = Facts::read(&config.worker, &connector, &session).await?;
+    let mut facts = StartupFacts::read(&config.worker, &connector, &session).await?;
     publish::slot_owner::verify(&session, &connector, &facts).await?;
     facts
         .verify_publication_switch(&connector, &session, SwitchCheck::Recovery(options))

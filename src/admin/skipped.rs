@@ -3,7 +3,7 @@
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
@@ -14,7 +14,7 @@ use crate::source::SlotState;
 
 /// The facts from before a change. The change does not depend on them, since it is also the remedy for
 /// an offset that cannot be read.
-pub(super) struct SkipCheck(Result<Facts, Failure>);
+pub(super) struct SkipCheck(Result<StartupFacts, Failure>);
 
 /// How much of the server's history is in Kafka.
 enum Delivered {
@@ -33,7 +33,9 @@ impl SkipCheck {
         server: ServerIdentity,
     ) -> Self {
         Self(match store.load_in_any_mode().await {
-            Ok(stored) => Facts::new(connector, stored, store.loaded_horizon(), slot, server).await,
+            Ok(stored) => {
+                StartupFacts::new(connector, stored, store.loaded_horizon(), slot, server).await
+            }
             Err(failure) => Err(failure),
         })
     }
@@ -93,7 +95,7 @@ impl SkipCheck {
     }
 }
 
-fn delivered(facts: &Facts, policy: &Policy) -> Result<Delivered, Failure> {
+fn delivered(facts: &StartupFacts, policy: &Policy) -> Result<Delivered, Failure> {
     let is_unfinished = |snapshot| snapshot == SnapshotState::Unfinished;
     if facts
         .stored
@@ -118,7 +120,7 @@ fn delivered(facts: &Facts, policy: &Policy) -> Result<Delivered, Failure> {
 }
 
 /// The LSN before which the next start publishes nothing; `None` if it publishes the existing rows.
-fn next_start(facts: &Facts, policy: &Policy) -> Option<Lsn> {
+fn next_start(facts: &StartupFacts, policy: &Policy) -> Option<Lsn> {
     let confirmed = facts.slot.as_ref().and_then(|slot| slot.confirmed);
     let new_slot = (policy.snapshot == SnapshotMode::NoData).then_some(facts.server.wal_position);
     match facts.decide(policy) {

@@ -13,7 +13,7 @@ use crate::common::log::{LogCode, error};
 use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::common::xid::{FullXid, XidTime};
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::comparison::recovery::horizon::ServerReading;
 use crate::comparison::{
     Comparison, ComparisonReport, Verifier, VerifyRequest, blocked_aggregates, log_progress,
@@ -21,7 +21,7 @@ use crate::comparison::{
 };
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::{SnapshotMode, Worker};
-use crate::offset::{Gap, Policy, Scope, SlotFate, SnapshotState};
+use crate::offset::{Gap, Policy, RowScope, SlotFate, SnapshotState};
 use crate::postgres::Session;
 use crate::publish::produce::{self, flush, send};
 use crate::records::{Item, Outcome, RecordBuilder};
@@ -114,7 +114,7 @@ pub(super) async fn await_snapshot(
     connector: &SourceConnector,
     session: &Session,
     slot_use: SlotUse,
-) -> Result<(Facts, Option<FullXid>, SlotStatus), Failure> {
+) -> Result<(StartupFacts, Option<FullXid>, SlotStatus), Failure> {
     let end = ServerReading::take(
         session,
         &connector.publication.name,
@@ -128,7 +128,7 @@ pub(super) async fn await_snapshot(
     let progress = log_progress(|seconds| info!(seconds, "waiting for the connector to catch up"));
     wait_for_connector(end, confirmed).await?;
     drop(progress);
-    let mut facts = Facts::read(worker, connector, session).await?;
+    let mut facts = StartupFacts::read(worker, connector, session).await?;
     if slot_use == SlotUse::IfIdle {
         facts.probe_publication(connector, session).await?;
     }
@@ -143,7 +143,7 @@ pub(super) async fn await_snapshot(
         Some(stored) if stored.snapshot == SnapshotState::Unfinished => Some(FullXid::ZERO),
         None if facts.has_waited => Some(FullXid::ZERO),
         None if facts.slot.is_none() && connector.snapshot.mode == SnapshotMode::NoData => {
-            facts.horizon.scope = Scope::From(XidTime::MAX);
+            facts.horizon.scope = RowScope::From(XidTime::MAX);
             None
         }
         Some(_) if gap.is_some() && !is_recovering => None,

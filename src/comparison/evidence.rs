@@ -14,7 +14,7 @@ use crate::common::error::Failure;
 use crate::common::xid::FullXid;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::offset::{Checkpoint, Horizon, Sample, Scope};
+use crate::offset::{Checkpoint, Horizon, RowScope, XminSample};
 use crate::producer::creation_group;
 use crate::source::{ComparedTable, Condition, Selection, counted_changes};
 
@@ -92,9 +92,9 @@ impl TableRules {
         comparison: &mut Comparison,
         table: &ComparedTable,
         gap: Gap,
-        samples: Vec<Sample>,
+        samples: Vec<XminSample>,
         checkpoints: &[Checkpoint],
-        scope: Scope,
+        scope: RowScope,
     ) -> Result<Self, Failure> {
         let mut rules = Self::of(table);
         rules.gap = gap;

@@ -15,7 +15,7 @@ use super::{AbsenceReason, Comparison, ComparisonReport, RowState, no_table};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
-use crate::offset::{Horizon, Scope};
+use crate::offset::{Horizon, RowScope};
 use crate::source::{Condition, Selection};
 
 /// How long to wait for a connector that makes no progress.
@@ -98,7 +98,7 @@ impl<'a> Verifier<'a> {
         let may_predate = report.unknown.contains_key(&AbsenceReason::BeforeConnector);
         if let Some(since_ms) = request.since_ms.filter(|_| may_predate) {
             if self.has_published_before(since_ms).await? {
-                rules.scope = Scope::All;
+                rules.scope = RowScope::All;
             }
             report = compare(self.comparison, tables.clone(), &rules).await?;
         }

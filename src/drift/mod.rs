@@ -57,7 +57,7 @@ pub(crate) use units::Selection;
 use units::{ConnectorTables, LeftBehind};
 
 use crate::common::error::Failure;
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::{Offsets, TopicReader};
@@ -101,7 +101,7 @@ impl<'w> Comparison<'w> {
     ) -> Result<Self, Failure> {
         let session = Session::open(&configured.database, "verify").await?;
         let connector = configured.at(session.host());
-        let facts = Facts::read(worker, &connector, &session).await?;
+        let facts = StartupFacts::read(worker, &connector, &session).await?;
         verify_streaming(&connector, &facts)?;
         let has_same_tables = has_same_lists(facts.known_tables(), &connector);
         let reader = TopicReader::open(&connector.delivery.producer, "walpost-verify")?;
@@ -165,7 +165,7 @@ impl<'w> Comparison<'w> {
     ) -> Result<BTreeSet<String>, Failure> {
         let connector = &self.connector;
         let session = self.session().await?;
-        let facts = Facts::read(self.worker, connector, &session).await?;
+        let facts = StartupFacts::read(self.worker, connector, &session).await?;
         let began = facts.server.wal_position;
         let listing = listing_in(&facts);
         let captured = captured_tables(&session, connector, route_table).await?;
@@ -256,7 +256,7 @@ impl<'w> Comparison<'w> {
     }
 }
 
-fn verify_streaming(connector: &SourceConnector, facts: &Facts) -> Result<(), Failure> {
+fn verify_streaming(connector: &SourceConnector, facts: &StartupFacts) -> Result<(), Failure> {
     let stored = facts.stored.as_ref();
     if stored.is_some_and(|it| it.snapshot == SnapshotState::Unfinished) {
         return Err(Failure::retriable(

@@ -20,7 +20,7 @@ use super::{Comparison, waits};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::comparison::log_reading;
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::kafka::{Offsets, ScannedPartition};
 use crate::postgres::Session;
 use crate::records::route_table;
@@ -161,9 +161,8 @@ impl<'a, 'c> Round<'a, 'c> {
     async fn delivered(&self, session: &Session) -> Result<Option<Lsn>, Failure> {
         let connector = &self.comparison.connector;
         if !connector.confirm_to_slot {
-            return Ok(Facts::read(self.comparison.worker, connector, session)
-                .await?
-                .offset());
+            let facts = StartupFacts::read(self.comparison.worker, connector, session).await?;
+            return Ok(facts.offset());
         }
         let slot = ReplicationSlot::of(session, connector).state().await?;
         Ok(slot.and_then(|slot| slot.confirmed))

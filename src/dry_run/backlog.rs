@@ -14,7 +14,7 @@ use super::{Prediction, Router, poison_reason};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::Record;
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::{Inspector, Leaders, missing_key_advice};
@@ -67,7 +67,7 @@ impl Backlog {
     pub(crate) async fn read(
         worker: &Worker,
         connector: &SourceConnector,
-        facts: &Facts,
+        facts: &StartupFacts,
         wanted: BTreeSet<String>,
     ) -> Result<Self, Failure> {
         let decision = facts.decide(&Policy::for_source(connector));
@@ -219,7 +219,7 @@ impl Scan {
     async fn read_slot(
         &mut self,
         connector: &SourceConnector,
-        facts: &Facts,
+        facts: &StartupFacts,
     ) -> Result<(), Failure> {
         let end = Server::new(&self.router.session).flushed_position().await?;
         let confirmed = facts.slot.as_ref().and_then(|slot| slot.confirmed);

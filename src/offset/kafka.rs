@@ -253,7 +253,7 @@ impl KafkaStore {
             }
         }
         if all_prefixes {
-            self.delete_from(&self.primary, true).await?;
+            self.delete_from(&self.primary, all_prefixes).await?;
         }
         self.write(None).await
     }

@@ -27,11 +27,11 @@ pub(crate) use drift::{Drift, DriftCause, DriftMark};
 use file::FileStore;
 pub(crate) use gap::{Gap, MUST_VERIFY, invalidating_setting};
 pub(crate) use horizon::{
-    Baseline, CauseOfLoss, ChangeCounts, Checkpoint, ComparedEvents, DeleteStatistics,
-    DeliveredEvents, EventBatch, FollowedTopic, Horizon, HorizonTracker, LateJoin, LogAnchor,
-    LogHistory, MissingEvents, NewestRow, OpenCause, ReadPartition, RecoveryMark, RowChecksum,
-    Sample, Scope, StoredRouting, Unverified, VerifiedPosition, VerifiedRouting, Witness,
-    XidRanges, event_key,
+    CauseOfLoss, ChangeCounts, Checkpoint, ComparedEvents, DeleteStatistics, DeliveredEvents,
+    EventBatch, FollowedTopic, Horizon, HorizonTracker, LateJoin, LogAnchor, LogHistory,
+    MissingEvents, NewestRow, OpenCause, ReadPartition, RecoveryMark, RowChecksum, RowScope,
+    StoredRouting, TableBaseline, UnverifiedPeriod, VerifiedPosition, VerifiedRouting, Witness,
+    XidRanges, XminSample, event_key,
 };
 use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
@@ -178,7 +178,10 @@ impl OffsetStore {
         ownership.recall_roots(roots.unwrap_or_default());
         self.metadata.ownership = ownership;
         let members = stored.and(self.loaded.as_ref());
-        self.metadata.snapshots = SnapshotLog::recalled(members, stored.filter(same).is_some());
+        self.metadata.snapshots = SnapshotLog::recalled(members);
+        if stored.filter(same).is_none() {
+            self.metadata.snapshots.forget_known();
+        }
         self.metadata.drift = Drift::recalled(members);
         self.metadata.publications = PublicationNames::recalled(members);
     }
@@ -226,7 +229,7 @@ impl OffsetStore {
 
     /// The state of incremental snapshots in the offset that [`OffsetStore::load`] has read.
     pub(crate) fn loaded_snapshots(&self) -> SnapshotMembers {
-        SnapshotLog::recalled(self.loaded.as_ref(), true).current()
+        SnapshotLog::recalled(self.loaded.as_ref()).current()
     }
 
     /// The tables whose incremental snapshots Debezium had not finished at the loaded offset.
@@ -471,7 +474,7 @@ impl OffsetStore {
                 ..Horizon::default()
             };
             self.metadata.horizon.reset(horizon, None);
-            self.metadata.snapshots = SnapshotLog::recalled(self.loaded.as_ref(), true);
+            self.metadata.snapshots = SnapshotLog::recalled(self.loaded.as_ref());
         }
         self.write(Some(value::encode(at, None, &self.metadata)))
             .await

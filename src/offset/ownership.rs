@@ -47,10 +47,10 @@ const DEPTH_MAX: usize = 32;
 /// The known outbox tables, shared by the stream, the catalog checks and the offset store. Cheap to
 /// clone.
 #[derive(Debug, Clone, Default)]
-pub struct Ownership(Arc<Mutex<State>>);
+pub struct Ownership(Arc<Mutex<OwnershipState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct OwnershipState {
     own: OwnTables,
     /// Tables that were dropped, detached or unpublished. They can only have rows before `until`.
     former: OwnTables,
@@ -80,12 +80,12 @@ impl Ownership {
         let renamed = std::mem::take(&mut state.renamed);
         let lost_roots = std::mem::take(&mut state.lost_roots);
         let departed = std::mem::take(&mut state.departed);
-        *state = State {
+        *state = OwnershipState {
             own: stored,
             departed,
             lost_roots,
             renamed,
-            ..State::default()
+            ..OwnershipState::default()
         };
     }
 
@@ -250,12 +250,12 @@ impl Ownership {
         (!roots.is_empty()).then(|| encode_roots(roots))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, OwnershipState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl OwnershipState {
     fn find(&self, oid: u32) -> Option<&Own> {
         self.own.get(&oid).or_else(|| self.former.get(&oid))
     }

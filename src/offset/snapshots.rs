@@ -27,10 +27,10 @@ pub(crate) struct SnapshotMembers {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotLog(Mutex<State>);
+pub(crate) struct SnapshotLog(Mutex<SnapshotVersions>);
 
 #[derive(Debug, Default)]
-struct State {
+struct SnapshotVersions {
     /// The state of incremental snapshots in the last offset, which is at the LSN `at`.
     current: SnapshotMembers,
     at: Option<Lsn>,
@@ -49,7 +49,7 @@ struct Version {
     awaits_rows: bool,
 }
 
-impl State {
+impl SnapshotVersions {
     fn is_next_due(&self) -> bool {
         self.later
             .front()
@@ -58,17 +58,23 @@ impl State {
 }
 
 impl SnapshotLog {
-    /// Starts from a stored offset. Its OIDs only apply if it is of the same database.
-    pub(super) fn recalled(offset: Option<&Map<String, Value>>, is_same_database: bool) -> Self {
+    /// Reads the state of incremental snapshots from a stored offset.
+    pub(super) fn recalled(offset: Option<&Map<String, Value>>) -> Self {
         let member = |name| offset?.get(name)?.as_str().map(Arc::from);
         let current = SnapshotMembers {
             work: member(WORK),
-            known: member(KNOWN).filter(|_| is_same_database),
+            known: member(KNOWN),
         };
-        Self(Mutex::new(State {
+        Self(Mutex::new(SnapshotVersions {
             current,
-            ..State::default()
+            ..SnapshotVersions::default()
         }))
+    }
+
+    /// Forgets which tables need no automatic snapshot, because their OIDs are those of another
+    /// database.
+    pub(super) fn forget_known(&self) {
+        self.state().current.known = None;
     }
 
     pub(crate) fn current(&self) -> SnapshotMembers {
@@ -141,7 +147,7 @@ impl SnapshotLog {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, SnapshotVersions> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -157,7 +163,7 @@ mod tests {
         let stored_at = |raw| {
             let mut members = Map::new();
             log.add_to_offset(&mut members, Lsn::new(raw));
-            SnapshotLog::recalled(Some(&members), true)
+            SnapshotLog::recalled(Some(&members))
                 .current()
                 .work
                 .unwrap()

@@ -27,7 +27,7 @@ use crate::comparison::{
 use crate::config::internal::SourceConnector;
 use crate::config::{Slot, SnapshotMode, Worker};
 use crate::offset::{
-    Decision, DriftCause, Horizon, MUST_VERIFY, Mode, Partial, Scope, SlotFate, Stored,
+    Decision, DriftCause, Horizon, MUST_VERIFY, Mode, Partial, RowScope, SlotFate, Stored,
 };
 use crate::postgres::{ServerIdentity, is_missing_publication};
 use crate::producer::{BatchSize, Producer, ProducerOptions};
@@ -282,9 +282,9 @@ impl<'c> Attempt<'c> {
             && self.context.connector.recovery.unsent_condition.is_none();
         let horizon = Horizon {
             scope: if is_complete {
-                Scope::All
+                RowScope::All
             } else {
-                Scope::Unknown
+                RowScope::Unknown
             },
             ..Horizon::default()
         };

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::record::wall_clock_ms;
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::observability::{LossCause, Telemetry};
 use crate::offset::{Decision, DriftCause, OffsetStore, Policy, SlotFate, SnapshotState};
 use crate::publish::requests::SnapshotReceipt;
@@ -16,7 +16,7 @@ const SKIPPED_ROW: &str = "a row was skipped (errors.tolerance=all)";
 pub(super) fn on_start(
     store: &OffsetStore,
     telemetry: &Telemetry,
-    facts: &Facts,
+    facts: &StartupFacts,
     (policy, decision): (&Policy, &Decision),
 ) {
     let has_gap = facts.gap(policy).is_ok_and(|(gap, _)| gap.is_some());

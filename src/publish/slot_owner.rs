@@ -14,7 +14,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::shell::{option, program};
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Mode, OffsetIdentity, OtherOffset, Own, OwnTables};
@@ -52,7 +52,7 @@ impl OwnerWarning {
 pub(crate) async fn verify(
     session: &Session,
     connector: &SourceConnector,
-    facts: &Facts,
+    facts: &StartupFacts,
 ) -> Result<Vec<OwnerWarning>, Failure> {
     let here = identity(connector, &facts.server);
     let others = facts.other_offsets.iter();
@@ -86,7 +86,7 @@ pub(crate) async fn read_and_verify(
 ) -> Result<(), Failure> {
     let slot = ReplicationSlot::of(session, connector).state().await?;
     if slot.is_some_and(|slot| slot.active_pid.is_none()) {
-        let facts = Box::pin(Facts::read(worker, connector, session)).await?;
+        let facts = Box::pin(StartupFacts::read(worker, connector, session)).await?;
         verify(session, connector, &facts).await?;
     }
     Ok(())

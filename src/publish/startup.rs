@@ -18,8 +18,8 @@ use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::comparison::recovery::horizon::Sampler;
-use crate::comparison::recovery::{Facts, Recovery, SwitchCheck, server_facts, slot_facts};
+use crate::comparison::recovery::horizon::HorizonSampler;
+use crate::comparison::recovery::{Recovery, StartupFacts, SwitchCheck, server_facts, slot_facts};
 use crate::config::OffsetStorage;
 use crate::config::internal::SourceConnector;
 use crate::observability::Awaited;
@@ -56,7 +56,7 @@ pub(super) struct Prepared {
     pub(super) slot_confirmed: Option<Lsn>,
     /// See [`Claim::permit`].
     pub(super) permit: Option<SlotPermit>,
-    pub(super) sampler: Sampler,
+    pub(super) sampler: HorizonSampler,
     /// The connector has waited for its tables, and has not delivered their rows yet.
     pub(super) has_waited: bool,
     /// The cause of the gap between the stored offset and the slot, if there is one.
@@ -189,7 +189,7 @@ pub(super) async fn prepare(
             Arc::clone(&store),
             EventObserver::new(context, late_tables.clone()),
         ),
-        sampler: Sampler::new(late_tables),
+        sampler: HorizonSampler::new(late_tables),
         store,
         lock: claim.lock,
         replication: observed.replication.filter(|_| start.streams()),
@@ -281,7 +281,7 @@ async fn switch_to_missing_publication(context: &Context, session: &Session) -> 
     if exists || slot.is_none() {
         return None;
     }
-    let mut facts = Facts::read(&context.worker, connector, session)
+    let mut facts = StartupFacts::read(&context.worker, connector, session)
         .await
         .ok()?;
     let verified = facts.verify_publication_switch(connector, session, SwitchCheck::Diagnosis);
@@ -352,7 +352,7 @@ async fn load_and_decide(
     upgrade_listing(store, &context.ownership);
     let horizon = stored.as_ref().map(|_| store.loaded_horizon());
     let mut facts =
-        Facts::new(connector, stored, horizon.unwrap_or_default(), slot, server).await?;
+        StartupFacts::new(connector, stored, horizon.unwrap_or_default(), slot, server).await?;
     facts.other_offsets = store.loaded_others().to_vec();
     let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
     store.set_publication(&connector.publication.name);
@@ -414,7 +414,7 @@ async fn needs_publication_probe(
     context: &Context,
     learned: &Learned,
     session: &Session,
-    facts: &Facts,
+    facts: &StartupFacts,
 ) -> Result<bool, Failure> {
     let horizon = &facts.horizon;
     // A prepared slot that is older than its publication has no delivered event to continue from.

@@ -7,7 +7,9 @@ use crate::common::xid::{FullXid, Xid, XidTime};
 use crate::comparison::recovery::horizon::ServerReading;
 use crate::comparison::routing::{converters_checksum, last_routing_change, note_routing};
 use crate::config::internal::SourceConnector;
-use crate::offset::{Baseline, Horizon, HorizonTracker, Scope, VerifiedPosition, VerifiedRouting};
+use crate::offset::{
+    Horizon, HorizonTracker, RowScope, TableBaseline, VerifiedPosition, VerifiedRouting,
+};
 use crate::postgres::Session;
 use crate::source::ReplicationSlot;
 
@@ -22,7 +24,7 @@ pub(crate) fn begin_with_snapshot(
     if connector.recovery.verify_interval.is_none() {
         return;
     }
-    let mut position = if tracker.current().1.scope == Scope::All {
+    let mut position = if tracker.current().1.scope == RowScope::All {
         of_all_rows(connector)
     } else if connector.snapshot.select_overrides.is_empty() {
         // The first run adds the unsent rows.
@@ -91,9 +93,9 @@ pub(crate) async fn begin_with_stream(
 /// while background verification is off. It covers all rows that the connector is responsible for.
 pub(super) fn for_cause(connector: &SourceConnector, horizon: &Horizon) -> VerifiedPosition {
     let mut position = match horizon.scope {
-        Scope::All => of_all_rows(connector),
-        Scope::From(start) => starting_at(connector, start.xid, start),
-        Scope::Unknown => starting_at(connector, FullXid::ZERO, XidTime::ZERO),
+        RowScope::All => of_all_rows(connector),
+        RowScope::From(start) => starting_at(connector, start.xid, start),
+        RowScope::Unknown => starting_at(connector, FullXid::ZERO, XidTime::ZERO),
     };
     position.is_for_cause = true;
     position.routing.changed = last_routing_change(connector, horizon);
@@ -102,7 +104,7 @@ pub(super) fn for_cause(connector: &SourceConnector, horizon: &Horizon) -> Verif
 
 fn of_all_rows(connector: &SourceConnector) -> VerifiedPosition {
     VerifiedPosition {
-        baseline: Some(Baseline::OF_NO_ROWS),
+        baseline: Some(TableBaseline::OF_NO_ROWS),
         ..starting_at(connector, FullXid::ZERO, XidTime::ZERO)
     }
 }
@@ -130,7 +132,7 @@ fn starting_at(
 fn resumed(
     mut position: VerifiedPosition,
     connector: &SourceConnector,
-    scope: Scope,
+    scope: RowScope,
     now: &ServerReading,
 ) -> VerifiedPosition {
     position.migrate(scope);

@@ -7,7 +7,7 @@
 use super::Gap;
 use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::rows::{Order, Row};
-use crate::offset::{Checkpoint, Sample, Scope};
+use crate::offset::{Checkpoint, RowScope, XminSample};
 use crate::source::TableActivity;
 
 /// How far from UTC a `timestamp` column can be.
@@ -33,7 +33,7 @@ pub(crate) struct TableRules {
     /// insert had.
     pub(crate) activity: TableActivity,
     /// The stored samples of the oldest open transaction whose ids are valid on this server.
-    pub(crate) samples: Vec<Sample>,
+    pub(crate) samples: Vec<XminSample>,
     /// Known points of the server's history, which give a lower bound for the commit time of each later
     /// transaction.
     pub(crate) unended: Vec<XidTime>,
@@ -46,10 +46,10 @@ pub(crate) struct TableRules {
 impl TableRules {
     /// Collects from `checkpoints` and `scope` the pairs of a transaction id and a time that give
     /// lower bounds for the commit times of rows. Call this after the other fields are set.
-    pub(crate) fn set_dates(&mut self, checkpoints: &[Checkpoint], scope: Scope) {
+    pub(crate) fn set_dates(&mut self, checkpoints: &[Checkpoint], scope: RowScope) {
         self.unended = Vec::from_iter(checkpoints.iter().map(|one| one.at));
         // The scope of another cluster has the transaction id 0.
-        if let Scope::From(start) = scope
+        if let RowScope::From(start) = scope
             && start.xid > FullXid::ZERO
         {
             self.unended.push(start);

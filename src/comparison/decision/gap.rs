@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::TableRules;
 use super::dates::OVERLAP_US;
 use crate::common::xid::FullXid;
-use crate::offset::{Sample, Witness};
+use crate::offset::{Witness, XminSample};
 use crate::source::{Condition, FoundRow};
 
 pub(crate) const UNEXPLAINED_DELETES: &str = "rows were deleted from it (or the server is a standby, \
@@ -27,7 +27,7 @@ pub(crate) struct Gap {
     pub(crate) has_horizon: bool,
     /// The newest stored sample of the oldest open transaction that is still valid on this server,
     /// after any failover or restore.
-    pub(crate) sample: Option<Sample>,
+    pub(crate) sample: Option<XminSample>,
     /// The rows of transactions below this id are delivered. `None` if no stored id is valid on this server.
     pub(crate) from_xid: Option<FullXid>,
     pub(crate) witness: Option<Witness>,

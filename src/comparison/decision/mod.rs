@@ -26,7 +26,7 @@ use super::letters::LetteredEvent;
 use super::rows::{Order, Routed, RoutedRecord, Row};
 use super::state::{AbsenceReason, RowDecision, RowState};
 use crate::common::xid::XidTime;
-use crate::offset::{Checkpoint, Scope};
+use crate::offset::{Checkpoint, RowScope};
 pub(super) use dates::{MAX_ZONE_OFFSET_MS, TableRules};
 pub(super) use gap::{Gap, UNEXPLAINED_DELETES};
 pub(super) use order::LastEvents;
@@ -34,7 +34,7 @@ pub(super) use topic::{LastRecord, Partition, Topic};
 
 #[derive(Debug, Default)]
 pub(super) struct Rules {
-    pub(super) scope: Scope,
+    pub(super) scope: RowScope,
     pub(super) checkpoints: Vec<Checkpoint>,
     /// Rows from before this point may have been published with another routing.
     pub(super) rerouted: Option<XidTime>,
@@ -320,9 +320,9 @@ impl Absence<'_> {
 
     fn is_in_scope(&self) -> Option<bool> {
         match self.rules.scope {
-            Scope::All => Some(true),
-            Scope::From(start) => Some(self.follows(start)),
-            Scope::Unknown => None,
+            RowScope::All => Some(true),
+            RowScope::From(start) => Some(self.follows(start)),
+            RowScope::Unknown => None,
         }
     }
 

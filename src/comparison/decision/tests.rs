@@ -4,7 +4,7 @@ use super::*;
 use crate::common::lsn::Lsn;
 use crate::common::xid::{FullXid, Xid, XidTime};
 use crate::comparison::rows::TableRow;
-use crate::offset::{Sample, Witness};
+use crate::offset::{Witness, XminSample};
 use crate::source::{Condition, FoundRow};
 
 const HOUR: i64 = 3_600_000;
@@ -16,8 +16,8 @@ struct Case {
     evidence: Evidence,
 }
 
-fn sample(xmin: u64, time_ms: i64) -> Sample {
-    Sample {
+fn sample(xmin: u64, time_ms: i64) -> XminSample {
+    XminSample {
         lsn: Lsn::MIN,
         xmin: FullXid::new(xmin),
         time_ms,
@@ -80,7 +80,7 @@ impl Case {
                 ..TableRules::default()
             },
             rules: Rules {
-                scope: Scope::All,
+                scope: RowScope::All,
                 ..Rules::default()
             },
             evidence: Evidence {
@@ -260,9 +260,9 @@ fn verification_calls_a_young_row_missing_unless_something_explains_that_record(
         ("updated, by its time", |c| c.at(105, Some(-2 * HOUR)), "expired"),
         ("no DescribeConfigs", |c| c.with(|c| c.topic().is_unreadable = true), "retention_unreadable"),
         ("but known ends", |c| c.ended(0, 1).with(|c| c.topic().is_unreadable = true), "publish"),
-        ("older than the connector", |c| c.with(|c| c.rules.scope = Scope::From(XidTime::for_test(200, 5_000))), "before_connector"),
+        ("older than the connector", |c| c.with(|c| c.rules.scope = RowScope::From(XidTime::for_test(200, 5_000))), "before_connector"),
         ("but after a published row", |c| c.with(|c| {
-            c.rules.scope = Scope::From(XidTime::for_test(200, 5_000));
+            c.rules.scope = RowScope::From(XidTime::for_test(200, 5_000));
             c.evidence.published[0] = Some(span(order(101, None), None));
         }), "publish"),
         ("sent by a polling relay", |c| c.with(|c| {
@@ -328,7 +328,7 @@ fn a_recovery_leaves_out_a_row_only_on_proof() {
         }), "publish"),
         ("skipped by snapshot.mode", |c| c.with(|c| {
             c.evidence.skips_existing_rows = true;
-            c.rules.scope = Scope::Unknown;
+            c.rules.scope = RowScope::Unknown;
         }), "stop: before_connector"),
     ]);
 }
@@ -409,7 +409,7 @@ fn table_at(time_ms: i64, witness: Option<Witness>, row_xid: Option<u64>) -> Tab
 fn a_witness_with_another_transaction_id_shows_an_update_only_if_that_id_is_too_new() {
     for (row_xid, has_updates) in [(101, false), (103, false), (110, true)] {
         let mut table = table_at(1_000, Some(witness()), Some(row_xid));
-        table.set_dates(&[], Scope::From(XidTime::for_test(104, 2_000)));
+        table.set_dates(&[], RowScope::From(XidTime::for_test(104, 2_000)));
         assert_eq!(table.activity.has_updates, has_updates, "{row_xid}");
         assert_eq!(
             table.select().unwrap()[0],

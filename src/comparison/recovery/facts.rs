@@ -22,10 +22,12 @@ use crate::source::{
     has_waited_for_tables, slot_lacks_publication,
 };
 
-pub(crate) struct Facts {
+/// The stored offset and the state of the slot and the server, which decide whether a connector
+/// can resume or needs a recovery.
+pub(crate) struct StartupFacts {
     pub(crate) stored: Option<StoredOffset>,
     pub(crate) horizon: Horizon,
-    /// The offsets of the other connectors in the store. [`Facts::new`] leaves it empty.
+    /// The offsets of the other connectors in the store. [`StartupFacts::new`] leaves it empty.
     pub(crate) other_offsets: Vec<OtherOffset>,
     pub(crate) slot: Option<SlotState>,
     pub(crate) server: ServerIdentity,
@@ -37,11 +39,11 @@ pub(crate) struct Facts {
     /// their existing rows yet.
     pub(crate) has_waited: bool,
     mode: Mode,
-    /// The state of incremental snapshots in the stored offset. Only [`Facts::read`] sets this field.
+    /// The state of incremental snapshots in the stored offset. Only [`StartupFacts::read`] sets this field.
     pub(crate) snapshots: SnapshotMembers,
-    /// The stored warning that topics may differ from their tables. Only [`Facts::read`] sets this field.
+    /// The stored warning that topics may differ from their tables. Only [`StartupFacts::read`] sets this field.
     pub(crate) drift: Option<DriftMark>,
-    /// The publication names in the stored offset. [`Facts::new`] leaves them empty.
+    /// The publication names in the stored offset. [`StartupFacts::new`] leaves them empty.
     pub(crate) publications: PublicationNames,
 }
 
@@ -56,7 +58,7 @@ pub(crate) enum SwitchCheck {
     Recovery(RecoverOptions),
 }
 
-impl Facts {
+impl StartupFacts {
     /// Combines the stored offset with the state of the slot and the server. `server` must have been read
     /// after the offset, which a running connector moves ahead of any earlier WAL position.
     pub(crate) async fn new(

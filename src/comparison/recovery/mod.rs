@@ -16,6 +16,6 @@ mod gap;
 pub(crate) mod horizon;
 mod plan;
 
-pub(crate) use facts::{Facts, SwitchCheck, server_facts, slot_facts};
+pub(crate) use facts::{StartupFacts, SwitchCheck, server_facts, slot_facts};
 pub(crate) use gap::{GapRequest, GapSearch, WalHistory};
 pub(crate) use plan::{RecoverOptions, Recovery, RecoveryCause};

@@ -6,7 +6,7 @@ use crate::common::lsn::ResumePoint;
 use crate::comparison::Comparison;
 use crate::comparison::recovery::gap::lacks_transactions;
 use crate::comparison::recovery::horizon::{LateTables, postpone_recovery};
-use crate::comparison::recovery::{Facts, GapRequest, WalHistory};
+use crate::comparison::recovery::{GapRequest, StartupFacts, WalHistory};
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
@@ -74,7 +74,7 @@ impl Recovery {
     /// from the stored offset.
     pub(crate) async fn plan(
         session: &Session,
-        facts: &Facts,
+        facts: &StartupFacts,
         policy: &Policy,
         decision: &Decision,
         late_tables: &LateTables,
@@ -168,7 +168,7 @@ impl Recovery {
     }
 
     /// The plan for a recovery of a connector that has no stored offset.
-    fn new(facts: &Facts, slot: SlotFate, options: RecoverOptions) -> Self {
+    fn new(facts: &StartupFacts, slot: SlotFate, options: RecoverOptions) -> Self {
         Self {
             cause: RecoveryCause::NoOffset,
             reason: "no offset is stored".to_owned(),
@@ -192,7 +192,7 @@ impl Recovery {
         }
     }
 
-    fn set_gap(&mut self, gap: &Gap, facts: &Facts) {
+    fn set_gap(&mut self, gap: &Gap, facts: &StartupFacts) {
         let mut mark = facts.horizon.recovering.unwrap_or_default();
         (self.cause, self.request.history) = match gap {
             Gap::NoSlot => (RecoveryCause::SlotMissing, WalHistory::Same),
@@ -242,7 +242,7 @@ impl Recovery {
 /// transactions that it had then. A slot that is exactly at the stored offset rules out a restore.
 async fn was_restored(
     session: &Session,
-    facts: &Facts,
+    facts: &StartupFacts,
     late_tables: &LateTables,
     has_slot: bool,
 ) -> Result<bool, Failure> {
@@ -269,7 +269,7 @@ async fn was_restored(
     }
 }
 
-fn has_unfinished_snapshot(facts: &Facts) -> bool {
+fn has_unfinished_snapshot(facts: &StartupFacts) -> bool {
     facts
         .stored
         .as_ref()
@@ -278,7 +278,7 @@ fn has_unfinished_snapshot(facts: &Facts) -> bool {
 
 fn verify_recoverable(
     connector: &SourceConnector,
-    facts: &Facts,
+    facts: &StartupFacts,
     completes_snapshot: bool,
 ) -> Result<(), Failure> {
     let slot = &connector.slot.name;

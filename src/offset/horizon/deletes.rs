@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Horizon, Sample};
+use super::{Horizon, XminSample};
 
 /// The most tables for which the stored offset counts deletes that no cleanup job has recorded.
 /// With more, the offset keeps its older statistics.
@@ -41,7 +41,7 @@ impl DeleteStatistics {
 impl Horizon {
     /// The stored statistics of deleted outbox rows, if they date from the LSN of `sample` or
     /// earlier, so that those deletes cannot have removed a row that was committed later.
-    pub(crate) fn deletes_before(&self, sample: Sample) -> Option<&DeleteStatistics> {
+    pub(crate) fn deletes_before(&self, sample: XminSample) -> Option<&DeleteStatistics> {
         let earlier = self.deletes.as_ref()?;
         (earlier.lsn <= sample.lsn.as_u64()).then_some(&earlier.statistics)
     }

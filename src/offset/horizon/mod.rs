@@ -30,8 +30,8 @@ pub(crate) use followed_topic::{FollowedTopic, LogAnchor, ReadPartition};
 pub(crate) use log_history::LogHistory;
 pub(crate) use tracker::HorizonTracker;
 pub(crate) use verified::{
-    Baseline, ChangeCounts, MissingEvents, NewestRow, RowChecksum, Unverified, VerifiedPosition,
-    VerifiedRouting,
+    ChangeCounts, MissingEvents, NewestRow, RowChecksum, TableBaseline, UnverifiedPeriod,
+    VerifiedPosition, VerifiedRouting,
 };
 pub(crate) use xid_ranges::XidRanges;
 
@@ -55,7 +55,7 @@ const TABLES_WITH_HISTORY: usize = 4;
 /// The server's WAL position and oldest open transaction at one moment. Once the stored offset has
 /// reached `lsn`, the events of every transaction below `xmin` are delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Sample {
+pub(crate) struct XminSample {
     pub(crate) lsn: Lsn,
     pub(crate) xmin: FullXid,
     /// When the sample was taken, by the Postgres server's clock.
@@ -83,7 +83,7 @@ pub(crate) struct Witness {
 /// Which rows the connector has ever been responsible for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Scope {
+pub(crate) enum RowScope {
     #[default]
     Unknown,
     /// The connector began with a snapshot of all rows.
@@ -133,12 +133,12 @@ pub(crate) struct StoredRouting {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Horizon {
     /// Pairs of an LSN and the oldest transaction that was open at that LSN, oldest first.
-    pub(crate) samples: Vec<Sample>,
+    pub(crate) samples: Vec<XminSample>,
     /// A few delivered events of each outbox table, oldest first.
     pub(crate) witnesses: BTreeMap<String, Vec<Witness>>,
     /// The server's delete statistics, with which a recovery detects rows that were deleted during a gap.
     pub(crate) deletes: Option<EarlierDeletes>,
-    pub(crate) scope: Scope,
+    pub(crate) scope: RowScope,
     /// Earlier end offsets of the topics, oldest first. They say nothing about delivery, so they outlast
     /// `offsets set`.
     pub(crate) checkpoints: Vec<Checkpoint>,
@@ -148,7 +148,7 @@ pub(crate) struct Horizon {
     pub(crate) late: Vec<LateJoin>,
     /// For each outbox table that has left the publication, the last sample of the oldest open
     /// transaction from before it left. A recovery of the table's rows starts there.
-    pub(crate) held: BTreeMap<String, Sample>,
+    pub(crate) held: BTreeMap<String, XminSample>,
     /// Outbox tables whose commits before an LSN were recovered, so that the stream skips them.
     pub(crate) recovered: Vec<(String, u64)>,
     /// The time of the oldest row that an earlier release has found missing. It is kept for that release until
@@ -168,7 +168,7 @@ pub(crate) struct Horizon {
     pub(crate) marked_below: Option<FullXid>,
 }
 
-impl Sample {
+impl XminSample {
     /// A lower bound for the id and the start time of every transaction that was open at this
     /// sample or began later.
     pub(crate) fn oldest_open(&self) -> XidTime {
@@ -179,7 +179,7 @@ impl Sample {
 impl Horizon {
     /// The newest sample of the oldest open transaction that was taken at or before the WAL
     /// position `lsn`.
-    pub(crate) fn sample_at(&self, lsn: Lsn) -> Option<Sample> {
+    pub(crate) fn sample_at(&self, lsn: Lsn) -> Option<XminSample> {
         self.samples
             .iter()
             .rfind(|sample| sample.lsn <= lsn)
@@ -202,12 +202,12 @@ impl Horizon {
     pub(crate) fn forget_transaction_ids(&mut self) {
         self.samples.clear();
         self.checkpoints.clear();
-        if let Scope::From(start) = &mut self.scope {
+        if let RowScope::From(start) = &mut self.scope {
             start.xid = FullXid::ZERO;
         }
     }
 
-    fn add_sample(&mut self, sample: Sample) {
+    fn add_sample(&mut self, sample: XminSample) {
         self.samples.push(sample);
         thin(&mut self.samples, SAMPLES_KEPT, |sample| sample.time_ms);
         let oldest = sample.time_ms.saturating_sub(LATE_TABLE_MS);
@@ -256,11 +256,11 @@ fn thin<T>(entries: &mut Vec<T>, count: usize, time_ms: impl Fn(&T) -> i64) {
 mod tests {
     use super::*;
 
-    pub(super) fn at_second(second: u64) -> (Sample, Witness) {
+    pub(super) fn at_second(second: u64) -> (XminSample, Witness) {
         let lsn = Lsn::new(0x16_0000_0000 + second * 1_000_000).unwrap();
         let time_ms = 1_800_000_000_000 + second as i64 * 1_000;
         let xmin = FullXid::new((5 << 32) + second * 2_000);
-        let sample = Sample {
+        let sample = XminSample {
             lsn,
             xmin,
             time_ms,

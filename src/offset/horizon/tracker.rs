@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{
-    ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon, Sample,
-    VerifiedPosition, Witness,
+    ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon, VerifiedPosition,
+    Witness, XminSample,
 };
 use crate::common::lsn::Lsn;
 use crate::common::xid::XidTime;
@@ -19,7 +19,7 @@ pub(crate) struct HorizonTracker(Arc<Mutex<TrackerState>>);
 #[derive(Debug, Default)]
 struct TrackerState {
     horizon: Horizon,
-    samples: VecDeque<Sample>,
+    samples: VecDeque<XminSample>,
     witnesses: VecDeque<(String, Witness)>,
     deletes: VecDeque<(Lsn, DeleteStatistics)>,
     events: VecDeque<(Lsn, EventBatch)>,
@@ -101,7 +101,7 @@ impl HorizonTracker {
         state.changed |= state.horizon != before;
     }
 
-    pub(crate) fn add_sample(&self, sample: Sample) {
+    pub(crate) fn add_sample(&self, sample: XminSample) {
         self.state().samples.push_back(sample);
     }
 
@@ -171,7 +171,7 @@ impl HorizonTracker {
 
     /// The newest sample of the server's oldest open transaction, even if the stored offset has not
     /// reached the sample's LSN.
-    pub(crate) fn newest_sample(&self) -> Option<Sample> {
+    pub(crate) fn newest_sample(&self) -> Option<XminSample> {
         let state = self.state();
         state
             .samples
@@ -191,7 +191,7 @@ impl HorizonTracker {
     /// should be stored again at the same LSN.
     pub(crate) fn has_unstored_changes(&self) -> bool {
         let state = self.state();
-        let is_reached = |sample: &Sample| state.offset >= Some(sample.lsn);
+        let is_reached = |sample: &XminSample| state.offset >= Some(sample.lsn);
         state.changed || state.samples.front().is_some_and(is_reached)
     }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::followed_topic::{FollowedTopic, TOPICS_STORED, shrink_to_store};
 use super::log_history::LogHistory;
 use super::xid_ranges::XidRanges;
-use super::{Scope, thin};
+use super::{RowScope, thin};
 use crate::common::xid::{FullXid, XidTime};
 
 /// How many outbox rows background verification remembers in order to detect a restore of the
@@ -48,7 +48,7 @@ pub(crate) struct VerifiedPosition {
     pub(crate) members: Vec<u32>,
     /// The state of the tables at the last verification run; `None` if nothing is known about the
     /// rows that it finished with.
-    pub(crate) baseline: Option<Baseline>,
+    pub(crate) baseline: Option<TableBaseline>,
     pub(crate) renewals: Renewals,
     /// Ranges of transaction ids that include the `xmin` of every compared row whose record no
     /// verification run has seen in Kafka.
@@ -60,7 +60,7 @@ pub(crate) struct VerifiedPosition {
     pub(crate) topics: BTreeMap<String, FollowedTopic>,
     pub(crate) missing: Option<MissingEvents>,
     /// The rows and periods that could not be verified, by the label of the reason.
-    pub(crate) unverified: BTreeMap<String, Unverified>,
+    pub(crate) unverified: BTreeMap<String, UnverifiedPeriod>,
     /// Some of the topics on which the last run has lacked the `Read` ACL.
     pub(crate) unreadable_topics: Vec<String>,
 }
@@ -100,7 +100,7 @@ pub(crate) struct ChangeCounts {
 /// run tell new rows from updated ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Baseline {
+pub(crate) struct TableBaseline {
     /// The number of rows that have been compared with Kafka, or that predate verification.
     pub(crate) rows: u64,
     /// The total of updated rows in the server's statistics, if the server counts them.
@@ -150,7 +150,7 @@ pub(crate) struct MissingEvents {
 /// A period whose rows could not all be verified.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Unverified {
+pub(crate) struct UnverifiedPeriod {
     /// The number of rows that could not be verified; `None` if it is unknown.
     pub(crate) rows: Option<u64>,
     /// The start of the unverified period; 0 if the period includes the oldest rows.
@@ -158,7 +158,7 @@ pub(crate) struct Unverified {
     pub(crate) until_ms: i64,
 }
 
-impl Baseline {
+impl TableBaseline {
     /// The state of the outbox tables that the first verification run starts from if it covers all
     /// rows: no row has been compared yet.
     pub(crate) const OF_NO_ROWS: Self = Self {
@@ -207,14 +207,14 @@ impl VerifiedPosition {
 
     /// Fills in the fields that a verification position stored by release 0.4.0 lacks. That release
     /// compared all rows of `scope`.
-    pub(crate) fn migrate(&mut self, scope: Scope) {
+    pub(crate) fn migrate(&mut self, scope: RowScope) {
         let Some(began) = self.legacy_first_run.take() else {
             return;
         };
         self.beginning = match scope {
-            Scope::All => XidTime::ZERO,
-            Scope::From(start) => start.min(began),
-            Scope::Unknown => began,
+            RowScope::All => XidTime::ZERO,
+            RowScope::From(start) => start.min(began),
+            RowScope::Unknown => began,
         };
         self.from_ms = self.from_ms.max(self.beginning.time_ms);
         self.renewals.below = self.below;
@@ -244,7 +244,7 @@ impl VerifiedPosition {
         self.rewind(FullXid::ZERO);
         self.members.clear();
         self.renewals.may_be_unsettled = true;
-        self.baseline = Some(Baseline {
+        self.baseline = Some(TableBaseline {
             updates: None,
             deletes: None,
             ..self.baseline.unwrap_or_default()
@@ -261,8 +261,8 @@ impl VerifiedPosition {
     }
 
     /// Extends the unverified period and the row count that are listed for `reason`.
-    pub(crate) fn add_unverified(&mut self, reason: &str, more: Unverified) {
-        let empty = Unverified { rows: None, ..more };
+    pub(crate) fn add_unverified(&mut self, reason: &str, more: UnverifiedPeriod) {
+        let empty = UnverifiedPeriod { rows: None, ..more };
         let entry = self.unverified.entry(reason.to_owned()).or_insert(empty);
         entry.rows = more.rows.map(|rows| rows + entry.rows.unwrap_or(0));
         entry.from_ms = entry.from_ms.min(more.from_ms);
@@ -301,9 +301,9 @@ mod tests {
     fn the_proof_begins_after_a_period_that_is_no_longer_listed() {
         let mut verified = VerifiedPosition::default();
         for (reason, until_ms) in [("old", 5), ("older", 3), ("recent", 20)] {
-            let period = Unverified {
+            let period = UnverifiedPeriod {
                 until_ms,
-                ..Unverified::default()
+                ..UnverifiedPeriod::default()
             };
             verified.add_unverified(reason, period);
         }

@@ -13,7 +13,7 @@ use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
 use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{Facts, Recovery, SwitchCheck};
+use crate::comparison::recovery::{Recovery, StartupFacts, SwitchCheck};
 use crate::comparison::{Comparison, RowState};
 use crate::config::internal::SourceConnector;
 use crate::config::{DeadLetters, SnapshotMode, Worker};
@@ -36,7 +36,7 @@ pub(crate) async fn check_source(
     worker: &Worker,
     connector: &SourceConnector,
     checks: &mut Checks,
-) -> Option<(Session, SourceConnector, Option<Facts>)> {
+) -> Option<(Session, SourceConnector, Option<StartupFacts>)> {
     if !checks.has_failed(Subject::Kafka)
         && let Some(warning) = topic_creation_warning(connector).await
     {
@@ -51,7 +51,7 @@ pub(crate) async fn check_startup(
     worker: &Worker,
     connector: &SourceConnector,
     checks: &mut Checks,
-) -> Option<(Session, SourceConnector, Option<Facts>)> {
+) -> Option<(Session, SourceConnector, Option<StartupFacts>)> {
     let kafka_answers = !checks.has_failed(Subject::Kafka);
     if kafka_answers {
         check_transaction_timeout(connector, checks).await;
@@ -62,7 +62,7 @@ pub(crate) async fn check_startup(
         .ok()?;
     let mut connector = check_server(&session, connector, checks).await;
     let mut facts = if kafka_answers {
-        Some(Facts::read(worker, &connector, &session).await)
+        Some(StartupFacts::read(worker, &connector, &session).await)
     } else {
         None
     };
@@ -140,7 +140,7 @@ pub(crate) async fn check_startup(
 async fn table_wait(
     session: &Session,
     connector: &SourceConnector,
-    facts: &Facts,
+    facts: &StartupFacts,
 ) -> Result<Option<Outcome>, Failure> {
     if !connector.waits_for_table || facts.is_slot_active() || facts.stored.is_some() {
         return Ok(None);
@@ -297,7 +297,7 @@ pub(crate) async fn check_dead_letters(
 async fn decision(
     connector: &SourceConnector,
     session: &Session,
-    facts: &Facts,
+    facts: &StartupFacts,
     checks: &mut Checks,
 ) -> Result<Outcome, Failure> {
     facts.verify(connector)?;

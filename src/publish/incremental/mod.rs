@@ -44,7 +44,7 @@ use super::timer::Timer;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, SnapshotRequest};
 use crate::observability::{MarkedTable, Telemetry};
@@ -205,20 +205,20 @@ pub(super) fn stored_listing(store: &OffsetStore) -> LastListing {
 }
 
 /// Returns the published tables, and the masks and filters of each, from the stored offset in `facts`.
-pub(crate) fn listing_in(facts: &Facts) -> LastListing {
+pub(crate) fn listing_in(facts: &StartupFacts) -> LastListing {
     let known = decode_upgraded(facts.known_tables(), &facts.stored_tables());
     known.map_or_else(LastListing::default, |it| it.listing())
 }
 
 /// The tables that the connector has published, from an offset's list of known tables.
-pub(crate) fn published_in(facts: &Facts) -> PublishedTables {
+pub(crate) fn published_in(facts: &StartupFacts) -> PublishedTables {
     let known = decode_upgraded(facts.known_tables(), &facts.stored_tables());
     known.and_then(|it| it.published).unwrap_or_default()
 }
 
 /// Returns the tables whose topics the stored offset marks as possibly outdated. The offset has these marks under
 /// every `migration.strategy`.
-pub(crate) fn marked_in(facts: &Facts) -> Vec<MarkedTable> {
+pub(crate) fn marked_in(facts: &StartupFacts) -> Vec<MarkedTable> {
     let Some(known) = decode::<KnownTables>(facts.known_tables()) else {
         return Vec::new();
     };
@@ -229,7 +229,7 @@ pub(crate) fn marked_in(facts: &Facts) -> Vec<MarkedTable> {
 /// Returns the OIDs of the tables whose record key has changed, including the changes in `captured` that the
 /// running connector has not noticed yet.
 pub(crate) fn changed_keys_in(
-    facts: &Facts,
+    facts: &StartupFacts,
     connector: &SourceConnector,
     captured: &CapturedTables,
 ) -> BTreeSet<u32> {

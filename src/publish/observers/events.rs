@@ -4,7 +4,7 @@ use super::streamed::StreamedEvents;
 use super::unmarked::UndeliveredRows;
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::comparison::recovery::horizon::{LateTables, Witnesses};
+use crate::comparison::recovery::horizon::{LateTables, WitnessCollector};
 use crate::postgres::Session;
 use crate::publish::context::Context;
 use crate::records::Item;
@@ -12,7 +12,7 @@ use crate::source::row::Relation;
 
 /// Observes the pipeline of one attempt.
 pub(in crate::publish) struct EventObserver {
-    witnesses: Witnesses,
+    witnesses: WitnessCollector,
     late_tables: LateTables,
     /// `None` without `mark.sent.statement`.
     to_mark: Option<UndeliveredRows>,
@@ -25,7 +25,7 @@ impl EventObserver {
         let interval = context.connector.recovery.verify_interval;
         Self {
             to_verify: interval.map(|_| StreamedEvents::new(context.observers.horizon.clone())),
-            witnesses: Witnesses::new(
+            witnesses: WitnessCollector::new(
                 context.connector.clone(),
                 context.ownership.clone(),
                 context.observers.horizon.clone(),

@@ -2,7 +2,7 @@
 
 use crate::common::lsn::Lsn;
 use crate::common::xid::Xid;
-use crate::comparison::recovery::horizon::Witnesses;
+use crate::comparison::recovery::horizon::WitnessCollector;
 use crate::offset::{EventBatch, HorizonTracker};
 use crate::source::row::Change;
 
@@ -25,7 +25,7 @@ impl StreamedEvents {
         }
     }
 
-    pub(super) fn on_change(&mut self, change: &Change<'_>, columns: &Witnesses) {
+    pub(super) fn on_change(&mut self, change: &Change<'_>, columns: &WitnessCollector) {
         if let Some(key) = columns.event_key(change) {
             self.open
                 .add(key, change.commit.map(|commit| Xid::new(commit.xid)));

@@ -10,7 +10,7 @@ use tokio_util::sync::DropGuard;
 use super::verifier;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::comparison::recovery::horizon::{Sampler, SamplerTask};
+use crate::comparison::recovery::horizon::{HorizonSampler, SamplerTask};
 use crate::kafka::WrittenEnds;
 use crate::postgres::Session;
 use crate::publish::context::Context;
@@ -41,7 +41,7 @@ pub(in crate::publish) struct ObserverTasks {
 impl ObserverTasks {
     pub(in crate::publish) fn start(
         context: &Context,
-        sampler: Sampler,
+        sampler: HorizonSampler,
         session: &Session,
         ends: WrittenEnds,
     ) -> Self {

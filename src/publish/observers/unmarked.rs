@@ -5,7 +5,7 @@ use std::collections::{HashSet, VecDeque};
 
 use crate::common::lsn::Lsn;
 use crate::common::xid::Xid;
-use crate::comparison::recovery::horizon::Witnesses;
+use crate::comparison::recovery::horizon::WitnessCollector;
 use crate::mark::{Ids, MAX_BYTES, MarkQueue};
 use crate::records::Item;
 
@@ -54,7 +54,7 @@ impl UndeliveredRows {
         }
     }
 
-    pub(super) fn on_event(&mut self, item: &Item<'_>, columns: &Witnesses) {
+    pub(super) fn on_event(&mut self, item: &Item<'_>, columns: &WitnessCollector) {
         self.last_xid = None;
         if let Item::Change(change) = item
             && let Some(position) = columns.id_position(change.relation.oid)

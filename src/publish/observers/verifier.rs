@@ -24,7 +24,7 @@ use crate::comparison::{
 };
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, UnverifiedReport, VerificationReport};
-use crate::offset::{HorizonTracker, Unverified, VerifiedPosition};
+use crate::offset::{HorizonTracker, UnverifiedPeriod, VerifiedPosition};
 use crate::publish::context::Context;
 use crate::publish::requests::SourceRequests;
 use crate::source::SessionFactory;
@@ -265,7 +265,7 @@ impl Verifier {
             return VerificationReport::default();
         };
         let time = |ms: i64| (ms > 0).then_some(ms);
-        let unproven = |(reason, one): (&String, &Unverified)| UnverifiedReport {
+        let unproven = |(reason, one): (&String, &UnverifiedPeriod)| UnverifiedReport {
             reason: reason.clone(),
             explanation: explain_unverified(reason, position),
             rows: one.rows,

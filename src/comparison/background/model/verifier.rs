@@ -13,8 +13,8 @@ use crate::comparison::background::tally::{Closing, Tally};
 use crate::comparison::background::window::{Moment, Window};
 use crate::comparison::fingerprints::Fingerprint;
 use crate::offset::{
-    Baseline, ChangeCounts, DeliveredEvents, Horizon, LogHistory, NewestRow, RowChecksum, Sample,
-    VerifiedPosition,
+    ChangeCounts, DeliveredEvents, Horizon, LogHistory, NewestRow, RowChecksum, TableBaseline,
+    VerifiedPosition, XminSample,
 };
 
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ impl Verifier {
         let mut verifier = Self::default();
         verifier.position.started_ms = world.now_ms;
         if has_snapshot {
-            verifier.position.baseline = Some(Baseline::OF_NO_ROWS);
+            verifier.position.baseline = Some(TableBaseline::OF_NO_ROWS);
         } else {
             verifier.position.below = world.disk.next_xid;
             verifier.position.beginning = XidTime::new(world.disk.next_xid, world.now_ms);
@@ -47,7 +47,7 @@ impl Verifier {
     /// Adds a sample of the oldest open transaction. Call this only if the stream has delivered all commits.
     pub(super) fn sample(&mut self, world: &World) {
         let began = world.open.iter().map(|(_, ms)| *ms);
-        self.horizon.samples.push(Sample {
+        self.horizon.samples.push(XminSample {
             lsn: Lsn::MIN,
             xmin: world.xmin(),
             time_ms: world.now_ms,

@@ -12,7 +12,7 @@ use super::row_class::{Judge, RowClass, RowFacts};
 use crate::common::xid::FullXid;
 use crate::comparison::AbsenceReason;
 use crate::comparison::fingerprints::Fingerprint;
-use crate::offset::{ChangeCounts, ComparedEvents, Unverified, VerifiedPosition, XidRanges};
+use crate::offset::{ChangeCounts, ComparedEvents, UnverifiedPeriod, VerifiedPosition, XidRanges};
 use events::EventRows;
 use missing::{MissingRows, NoLongerMissing};
 use renewable::RenewableRows;
@@ -256,7 +256,7 @@ impl Tally {
                 .events
                 .saturating_sub(judge.census.kept_in_proof);
             position.events = position.events.saturating_sub(deleted);
-            let period = Unverified {
+            let period = UnverifiedPeriod {
                 rows: (rows > 0).then_some(rows),
                 from_ms: position.from_ms,
                 until_ms: now_ms,
@@ -278,12 +278,12 @@ fn reason_label(outcome: Outcome) -> Option<&'static str> {
 
 /// The time span of the current verification run, as an unverified period with `rows` affected
 /// rows.
-pub(super) fn period(judge: &Judge<'_>, rows: Option<u64>) -> Unverified {
+pub(super) fn period(judge: &Judge<'_>, rows: Option<u64>) -> UnverifiedPeriod {
     let start = judge.start;
     let settled_ms = start
         .window
         .time_before(start.window.settled, &start.horizon);
-    Unverified {
+    UnverifiedPeriod {
         rows,
         from_ms: start
             .window

@@ -6,7 +6,7 @@ use super::events::EventRows;
 use super::{Closing, Doubtful};
 use crate::comparison::background::absence::Outcome;
 use crate::comparison::background::row_class::{Judge, RowClass, RowFacts};
-use crate::offset::{Baseline, VerifiedPosition};
+use crate::offset::{TableBaseline, VerifiedPosition};
 
 /// Counts the rows that a verification run finishes with and that may be older rows with a new
 /// `xmin`, from an update or a table rewrite.
@@ -128,7 +128,7 @@ impl RenewableRows {
         } else {
             judge.judged_until_ms()
         };
-        position.baseline = Some(Baseline {
+        position.baseline = Some(TableBaseline {
             rows,
             updates: closing.counted.map(|counts| counts.updates),
             deletes: closing.counted.map(|counts| counts.deletes),

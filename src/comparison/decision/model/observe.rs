@@ -13,7 +13,7 @@ use crate::comparison::fingerprints::Fingerprint;
 use crate::comparison::rows::{Routed, RoutedRecord, Row, TableRow};
 use crate::comparison::state::RowDecision;
 use crate::kafka::TopicEnds;
-use crate::offset::{Checkpoint, Sample, Scope, Witness};
+use crate::offset::{Checkpoint, RowScope, Witness, XminSample};
 use crate::source::{Condition, FoundRow, TableActivity, has_cutoff};
 
 /// The decision on each simulated row that Kafka lacks, with the index of the row's event, in the
@@ -64,7 +64,7 @@ impl World {
             .filter(|_| !self.setup.has_horizon)
     }
 
-    pub(super) fn samples(&self, position: usize) -> Vec<Sample> {
+    pub(super) fn samples(&self, position: usize) -> Vec<XminSample> {
         let reached = self
             .readings
             .iter()
@@ -115,9 +115,9 @@ impl World {
         let rules = Rules {
             checkpoints: checkpoints.collect(),
             scope: match self.scope {
-                _ if !self.setup.has_horizon => Scope::Unknown,
-                Scope::From(start) if self.setup.has_dump => {
-                    Scope::From(XidTime::new(FullXid::ZERO, start.time_ms))
+                _ if !self.setup.has_horizon => RowScope::Unknown,
+                RowScope::From(start) if self.setup.has_dump => {
+                    RowScope::From(XidTime::new(FullXid::ZERO, start.time_ms))
                 }
                 scope => scope,
             },

@@ -5,7 +5,7 @@ use fastrand::Rng;
 use super::setup::{Cleanup, Setup, Version};
 use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::rows::Order;
-use crate::offset::{Sample, Scope};
+use crate::offset::{RowScope, XminSample};
 use crate::source::RowPlace;
 
 pub(super) const HOUR: i64 = 3_600_000;
@@ -40,7 +40,7 @@ pub(super) struct Record {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reading {
-    pub(super) sample: Sample,
+    pub(super) sample: XminSample,
     /// The number of events that were committed, which stands for an LSN.
     pub(super) position: usize,
     pub(super) xmax: FullXid,
@@ -81,7 +81,7 @@ pub(super) struct World {
     pub(super) log_starts: [i64; PARTITIONS_MAX],
     pub(super) ends: [i64; PARTITIONS_MAX],
     acknowledged: [i64; PARTITIONS_MAX],
-    pub(super) scope: Scope,
+    pub(super) scope: RowScope,
     /// The index of the first event that the connector is responsible for.
     pub(super) start: usize,
     pub(super) streamed: usize,
@@ -114,7 +114,7 @@ impl World {
             log_starts: [0; PARTITIONS_MAX],
             ends: [0; PARTITIONS_MAX],
             acknowledged: [0; PARTITIONS_MAX],
-            scope: Scope::All,
+            scope: RowScope::All,
             start: 0,
             streamed: 0,
             offset: 0,
@@ -132,7 +132,7 @@ impl World {
                 .for_each(|event| event.is_excluded = true);
             world.start = world.events.len();
             world.streamed = world.events.len();
-            world.scope = Scope::From(XidTime::new(world.xmax, world.now));
+            world.scope = RowScope::From(XidTime::new(world.xmax, world.now));
         }
         world.catch_up();
         world
@@ -314,7 +314,7 @@ impl World {
             self.readings.remove(self.rng.usize(1..3));
         }
         self.readings.push(Reading {
-            sample: Sample {
+            sample: XminSample {
                 lsn: crate::common::lsn::Lsn::MIN,
                 xmin,
                 time_ms: self.now,

@@ -6,7 +6,7 @@ use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
 use crate::comparison::Comparison;
 use crate::comparison::decision::{Gap, TableRules};
-use crate::offset::{LateJoin, Scope};
+use crate::offset::{LateJoin, RowScope};
 use crate::source::{ComparedTable, Condition};
 
 /// Returns SQL conditions for the rows of `table` that the stream may have skipped, and the rules
@@ -80,8 +80,8 @@ pub(super) async fn select_gap(
             && (request.history == WalHistory::Same || Some(sample.xmin) <= newest)
     }));
     let first_xid = match horizon.scope {
-        Scope::From(start) => Some(start.xid).filter(is_comparable),
-        Scope::All | Scope::Unknown => None,
+        RowScope::From(start) => Some(start.xid).filter(is_comparable),
+        RowScope::All | RowScope::Unknown => None,
     };
     let mut rules = TableRules::with_dates(
         comparison,

@@ -18,7 +18,7 @@ use crate::comparison::fingerprints::is_uuid;
 use crate::comparison::judge::compare;
 use crate::comparison::{AbsenceReason, Comparison, ComparisonReport, last_routing_change};
 use crate::offset::Checkpoint;
-use crate::offset::{Horizon, Scope, Witness};
+use crate::offset::{Horizon, RowScope, Witness};
 use crate::source::{ComparedTable, Condition, FoundRow, Selection};
 use bound::select_gap;
 use deletes::{CleanedTable, count_records_without_row, find_deletes, lacks_row_of_newest_record};
@@ -209,10 +209,10 @@ impl GapRequest {
     }
 
     /// Which rows the connector is responsible for, without a transaction id from another cluster.
-    pub(crate) fn scope(&self) -> Scope {
+    pub(crate) fn scope(&self) -> RowScope {
         match (self.horizon.scope, self.history) {
-            (Scope::From(start), WalHistory::OtherCluster) => {
-                Scope::From(XidTime::new(FullXid::ZERO, start.time_ms))
+            (RowScope::From(start), WalHistory::OtherCluster) => {
+                RowScope::From(XidTime::new(FullXid::ZERO, start.time_ms))
             }
             (scope, _) => scope,
         }

@@ -8,5 +8,5 @@ mod witnesses;
 
 pub(super) use deletes::read_deletes;
 pub(crate) use reading::ServerReading;
-pub(crate) use sampler::{LateTables, Sampler, SamplerTask, postpone_recovery};
-pub(crate) use witnesses::Witnesses;
+pub(crate) use sampler::{HorizonSampler, LateTables, SamplerTask, postpone_recovery};
+pub(crate) use witnesses::WitnessCollector;

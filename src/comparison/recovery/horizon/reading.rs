@@ -12,7 +12,7 @@ use std::collections::{HashMap, VecDeque};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::{FullXid, Xid, XidTime};
-use crate::offset::Sample;
+use crate::offset::XminSample;
 use crate::postgres::{Doing, Session, number};
 use crate::source::catalog::members_checksum;
 
@@ -80,14 +80,14 @@ pub(crate) struct OpenTransactions {
 impl OpenTransactions {
     /// Starts tracking open transactions after `previous`, the newest sample from before the connector
     /// (re)started.
-    pub(crate) fn after(previous: Option<Sample>) -> Self {
+    pub(crate) fn after(previous: Option<XminSample>) -> Self {
         Self {
             earliest_ms: previous.map_or(0, |sample| sample.began_ms),
             ..Self::default()
         }
     }
 
-    pub(crate) fn sample(&mut self, reading: &ServerReading) -> Sample {
+    pub(crate) fn sample(&mut self, reading: &ServerReading) -> XminSample {
         let last_ms = self
             .last_reading_ms
             .replace(reading.time_ms)
@@ -108,7 +108,7 @@ impl OpenTransactions {
         }
         let sessionless = reading.has_sessionless.then_some(self.earliest_ms);
         let starts = self.hidden_since_ms.values().copied().chain(sessionless);
-        Sample {
+        XminSample {
             lsn: reading.lsn,
             xmin: reading.xmin,
             time_ms: reading.time_ms,

@@ -19,11 +19,11 @@ use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
 use crate::common::xid::Xid;
-use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::StartupFacts;
 use crate::comparison::{check_tables, routed_tables};
 use crate::config::internal::SourceConnector;
 use crate::kafka::WrittenEnds;
-use crate::offset::{Horizon, HorizonTracker, LateJoin, Sample, Scope};
+use crate::offset::{Horizon, HorizonTracker, LateJoin, RowScope, XminSample};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
 use crate::source::{Catalog, ComparedTable, LateTable, RowFilters, Server};
@@ -43,7 +43,7 @@ pub(crate) struct LateTables {
 impl LateTables {
     /// Creates a search for tables that were newly added to the publication, for commands that run
     /// outside the connector. It works on a copy of the stored offset's state.
-    pub(crate) fn stored(connector: &Arc<SourceConnector>, facts: &Facts) -> Self {
+    pub(crate) fn stored(connector: &Arc<SourceConnector>, facts: &StartupFacts) -> Self {
         let horizon = HorizonTracker::default();
         horizon.reset(facts.horizon.clone(), facts.offset());
         Self {
@@ -67,7 +67,7 @@ impl LateTables {
 
     /// The newest sample of the oldest open transaction, if the publication has changed since.
     /// `members` is the checksum of the publication's current tables and schemas.
-    fn sample_before_change(&self, members: u64) -> Option<Sample> {
+    fn sample_before_change(&self, members: u64) -> Option<XminSample> {
         self.horizon
             .newest_sample()
             .filter(|_| self.horizon.members() != members)
@@ -180,7 +180,7 @@ fn note_membership(horizon: &mut Horizon, mut table: ComparedTable, added: &[Lat
     }
 }
 
-pub(crate) struct Sampler {
+pub(crate) struct HorizonSampler {
     pub(crate) late_tables: LateTables,
     open_transactions: OpenTransactions,
     deletes: DeleteWatch,
@@ -190,7 +190,7 @@ pub(crate) struct Sampler {
     has_warned: bool,
 }
 
-impl Sampler {
+impl HorizonSampler {
     pub(crate) fn new(late_tables: LateTables) -> Self {
         Self {
             open_transactions: OpenTransactions::after(late_tables.horizon.newest_sample()),
@@ -254,10 +254,10 @@ impl Sampler {
     /// ends later.
     pub(crate) async fn start_scope(&mut self, session: &Session) -> Result<(), Failure> {
         let horizon = self.late_tables.horizon.clone();
-        if horizon.current().1.scope == Scope::Unknown
+        if horizon.current().1.scope == RowScope::Unknown
             && let Some(reading) = self.sample(session).await?
         {
-            horizon.update(|horizon| horizon.scope = Scope::From(reading.xid_time()));
+            horizon.update(|horizon| horizon.scope = RowScope::From(reading.xid_time()));
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ use crate::source::row::{Change, Operation, Relation};
 /// The longest event id that is stored as a table's last delivered event. A longer id would bloat the offset.
 const ID_BYTES_MAX: usize = 128;
 
-pub(crate) struct Witnesses {
+pub(crate) struct WitnessCollector {
     connector: Arc<SourceConnector>,
     ownership: Ownership,
     horizon: HorizonTracker,
@@ -52,7 +52,7 @@ struct RowText {
     time: Vec<u8>,
 }
 
-impl Witnesses {
+impl WitnessCollector {
     pub(crate) fn new(
         connector: Arc<SourceConnector>,
         ownership: Ownership,

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoint, EarlierDeletes, Horizon, LateJoin, RecoveryMark, Sample, Scope, StoredRouting,
-    Witness,
+    Checkpoint, EarlierDeletes, Horizon, LateJoin, RecoveryMark, RowScope, StoredRouting, Witness,
+    XminSample,
 };
 use crate::common::lsn::Lsn;
 use crate::common::xid::{FullXid, XidTime};
@@ -50,7 +50,7 @@ struct StoredHorizon {
     witnesses: BTreeMap<String, Vec<StoredWitness>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     deletes: Option<EarlierDeletes>,
-    scope: Scope,
+    scope: RowScope,
     members: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     late: Vec<(u32, String, i64, Option<StoredWitness>)>,
@@ -89,7 +89,7 @@ impl Base {
         FullXid::new(self.xid.as_u64().wrapping_sub(age.cast_unsigned()))
     }
 
-    fn encode_sample(self, sample: &Sample) -> StoredSample {
+    fn encode_sample(self, sample: &XminSample) -> StoredSample {
         (
             self.lsn.wrapping_sub(sample.lsn.as_u64()) as i64,
             self.encode_xid(sample.xmin),
@@ -98,9 +98,9 @@ impl Base {
         )
     }
 
-    fn decode_sample(self, (lsn, xmin, time, open): StoredSample) -> Option<Sample> {
+    fn decode_sample(self, (lsn, xmin, time, open): StoredSample) -> Option<XminSample> {
         let time_ms = self.time_ms.wrapping_sub(time);
-        Some(Sample {
+        Some(XminSample {
             lsn: Lsn::new(self.lsn.wrapping_sub(lsn as u64))?,
             xmin: self.decode_xid(xmin),
             time_ms,
@@ -292,7 +292,7 @@ mod tests {
             samples: vec![at_second(0).0, at_second(50).0],
             witnesses: [(table.clone(), vec![at_second(3).1, at_second(51).1])].into(),
             deletes: None,
-            scope: Scope::From(XidTime::for_test(7, 8)),
+            scope: RowScope::From(XidTime::for_test(7, 8)),
             members: 9,
             late: vec![LateJoin {
                 oid: 4,

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::common::xid::{FullXid, XidTime};
 use crate::offset::horizon::verified::Renewals;
 use crate::offset::horizon::{
-    Baseline, FollowedTopic, LogAnchor, LogHistory, MissingEvents, NewestRow, ReadPartition,
-    RowChecksum, Unverified, VerifiedPosition, VerifiedRouting, XidRanges,
+    FollowedTopic, LogAnchor, LogHistory, MissingEvents, NewestRow, ReadPartition, RowChecksum,
+    TableBaseline, UnverifiedPeriod, VerifiedPosition, VerifiedRouting, XidRanges,
 };
 
 /// A row's transaction id, the number of columns in its checksum, that checksum, and when a run read the row.
@@ -37,7 +37,7 @@ pub(super) struct StoredPosition {
     #[serde(skip_serializing_if = "Option::is_none")]
     rerouted: Option<XidTime>,
     members: Vec<u32>,
-    baseline: Option<Baseline>,
+    baseline: Option<TableBaseline>,
     has_unsettled_changes: bool,
     renewed_below: FullXid,
     undated_until_us: Option<i64>,
@@ -55,7 +55,7 @@ pub(super) struct StoredPosition {
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<MissingEvents>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    unverified: BTreeMap<String, Unverified>,
+    unverified: BTreeMap<String, UnverifiedPeriod>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unreadable_topics: Vec<String>,
 }
@@ -240,7 +240,7 @@ fn decode_partition((end, anchor): StoredPartition) -> ReadPartition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::offset::Scope;
+    use crate::offset::RowScope;
 
     fn encode(position: &VerifiedPosition) -> String {
         serde_json::to_string(&StoredPosition::encode(position)).unwrap()
@@ -309,9 +309,9 @@ mod tests {
         assert!(encode(&decode(text)).contains(r#""histories":{}"#));
         let at = XidTime::for_test;
         for (scope, beginning) in [
-            (Scope::All, XidTime::ZERO),
-            (Scope::From(at(40, 4_000)), at(40, 4_000)),
-            (Scope::Unknown, at(50, 5_000)),
+            (RowScope::All, XidTime::ZERO),
+            (RowScope::From(at(40, 4_000)), at(40, 4_000)),
+            (RowScope::Unknown, at(50, 5_000)),
         ] {
             let mut position = decode(text);
             position.migrate(scope);
