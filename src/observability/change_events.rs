@@ -146,14 +146,6 @@ impl Telemetry {
         guard
     }
 
-    /// Returns the completed and stopped incremental snapshots that earlier streams have reported,
-    /// so that a new stream can keep listing them. The stored offset has all other snapshots.
-    pub(crate) fn ended_snapshots(&self) -> Vec<TableSnapshot> {
-        let mut tables = self.reporter.change_events().tables.clone();
-        tables.retain(|it| matches!(it.state, SnapshotPhase::Completed | SnapshotPhase::Stopped));
-        tables
-    }
-
     pub(crate) fn marks(&self, marks: MarkStatus) {
         self.reporter.change_events().marks = marks;
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Once, OnceLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::incremental::SnapshotHandover;
+use super::incremental::{FinishedSnapshots, SnapshotHandover};
 use super::observers::Observers;
 use super::publication::TableLog;
 use super::requests::SourceRequests;
@@ -52,6 +52,7 @@ pub(crate) struct Context {
     /// Notified when the selected or published tables may have changed.
     pub(super) catalog_change: Arc<Notify>,
     pub(super) snapshot_handover: SnapshotHandover,
+    pub(super) finished_snapshots: FinishedSnapshots,
     pub(super) observers: Observers,
     /// Set for `walpost recover`, which does not stream.
     pub(super) recover_once: Option<RecoverOptions>,
@@ -83,6 +84,7 @@ impl Context {
         telemetry: Telemetry,
         control: Control,
         requests: SourceRequests,
+        finished_snapshots: FinishedSnapshots,
     ) -> (Self, Learned, SlotMonitor) {
         let learned = Learned {
             has_streamed: false,
@@ -121,6 +123,7 @@ impl Context {
             ownership: Ownership::default(),
             catalog_change: Arc::default(),
             snapshot_handover: SnapshotHandover::default(),
+            finished_snapshots,
             observers,
             recover_once: None,
         };

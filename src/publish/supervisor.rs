@@ -12,6 +12,7 @@ use tracing::{debug, info};
 use super::Recovered;
 use super::attempt::{self, AttemptEnd};
 use super::context::{Context, Learned};
+use super::incremental::FinishedSnapshots;
 use super::observers::Observers;
 use super::outage;
 use super::requests::SourceRequests;
@@ -55,9 +56,17 @@ pub(crate) async fn run(
     telemetry: Telemetry,
     control: Control,
     requests: SourceRequests,
+    finished_snapshots: FinishedSnapshots,
 ) -> Result<(), Failure> {
-    let (mut context, mut learned, monitor) =
-        Context::new(worker, connector, definition, telemetry, control, requests);
+    let (mut context, mut learned, monitor) = Context::new(
+        worker,
+        connector,
+        definition,
+        telemetry,
+        control,
+        requests,
+        finished_snapshots,
+    );
     Observers::start(&mut context)?;
     let outcome = supervise(&mut context, &mut learned, monitor).await;
     context
@@ -91,6 +100,7 @@ pub(crate) async fn recover(
         telemetry,
         control,
         SourceRequests::default(),
+        FinishedSnapshots::default(),
     );
     context.recover_once = Some(options);
     Observers::start(&mut context)?;

@@ -20,8 +20,8 @@ pub use crate::compat::types::Assignment;
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, Definition};
 use crate::observability::{Observability, SlotRole, Telemetry};
-use crate::publish;
 use crate::publish::requests::{SourceRequests, StreamCall};
+use crate::publish::{self, FinishedSnapshots};
 use crate::reconcile::schedule;
 use crate::sink;
 
@@ -266,6 +266,7 @@ struct Supervisor {
     observability: Observability,
     telemetry: Telemetry,
     requests: SourceRequests,
+    finished_snapshots: FinishedSnapshots,
     /// Counts pending dead-letter records, also while the connector is stopped or has failed.
     dlq_monitor: Option<Monitor>,
     /// Cancelled when the process shuts down.
@@ -290,6 +291,7 @@ impl Supervisor {
             dlq_monitor: assignment.monitor_dlq(&telemetry),
             telemetry,
             requests: SourceRequests::default(),
+            finished_snapshots: FinishedSnapshots::default(),
             assignment,
             members: Arc::clone(&fleet.members),
             observability: fleet.observability.clone(),
@@ -360,6 +362,7 @@ impl Supervisor {
                 self.telemetry = assignment.report_to(&self.observability);
                 self.dlq_monitor = assignment.monitor_dlq(&self.telemetry);
                 self.requests.discard_verification_request();
+                self.finished_snapshots = FinishedSnapshots::default();
                 self.assignment = *assignment;
                 if !stopped {
                     self.start();
@@ -384,10 +387,12 @@ impl Supervisor {
         let assignment = self.assignment.clone();
         let telemetry = self.telemetry.clone();
         let requests = self.requests.clone();
+        let finished_snapshots = self.finished_snapshots.clone();
         let name = assignment.connector.name().to_owned();
         let work = move || {
+            let outcome = assignment.run_blocking(telemetry, control, requests, finished_snapshots);
             // The supervisor may already have been dropped.
-            let _ = sender.send(assignment.run_blocking(telemetry, control, requests));
+            let _ = sender.send(outcome);
         };
         let spawned = thread::Builder::new()
             .name(format!("connector {name}"))
@@ -488,6 +493,7 @@ impl ConnectorAssignment {
         telemetry: Telemetry,
         control: Control,
         requests: SourceRequests,
+        finished_snapshots: FinishedSnapshots,
     ) -> Result<(), Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -507,6 +513,7 @@ impl ConnectorAssignment {
                         telemetry,
                         control,
                         requests,
+                        finished_snapshots,
                     )
                     .await
                 }

@@ -18,6 +18,7 @@ mod checkpoints;
 mod commands;
 mod cycle;
 mod events;
+mod finished;
 mod handover;
 mod known;
 mod migrations;
@@ -59,6 +60,7 @@ use checkpoints::Checkpoints;
 use commands::ReaderThread;
 use cycle::SnapshotCycle;
 use events::StreamHistory;
+pub(crate) use finished::FinishedSnapshots;
 pub(super) use handover::SnapshotHandover;
 pub(crate) use known::exclusion as snapshot_exclusion;
 use known::{KnownTables, exclusion};
@@ -304,6 +306,7 @@ pub(super) struct IncrementalSnapshots {
     stream: StreamHistory,
     cycle: SnapshotCycle,
     handover: SnapshotHandover,
+    finished: FinishedSnapshots,
     thread: ReaderThread,
     timer: Timer,
     catalog: CatalogWatch,
@@ -338,7 +341,7 @@ impl IncrementalSnapshots {
         );
         let streaming = context.telemetry.streams_changes();
         let incoming = context.requests.accept_stream_calls(streaming);
-        let ended = context.telemetry.ended_snapshots();
+        let ended = context.finished_snapshots.list();
         store.snapshots().start_at(at);
         let mut snapshots = Self {
             connector: Arc::clone(connector),
@@ -350,6 +353,7 @@ impl IncrementalSnapshots {
             stream: StreamHistory::new(at),
             cycle: SnapshotCycle::new(),
             handover: context.snapshot_handover.clone(),
+            finished: context.finished_snapshots.clone(),
             thread: ReaderThread::spawn(reader)?,
             timer: Timer::new(),
             catalog: CatalogWatch {
@@ -458,8 +462,9 @@ impl IncrementalSnapshots {
 
     fn report(&self) {
         self.telemetry.marks(self.mark_status());
-        self.telemetry
-            .table_snapshots(self.queue.views(self.checkpoints.stored));
+        let snapshots = self.queue.views(self.checkpoints.stored);
+        self.finished.update(&snapshots);
+        self.telemetry.table_snapshots(snapshots);
     }
 
     /// Checkpoints any change of the snapshot queue at the LSN `at`, and gives the reader thread its next command.
