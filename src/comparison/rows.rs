@@ -20,7 +20,7 @@ use crate::config::internal::{Router, SourceConnector, TransformKind};
 use crate::kafka::KeyPartitioner;
 use crate::postgres::Session;
 use crate::records::{Conversion, Item, RecordBuilder, timestamp_micros};
-use crate::registry::{NOT_REGISTERED_YET, Resolver};
+use crate::registry::{Resolver, is_unregistered_schema};
 use crate::source::row::{Change, Operation};
 use crate::source::{
     OutboxReader, ResolvedTable, RowDetails, RowEvent, RowId, RowPlace, Selection,
@@ -363,7 +363,7 @@ impl RowRouter {
                 self.resolver
                     .complete(&mut self.record_builder, &mut record, &mut pending, now_ms);
             let rejection = completing.await?.err();
-            let is_poison = rejection.is_some_and(|why| !why.reason.contains(NOT_REGISTERED_YET));
+            let is_poison = rejection.is_some_and(|why| !is_unregistered_schema(&why));
             self.records.digest(&record, is_poison, emit);
         }
         Ok(())

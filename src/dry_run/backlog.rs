@@ -23,7 +23,7 @@ use crate::producer::{BatchSize, RecordLimits};
 use crate::publish::listing_in;
 use crate::publish::producer_options;
 use crate::records::route_table;
-use crate::registry::NOT_REGISTERED_YET;
+use crate::registry::is_unregistered_schema;
 use crate::source::row::{Details, Event};
 use crate::source::{Server, SnapshotReader, TemporaryStream};
 
@@ -269,7 +269,7 @@ impl Scan {
                     let reason = why.map(|why| format!("topic {:?}: {why}", record.topic));
                     (record.event_id(), reason)
                 }
-                Prediction::Poison(poison) if poison.reason.contains(NOT_REGISTERED_YET) => {
+                Prediction::Poison(poison) if is_unregistered_schema(&poison) => {
                     self.found.has_new_schema = true;
                     (poison.event_id, None)
                 }

@@ -26,6 +26,7 @@ use crate::avro::Subject;
 use crate::avro::frame::SchemaId;
 use crate::common::error::{Class, Failure};
 use crate::config::Converters;
+use crate::records::Poison;
 
 /// How long startup waits to learn whether the credentials work.
 const STARTUP_PROBE: Duration = Duration::from_secs(3);
@@ -73,5 +74,11 @@ pub(crate) async fn verify_access(converters: &Converters) -> Result<(), Failure
 }
 
 /// Why a [`Resolver::read_only`] rejects a record that `run` would publish.
-pub(crate) const NOT_REGISTERED_YET: &str =
+const NOT_REGISTERED_YET: &str =
     "the schema is not registered yet; `walpost run` would register it";
+
+/// Whether a [`Resolver::read_only`] has rejected an event only because its schema is not registered yet.
+/// The check uses the text, because [`Poison`] is public and cannot gain a field for the cause.
+pub(crate) fn is_unregistered_schema(poison: &Poison) -> bool {
+    poison.reason.contains(NOT_REGISTERED_YET)
+}
