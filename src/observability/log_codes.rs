@@ -11,7 +11,8 @@ use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::registry::LookupSpan;
 
-use super::{LogFormat, write_log};
+use super::log_format::LogFormat;
+use super::log_queue::write_log;
 use crate::common::log::LogCode;
 use crate::common::text::escape_controls;
 

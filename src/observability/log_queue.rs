@@ -5,11 +5,9 @@
 //! At exit, the process waits up to 5 s for the remaining lines to be read, and then skips to the last ones. If
 //! stderr is blocked, it exits after 1 s.
 
-use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::panic::PanicHookInfo;
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -42,20 +40,20 @@ thread_local! {
 
 #[derive(Default)]
 struct LogQueue {
-    state: Mutex<State>,
+    state: Mutex<QueuedLines>,
     queued: Condvar,
     written: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct QueuedLines {
     lines: VecDeque<Box<[u8]>>,
     bytes: usize,
     is_writing: bool,
     dropped: u64,
 }
 
-impl State {
+impl QueuedLines {
     fn shrink_to(&mut self, bytes: usize) {
         while self.bytes > bytes
             && let Some(oldest) = self.lines.pop_front()
@@ -67,7 +65,7 @@ impl State {
 }
 
 impl LogQueue {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, QueuedLines> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -171,7 +169,7 @@ impl Write for LogWriter {
     }
 }
 
-/// Writes whole lines to stderr, in order with the log. After [`queue_logs`] it never blocks.
+/// Writes whole lines to stderr, in order with the log. After [`queue_logs`](super::queue_logs) it never blocks.
 pub fn write_log(lines: &[u8]) {
     // The writer's own warning bypasses the queue, so that it appears where lines are missing.
     match QUEUE.get().filter(|_| !IS_WRITER.get()) {
@@ -181,19 +179,14 @@ pub fn write_log(lines: &[u8]) {
     }
 }
 
-/// Starts a thread that writes the log from now on, including panics. Call [`flush_log`] before
-/// exiting.
-///
-/// # Errors
-/// `Internal`: the thread cannot be started.
-pub fn queue_logs() -> Result<(), Failure> {
+/// Starts the thread that writes queued log lines to stderr. All later lines go through the queue.
+pub(super) fn start_writer() -> Result<(), Failure> {
     let queue: &'static LogQueue = Box::leak(Box::default());
     thread::Builder::new()
         .name("log-writer".to_owned())
         .spawn(|| queue.write_forever())
         .map_err(|error| Failure::internal("start the log writer").caused_by(error))?;
     QUEUE.get_or_init(|| queue);
-    std::panic::set_hook(Box::new(log_panic));
     Ok(())
 }
 
@@ -207,19 +200,8 @@ pub fn flush_log(limit: Duration) {
     }
 }
 
-/// Logs a panic through the log queue, because the default panic hook would block on a full stderr.
-fn log_panic(panic: &PanicHookInfo<'_>) {
-    let thread = thread::current();
-    let backtrace = Backtrace::capture();
-    let mut text = format!(
-        "thread '{}' {panic}\n",
-        thread.name().unwrap_or("<unnamed>")
-    );
-    if backtrace.status() == BacktraceStatus::Captured {
-        text += &backtrace.to_string();
-    }
-    super::log_fatal(LogCode::Panic, &crate::common::redact::redact(&text));
-    // The panic may end the process.
+/// Waits up to [`FLUSH_IDLE`] for the queued log lines to be written, and skips none of them.
+pub(super) fn flush_briefly() {
     if let Some(queue) = QUEUE.get() {
         queue.flush(FLUSH_IDLE);
     }

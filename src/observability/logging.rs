@@ -1,6 +1,9 @@
 //! Log lines: to stderr, as text or as one JSON object each.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::IsTerminal;
+use std::panic::PanicHookInfo;
+use std::thread;
 
 use tracing::{Level, Metadata};
 use tracing_subscriber::field::RecordFields;
@@ -12,10 +15,12 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 use super::log_codes::{self, LibraryCodes};
-use super::log_queue::LogWriter;
+use super::log_format::LogFormat;
+use super::log_queue::{self, LogWriter};
 use super::log_targets::parse_filter;
 use super::loggers;
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::redact::{RedactedLines, redact};
 use crate::common::text::escape_line;
 
@@ -24,16 +29,6 @@ use crate::common::text::escape_line;
 const FILTER_VARIABLE: &str = "WALPOST_LOG";
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-
-/// How a log line is written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-pub enum LogFormat {
-    /// Plain text.
-    #[default]
-    Text,
-    /// One JSON object per line.
-    Json,
-}
 
 /// Sends all log lines of the process to stderr, librdkafka's among them at their own levels.
 /// `WALPOST_LOG` wins over `level`; without either the level is `info`.
@@ -59,6 +54,33 @@ pub fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failur
     };
     loggers::begin(&initial, Box::new(reload));
     Ok(())
+}
+
+/// Starts a thread that writes the log from now on, including panics. Call
+/// [`flush_log`](super::flush_log) before exiting.
+///
+/// # Errors
+/// `Internal`: the thread cannot be started.
+pub fn queue_logs() -> Result<(), Failure> {
+    log_queue::start_writer()?;
+    std::panic::set_hook(Box::new(log_panic));
+    Ok(())
+}
+
+/// Logs a panic through the log queue, because the default panic hook would block on a full stderr.
+fn log_panic(panic: &PanicHookInfo<'_>) {
+    let thread = thread::current();
+    let backtrace = Backtrace::capture();
+    let mut text = format!(
+        "thread '{}' {panic}\n",
+        thread.name().unwrap_or("<unnamed>")
+    );
+    if backtrace.status() == BacktraceStatus::Captured {
+        text += &backtrace.to_string();
+    }
+    log_codes::log_fatal(LogCode::Panic, &redact(&text));
+    // The panic may end the process.
+    log_queue::flush_briefly();
 }
 
 fn line_layer<W>(format: LogFormat, writer: W) -> Box<dyn Layer<Registry> + Send + Sync>

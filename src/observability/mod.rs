@@ -20,6 +20,7 @@ mod familiar;
 mod health;
 mod history;
 mod log_codes;
+mod log_format;
 mod log_queue;
 mod log_targets;
 mod loggers;
@@ -53,10 +54,13 @@ pub(crate) use exposition::MetricsFormat;
 pub(crate) use familiar::ConnectStates;
 pub(crate) use health::{Health, readiness_summary};
 pub(crate) use log_codes::log_fatal;
+pub use log_format::LogFormat;
 #[doc(hidden)] // public for the binary
-pub use log_queue::{flush_log, queue_logs, write_log};
+pub use log_queue::{flush_log, write_log};
 pub use loggers::{Logger, loggers, set_logger};
-pub use logging::{LogFormat, init_logging};
+pub use logging::init_logging;
+#[doc(hidden)] // public for the binary
+pub use logging::queue_logs;
 pub(crate) use marking::{MarkProgress, MarkingStatus};
 pub(crate) use marks::{
     ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle,
