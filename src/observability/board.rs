@@ -9,6 +9,7 @@ use super::history::{History, LagPoint};
 use super::reconciliation::ReconciliationRun;
 use super::reports::{Backlog, DeadLetterCount, Progress, Queue, State};
 use super::sink::SinkBoard;
+use super::source::SourceFigures;
 use super::source_board::{SourceBoard, Stage};
 use super::unresolved::{Attempt, UnresolvedError};
 use crate::common::error::Class;
@@ -38,6 +39,7 @@ pub(super) struct Board {
     blocked: Option<BlockedAggregates>,
     pub(super) dead_letter_count: DeadLetterCount,
     pub(super) source: SourceBoard,
+    pub(super) source_figures: SourceFigures,
     pub(super) sink: SinkBoard,
     /// The result of a reconciliation connector's last run.
     pub(super) reconciled: Option<ReconciliationRun>,
@@ -65,6 +67,7 @@ impl Board {
             blocked: None,
             dead_letter_count: Default::default(),
             source: SourceBoard::new(now),
+            source_figures: SourceFigures::default(),
             sink: SinkBoard::default(),
             reconciled: None,
             history: History::new(now),

@@ -2,7 +2,8 @@ use super::*;
 use crate::common::lsn::Lsn;
 use crate::observability::ServerHealth;
 use crate::observability::clock::micros;
-use crate::observability::source_board::{Lag, WAL_SAMPLES_MAX};
+use crate::observability::reports::Lag;
+use crate::observability::source_board::WAL_SAMPLES_MAX;
 
 const COMMIT_US: i64 = 1_800_000_000_000_000;
 

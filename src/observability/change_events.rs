@@ -7,12 +7,11 @@ use std::sync::{Arc, Weak};
 
 use serde::{Deserialize, Serialize};
 
-use super::board::Board;
 use super::exposition::Sample;
-use super::metrics::Series;
-use super::status::SlotRole;
-use super::telemetry::Reporter;
-use super::{MarkStatus, Telemetry};
+use super::marks::MarkStatus;
+use super::reports::State;
+use super::role::SlotRole;
+use super::series::Series;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -65,8 +64,8 @@ pub(super) struct ChangeEventReports {
     /// The number of acknowledged records by operation, such as `create`. The map is empty unless
     /// the connector publishes change events.
     pub(super) operations: BTreeMap<&'static str, u64>,
-    tables: Vec<TableSnapshot>,
-    marks: MarkStatus,
+    pub(super) tables: Vec<TableSnapshot>,
+    pub(super) marks: MarkStatus,
     /// A reference to the [`StreamingGuard`], which is alive while the connector streams.
     stream: Weak<()>,
 }
@@ -88,38 +87,43 @@ pub(crate) struct ChangeEventStatus {
 }
 
 impl ChangeEventStatus {
-    pub(super) fn new(reporter: &Reporter, board: &Board) -> Self {
-        let operations = reporter.change_events().operations.clone();
+    pub(super) fn new(reports: &ChangeEventReports, state: &State) -> Self {
+        let operations = reports.operations.clone();
         Self {
             operations: operations
                 .into_iter()
                 .map(|(operation, count)| (operation.to_owned(), count))
                 .collect(),
-            incremental_snapshots: reporter.table_snapshots(board),
-            marks: reporter.marks(board),
+            incremental_snapshots: reports.table_snapshots(state),
+            marks: reports.marks(state),
         }
     }
 }
 
-impl Reporter {
+impl ChangeEventReports {
+    pub(super) fn start_stream(&mut self) -> StreamingGuard {
+        let guard = StreamingGuard::default();
+        self.stream = Arc::downgrade(&guard.0);
+        guard
+    }
+
     /// Returns the tables that may differ from their topics, and the last comparison. A standby
     /// reports neither, because the active process may have changed them.
-    fn marks(&self, board: &Board) -> MarkStatus {
-        if matches!(SlotRole::of(board.current_state()), SlotRole::Standby) {
+    fn marks(&self, state: &State) -> MarkStatus {
+        if matches!(SlotRole::of(state), SlotRole::Standby) {
             return MarkStatus::default();
         }
-        self.change_events().marks.clone()
+        self.marks.clone()
     }
 
     /// Returns the progress of each table's incremental snapshot. A standby reports none, because
     /// what it knew as the active process is outdated.
-    fn table_snapshots(&self, board: &Board) -> Vec<TableSnapshot> {
-        if matches!(SlotRole::of(board.current_state()), SlotRole::Standby) {
+    fn table_snapshots(&self, state: &State) -> Vec<TableSnapshot> {
+        if matches!(SlotRole::of(state), SlotRole::Standby) {
             return Vec::new();
         }
-        let snapshots = self.change_events();
-        let mut tables = snapshots.tables.clone();
-        if snapshots.stream.strong_count() == 0 {
+        let mut tables = self.tables.clone();
+        if self.stream.strong_count() == 0 {
             for table in tables.iter_mut().filter(|it| !it.state.has_ended()) {
                 table.state = SnapshotPhase::Waiting;
                 table.cause = Some("the connector is not streaming".to_owned());
@@ -129,41 +133,15 @@ impl Reporter {
     }
 }
 
-impl Telemetry {
-    /// Counts change events that Kafka has acknowledged, by operation. The operation becomes a
-    /// metric label.
-    pub(crate) fn change_events(&self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
-        let operations = &mut self.reporter.change_events().operations;
-        for (operation, count) in counts {
-            *operations.entry(operation).or_default() += count;
-        }
-    }
-
-    /// Reports that the connector streams change events, until the returned guard is dropped.
-    pub(crate) fn streams_changes(&self) -> StreamingGuard {
-        let guard = StreamingGuard::default();
-        self.reporter.change_events().stream = Arc::downgrade(&guard.0);
-        guard
-    }
-
-    pub(crate) fn marks(&self, marks: MarkStatus) {
-        self.reporter.change_events().marks = marks;
-    }
-
-    pub(crate) fn table_snapshots(&self, tables: Vec<TableSnapshot>) {
-        self.reporter.change_events().tables = tables;
-    }
-}
-
 impl Series<'_> {
-    pub(super) fn change_events(&mut self, reporter: &Reporter, board: &Board) {
-        self.operations(reporter);
-        self.incremental_snapshots(reporter, board);
-        self.marks(reporter, board);
+    pub(super) fn change_events(&mut self, reports: &ChangeEventReports, state: &State) {
+        self.operations(reports);
+        self.incremental_snapshots(reports, state);
+        self.marks(reports, state);
     }
 
-    fn operations(&mut self, reporter: &Reporter) {
-        for (operation, count) in reporter.change_events().operations.iter() {
+    fn operations(&mut self, reports: &ChangeEventReports) {
+        for (operation, count) in &reports.operations {
             self.counter(
                 "walpost_change_events",
                 "Records of change events that Kafka acknowledged, by operation",
@@ -173,8 +151,8 @@ impl Series<'_> {
         }
     }
 
-    fn incremental_snapshots(&mut self, reporter: &Reporter, board: &Board) {
-        for snapshot in reporter.table_snapshots(board) {
+    fn incremental_snapshots(&mut self, reports: &ChangeEventReports, state: &State) {
+        for snapshot in reports.table_snapshots(state) {
             let table = Some(("table", snapshot.table.as_str()));
             self.gauge(
                 "walpost_incremental_snapshot_rows",
@@ -202,12 +180,12 @@ impl Series<'_> {
         }
     }
 
-    fn marks(&mut self, reporter: &Reporter, board: &Board) {
+    fn marks(&mut self, reports: &ChangeEventReports, state: &State) {
         self.gauge(
             "walpost_marked_tables",
             "Tables whose change events may differ from their rows after a migration or a truncate",
             None,
-            Some(reporter.marks(board).marked_tables.len() as u64),
+            Some(reports.marks(state).marked_tables.len() as u64),
         );
     }
 }

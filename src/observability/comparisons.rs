@@ -10,7 +10,8 @@ use super::clock::{Now, seconds};
 use super::marking::MarkProgress;
 use super::proof::{LossCause, UnverifiedReport, UnverifiedStatus, VerificationReport, timestamp};
 use super::reports::State;
-use super::status::SlotRole;
+use super::role::SlotRole;
+use super::series::{self, Series};
 use crate::common::redact::redact;
 
 /// A verification that has no result this long after it was due counts as failing.
@@ -195,6 +196,96 @@ impl Comparisons {
             last_success_seconds_ago: last_success_us.map(|us| seconds(now.unix_us - us)),
             last_success_us,
         })
+    }
+}
+
+impl Series<'_> {
+    pub(super) fn comparisons(&mut self, comparisons: &Comparisons, state: &State, now: Now) {
+        let recoveries = &comparisons.recoveries;
+        for (cause, count) in &recoveries.causes {
+            self.counter(
+                "walpost_recoveries",
+                "Gaps that were recovered from the outbox table, by cause",
+                Some(("cause", cause)),
+                *count,
+            );
+        }
+        self.counter(
+            "walpost_recovered_rows",
+            "Rows that recoveries have published",
+            None,
+            recoveries.published_rows,
+        );
+        self.counter(
+            "walpost_recovery_removed_rows",
+            "Events in Kafka whose rows a failover or restore has removed, as found by recoveries; an upper bound on a shared topic",
+            None,
+            recoveries.removed_rows,
+        );
+        if let Some(marking) = &comparisons.marking {
+            self.marking(&marking.status(now));
+        }
+        self.gauge(
+            "walpost_loss_causes",
+            "Causes that may have lost events, and that no comparison has cleared",
+            None,
+            Some(comparisons.all_loss_causes().len() as u64),
+        );
+        if let Some(verification) = comparisons.verification(state, now) {
+            self.verification(&verification);
+            self.proof(&verification);
+        }
+    }
+
+    fn verification(&mut self, verification: &VerificationStatus) {
+        self.gauge(
+            "walpost_missing_events",
+            "Events that must be in Kafka and are not, according to background verification",
+            None,
+            verification.missing_events,
+        );
+        self.gauge(
+            "walpost_verify_failing",
+            "Whether the last background verification failed, or the next one is overdue",
+            None,
+            Some(u64::from(verification.error.is_some())),
+        );
+        self.gauge(
+            "walpost_verify_last_success_timestamp_seconds",
+            "When a background verification last succeeded, seconds since the Unix epoch",
+            None,
+            verification.last_success_us.map(series::timestamp),
+        );
+    }
+
+    fn proof(&mut self, proof: &VerificationStatus) {
+        self.gauge(
+            "walpost_verified_through_timestamp_seconds",
+            "Every row that was committed before this time has been compared with Kafka, seconds since the Unix epoch",
+            None,
+            proof.verified_through_timestamp_seconds,
+        );
+        self.gauge(
+            "walpost_verified_events",
+            "Events that background verification has found published, dead-lettered or dropped",
+            None,
+            proof.verified_events,
+        );
+        for one in &proof.unverified {
+            self.gauge(
+                "walpost_unverified_rows",
+                "Rows that background verification could not verify, by reason; a reason stays for 24 hours",
+                Some(("reason", &one.reason)),
+                one.rows,
+            );
+        }
+        let periods = proof.unverified.iter().filter(|one| one.rows.is_none());
+        self.gauge(
+            "walpost_unverified_periods",
+            "Periods of the last 24 hours with events that background verification could not compare",
+            None,
+            Some(periods.count() as u64),
+        );
     }
 }
 

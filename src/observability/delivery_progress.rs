@@ -4,8 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::clock::Now;
-use super::reports::{Progress, Queue};
-use super::source_board::Lag;
+use super::reports::{Lag, Progress, Queue};
 use crate::common::lsn::Lsn;
 
 /// How long the oldest undelivered transaction may wait for its first acknowledgement before it can

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::clock::{Now, seconds};
 use super::exposition::{Families, Labels, MetricValue, Sample};
 use super::reports::State;
+use super::role::SlotRole;
 use super::source_board::Stage;
-use super::status::SlotRole;
 use super::telemetry::Reporter;
 use crate::common::state::ConnectorState;
 

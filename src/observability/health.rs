@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::Observability;
 use super::board::Board;
 use super::clock::{Now, micros};
+use super::process::Observability;
 use super::reports::{Awaited, State};
-use super::status::state_label;
+use super::role::state_label;
 use super::telemetry::Reporter;
 
 /// A connector's thread fails the liveness check after this long without a heartbeat.

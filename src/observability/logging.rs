@@ -167,7 +167,7 @@ mod tests {
     use tracing::subscriber::with_default;
 
     use super::*;
-    use crate::common::log::{LogCode, warn};
+    use crate::common::log::warn;
 
     #[derive(Clone, Default)]
     struct Lines(Arc<Mutex<Vec<u8>>>);

@@ -5,6 +5,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::clock::Now;
+use super::series::Series;
 use crate::common::redact::redact;
 
 #[derive(Debug, Clone)]
@@ -35,5 +36,28 @@ impl MarkProgress {
             lag_seconds: self.oldest.map_or(0.0, |at| now.since(at).as_secs_f64()),
             error: self.error.as_ref().map(|error| redact(error).into_owned()),
         }
+    }
+}
+
+impl Series<'_> {
+    pub(super) fn marking(&mut self, marking: &MarkingStatus) {
+        self.counter(
+            "walpost_marked_rows",
+            "Rows that mark.sent.statement has changed",
+            None,
+            marking.marked_rows,
+        );
+        self.gauge(
+            "walpost_mark_lag_seconds",
+            "How long the oldest delivered row has waited to be marked as sent",
+            None,
+            Some(marking.lag_seconds),
+        );
+        self.gauge(
+            "walpost_mark_failing",
+            "Whether an error keeps delivered rows from being marked as sent",
+            None,
+            Some(u64::from(marking.error.is_some())),
+        );
     }
 }

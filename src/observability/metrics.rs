@@ -4,12 +4,13 @@
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::Observability;
 use super::board::Board;
 use super::clock::Now;
-use super::exposition::{Families, MetricValue, MetricsFormat, Sample};
+use super::exposition::{Families, MetricsFormat, Sample};
 use super::familiar::{self, ConnectStates};
-use super::status::{SlotRole, state_label};
+use super::process::Observability;
+use super::role::{SlotRole, state_label};
+use super::series::{Series, timestamp};
 use super::telemetry::Reporter;
 use crate::common::error::Class;
 use crate::outbound::traces;
@@ -93,68 +94,22 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
     series.state(&board);
     series.dead_letters(&board);
     if reporter.about.slot.is_none() {
-        series.sink(reporter, &board.sink, now);
+        series.sink(&board.sink, now);
     } else {
-        series.source(reporter, &board, now);
+        let state = board.current_state();
+        series.change_events(&reporter.change_events(), state);
+        series.source(&board.source, &board.source_figures, now);
+        if let Some(reconciled) = &board.reconciled {
+            series.reconciliation(reconciled);
+        }
+        series.snapshot(&board.source);
+        series.comparisons(&reporter.source.comparisons(), state, now);
     }
-}
-
-/// Adds metric samples that carry the `connector` label of one connector.
-pub(super) struct Series<'a> {
-    pub(super) families: &'a mut Families,
-    pub(super) connector: &'a str,
 }
 
 impl Series<'_> {
-    pub(super) fn counter(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        label: Option<(&'static str, &str)>,
-        value: u64,
-    ) {
-        self.sample(name, help, label, Sample::Counter(value));
-    }
-
-    pub(super) fn gauge(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        label: Option<(&'static str, &str)>,
-        value: Option<impl Into<MetricValue>>,
-    ) {
-        if let Some(value) = value {
-            self.sample(name, help, label, Sample::Gauge(value.into()));
-        }
-    }
-
-    fn sample(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        label: Option<(&'static str, &str)>,
-        sample: Sample,
-    ) {
-        let mut labels = vec![("connector", self.connector.to_owned())];
-        labels.extend(label.map(|(name, value)| (name, value.to_owned())));
-        self.families.add(name, help, labels, sample);
-    }
-
-    pub(super) fn one_hot<'v>(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        label: &'static str,
-        values: impl IntoIterator<Item = &'v str>,
-        current: &str,
-    ) {
-        for value in values {
-            let on = u64::from(value == current);
-            self.gauge(name, help, Some((label, value)), Some(on));
-        }
-    }
-
     fn counters(&mut self, reporter: &Reporter) {
+        let source = reporter.board().source_figures.clone();
         for (topic, totals) in reporter.topics().iter() {
             self.counter(
                 "walpost_events",
@@ -192,27 +147,7 @@ impl Series<'_> {
                 *count,
             );
         }
-        self.counter(
-            "walpost_ignored_rows",
-            "Rows that were read but are not events, by reason",
-            Some(("reason", "other_table")),
-            reporter.source.other_table_rows.load(Relaxed),
-        );
-        self.counter(
-            "walpost_late_tables",
-            "Tables whose earlier events were not streamed, so that they need a recovery or, with \
-             change events, an incremental snapshot",
-            None,
-            reporter.source.late_tables.load(Relaxed),
-        );
-        for (what, count) in reporter.source.replaced().iter() {
-            self.counter(
-                "walpost_replaced_values",
-                "Timestamps and values that were replaced, and fields that were omitted",
-                Some(("what", what)),
-                *count,
-            );
-        }
+        self.row_counters(&source);
         for (cause, count) in reporter.dead_letters().iter() {
             self.counter(
                 "walpost_dead_letters",
@@ -228,18 +163,7 @@ impl Series<'_> {
             None,
             reporter.retries.load(Relaxed),
         );
-        self.counter(
-            "walpost_unconfirmed_records",
-            "Records that Kafka acknowledged without an offset, and that were therefore sent again",
-            None,
-            reporter.source.unconfirmed.load(Relaxed),
-        );
-        self.counter(
-            "walpost_possible_reorderings",
-            "Incidents in which a record may have overtaken an earlier one of its partition",
-            None,
-            reporter.source.reorderings.load(Relaxed),
-        );
+        self.producer_counters(&source);
         self.counter(
             "walpost_reconnects",
             "Reconnections to Postgres",
@@ -312,11 +236,6 @@ impl Series<'_> {
             blocked.map(|blocked| blocked.letters),
         );
     }
-}
-
-#[allow(clippy::cast_precision_loss, reason = "times since 1970 in seconds")]
-pub(super) fn timestamp(us: i64) -> MetricValue {
-    MetricValue::Real(us as f64 / 1e6)
 }
 
 #[cfg(test)]

@@ -5,54 +5,52 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::clock::{Now, seconds};
-use super::metrics::{Series, timestamp};
-use super::telemetry::Telemetry;
+use super::series::{Series, timestamp};
 
-/// The number of keys in each class of finding of a reconciliation run, and when the run ended.
-#[derive(Debug, Clone)]
-pub(super) struct ReconciliationRun {
-    findings: Vec<(&'static str, u64)>,
+/// The result of a reconciliation run. Each field is a member of `/status` unless serde skips it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ReconciliationRun {
+    /// The number of keys in each class of finding, such as `LOST`.
+    pub(crate) findings: BTreeMap<String, u64>,
+    pub(crate) seconds_ago: f64,
+    /// The classes of finding in the order in which the metrics list them.
+    #[serde(skip)]
+    classes: Vec<&'static str>,
+    /// When the reconciliation run ended, in microseconds since the Unix epoch.
+    #[serde(skip)]
     at_us: i64,
 }
 
-/// The findings and the age of the last reconciliation run, in `/status`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct ReconciliationStatus {
-    pub(crate) findings: BTreeMap<String, u64>,
-    pub(crate) seconds_ago: f64,
-}
-
-impl Telemetry {
-    /// Reports a finished reconciliation run, with the number of keys in each class of finding. The
-    /// class becomes a metric label.
-    pub fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
-        self.reporter.board().reconciled = Some(ReconciliationRun {
-            findings,
-            at_us: Now::read().unix_us,
-        });
-    }
-}
-
 impl ReconciliationRun {
-    pub(super) fn status(&self, now: Now) -> ReconciliationStatus {
-        let findings = self.findings.iter();
-        ReconciliationStatus {
+    pub(super) fn new(findings: &[(&'static str, u64)], now: Now) -> Self {
+        Self {
             findings: findings
+                .iter()
                 .map(|&(class, count)| (class.to_owned(), count))
                 .collect(),
+            seconds_ago: 0.0,
+            classes: findings.iter().map(|&(class, _)| class).collect(),
+            at_us: now.unix_us,
+        }
+    }
+
+    /// Returns the result of the reconciliation run with its age at the time `now`.
+    pub(super) fn status(&self, now: Now) -> Self {
+        Self {
             seconds_ago: seconds(now.unix_us - self.at_us),
+            ..self.clone()
         }
     }
 }
 
 impl Series<'_> {
     pub(super) fn reconciliation(&mut self, reconciled: &ReconciliationRun) {
-        for (class, count) in &reconciled.findings {
+        for &class in &reconciled.classes {
             self.gauge(
                 "walpost_reconcile_findings",
                 "Keys that the last comparison found to differ, by class",
                 Some(("class", class)),
-                Some(*count),
+                reconciled.findings.get(class).copied(),
             );
         }
         self.gauge(

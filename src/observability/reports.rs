@@ -141,6 +141,14 @@ pub struct Progress {
     pub unconfirmed_since_us: Option<i64>,
 }
 
+/// How far a source's received, delivered, stored or confirmed LSN is behind the WAL of Postgres.
+/// Unknown values are `None`.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+pub(crate) struct Lag {
+    pub(crate) bytes: Option<u64>,
+    pub(crate) seconds: Option<f64>,
+}
+
 /// The state of a source's producer queue, whose records Kafka has not yet acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Queue {

@@ -4,13 +4,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
-
 use super::clock::{Now, StallTimer, micros, seconds};
 use super::concerns::{ConcernKind, Concerns};
 use super::delivery_progress::DeliveryProgress;
 use super::reports::{
-    Awaited, Progress, Queue, SAMPLE_INTERVAL, ServerHealth, SnapshotView, State, Trouble,
+    Awaited, Lag, Progress, Queue, SAMPLE_INTERVAL, ServerHealth, SnapshotView, State, Trouble,
 };
 use crate::common::lsn::Lsn;
 
@@ -76,13 +74,6 @@ impl Stage {
     }
 }
 
-/// How far one [`Stage`] of a source is behind the WAL of Postgres. Unknown values are `None`.
-#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
-pub(crate) struct Lag {
-    pub(crate) bytes: Option<u64>,
-    pub(crate) seconds: Option<f64>,
-}
-
 /// A WAL position of Postgres, with the time of the sample on the server's and on the local clock.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WalSample {
@@ -118,9 +109,6 @@ pub(super) struct SourceBoard {
     troubles: BTreeMap<Trouble, String>,
     /// A record has waited unusually long for a schema id.
     pub(super) waits_for_registry: bool,
-    /// The number of outbox tables that `table.include.list` names under a former name.
-    pub(super) renamed_tables: usize,
-    pub(super) synchronous_standby: bool,
     /// Why Postgres withholds changes until a standby has them.
     pub(super) standby_wait: Option<String>,
 }
@@ -144,8 +132,6 @@ impl SourceBoard {
             concerns: Concerns::default(),
             troubles: BTreeMap::new(),
             waits_for_registry: false,
-            renamed_tables: 0,
-            synchronous_standby: false,
             standby_wait: None,
         }
     }

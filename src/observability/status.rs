@@ -12,66 +12,20 @@ use serde::{Deserialize, Serialize};
 use super::board::Board;
 use super::change_events::ChangeEventStatus;
 use super::clock::{Now, seconds};
-use super::health::Health;
+use super::concerns::Concern;
+use super::health::{self, Health};
 use super::history::{POINT, Point};
 use super::obstacles::{Obstacle, obstacles, stuck};
-use super::reconciliation::ReconciliationStatus;
+use super::process::Observability;
+use super::recent::RecentActivity;
+use super::reconciliation::ReconciliationRun;
 use super::reports::{Direction, State};
+use super::role::{SlotRole, state_label};
 use super::sink::SinkStatus;
-use super::source_status::SourceStatus;
+use super::source::SourceStatus;
 use super::telemetry::Reporter;
-use super::{Observability, health};
 use crate::common::error::Class;
 use crate::common::redact::redact;
-
-/// Whether a connector in this process holds its replication slot, or stands by for it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SlotRole {
-    /// The connector runs in this process and, if it is a source, holds its replication slot.
-    Active,
-    /// Another process holds the replication slot, and this process waits to take over.
-    Standby,
-    /// The connector is neither active nor a standby: it is starting, retrying, reconciling or
-    /// stopped.
-    None,
-}
-
-impl SlotRole {
-    pub(crate) fn of(state: &State) -> Self {
-        match state {
-            State::Snapshotting | State::Streaming | State::Paused | State::Stopping => {
-                SlotRole::Active
-            }
-            State::Standby { .. } => SlotRole::Standby,
-            State::Starting
-            | State::Reconciling
-            | State::Retrying { .. }
-            | State::Stopped { .. } => SlotRole::None,
-        }
-    }
-
-    pub(crate) fn label(self) -> &'static str {
-        match self {
-            SlotRole::Active => "active",
-            SlotRole::Standby => "standby",
-            SlotRole::None => "none",
-        }
-    }
-}
-
-pub(crate) fn state_label(state: &State) -> &'static str {
-    match state {
-        State::Starting => "starting",
-        State::Standby { .. } => "standby",
-        State::Snapshotting => "snapshotting",
-        State::Streaming => "streaming",
-        State::Paused => "paused",
-        State::Reconciling => "reconciling",
-        State::Retrying { .. } => "retrying",
-        State::Stopping => "stopping",
-        State::Stopped { .. } => "stopped",
-    }
-}
 
 /// The version, health and connectors of this process, as `/status` shows them.
 #[derive(Debug, Serialize)]
@@ -113,18 +67,18 @@ pub(crate) struct ConnectorStatus {
     #[serde(flatten)]
     pub(crate) change_events: ChangeEventStatus,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) concerns: Vec<super::Concern>,
+    pub(crate) concerns: Vec<Concern>,
     #[serde(flatten, skip_deserializing)]
     counters: Counters,
     pub(crate) dead_letters: DeadLetterStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) reconciliation: Option<ReconciliationStatus>,
+    pub(crate) reconciliation: Option<ReconciliationRun>,
     #[serde(default)]
     pub(crate) skipped_events: u64,
     #[serde(skip_deserializing)]
     last_error: Option<ErrorStatus>,
     #[serde(default)]
-    pub(crate) recent: Vec<super::RecentActivity>,
+    pub(crate) recent: Vec<RecentActivity>,
     pub(crate) history: HistoryStatus,
 }
 
@@ -223,6 +177,22 @@ impl ConnectorStatus {
         let board = reporter.board();
         let state = board.current_state();
         let delivered = reporter.delivered.load(Relaxed);
+        let source = match &reporter.about.slot {
+            Some(slot) => SourceStatus::new(
+                slot,
+                &board.source,
+                &board.source_figures,
+                &reporter.source.comparisons(),
+                state,
+                now,
+            ),
+            None => SourceStatus::default(),
+        };
+        let sink = match &reporter.about.slot {
+            Some(_) => SinkStatus::default(),
+            None => SinkStatus::new(&board.sink, now),
+        };
+        let change_events = ChangeEventStatus::new(&reporter.change_events(), state);
         Self {
             name: reporter.about.name.clone(),
             direction: reporter.about.direction,
@@ -238,13 +208,13 @@ impl ConnectorStatus {
             last_delivered_seconds_ago: reporter
                 .last_delivered_us()
                 .map(|at_us| seconds(now.unix_us - at_us)),
-            source: SourceStatus::new(reporter, &board, now),
-            sink: SinkStatus::new(reporter, &board.sink, now),
+            source,
+            sink,
             offsets: redact(&reporter.about.offsets).into_owned(),
             topics: topics(reporter),
-            change_events: ChangeEventStatus::new(reporter, &board),
+            change_events,
             concerns: board.source.concerns.listed(),
-            counters: Counters::new(reporter),
+            counters: Counters::new(reporter, &board),
             dead_letters: DeadLetterStatus::new(reporter, &board, now),
             reconciliation: board.reconciled.as_ref().map(|last| last.status(now)),
             last_error: board.last_error().map(|last| ErrorStatus {
@@ -300,7 +270,7 @@ impl ConnectorStatus {
 }
 
 impl Counters {
-    fn new(reporter: &Reporter) -> Self {
+    fn new(reporter: &Reporter, board: &Board) -> Self {
         Self {
             errors: Class::ALL
                 .into_iter()
@@ -310,7 +280,7 @@ impl Counters {
             retries: reporter.retries.load(Relaxed),
             reconnects: reporter.reconnects.load(Relaxed),
             dropped: reporter.dropped().clone(),
-            replaced: reporter.source.replaced().clone(),
+            replaced: board.source_figures.replaced.clone(),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The handle through which a connector reports, with the reports that all kinds of connector
-//! share. The module of each kind adds its own methods to [`Telemetry`].
+//! share. `source_telemetry` and `sink_telemetry` add the methods of sources and sinks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -12,9 +12,9 @@ use super::clock::{Now, seconds};
 use super::concerns::ConcernKind;
 use super::delays::LatencyHistogram;
 use super::recent::ActivityLog;
+use super::reconciliation::ReconciliationRun;
 use super::reports::{About, State};
-use super::sink::SinkReports;
-use super::source_reports::SourceReports;
+use super::source::SourceReports;
 use crate::common::error::Class;
 use crate::common::log::{LogCode, error, warn};
 
@@ -72,6 +72,12 @@ impl Telemetry {
     /// Either may mean that the worker that did this work before is gone.
     pub(crate) fn assigned(&self) {
         self.reporter.assignments.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Reports a finished reconciliation run, with the number of keys in each class of finding. The
+    /// class becomes a metric label.
+    pub fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
+        self.reporter.board().reconciled = Some(ReconciliationRun::new(&findings, Now::read()));
     }
 
     /// Returns the event counter of `topic`. The lookup takes a lock, so callers should keep the
@@ -288,7 +294,6 @@ pub(super) struct Reporter {
     recent: Mutex<ActivityLog>,
     pub(super) source: SourceReports,
     change_events: Mutex<ChangeEventReports>,
-    pub(super) sink: SinkReports,
 }
 
 impl Reporter {
@@ -312,7 +317,6 @@ impl Reporter {
             recent: Mutex::default(),
             source: SourceReports::default(),
             change_events: Mutex::default(),
-            sink: SinkReports::default(),
         }
     }
 

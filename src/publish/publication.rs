@@ -180,7 +180,7 @@ impl TableLog {
             if !(is_late && is_new) {
                 continue;
             }
-            telemetry.late_table();
+            telemetry.update_source(|figures| figures.late_tables += 1);
             self.causes.add_late_table(&table.label, &[table.oid]);
             if !was_reported {
                 warn!(

@@ -125,7 +125,11 @@ impl EventSource for SlotReader<'_> {
 
     fn on_batch_enqueued(&mut self, batch: BatchEnd) {
         let foreign = self.source.take_foreign_changes();
-        self.context.telemetry.other_table_rows(foreign);
+        if foreign > 0 {
+            self.context
+                .telemetry
+                .update_source(|figures| figures.other_table_rows += foreign);
+        }
         self.progress.received(self.source.received());
         if let Some(end) = batch.last {
             self.progress.add_batch(end.lsn(), batch.commits);

@@ -179,9 +179,8 @@ impl IncrementalSnapshots {
             self.stream.xids.distrust_before(next_xid);
         }
         self.queue.work.rewrites.end_listing(captured.newest_oid);
-        for _ in 0..discovery.late_tables {
-            self.telemetry.late_table();
-        }
+        self.telemetry
+            .update_source(|figures| figures.late_tables += discovery.late_tables as u64);
         for signal in Vec::from_iter(self.queue.work.signals.drain(..signals)) {
             self.queue.apply(&signal, tables).log_for_signal();
         }

@@ -180,7 +180,8 @@ impl Sender {
         self.producer.abandon().await;
         let anomalies = self.producer.take_anomalies();
         for (topic, records) in anomalies.unconfirmed {
-            self.telemetry.unconfirmed(records);
+            self.telemetry
+                .update_source(|figures| figures.unconfirmed += records);
             warn!(
                 LogCode::DeliveryUnconfirmed,
                 topic,
@@ -190,7 +191,8 @@ impl Sender {
             );
         }
         for topic in anomalies.reordered {
-            self.telemetry.possible_reordering();
+            self.telemetry
+                .update_source(|figures| figures.reorderings += 1);
             warn!(
                 LogCode::RecordsOutOfOrder,
                 topic,

@@ -286,7 +286,8 @@ impl SlotMonitor {
             warn!(LogCode::SynchronousStandbyMatched, "{SYNCHRONOUS_STANDBY}");
         }
         self.synchronous = synchronous;
-        self.telemetry.synchronous_standby(synchronous);
+        self.telemetry
+            .update_source(|figures| figures.synchronous_standby = synchronous);
         Ok(sample)
     }
 

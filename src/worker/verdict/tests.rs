@@ -69,6 +69,20 @@ fn what_status_says_of_each_kind_of_connector_can_be_read() {
 }
 
 #[test]
+fn another_worker_reads_the_figures_that_a_connector_sets() {
+    let observability = Observability::new();
+    let source = observability.connector(about("orders", Direction::Source));
+    source.renamed_tables(2);
+    let sink = observability.connector(about("totals", Direction::Sink));
+    sink.repeated(3);
+    let status = serde_json::to_vec(&ProcessStatus::new(&observability)).unwrap();
+    let read = parse(&status).unwrap();
+    assert_eq!(read[0].source.figures.renamed_tables, 2);
+    assert!(read[0].sink.figures.is_none());
+    assert_eq!(read[1].sink.figures.as_ref().unwrap().duplicate_events, 3);
+}
+
+#[test]
 fn each_kind_of_connector_has_its_released_members_in_order() {
     let with_slot = "positions lag slot queue snapshot renamed_tables recoveries verification \
                      loss_causes marking";

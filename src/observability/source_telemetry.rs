@@ -1,45 +1,25 @@
-//! The [`Telemetry`] methods and the counters that only a source connector uses.
+//! The [`Telemetry`] methods that only a source connector uses.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::change_events::{StreamingGuard, TableSnapshot};
 use super::clock::Now;
-use super::comparisons::Comparisons;
 use super::concerns::ConcernKind;
+use super::marking::MarkProgress;
+use super::marks::MarkStatus;
 use super::proof::{LossCause, VerificationReport};
 use super::reports::{Awaited, Progress, Queue, ServerHealth, SnapshotView, Trouble};
+use super::source::SourceFigures;
 use super::telemetry::Telemetry;
 
-/// A source connector's counters, and the results of its recoveries and verifications.
-#[derive(Debug, Default)]
-pub(super) struct SourceReports {
-    comparisons: Mutex<Comparisons>,
-    replaced: Mutex<BTreeMap<&'static str, u64>>,
-    pub(super) unconfirmed: AtomicU64,
-    pub(super) reorderings: AtomicU64,
-    pub(super) other_table_rows: AtomicU64,
-    pub(super) late_tables: AtomicU64,
-    /// The number of records that Kafka has acknowledged during initial snapshots.
-    pub(super) snapshotted: AtomicU64,
-    pub(super) in_snapshot: AtomicBool,
-    pub(super) snapshot_completed: AtomicBool,
-}
-
-impl SourceReports {
-    pub(super) fn comparisons(&self) -> MutexGuard<'_, Comparisons> {
-        self.comparisons
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn replaced(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
-        self.replaced.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Telemetry {
+    /// Changes a source's counters and gauges. `update` runs under a lock, and must not call [`Telemetry`].
+    pub(crate) fn update_source(&self, update: impl FnOnce(&mut SourceFigures)) {
+        update(&mut self.reporter.board().source_figures);
+    }
+
     /// Reports which system a starting source is waiting for. Each start begins with Postgres.
     pub fn awaits(&self, awaited: Awaited) {
         self.reporter.board().source.awaits(awaited);
@@ -90,54 +70,20 @@ impl Telemetry {
         self.reporter.board().source.waits_for_registry = waits;
     }
 
-    /// Counts records whose delivery report had no offset.
-    pub(crate) fn unconfirmed(&self, records: u64) {
-        let unconfirmed = &self.reporter.source.unconfirmed;
-        unconfirmed.fetch_add(records, Ordering::Relaxed);
-    }
-
-    /// Counts an incident in which a record may have overtaken an earlier one of its partition.
-    pub(crate) fn possible_reordering(&self) {
-        self.reporter
-            .source
-            .reorderings
-            .fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Counts changes of published tables that are not outbox tables. They are not events, and alerts
-    /// on [`Telemetry::dropped`] must not fire for them.
-    pub(crate) fn other_table_rows(&self, rows: u64) {
-        let counter = &self.reporter.source.other_table_rows;
-        counter.fetch_add(rows, Ordering::Relaxed);
-    }
-
-    /// Counts a table that was published late, so that its earlier changes were not streamed.
-    pub(crate) fn late_table(&self) {
-        self.reporter
-            .source
-            .late_tables
-            .fetch_add(1, Ordering::Relaxed);
-    }
-
     /// Counts `n` values that were replaced or omitted in published records. `what` names their
     /// kind, and becomes a metric label.
     pub fn replaced(&self, what: &'static str, n: u64) {
-        *self.reporter.source.replaced().entry(what).or_default() += n;
+        self.update_source(|figures| *figures.replaced.entry(what).or_default() += n);
     }
 
     /// Reports how many outbox tables `table.include.list` names under a former name.
     pub fn renamed_tables(&self, tables: usize) {
-        self.reporter.board().source.renamed_tables = tables;
+        self.update_source(|figures| figures.renamed_tables = tables);
     }
 
     /// Why Postgres withholds changes until a standby has them, if it does.
     pub(crate) fn standby_wait(&self, cause: Option<String>) {
         self.reporter.board().source.standby_wait = cause;
-    }
-
-    /// Whether `synchronous_standby_names` matches the replication connection.
-    pub(crate) fn synchronous_standby(&self, matches: bool) {
-        self.reporter.board().source.synchronous_standby = matches;
     }
 
     /// Counts a finished recovery of events from the outbox table. `cause` becomes a metric label,
@@ -150,7 +96,7 @@ impl Telemetry {
             .recovered(cause, published_rows, removed_rows);
     }
 
-    pub(crate) fn marking(&self, progress: super::MarkProgress) {
+    pub(crate) fn marking(&self, progress: MarkProgress) {
         self.reporter.source.comparisons().marking = Some(progress);
     }
 
@@ -194,5 +140,27 @@ impl Telemetry {
             .source
             .snapshot_completed
             .store(true, Ordering::Relaxed);
+    }
+
+    /// Counts change events that Kafka has acknowledged, by operation. The operation becomes a
+    /// metric label.
+    pub(crate) fn change_events(&self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
+        let operations = &mut self.reporter.change_events().operations;
+        for (operation, count) in counts {
+            *operations.entry(operation).or_default() += count;
+        }
+    }
+
+    /// Reports that the connector streams change events, until the returned guard is dropped.
+    pub(crate) fn streams_changes(&self) -> StreamingGuard {
+        self.reporter.change_events().start_stream()
+    }
+
+    pub(crate) fn marks(&self, marks: MarkStatus) {
+        self.reporter.change_events().marks = marks;
+    }
+
+    pub(crate) fn table_snapshots(&self, tables: Vec<TableSnapshot>) {
+        self.reporter.change_events().tables = tables;
     }
 }

@@ -1,0 +1,117 @@
+//! The registry of the connectors that report in this process.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use super::clock::Now;
+use super::reports::About;
+use super::role::SlotRole;
+use super::telemetry::{Reporter, Telemetry};
+
+/// The registry of this process's connectors, from which metrics, health checks and `/status` are
+/// derived. Clones share the registry.
+#[derive(Debug, Clone)]
+pub struct Observability {
+    pub(super) process: Arc<Process>,
+}
+
+#[derive(Debug)]
+pub(super) struct Process {
+    pub(super) started: Instant,
+    pub(super) started_unix_us: i64,
+    connectors: Mutex<Vec<Arc<Reporter>>>,
+    /// Whether the worker answers REST requests for its whole cluster, which makes it always ready.
+    pub(super) serves_cluster: AtomicBool,
+}
+
+impl Default for Observability {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Observability {
+    /// Creates a registry without connectors. The uptime of the process counts from this call.
+    pub fn new() -> Self {
+        let now = Now::read();
+        Self {
+            process: Arc::new(Process {
+                started: now.monotonic,
+                started_unix_us: now.unix_us,
+                connectors: Mutex::default(),
+                serves_cluster: AtomicBool::new(false),
+            }),
+        }
+    }
+
+    /// Records that the worker answers REST requests for its whole cluster. It then stays ready
+    /// even if connectors fail, because an operator needs the REST API to fix them.
+    pub(crate) fn serves_cluster(&self) {
+        self.process.serves_cluster.store(true, Ordering::Relaxed);
+    }
+
+    /// Adds a connector to the metrics, health checks and status, and returns the handle through
+    /// which it reports.
+    pub fn connector(&self, about: About) -> Telemetry {
+        let reporter = Arc::new(Reporter::new(about, Now::read()));
+        self.process
+            .connectors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(Arc::clone(&reporter));
+        Telemetry::new(reporter)
+    }
+
+    /// Removes the connector that reports through `telemetry` from the metrics, health checks and
+    /// status.
+    pub fn forget(&self, telemetry: &Telemetry) {
+        self.process
+            .connectors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|reporter| !telemetry.reports_as(reporter));
+    }
+
+    /// The topics to which connector `name` has written.
+    pub fn topics(&self, name: &str) -> Vec<String> {
+        let reporters = self.connectors();
+        let own = reporters
+            .iter()
+            .filter(|reporter| reporter.about.name == name);
+        own.flat_map(|reporter| reporter.topics().keys().cloned().collect::<Vec<_>>())
+            .collect()
+    }
+
+    /// Whether connector `name` holds its replication slot in this process; `None` if the name is
+    /// unknown. A sink has the role [`SlotRole::None`], because several processes run it at once.
+    pub(crate) fn role(&self, name: &str) -> Option<SlotRole> {
+        let reporters = self.connectors();
+        let own = reporters
+            .iter()
+            .find(|reporter| reporter.about.name == name)?;
+        Some(if own.about.slot.is_some() {
+            SlotRole::of(own.board().current_state())
+        } else {
+            SlotRole::None
+        })
+    }
+
+    /// How often connector `name` has taken on work through a consumer group rebalance or a
+    /// reconciliation run.
+    pub(crate) fn assignments(&self, name: &str) -> u64 {
+        let reporters = self.connectors();
+        let own = reporters
+            .iter()
+            .find(|reporter| reporter.about.name == name);
+        own.map_or(0, |reporter| reporter.assignments.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn connectors(&self) -> Vec<Arc<Reporter>> {
+        self.process
+            .connectors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+}

@@ -1,0 +1,48 @@
+//! The [`Telemetry`] methods that only a sink connector uses.
+
+use std::sync::atomic::Ordering;
+
+use super::clock::Now;
+use super::reports::Backlog;
+use super::sink::SinkFigures;
+use super::stalls::SinkStall;
+use super::telemetry::Telemetry;
+
+impl Telemetry {
+    /// Changes a sink's counters and gauges. `update` runs under a lock, and must not call [`Telemetry`].
+    pub(crate) fn update_sink(&self, update: impl FnOnce(&mut SinkFigures)) {
+        update(&mut self.reporter.board().sink.figures);
+    }
+
+    /// Reports the records and events that a sink has yet to apply, or `None` if they cannot be
+    /// measured.
+    pub fn backlog(&self, backlog: Option<Backlog>) {
+        let applied = self.reporter.delivered.load(Ordering::Relaxed);
+        let repeated = self.reporter.board().sink.figures.duplicate_events;
+        let skipped: u64 = self.reporter.dropped().values().sum();
+        let dead_lettered: u64 = self.reporter.dead_letters().values().sum();
+        let done = applied + repeated + skipped + dead_lettered;
+        self.reporter.board().backlog(backlog, done, Now::read());
+    }
+
+    /// Replaces the list of a sink's stalled partitions and tasks.
+    pub(crate) fn stalls(&self, mut stalls: Vec<SinkStall>) {
+        stalls.sort_by_key(|stall| stall.since);
+        self.reporter.board().sink.stalls = stalls;
+    }
+
+    /// Replaces the reasons why a sink's read model may be wrong, although its events are applied
+    /// without errors.
+    pub(crate) fn warnings(&self, warnings: Vec<String>) {
+        self.reporter.board().sink.warnings = warnings;
+    }
+
+    pub(crate) fn missing_topics(&self, cause: Option<String>) {
+        self.reporter.board().sink.missing_topics = cause;
+    }
+
+    /// Counts `n` duplicate or outdated events that a sink has skipped.
+    pub fn repeated(&self, n: u64) {
+        self.update_sink(|figures| figures.duplicate_events += n);
+    }
+}
