@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::common::log::LogCode;
 use crate::common::redact::redact;
 
-/// The maximum number of concerns that a connector keeps in memory. Further concerns are only
-/// logged.
+/// The maximum number of warnings for an operator that a connector keeps in memory for its status.
+/// Further warnings are only logged.
 const KEPT: usize = 1_000;
 
-/// How many concerns of each kind the status lists.
+/// How many warnings of each [`ConcernKind`] a connector's status lists.
 const LISTED: usize = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ pub(crate) struct Concern {
 pub(super) struct Concerns(BTreeSet<Concern>);
 
 impl Concerns {
-    /// Returns whether the concern is new.
+    /// Adds the warning `cause` to a connector's status, and returns whether that warning is new.
     pub(super) fn add(&mut self, kind: ConcernKind, cause: &str) -> bool {
         let cause = cause.to_owned();
         let concern = Concern { kind, cause };
@@ -76,7 +76,8 @@ impl Concerns {
         is_new
     }
 
-    /// Removes the concerns of one kind that are not among `causes`.
+    /// Removes from a connector's status the warnings of one `kind` whose texts are not among
+    /// `causes`.
     pub(super) fn retain(&mut self, kind: ConcernKind, causes: &BTreeSet<String>) {
         self.0
             .retain(|it| it.kind != kind || causes.contains(&it.cause));

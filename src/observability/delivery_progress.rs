@@ -24,7 +24,8 @@ struct OldestTransaction {
     is_complete: bool,
 }
 
-/// Consecutive attempts that had records acknowledged, and failed without advancing the delivered position.
+/// A series of a source's retries, each of which had records acknowledged by Kafka and then failed
+/// without advancing the delivered LSN.
 #[derive(Debug, Clone, Copy)]
 struct RepeatedAttempts {
     attempts: u32,
@@ -56,7 +57,8 @@ pub(super) struct DeliveryProgress {
     acknowledged_at: Option<Instant>,
     /// The total of acknowledged records and the length of the producer queue, at the last report.
     counts: (u64, u64),
-    /// This attempt has had records acknowledged since the delivered position last advanced.
+    /// Whether Kafka has acknowledged records of the source's current attempt since the delivered
+    /// LSN last advanced.
     has_unfinished_work: bool,
     repeats: Option<RepeatedAttempts>,
     lag: Option<LagSample>,

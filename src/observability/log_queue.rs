@@ -190,7 +190,8 @@ pub(super) fn start_writer() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until the queued lines are written, or stderr is blocked. After `limit` it skips to the last lines.
+/// Waits until the queued log lines are written, or stderr is blocked. After `limit`, all but the
+/// newest lines are dropped.
 pub fn flush_log(limit: Duration) {
     if let Some(queue) = QUEUE.get()
         && queue.flush(limit)

@@ -2,8 +2,8 @@
 
 use tracing_subscriber::filter::{EnvFilter, ParseError};
 
-/// The released paths of modules that log, and their current paths. A child that has moved within its parent
-/// needs its own entry.
+/// Pairs of a module's path in an earlier release and its current path, so that existing log
+/// filters keep working. A module that has also moved within its parent needs its own entry.
 const MOVED: &[(&str, &str)] = &[
     ("walpost::cluster", "walpost::worker::cluster"),
     ("walpost::commands", "walpost::cli::commands"),
@@ -56,7 +56,8 @@ pub(super) fn parse_filter(text: &str) -> Result<EnvFilter, ParseError> {
     EnvFilter::builder().parse(translated.join(","))
 }
 
-/// Splits a directive into its target, and its span and level.
+/// Splits one directive of a log filter into its target and the rest, which has the span and the
+/// level.
 fn split_target(directive: &str) -> (&str, &str) {
     let directive = directive.trim();
     directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()))

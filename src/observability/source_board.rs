@@ -103,11 +103,11 @@ pub(super) struct SourceBoard {
     received_at: Instant,
     queue: Queue,
     snapshot: Option<SnapshotView>,
-    /// The topic that a source's next record waits for.
+    /// The topic that must become available before a source can send its next record.
     pub(super) awaited_topic: Option<String>,
     pub(super) concerns: Concerns,
     troubles: BTreeMap<Trouble, String>,
-    /// A record has waited unusually long for a schema id.
+    /// Whether a record has waited unusually long for a schema id from the registry.
     pub(super) waits_for_registry: bool,
     /// Why Postgres withholds changes until a standby has them.
     pub(super) standby_wait: Option<String>,

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use super::clock::Now;
 use super::reports::{Progress, ServerHealth};
 
-/// The age by which a new attempt would have repeated the previous error, even after a wait such as
-/// for a topic's creation.
+/// How long a source must run after a retry before its previous error would have recurred, even
+/// after a wait such as for a topic's creation.
 pub(super) const SETTLED: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]

@@ -6,7 +6,8 @@ use tokio::sync::oneshot;
 
 use crate::publish::requests::SnapshotReceipt;
 
-/// Stands for the number of the snapshot queue's next checkpoint, until that checkpoint is taken.
+/// A placeholder for the number of the snapshot queue's next checkpoint, which is assigned only when the queue is next
+/// encoded for the offset.
 const NEXT: u64 = u64::MAX;
 
 /// Which checkpoints of the snapshot queue are durable in the offset, and what waits for the others.
@@ -37,7 +38,7 @@ impl Checkpoints {
         }
     }
 
-    /// Asks for a new checkpoint, and holds back chunks and tombstones until it is durable.
+    /// Holds back snapshot chunks and tombstones until the present snapshot queue is durably stored in the offset.
     pub(super) fn store_before_publishing(&mut self) {
         self.required = NEXT;
         self.is_dirty = true;
@@ -47,7 +48,7 @@ impl Checkpoints {
         self.stored >= self.required
     }
 
-    /// Asks for a new checkpoint, and sends `receipt` to `client` once that checkpoint is durable.
+    /// Sends `receipt` to `client` once the present snapshot queue is durably stored in the offset.
     pub(super) fn reply_once_stored(
         &mut self,
         client: oneshot::Sender<SnapshotReceipt>,
@@ -61,7 +62,8 @@ impl Checkpoints {
         self.is_dirty = true;
     }
 
-    /// Assigns the `number` of a new checkpoint to everything that was waiting for the next checkpoint.
+    /// Records that the snapshot queue was encoded for the offset as checkpoint `number`. The replies and chunks that
+    /// were held back now wait until that checkpoint is durable.
     pub(super) fn on_taken(&mut self, number: u64) {
         for reply in &mut self.replies {
             reply.checkpoint = number.min(reply.checkpoint);

@@ -79,15 +79,15 @@ pub(super) enum JobState {
 /// The in-memory state of the running snapshot, from the time that its queries are planned.
 pub(super) struct PlannedJob {
     pub(super) plan: Arc<Plan>,
-    /// The transactions that may have been writing to the table when it was planned. They must be visible to
+    /// The transactions that may have been writing to the table when its snapshot was planned. They must be visible to
     /// the query of the next chunk.
     pub(super) writers: Vec<Xid>,
     /// The sequence number of the first streamed transaction that is not yet known to be visible to queries.
     pub(super) unproven: u64,
     /// The chunk that is being read or awaits publication, with the changes that were streamed meanwhile.
     pub(super) window: Option<Window>,
-    /// After the scan has reached the table's end, tells the reader thread the newest keys of the rows whose
-    /// keys keep changing.
+    /// The channel that tells the snapshot's reader thread the newest keys of rows whose keys keep being updated. It is
+    /// used after the scan has reached the table's end.
     pub(super) latest_keys: Option<watch::Sender<LatestKeys>>,
     /// Whether the pipeline has been given the columns of the snapshot's table.
     pub(super) is_bound: bool,

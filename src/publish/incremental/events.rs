@@ -60,7 +60,7 @@ impl IncrementalSnapshots {
         !matches!(self.cycle.publishing, Publishing::Stream)
     }
 
-    /// Whether [`IncrementalSnapshots::read`] has work without further bytes from the server.
+    /// Whether snapshot rows or tombstones can be published without waiting for more data from the replication stream.
     pub(in crate::publish) fn has_rows(&self, source: &Source) -> bool {
         self.is_publishing() || self.may_publish(source)
     }

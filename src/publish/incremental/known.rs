@@ -201,7 +201,8 @@ impl KnownTables {
         self.tables.contains_key(&table.origin.oid)
     }
 
-    /// Makes every table that was created since `wait` began count as newer than the connector.
+    /// Makes every table that was created since the connector began to wait for its first table (`wait`) count as newer
+    /// than the connector.
     pub(super) fn start_at(&mut self, wait: &TableWait) {
         self.newest_oid_at_start = Some(wait.newest_oid);
     }
@@ -234,8 +235,9 @@ impl KnownTables {
         self.columns.get(&oid).copied()
     }
 
-    /// Whether `part` is both in this list and in `now`, but was not streamed for some time in between. A table
-    /// that was [forgotten](Self::forget) only needs a snapshot, and does not count.
+    /// Whether the table or partition `part` is both in this list of known tables and in the newer list `now`, but was
+    /// not streamed for some time in between. A table that was [forgotten](Self::forget) only needs a snapshot, and
+    /// does not count.
     pub(super) fn has_returned(&self, now: &Self, part: &Origin) -> bool {
         self.tables.contains_key(&part.oid)
             && now.tables.contains_key(&part.oid)

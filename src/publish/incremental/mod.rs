@@ -264,7 +264,7 @@ pub(crate) fn queued_tables(work: Option<&str>) -> Vec<String> {
     jobs.into_iter().map(|job| job.table).collect()
 }
 
-/// What [`IncrementalSnapshots::next_input`] has waited for.
+/// An event that incremental snapshots react to, such as a query result, a client's request or a timer.
 pub(super) enum SnapshotInput {
     Answer(Option<Result<Answer, Failure>>),
     Call(StreamCall),

@@ -45,7 +45,7 @@ pub(crate) struct PublishedTable {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum NameHolder {
     Listed(u32),
-    /// The table had the name in the stream, but not in any listing of the catalog.
+    /// The OID of a table that had a given name in the replication stream, but never when the catalog was queried.
     Streamed(u32),
     Former(u32),
 }
@@ -66,7 +66,8 @@ pub(crate) struct PublishedTables {
     /// The published tables that were later dropped, detached, renamed or deselected, oldest first.
     #[serde(with = "runs", skip_serializing_if = "Vec::is_empty")]
     former: Vec<PublishedTable>,
-    /// The formerly published tables that an operator has dismissed. Their entries may be evicted without a trace.
+    /// The formerly published tables whose warnings an operator has dismissed. The offset may drop their entries
+    /// without recording that it has done so.
     #[serde(with = "runs", skip_serializing_if = "Vec::is_empty")]
     dismissed: Vec<PublishedTable>,
     /// The root tables of former partitions whose names the offset does not have, so that their topics are unknown.

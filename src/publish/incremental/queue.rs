@@ -127,7 +127,8 @@ pub(super) struct Queue {
     /// them.
     pub(super) published: PublishedTables,
     pub(super) migrations: Migrations,
-    /// Whether the published tables or their marks have changed since the offset's table list was last encoded.
+    /// Whether the published tables, or the warnings that their topics are outdated, have changed since the offset's
+    /// table list was last encoded.
     pub(super) is_known_outdated: bool,
     pub(super) ended: Vec<EndedSnapshot>,
     /// The OIDs of the tables that get no automatic snapshot because a mask or filter no longer applies to them.
@@ -599,7 +600,8 @@ impl Queue {
         self.ended.push(ended);
     }
 
-    /// Logs the completed and stopped snapshots of the checkpoints after number `before`, up to number `stored`.
+    /// Logs the completed and stopped snapshots whose results have just become durable in the offset. `before` and
+    /// `stored` are the numbers of the previous and the newest durable checkpoint.
     pub(super) fn log_ends(&self, before: u64, stored: u64) {
         let is_new = |number: Option<u64>| number.is_some_and(|it| it > before && it <= stored);
         let ended = self.ended.iter().filter(|it| is_new(it.recorded));

@@ -36,7 +36,7 @@ struct Burst {
 
 #[derive(Default)]
 pub(super) struct Remedies {
-    /// When to list the tables, even if the catalog has not changed.
+    /// When to query the catalog for the captured tables again, even if no change of the catalog was noticed.
     pub(super) list_at: Option<Instant>,
     /// The results of `walpost verify` that wait for a new listing of the catalog, which shows whether their tables
     /// have changed since they were compared.

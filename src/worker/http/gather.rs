@@ -31,7 +31,7 @@ pub(super) async fn see(
         task.unwrap_or(&status.connector).worker_id.clone()
     };
     let mut asked = JoinSet::new();
-    let mut told = BTreeMap::from([(herder.worker_id().to_owned(), Ok(own))]);
+    let mut by_worker = BTreeMap::from([(herder.worker_id().to_owned(), Ok(own))]);
     let tasks = statuses.iter().flat_map(|status| &status.tasks);
     let of_tasks = tasks.map(|task| task.standing.worker_id.clone());
     for worker in BTreeSet::from_iter(statuses.iter().map(worker).chain(of_tasks)) {
@@ -39,14 +39,14 @@ pub(super) async fn see(
             asked.spawn(ask(peers.clone(), worker, login.clone()));
         }
     }
-    told.extend(asked.join_all().await);
-    let is_cluster = told.len() > 1;
+    by_worker.extend(asked.join_all().await);
+    let is_cluster = by_worker.len() > 1;
     statuses
         .into_iter()
         .map(|status| {
             let worker = worker(&status);
             ObservedConnector {
-                figures: of(&told, &worker, &status.name),
+                figures: of(&by_worker, &worker, &status.name),
                 worker: is_cluster.then_some(worker),
                 is_from_file: herder.has_files(),
                 files: config_files(herder, &status.name),
@@ -66,7 +66,7 @@ fn config_files(herder: &Herder, name: &str) -> ConfigFiles {
 }
 
 type PeerFigures = Result<Vec<ConnectorStatus>, PeerError>;
-type Told = BTreeMap<String, PeerFigures>;
+type FiguresByWorker = BTreeMap<String, PeerFigures>;
 
 async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> (String, PeerFigures) {
     let status = peers.status(&worker, login).await;
@@ -78,8 +78,8 @@ async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> (Strin
 
 /// Returns the statistics that `worker` has reported for connector `name`, merged with those of the
 /// other workers. The error explains to the user why they are unavailable.
-fn of(told: &Told, worker: &str, name: &str) -> Result<ConnectorStatus, String> {
-    let all = told
+fn of(by_worker: &FiguresByWorker, worker: &str, name: &str) -> Result<ConnectorStatus, String> {
+    let all = by_worker
         .get(worker)
         .unwrap_or(&Err(PeerError::Unreachable))
         .as_ref();
@@ -87,7 +87,7 @@ fn of(told: &Told, worker: &str, name: &str) -> Result<ConnectorStatus, String> 
     let found = all.iter().find(|figures| figures.name == name);
     let missing = || format!("Its worker {worker} does not report this connector.");
     let mut figures = found.cloned().ok_or_else(missing)?;
-    let others = told.iter().filter(|(other, _)| *other != worker);
+    let others = by_worker.iter().filter(|(other, _)| *other != worker);
     let others = others.flat_map(|(_, all)| all.iter().flatten());
     for other in others.filter(|other| other.name == name) {
         figures.merge(other);

@@ -71,7 +71,8 @@ impl ListenerTls {
         Ok(cache.insert(Cached { files, config }).config.clone())
     }
 
-    /// A client for the other workers, and whether it verifies them against the trust store.
+    /// Returns an HTTP client for the cluster's other workers, and whether that client verifies
+    /// their certificates against the trust store.
     pub(super) fn peer_client(&self, options: HttpOptions) -> Result<(HttpClient, bool), Failure> {
         let trust = self.stores.trust()?;
         let identity = match self.client_auth {

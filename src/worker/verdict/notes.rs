@@ -12,7 +12,8 @@ use crate::observability::{
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Kind, State};
 
-/// After this many seconds without progress a wait is a stall, as for readiness.
+/// After this many seconds without progress, the status shows a waiting connector as stalled. The
+/// readiness check has the same limit.
 pub(crate) const STALL_SECONDS: f64 = 30.0;
 
 /// The lag in seconds from which events are late, as in the alert `WalpostLate`.
@@ -252,8 +253,8 @@ fn failure(seen: &ObservedConnector) -> Option<ProblemNote> {
     Some(note.caused_by(standing.trace.as_ref()))
 }
 
-/// Returns a problem for a connector that fails the readiness check without an obstacle, so that it
-/// is never shown as healthy.
+/// Returns a problem for a connector that fails the readiness check but reports no specific cause
+/// under `obstacles` in `/status`, so that it is never shown as healthy.
 fn not_ready(figures: &ConnectorStatus) -> Option<ProblemNote> {
     let is_wait = |it: &Concern| it.kind == ConcernKind::AwaitedTable;
     let note = match figures.state.as_str() {

@@ -125,7 +125,7 @@ pub(super) struct StoredTable {
     /// have that field.
     pub(super) columns: Vec<ColumnFact>,
     pub(super) key: Vec<ColumnFact>,
-    /// The [`short_hash`] of [`RecordShape::key_schemas`].
+    /// A hash of the schemas of the table's record key; see [`RecordShape::key_schemas`].
     pub(super) key_schemas: u16,
     pub(super) partitions: Vec<u32>,
 }
@@ -141,8 +141,8 @@ pub(super) struct Layout {
     /// The columns of the record key, in no particular order. Empty unless the Relation message identifies that
     /// key.
     pub(super) key: Vec<ColumnFact>,
-    /// Whether a listing of the catalog has begun since this layout was streamed. The offset does not store this
-    /// flag.
+    /// Whether a query of the catalog has begun since the replication stream showed the table with these columns. The
+    /// offset does not store this flag.
     pub(super) precedes_listing: bool,
 }
 
@@ -168,7 +168,7 @@ impl Layout {
         }
     }
 
-    /// Whether this streamed layout has the columns and the key of the stored `table`, so that it need not be kept.
+    /// Whether the columns and the key that a streamed change had are those of the stored definition `table`.
     pub(super) fn is_that_of(&self, table: &StoredTable) -> bool {
         let sent = table.columns.iter().filter(|it| it.is_sent());
         sent.eq(&self.columns) && self.has_key(&table.key)
@@ -355,7 +355,8 @@ impl<'d> ListedTable<'d> {
         findings
     }
 
-    /// Calls `judge` for each column that appears in record values, and returns the causes that it finds.
+    /// Calls `judge` for each column that appears in record values, and collects its reasons why the table's topic is
+    /// outdated.
     fn in_values(
         &self,
         judge: impl Fn(ColumnFact, &ColumnState) -> Option<MarkCause>,

@@ -19,7 +19,8 @@ pub(in crate::publish::incremental) struct Listing<'a> {
     pub(in crate::publish::incremental) now: &'a KnownTables,
 }
 
-/// The findings to log, by the name that selects each table, so that a table's partitions share one warning.
+/// The reasons why topics are outdated, grouped for the log by the name that selects each table, so that a table's
+/// partitions share one warning.
 type Warnings<'a> = BTreeMap<&'a str, BTreeSet<Finding>>;
 
 impl Migrations {
@@ -170,8 +171,8 @@ impl Migrations {
         causes.into_iter().map(Finding::of_table).collect()
     }
 
-    /// Marks `table` if its records were streamed with one of the `layouts` and are outdated under its present
-    /// definition. Returns the findings whose causes are new for the table.
+    /// Marks the topic of `table` as outdated if records that were streamed with one of the column `layouts` no longer
+    /// match the table's definition. Returns the reasons that are new for the table.
     fn judge_layouts(
         &mut self,
         layouts: &[Layout],
@@ -210,8 +211,8 @@ impl Migrations {
         }
     }
 
-    /// Marks each partitioned table that has lost a partition whose records had the partition's own name. A
-    /// detached partition that is still published does not count.
+    /// Marks a partitioned table as possibly differing from its topics if it has lost a partition that was published
+    /// under its own name. A detached partition that is still published does not count.
     fn update_roots<'a>(&mut self, captured: &'a CapturedTables, warnings: &mut Warnings<'a>) {
         let listed = captured.tables.iter().map(|it| it.origin.oid);
         let listed = BTreeSet::from_iter(listed.filter(|oid| self.tables.contains_key(oid)));

@@ -43,8 +43,8 @@ const LOSES_NULL: &str = "a NULL would be published as its column's default";
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Mark {
     causes: BTreeSet<MarkCause>,
-    /// The LSN of the mark's latest cause that the catalog does not show, such as a `TRUNCATE`; 0 without such a
-    /// cause.
+    /// The LSN of the latest event that has made the topic outdated and that the catalog does not show, such as a
+    /// `TRUNCATE`; 0 without such an event.
     lsn: u64,
     /// Whether a snapshot of the whole table has begun since the values in its topic became stale.
     has_snapshot_begun: bool,
@@ -101,8 +101,8 @@ impl Migrations {
         self.causes(oid).any(|cause| cause.kind() == kind)
     }
 
-    /// Lowers the LSNs of all marks and layouts to at most `start`, where the stream begins. After a failover the
-    /// WAL may end before a stored LSN, and the stream repeats any later cause.
+    /// Lowers the stored LSNs of truncates and schema changes to at most `start`, where the stream begins. After a
+    /// failover the WAL may end before a stored LSN, and the stream repeats any later change.
     pub(super) fn start_at(&mut self, start: Lsn) {
         let marks = self.marks.values_mut().map(|it| &mut it.lsn);
         for lsn in marks.chain(self.layouts.iter_mut().map(|it| &mut it.lsn)) {
@@ -140,8 +140,8 @@ impl Migrations {
         !self.layouts.is_empty()
     }
 
-    /// Whether so many column layouts are waiting that the catalog should be listed now, before they exceed their
-    /// room in the offset.
+    /// Whether so many schema changes from the stream await a comparison with the catalog that the catalog should be
+    /// queried now, before they exceed their room in the offset.
     pub(super) fn has_many_layouts(&self) -> bool {
         self.layouts.len() > MAX_LAYOUTS / 2
     }

@@ -32,7 +32,7 @@ struct Letters {
 
 struct Letter {
     record: String,
-    /// The request body that selects this record alone.
+    /// The body of the REST request that replays or discards only this dead-letter record.
     body: String,
     event: String,
     time: String,

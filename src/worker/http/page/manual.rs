@@ -94,7 +94,8 @@ fn text(events: &[Event<'_>]) -> String {
     parts.collect()
 }
 
-/// The anchor that GitHub and mdBook derive from a heading. A repeated one gets a number.
+/// Returns the HTML anchor that GitHub and mdBook derive from `heading`. An anchor that is already
+/// `taken` gets a number.
 fn anchor(heading: &str, taken: &mut HashSet<String>) -> String {
     let mut stem = heading.trim().to_lowercase().replace(' ', "-");
     stem.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
