@@ -50,7 +50,8 @@ pub(super) struct Related {
     pub(super) same_id_ms: Option<i64>,
     /// The last record with the row's key in each partition that has one.
     pub(super) same_key: Vec<KeyRecord>,
-    /// A row of the same or a later transaction is a tombstone for the row's key.
+    /// A row of the same or a later transaction is a tombstone for the row's key. This is also
+    /// assumed if too many keys have tombstones to remember them all.
     pub(super) is_tombstoned: bool,
 }
 

@@ -54,9 +54,9 @@ pub(super) async fn deleted_until_ms(
     Ok(until_ms)
 }
 
-/// Whether the row of the table's last delivered event is gone although the cleanup job, which has
-/// deleted rows before `cutoff_us`, has not reached it. The Postgres statistics may not show that
-/// delete yet.
+/// Whether the row of the table's last event that was delivered since the previous verification run
+/// is gone, although the cleanup job has only deleted older rows, before `cutoff_us`. The Postgres
+/// statistics may not show that delete yet.
 fn lacks_witness(parts: &[Part], part: &Part, cutoff_us: Option<i64>) -> bool {
     let Some(witness) = &part.witness else {
         return false;

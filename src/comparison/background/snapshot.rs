@@ -40,8 +40,8 @@ pub(super) struct Snapshot {
     /// The connector is configured for outbox tables or partitions that this verification run does
     /// not compare, such as those that the publication lacks.
     pub(super) has_other_tables: bool,
-    /// Some rows may be absent from Kafka only because their table is about to be added to the
-    /// publication, after which a recovery publishes them.
+    /// Some rows may be absent from Kafka only because their table was recently added to the
+    /// publication, or has yet to be added. An automatic recovery will then publish them.
     pub(super) awaits_recovery: bool,
     /// The time that the server has spent scanning the tables for new rows in this run.
     pub(super) survey_time: Duration,
@@ -450,8 +450,8 @@ async fn read_server(
     .await
 }
 
-/// Waits until the connector's stored offset reaches `end` or stops advancing, and returns that
-/// offset.
+/// Waits until the connector's stored offset reaches `end` or stops advancing, or the wait times
+/// out. Returns the stored offset.
 async fn wait_until_stored(
     request: &VerificationRequest<'_>,
     end: Lsn,

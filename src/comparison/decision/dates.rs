@@ -20,8 +20,8 @@ pub(super) const OVERLAP_US: i64 = 3_600_000_000;
 /// How far the clocks of the applications that insert outbox rows may differ from each other.
 const CLOCK_SKEW_US: i64 = 60_000_000;
 
-/// A margin for how far a Kafka record's timestamp may precede its row's time column, in addition
-/// to any measured difference between the clocks.
+/// A margin for how far a Kafka record's timestamp may precede the earliest possible commit time of
+/// its row, in addition to any measured difference between the clocks.
 const RECORD_SKEW_MS: i64 = 1_000;
 
 #[derive(Debug, Clone, Default)]

@@ -212,7 +212,8 @@ impl Absence<'_> {
     }
 
     /// Why a recovery needs `--force` to publish this row: the row may overwrite a later event,
-    /// predate the connector, or be a duplicate. `None` if publishing is safe.
+    /// predate the connector, or be a duplicate. A possible duplicate counts only with exactly-once
+    /// delivery.
     fn doubt(&self, may_overwrite: bool) -> Option<AbsenceReason> {
         if may_overwrite || self.tombstone_may_have_expired() {
             Some(AbsenceReason::MayOverwrite)
@@ -277,8 +278,9 @@ impl Absence<'_> {
             .is_some_and(|ms| committed_ms > ms)
     }
 
-    /// Whether the row's topic is known to have received records before the gap in the stream that
-    /// is being recovered.
+    /// Whether the row's topic seems to predate the gap that is being recovered: the stored offset
+    /// shows that the row was delivered, or Kafka has a row of the same table whose time is not
+    /// known to follow the start of the gap.
     fn has_old_records(&self) -> bool {
         let table = self.table;
         let published = self.evidence.published[self.row.table];

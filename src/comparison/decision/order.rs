@@ -200,8 +200,9 @@ impl LastEvents {
         }
     }
 
-    /// The rows to publish after all others, because each is the last of several events of its key
-    /// on a compacted topic.
+    /// The rows to publish after all others: for each key with several rows to publish to a
+    /// compacted topic, the row that was chosen as its last event. A choice without proof counts
+    /// only if the row has a sequence number.
     pub(crate) fn deferred(&self) -> HashSet<RowId> {
         let is_chosen = |known: &&Candidate| {
             !known.is_only_row && (known.is_last || known.row.order.sequence.is_some())

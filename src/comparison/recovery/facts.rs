@@ -152,9 +152,10 @@ impl StartupFacts {
     }
 
     /// Checks a change of `publication.name`. Fails if the slot has changes that only the previous
-    /// publication can deliver; before a recovery, only if the change can still be undone. Any
-    /// other check that passes updates the remembered checksum of the publication's tables, so that
-    /// they do not look newly added.
+    /// publication can deliver; before a recovery, only if the change can still be undone. If any
+    /// other check passes, and the previous publication is unchanged and has every selected table,
+    /// this updates the remembered checksum of the publication's tables, so that they do not look
+    /// newly added.
     pub(crate) async fn verify_publication_switch(
         &mut self,
         connector: &SourceConnector,

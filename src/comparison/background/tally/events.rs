@@ -28,7 +28,7 @@ pub(super) struct EventRows {
     seen_unsettled: u64,
     new_unsettled: u64,
     /// Among the rows that a later verification run must compare again, at least one is in doubt:
-    /// it was not verified, found missing, or shown to be an old row.
+    /// it was neither verified, nor found missing, nor shown to be an old row.
     has_undecided: bool,
 }
 
@@ -77,8 +77,9 @@ impl EventRows {
         judge.census.unsettled.saturating_sub(self.new_unsettled)
     }
 
-    /// Whether the run has seen every row that a later run must compare again, and none of those rows is in
-    /// doubt.
+    /// Some outbox rows are too recent for this verification run to finish with. Returns whether
+    /// the run has nevertheless compared as many of them as its table scan has counted, and has
+    /// found each to be verified, missing or old.
     pub(super) fn has_judged_all(&self, judge: &Judge<'_>) -> bool {
         judge.census.unsettled == self.seen_unsettled && !self.has_undecided
     }
