@@ -6,8 +6,9 @@
 //!
 //! Java's `batch.size=16384` is not applied, because it would cost most of the throughput.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
@@ -15,7 +16,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
 use super::Anomalies;
 use super::ack::{Acks, LAST};
 use super::batch_size::BatchSize;
-use super::batching::Batching;
+use super::batching::{Batching, FoundTopic};
 use super::queued::{NO_OFFSET, QueuedRecord};
 use super::rejection::Rejection;
 use super::reports::Reports;
@@ -83,6 +84,8 @@ pub(super) fn apply_settings(
 pub(super) struct Client {
     pub(super) transport: Transport,
     polled: PolledProducer<Reports>,
+    /// Read once, because rdkafka never frees the copy that librdkafka returns.
+    cluster_id: OnceLock<Option<String>>,
     /// `batch.size`: librdkafka splits more than this into several requests.
     pub(super) batch_bytes: usize,
     batch_size: BatchSize,
@@ -114,6 +117,7 @@ impl Client {
         Ok(Self {
             transport,
             polled,
+            cluster_id: OnceLock::new(),
             batch_bytes: settings.number("batch.size").unwrap_or(kafka::BATCH_BYTES),
             batch_size,
         })
@@ -125,6 +129,7 @@ impl Client {
         Ok(Self {
             transport: Transport::Librdkafka,
             polled: PolledProducer::start(settings, Reports::new(Arc::clone(acks), spans.clone()))?,
+            cluster_id: OnceLock::new(),
             batch_bytes: self.batch_bytes,
             batch_size: self.batch_size.clone(),
         })
@@ -153,6 +158,18 @@ impl Client {
                 self.reports().record_rejection(code, &message, opaque);
             }
             produced.is_ok()
+        }
+    }
+
+    /// Passes the result of the librdkafka handle's lookup of a topic to the transport; never blocks.
+    pub(super) fn add_topic(&self, name: &str, leaders: &[i32]) {
+        if let Transport::Batching(batching) = &self.transport {
+            let read_id = || self.client().client().fetch_cluster_id(Duration::ZERO);
+            batching.driver.add_topic(FoundTopic {
+                cluster_id: self.cluster_id.get_or_init(read_id).clone(),
+                name: name.into(),
+                leaders: leaders.to_vec(),
+            });
         }
     }
 

@@ -93,6 +93,7 @@ impl Producer {
         if self.topics.partitions(topic).is_none() {
             let lookup = self.topics.prepare(topic, &self.client);
             let (leaders, at) = self.dispatcher.keep_sending_during(lookup).await?;
+            self.client.add_topic(topic, &leaders);
             self.dispatcher.set_leaders(topic, &leaders, at.into());
         }
         Ok(())

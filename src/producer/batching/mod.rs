@@ -21,6 +21,7 @@ use tokio::time::Instant;
 pub(super) use driver::TransactionError;
 use driver::{Driver, Reporter};
 pub(super) use link::probe;
+pub(super) use machine::FoundTopic;
 pub(super) use settings::TransportSettings;
 #[cfg(feature = "fuzzing")]
 pub(crate) use wire::fuzzing::check_responses;

@@ -200,8 +200,7 @@ fn startup_takes_no_round_trip_per_partition_or_topic() {
         // The periodic lookups name many topics, and their number depends on the machine's speed.
         let named = known.iter().filter(|(name, _)| request.contains(name));
         if request.api() == LIST_OFFSETS || named.count() == 1 {
-            // The batching transport looks topics up beside librdkafka, with a version of its own.
-            let _ = seen.send((request.api(), request.version()));
+            let _ = seen.send(request.api());
         }
         Action::Forward
     });
@@ -214,16 +213,10 @@ fn startup_takes_no_round_trip_per_partition_or_topic() {
     let _walpost = Walpost::start(&worker, &[&connector]);
     let names: Vec<&str> = topics.iter().map(|(name, _)| name.as_str()).collect();
     Tail::new(&scene.kafka.bootstrap(), &names).at_least(names.len());
-    let requests: Vec<(i16, i16)> = requests.try_iter().collect();
-    assert!(requests.iter().any(|(api, _)| *api == LIST_OFFSETS));
-    for &(api, version) in &requests {
-        if ![LIST_OFFSETS, gateway::METADATA].contains(&api) {
-            continue;
-        }
-        let count = requests
-            .iter()
-            .filter(|seen| **seen == (api, version))
-            .count();
+    let requests: Vec<i16> = requests.try_iter().collect();
+    assert!(requests.contains(&LIST_OFFSETS));
+    for api in [LIST_OFFSETS, gateway::METADATA] {
+        let count = requests.iter().filter(|seen| **seen == api).count();
         assert!(count < 25, "{count} requests of API {api}");
     }
 }

@@ -6,7 +6,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use super::Request;
 
 impl Request {
-    pub(crate) fn version(&self) -> i16 {
+    pub(super) fn version(&self) -> i16 {
         i16::from_be_bytes([self.0[2], self.0[3]])
     }
 

@@ -101,6 +101,8 @@ impl<R: Record + 'static> EventLoop<R> {
     fn execute(&mut self, command: Command<R>, now: Now) {
         let is_running = self.state == State::Running;
         match command {
+            Command::AddTopic(topic) if is_running => self.machine.add_topic(&topic),
+            Command::AddTopic(_) => {}
             Command::Send {
                 topic,
                 partition,

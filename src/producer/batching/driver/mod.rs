@@ -19,7 +19,7 @@ use event_loop::EventLoop;
 use status::{Status, StatusWriter, THREAD_ENDED};
 
 use super::link::WriteGate;
-use super::machine::Record;
+use super::machine::{FoundTopic, Record};
 use super::settings::TransportSettings;
 use crate::common::background;
 use crate::common::error::Failure;
@@ -68,6 +68,7 @@ struct Call {
 }
 
 enum Command<R> {
+    AddTopic(FoundTopic),
     Send {
         topic: Arc<str>,
         partition: i32,
@@ -117,6 +118,11 @@ impl<R: Record + Send + 'static> Driver<R> {
             status,
             _thread: thread,
         })
+    }
+
+    /// Adds a topic to the round, ahead of its first records.
+    pub(crate) fn add_topic(&self, topic: FoundTopic) {
+        self.round().push(Command::AddTopic(topic));
     }
 
     /// Adds records to the round, behind the earlier ones of their partition.

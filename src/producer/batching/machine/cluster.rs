@@ -11,6 +11,9 @@ use super::{Address, Config, Now};
 /// With a lower `retry.backoff.ms`, an outage would be spent on decoding metadata.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Lower than every epoch that a broker reports.
+const UNKNOWN_EPOCH: i32 = -1;
+
 struct Leadership {
     broker: i32,
     epoch: i32,
@@ -81,6 +84,22 @@ impl Cluster {
     pub(super) fn partition_for(&self, topic: &str, hash: u32) -> Option<i32> {
         let count = self.topics.get(topic)?.partitions.len();
         Some(hash.checked_rem(count as u32)? as i32)
+    }
+
+    /// Takes the leaders of a new topic, by partition, if their addresses are known. Any response about
+    /// the topic replaces them.
+    pub(super) fn add_topic(&mut self, name: &Arc<str>, leaders: &[i32]) {
+        let has_addresses = leaders.iter().all(|id| self.brokers.contains_key(id));
+        if !has_addresses || self.topics.contains_key(name) {
+            return;
+        }
+        let topic = self.topics.entry(Arc::clone(name)).or_default();
+        for (partition, &broker) in (0..).zip(leaders) {
+            let epoch = UNKNOWN_EPOCH;
+            topic
+                .partitions
+                .insert(partition, Leadership { broker, epoch });
+        }
     }
 
     pub(super) fn refresh(&mut self, topic: &Arc<str>) {

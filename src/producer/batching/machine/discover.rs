@@ -8,11 +8,20 @@ use super::super::wire::{
 };
 use super::errors::{ends_initialization, transactional_error};
 use super::lookup::Query;
-use super::{Error, Fault, Identity, Machine, NO_PARTITION, Now, Output, Record};
+use super::{Error, Fault, FoundTopic, Identity, Machine, NO_PARTITION, Now, Output, Record};
 
 pub(super) const GET_PRODUCER_ID: &str = "get a producer id";
 
 impl<R: Record> Machine<R> {
+    /// Takes the result of another client's lookup, so that the topic's first records go to the same
+    /// cluster and need no second lookup.
+    pub(crate) fn add_topic(&mut self, topic: &FoundTopic) {
+        match self.check_cluster(topic.cluster_id.as_deref()) {
+            Ok(()) => self.cluster.add_topic(&topic.name, &topic.leaders),
+            Err(fault) => self.fail_transaction(fault),
+        }
+    }
+
     pub(super) fn poll_lookup(&mut self, now: Now) {
         if self.lookup.deadline().is_some_and(|at| at <= now.instant) {
             self.lookup.on_timeout();
@@ -115,14 +124,8 @@ impl<R: Record> Machine<R> {
             self.on_lookup_lost(now);
             return self.cluster.refresh_all();
         }
-        // The producer id and the stored offset belong to one cluster. The other clients may still
-        // be connected to it, so they would not notice that records go elsewhere.
-        if let Some(reported) = response.cluster_id.as_deref() {
-            let known = self.cluster.get_or_set_id(reported);
-            if known != reported {
-                let attempt = format!("query cluster {known:?}: a broker belongs to {reported:?}");
-                return self.fail_transaction(Fault::new(attempt, Error::OtherCluster));
-            }
+        if let Err(fault) = self.check_cluster(response.cluster_id.as_deref()) {
+            return self.fail_transaction(fault);
         }
         self.cluster.set_brokers(response.brokers);
         let mut topics = BTreeMap::new();
@@ -143,6 +146,19 @@ impl<R: Record> Machine<R> {
                 self.check_topic(topic, metadata, now);
             }
         }
+    }
+
+    /// The producer id and the stored offset belong to one cluster. The other clients may still be
+    /// connected to it, so they would not notice that records go elsewhere.
+    fn check_cluster(&mut self, reported: Option<&str>) -> Result<(), Fault> {
+        if let Some(reported) = reported {
+            let known = self.cluster.get_or_set_id(reported);
+            if known != reported {
+                let attempt = format!("query cluster {known:?}: a broker belongs to {reported:?}");
+                return Err(Fault::new(attempt, Error::OtherCluster));
+            }
+        }
+        Ok(())
     }
 
     fn apply_leaders(&mut self, topic: &Arc<str>, now: Now) {

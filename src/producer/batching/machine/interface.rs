@@ -167,3 +167,11 @@ pub(crate) enum TransactionError {
     /// The request may have taken effect. Only the next producer can find out.
     Unknown(Fault),
 }
+
+/// A topic that another client has looked up.
+pub(crate) struct FoundTopic {
+    pub(crate) cluster_id: Option<String>,
+    pub(crate) name: Arc<str>,
+    /// Broker ids, by partition.
+    pub(crate) leaders: Vec<i32>,
+}

@@ -11,7 +11,7 @@ use super::super::wire::Api::{
 };
 use super::super::wire::{ApiVersionsResponse, Response, code};
 use super::Error::{self, Broker, Purged};
-use super::{Config, TransactionError};
+use super::{Config, FoundTopic, TransactionError};
 
 #[test]
 fn a_commit_takes_one_round_of_requests_and_no_timer() {
@@ -131,6 +131,54 @@ fn the_leaders_of_another_cluster_get_no_records() {
         assert_eq!(fixture.fatal, Some(Error::OtherCluster));
         assert_eq!(fixture.rejected, [Purged]);
     }
+}
+
+/// Sends a record to a topic that another client has looked up.
+fn send_to_found_topic(fixture: &mut Fixture, cluster_id: &str, name: &str, leader: i32) {
+    let topic = FoundTopic {
+        cluster_id: Some(cluster_id.to_owned()),
+        name: name.into(),
+        leaders: vec![leader],
+    };
+    fixture.machine.add_topic(&topic);
+    fixture
+        .machine
+        .send(&topic.name, 0, vec![Event::Ordinary], fixture.now);
+}
+
+#[test]
+fn a_topic_that_was_found_in_another_cluster_gets_no_records() {
+    for config in [at_least_once(), exactly_once()] {
+        for mut fixture in [Fixture::new(config.clone()), Fixture::warm(config)] {
+            send_to_found_topic(&mut fixture, "second", "payments", 0);
+            fixture.run(1000, |_| {});
+            assert!(!fixture.sent.contains(&Produce));
+            assert_eq!(fixture.fatal, Some(Error::OtherCluster));
+            assert_eq!(fixture.rejected, [Purged]);
+        }
+    }
+}
+
+#[test]
+fn a_found_topic_is_looked_up_only_if_its_leader_has_no_address() {
+    for (leader, sent) in [(0, vec![Produce]), (7, vec![Metadata, Produce])] {
+        let mut fixture = Fixture::warm(at_least_once());
+        send_to_found_topic(&mut fixture, "first", "payments", leader);
+        fixture.run(1000, |_| {});
+        assert_eq!(fixture.sent, sent);
+        assert_eq!(fixture.delivered, [(0, 1)]);
+    }
+}
+
+#[test]
+fn only_a_response_replaces_a_leader() {
+    let mut fixture = Fixture::warm(at_least_once());
+    send_to_found_topic(&mut fixture, "first", "payments", 1);
+    fixture.run(1000, failing(Produce, [code::NOT_LEADER_OR_FOLLOWER]));
+    assert_eq!(fixture.sent, [Produce, Metadata, Produce]);
+    assert_eq!(fixture.delivered, [(0, 1)]);
+    send_to_found_topic(&mut fixture, "first", "payments", 1);
+    assert_eq!(fixture.machine.cluster.leader("payments", 0), Some(0));
 }
 
 #[test]
