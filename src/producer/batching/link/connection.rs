@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::super::wire::{Api, Request, Response, take_frame};
-use super::sasl::Session;
+use super::sasl::SaslSession;
 use super::socket::Socket;
 use super::{Cause, LinkError, LinkSettings};
 use crate::common::tls::TlsStream;
@@ -47,7 +47,7 @@ pub(super) struct Connection {
     stream: Box<dyn Stream>,
     settings: Arc<LinkSettings>,
     /// `None` if the authentication never expires.
-    pub(super) session: Option<Session>,
+    pub(super) session: Option<SaslSession>,
     /// Encoding copies a request's batches, so it waits until the previous frame is written.
     queued: VecDeque<Request>,
     frame: BytesMut,

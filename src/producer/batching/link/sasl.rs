@@ -48,7 +48,7 @@ enum Method {
 
 /// An authentication that expires. After that, the broker closes the connection at the next request.
 #[derive(Clone, Copy)]
-pub(super) struct Session {
+pub(super) struct SaslSession {
     pub(super) renew_at: Instant,
     /// Leaves a request time to reach the broker.
     pub(super) usable_until: Instant,
@@ -186,7 +186,7 @@ async fn exchange(connection: &mut Connection, message: &str) -> Result<Vec<u8>,
             .unwrap_or_else(|| format!("error {}", response.error));
         return Err(rejection(response.error, &reason));
     }
-    connection.session = Session::new(sent_at, response.session_lifetime_ms);
+    connection.session = SaslSession::new(sent_at, response.session_lifetime_ms);
     Ok(response.bytes.0)
 }
 
@@ -206,7 +206,7 @@ impl From<ScramError> for LinkError {
     }
 }
 
-impl Session {
+impl SaslSession {
     fn new(began: Instant, lifetime_ms: i64) -> Option<Self> {
         let lifetime_ms = u64::try_from(lifetime_ms).ok().filter(|ms| *ms > 0)?;
         let percent = Duration::from_millis(lifetime_ms).clamp(MIN_LIFETIME, MAX_LIFETIME) / 100;
