@@ -26,6 +26,7 @@ pub(super) struct Channel<T> {
     in_flight: VecDeque<InFlight<T>>,
     backoff: Backoff,
     fastest_response: Duration,
+    latest_response: Duration,
 }
 
 impl<T> Channel<T> {
@@ -35,6 +36,7 @@ impl<T> Channel<T> {
             in_flight: VecDeque::new(),
             backoff: Backoff::new(config.reconnect_backoff),
             fastest_response: Duration::MAX,
+            latest_response: Duration::ZERO,
         }
     }
 
@@ -68,6 +70,12 @@ impl<T> Channel<T> {
     pub(super) fn is_congested(&self, now: Now) -> bool {
         self.waiting_since()
             .is_some_and(|since| now.instant - since >= self.fastest_response)
+    }
+
+    /// Whether the last answered request has spent more time in the broker, for example on replication,
+    /// than on the network.
+    pub(super) fn is_broker_slower_than_network(&self) -> bool {
+        self.latest_response / 2 > self.fastest_response
     }
 
     /// Whether a request can be sent to `address` now. Connects if necessary.
@@ -122,7 +130,8 @@ impl<T> Channel<T> {
     /// Returns the context of the request that `response` belongs to.
     pub(super) fn on_response(&mut self, response: &Response, now: Now) -> Option<T> {
         let request = self.in_flight.pop_front()?;
-        self.fastest_response = self.fastest_response.min(now.instant - request.sent_at);
+        self.latest_response = now.instant - request.sent_at;
+        self.fastest_response = self.fastest_response.min(self.latest_response);
         self.backoff.on_success();
         if !bug!(IgnoreThrottle) {
             self.backoff.wait(response.throttle(), now);

@@ -82,7 +82,12 @@ impl Leader {
         let backlog_bytes = BACKLOG_BYTES
             .min(config.batch_bytes)
             .min(config.request_bytes);
-        let would_queue = in_flight >= CONGESTED_IN_FLIGHT && self.channel.is_congested(now);
+        let would_queue = if self.channel.is_broker_slower_than_network() {
+            // A second request would save a round trip, but delay all later records by more than that.
+            in_flight > 0
+        } else {
+            in_flight >= CONGESTED_IN_FLIGHT && self.channel.is_congested(now)
+        };
         in_flight < config.max_in_flight
             && (!would_queue || self.ready.total_bytes >= backlog_bytes)
     }

@@ -85,6 +85,29 @@ fn a_distant_broker_gets_a_full_pipeline_of_small_requests() {
 }
 
 #[test]
+fn a_broker_that_is_slower_than_the_network_gets_one_small_request_at_a_time() {
+    for (responses_ms, records, requests) in [
+        ([5, 5, 11], 1, 1),
+        ([5, 5, 9], 1, 5),
+        ([5, 11, 5], 1, 5),
+        ([5, 5, 11], 2000, 5),
+    ] {
+        let mut fixture = Fixture::warm(at_least_once());
+        for millis in responses_ms {
+            fixture.send(1, 1);
+            fixture.poll();
+            fixture.now.instant += Duration::from_millis(millis);
+            fixture.run(0, |_| {});
+        }
+        for _ in 0..10 {
+            fixture.send(1, records);
+            fixture.poll();
+        }
+        assert_eq!(fixture.unanswered.len(), requests, "{responses_ms:?}");
+    }
+}
+
+#[test]
 fn an_outage_causes_no_busy_loop() {
     for config in [at_least_once(), exactly_once()] {
         let mut fixture = Fixture::warm(config);
