@@ -67,6 +67,12 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
         let title = "Postgres rejects the updates and deletes of a published table";
         problems.iter().find(|it| it["title"] == title).cloned()
     };
+    let wait_for_advice = |walpost: &mut Walpost, advice: &str| {
+        wait::value(advice, wait::SOON, || {
+            let verdict = walpost.get("/status").json()["verdict"].to_string();
+            verdict.contains(advice).then_some(verdict)
+        })
+    };
 
     scene.sql("alter table orders drop constraint orders_pkey");
     let problem = wait::value("the status shows it", wait::SOON, || {
@@ -74,6 +80,7 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
     });
     assert_eq!(problem["level"], "attention");
     walpost.wait_ready();
+    assert!(!wait_for_advice(&mut walpost, "Add a primary key").contains("--repair"));
 
     let cause = problem["cause"].as_str().unwrap();
     let (_, statement) = cause.split_once("run: ").expect(cause);
@@ -82,14 +89,12 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
     wait::until("it clears", wait::SOON, || {
         rejection(&mut walpost).is_none()
     });
-    let verdict = |walpost: &mut Walpost| walpost.get("/status").json()["verdict"].to_string();
-    wait::until("the status asks for a key", wait::SOON, || {
-        verdict(&mut walpost).contains("Add a primary key")
-    });
-    assert!(!verdict(&mut walpost).contains("--repair"));
+    // The full identity makes the index of `code` a usable key.
+    wait_for_advice(&mut walpost, "walpost verify --repair");
+
+    scene.sql("alter table orders drop constraint orders_code_key");
+    assert!(!wait_for_advice(&mut walpost, "Add a primary key").contains("--repair"));
     scene.sql("alter table orders add primary key (id)");
-    wait::until("the status advises the repair", wait::SOON, || {
-        verdict(&mut walpost).contains("walpost verify --repair")
-    });
+    wait_for_advice(&mut walpost, "walpost verify --repair");
     walpost.stop();
 }
