@@ -1,3 +1,4 @@
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
 use super::super::link::peer::{Action, PATIENCE, Peer, versions_up_to, wait_until};
@@ -95,12 +96,16 @@ async fn finish(call: impl Future<Output = TransactionResult>) -> TransactionRes
 
 #[tokio::test]
 async fn a_record_is_delivered_after_a_disconnect_and_a_timeout() {
-    let faults = Mutex::new(vec![Action::Ignore, Action::Close]);
+    static STATUS: OnceLock<Arc<Status>> = OnceLock::new();
+    let has_ignored = AtomicBool::new(false);
     let peer = Peer::start(None, move |request| match request.api {
-        Api::Produce => faults.lock().unwrap().pop().unwrap_or(Action::Succeed),
+        // On a busy machine, a request can time out before the peer closes its connection.
+        Api::Produce if STATUS.wait().disconnects.load(Ordering::SeqCst) == 0 => Action::Close,
+        Api::Produce if !has_ignored.swap(true, Ordering::SeqCst) => Action::Ignore,
         _ => Action::Succeed,
     });
     let client = Client::start(&peer, &[("request.timeout.ms", "1000")]);
+    STATUS.get_or_init(|| Arc::clone(&client.driver.status));
     client.send(TestRecord::Ordinary);
     assert_eq!(client.outcomes().await, [Ok(())]);
     assert_eq!(client.driver.disconnects(), 1);
