@@ -34,7 +34,7 @@ pub(crate) use late_tables::LateTable;
 pub(crate) use publication::{Member, Publication, SCHEMAS_SINCE};
 pub(super) use selection::Selection;
 pub(crate) use storage::Storage;
-pub(crate) use table::{Column, Key, Table, TableName};
+pub(crate) use table::{Column, Key, Renamed, Table, TableName};
 pub(super) use types::{Types, text_type};
 
 /// The fields that every [`Table`] has. The flag for a detach came with Postgres 14, hence `to_jsonb`.
@@ -60,6 +60,7 @@ const KEYS: &str = "c.relreplident AS identity, c.reltuples AS rows, \
 
 /// The fields of a described table, besides its columns. The functions return NULL for a table that was just dropped.
 const DESCRIBED: &str = "true AS is_described, format('%I.%I', n.nspname, c.relname) AS sql, \
+    (SELECT json_build_array(xmin::text::bigint, typowner::bigint) FROM pg_type WHERE oid = reltype) AS renamed, \
     current_setting('server_version_num')::int / 10000 AS server_major, \
     pg_table_is_visible(c.oid) IS TRUE AS is_visible, row_security_active(c.oid) AS row_security, \
     (has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')) IS TRUE AS may_select";

@@ -4,11 +4,15 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde::Deserialize;
 
+use crate::common::xid::Xid;
 use crate::config::TableFilter;
 use crate::postgres::{identifier, qualified};
 
 /// A table's name: schema and table.
 pub(crate) type TableName = (String, String);
+
+/// The transaction that last gave a table its name or its owner, and that owner.
+pub(crate) type Renamed = (Xid, u32);
 
 /// First version that does not accept a replica identity with an unpublished generated column.
 const STRICT_IDENTITY_SINCE: u32 = 18;
@@ -53,6 +57,8 @@ pub(crate) struct Table {
     pub(crate) columns: Vec<Column>,
     /// `schema.table`, quoted where SQL needs that.
     pub(crate) sql: String,
+    /// Read by the same query as `name`. A newer value with an older name would look like a rename that was undone.
+    pub(crate) renamed: Renamed,
     pub(crate) server_major: u32,
     /// The search path finds it.
     pub(crate) is_visible: bool,

@@ -36,6 +36,7 @@ mod version;
 mod visibility;
 mod window;
 
+pub(crate) use super::catalog::Renamed;
 pub(crate) use connection::is_transient;
 pub(crate) use cursor::{Step, TableCursor};
 pub(crate) use partition_tree::LocatedKey;
@@ -44,7 +45,7 @@ pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command};
 pub(crate) use scan::{Publishable, Scan};
 pub(crate) use spelling::{KeySpeller, Spelling};
-pub(crate) use tables::{CapturedTable, CapturedTables, Origin, Renamed, captured_tables};
+pub(crate) use tables::{CapturedTable, CapturedTables, Origin, captured_tables};
 pub(crate) use visibility::StreamedXids;
 pub(crate) use window::{RowChange, Window};
 

@@ -8,10 +8,11 @@ use serde::Deserialize;
 use super::attached::AttachedPartitions;
 use super::partitioned::PartitionedTable;
 use crate::common::error::Failure;
-use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal};
-use crate::source::catalog::{Catalog, Key, Member, Publication, Table, TableName, oid_array};
+use crate::source::catalog::{
+    Catalog, Key, Member, Publication, Renamed, Table, TableName, oid_array,
+};
 use crate::source::change_publication::takes_every_table;
 use crate::source::restrictions::Restrictions;
 use crate::source::table_definition::enum_labels;
@@ -77,6 +78,7 @@ pub(crate) struct Origin {
     pub(crate) oid: u32,
     /// Changes whenever it is added or attached again.
     pub(crate) entry: u32,
+    /// The default value for a partition whose rows are sent under another name.
     pub(crate) renamed: Renamed,
     /// The catalog shows no time without its name, and no later change of the publication's options.
     pub(crate) is_as_created: bool,
@@ -85,9 +87,6 @@ pub(crate) struct Origin {
     /// If its file was replaced, as by `TRUNCATE` or `SET LOGGED`: an LSN after that. `None` on a standby.
     pub(crate) rewritten_before: Option<u64>,
 }
-
-/// The transaction that last gave a table its name or its owner, and that owner.
-pub(crate) type Renamed = (Xid, u32);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CapturedTables {
@@ -136,6 +135,8 @@ pub(crate) async fn captured_tables(
     let mut leaves = Vec::from_iter(roots.keys().copied());
     leaves.sort_unstable();
     tables.extend(catalog.tables(&leaves).await?);
+    #[cfg(debug_assertions)]
+    crate::common::pause::at("listing_has_read_names").await;
     let options = connector.change_events.as_ref();
     let signals = options.and_then(|it| it.signals.as_ref());
     tables.retain(|it| !signals.is_some_and(|s| s.is(&it.name.0, &it.name.1)));
@@ -157,7 +158,7 @@ pub(crate) async fn captured_tables(
         let history = histories.get(&table.oid)?;
         Some(Origin {
             oid: table.oid,
-            renamed: history.renamed,
+            renamed: table.renamed,
             rewritten_before: history.rewritten_before,
             entry: history
                 .attachments
@@ -209,7 +210,6 @@ pub(crate) async fn captured_tables(
 struct History {
     /// The sum of the transaction ids that attached it and its ancestors.
     attachments: u32,
-    renamed: Renamed,
     rewritten_before: Option<u64>,
     /// No catalog row that decides on its name or its publication is newer than the table.
     is_as_created: bool,
@@ -220,7 +220,6 @@ struct History {
 /// A commit that replaces a file is flushed before it is visible, also with `synchronous_commit=off`.
 const HISTORIES: &str = "SELECT json_build_array(c.oid::bigint, json_build_array(\
     (SELECT coalesce(sum(xmin::text::bigint), 0) % 4294967296 FROM pg_inherits WHERE inhrelid = ANY (lineage)), \
-    (SELECT json_build_array(xmin::text::bigint, typowner::bigint) FROM pg_type WHERE oid = reltype), \
     CASE WHEN relfilenode NOT IN (0, c.oid) AND NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() - '0/0' END, \
     NOT pg_is_in_recovery() AND (NOT relispartition OR EXISTS (\
     SELECT FROM pg_attribute WHERE attrelid = c.oid AND attinhcount > 0 AND xmin = d.xmin AND cmin = d.cmin)) \

@@ -319,3 +319,22 @@ fn a_replaced_table_gets_no_snapshot_that_could_harm_its_earlier_records() {
     site.result(&["--repair", "--delete-old-keys"], "repaired");
     assert!(marks(&mut site).is_empty());
 }
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_rename_during_a_listing_marks_nothing() {
+    let scene = database("torn", &[]);
+    let connector = file(&scene);
+    let pauses = Pauses::new();
+    let mut site = start(scene, connector, &pauses);
+    site.walpost.allow_codes(&["table_published_late"]);
+    let listing = pauses.at("listing_has_read_names");
+    // Any change of the catalog causes a listing.
+    site.scene.sql("create schema unused");
+    listing.wait();
+    site.scene.sql("alter table orders rename to renamed");
+    listing.release();
+
+    assert_eq!(marks(&mut site), Vec::<String>::new());
+    site.walpost.stop();
+}
