@@ -5,6 +5,7 @@
 //! [`crate::producer`]. No message may contain a secret.
 
 mod advertised;
+mod cluster_id;
 mod compacted_topic;
 mod consumer;
 mod context;
@@ -32,6 +33,7 @@ use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel}
 use rdkafka::error::KafkaError;
 
 pub(crate) use advertised::hint as advertised_hint;
+pub(crate) use cluster_id::CachedClusterId;
 pub(crate) use compacted_topic::{
     CompactedTopic, Materialized, Record, SharedCredentials, TopicContent,
 };

@@ -6,9 +6,8 @@
 //!
 //! Java's `batch.size=16384` is not applied, because it would cost most of the throughput.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
@@ -27,7 +26,7 @@ use crate::common::error::{Failure, Restart};
 use crate::common::foreign::TopicHandle;
 use crate::common::log::LogCode;
 use crate::common::record::{Origin, Record};
-use crate::kafka::{self, ClientErrors, PolledProducer, Settings};
+use crate::kafka::{self, CachedClusterId, ClientErrors, PolledProducer, Settings};
 
 /// How long a batch may wait to fill. At 1,000 records/s this adds less than a millisecond to the
 /// median latency and halves the tail. Under load, batches fill while earlier ones are in flight,
@@ -84,8 +83,7 @@ pub(super) fn apply_settings(
 pub(super) struct Client {
     pub(super) transport: Transport,
     polled: PolledProducer<Reports>,
-    /// Read once, because rdkafka never frees the copy that librdkafka returns.
-    cluster_id: OnceLock<Option<String>>,
+    cluster_id: CachedClusterId,
     /// `batch.size`: librdkafka splits more than this into several requests.
     pub(super) batch_bytes: usize,
     batch_size: BatchSize,
@@ -117,7 +115,7 @@ impl Client {
         Ok(Self {
             transport,
             polled,
-            cluster_id: OnceLock::new(),
+            cluster_id: CachedClusterId::default(),
             batch_bytes: settings.number("batch.size").unwrap_or(kafka::BATCH_BYTES),
             batch_size,
         })
@@ -129,7 +127,7 @@ impl Client {
         Ok(Self {
             transport: Transport::Librdkafka,
             polled: PolledProducer::start(settings, Reports::new(Arc::clone(acks), spans.clone()))?,
-            cluster_id: OnceLock::new(),
+            cluster_id: CachedClusterId::default(),
             batch_bytes: self.batch_bytes,
             batch_size: self.batch_size.clone(),
         })
@@ -164,9 +162,8 @@ impl Client {
     /// Passes the result of the librdkafka handle's lookup of a topic to the transport; never blocks.
     pub(super) fn add_topic(&self, name: &str, leaders: &[i32]) {
         if let Transport::Batching(batching) = &self.transport {
-            let read_id = || self.client().client().fetch_cluster_id(Duration::ZERO);
             batching.driver.add_topic(FoundTopic {
-                cluster_id: self.cluster_id.get_or_init(read_id).clone(),
+                cluster_id: self.cluster_id.get(self.client().client()),
                 name: name.into(),
                 leaders: leaders.to_vec(),
             });

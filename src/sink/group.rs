@@ -4,7 +4,7 @@
 //! call.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, OnceLock, mpsc};
+use std::sync::{Arc, MutexGuard, mpsc};
 use std::time::{Duration, Instant};
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
@@ -22,7 +22,9 @@ use crate::common::error::{Class, Failure};
 use crate::common::foreign::with_utf8_header_names;
 use crate::common::log::{LogCode, warn};
 use crate::config::internal::SinkConnector;
-use crate::kafka::{Role, Settings, classify, failed, partition_list, rebootstrap_if_lost};
+use crate::kafka::{
+    CachedClusterId, Role, Settings, classify, failed, partition_list, rebootstrap_if_lost,
+};
 
 /// The default of `session.timeout.ms`.
 const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
@@ -38,8 +40,7 @@ pub(super) struct Group {
     consumer: Arc<BaseConsumer<Membership>>,
     topics: topics::Subscription,
     rebalance_timeout: Duration,
-    /// Cached, because rdkafka leaks the text with each lookup.
-    cluster_id: OnceLock<Option<String>>,
+    cluster_id: CachedClusterId,
 }
 
 impl Group {
@@ -72,7 +73,7 @@ impl Group {
             topics: topics::Subscription::new(&sink.topics),
             consumer,
             rebalance_timeout: (session * 2).max(MIN_REBALANCE_TIMEOUT),
-            cluster_id: OnceLock::new(),
+            cluster_id: CachedClusterId::default(),
         };
         group.subscribe()?;
         Ok(group)
@@ -264,8 +265,7 @@ impl Group {
 
     /// Known once the consumer has any metadata, so before it is assigned a partition.
     pub(super) fn cluster_id(&self) -> Option<String> {
-        let lookup = || self.consumer.client().fetch_cluster_id(Duration::ZERO);
-        self.cluster_id.get_or_init(lookup).clone()
+        self.cluster_id.get(self.consumer.client())
     }
 
     /// Whether the consumer must be replaced by a new one.
