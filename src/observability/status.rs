@@ -18,7 +18,7 @@ use super::history::{POINT, Point};
 use super::obstacles::{Obstacle, obstacles, stuck};
 use super::process::Observability;
 use super::recent::RecentActivity;
-use super::reconciliation::ReconciliationRun;
+use super::reconciliation::ReconciliationStatus;
 use super::reports::{Direction, State};
 use super::role::{SlotRole, state_label};
 use super::sink::SinkStatus;
@@ -72,7 +72,7 @@ pub(crate) struct ConnectorStatus {
     counters: Counters,
     pub(crate) dead_letters: DeadLetterStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) reconciliation: Option<ReconciliationRun>,
+    pub(crate) reconciliation: Option<ReconciliationStatus>,
     #[serde(default)]
     pub(crate) skipped_events: u64,
     #[serde(skip_deserializing)]

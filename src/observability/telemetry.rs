@@ -77,7 +77,8 @@ impl Telemetry {
     /// Reports a finished reconciliation run, with the number of keys in each class of finding. The
     /// class becomes a metric label.
     pub fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
-        self.reporter.board().reconciled = Some(ReconciliationRun::new(&findings, Now::read()));
+        let at_us = Now::read().unix_us;
+        self.reporter.board().reconciled = Some(ReconciliationRun { findings, at_us });
     }
 
     /// Returns the event counter of `topic`. The lookup takes a lock, so callers should keep the
