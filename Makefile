@@ -76,7 +76,8 @@ semver: ## compare the public Rust API with the last release
 
 test-all: ## the three above, with all integration tests in one process; installs several GB of tools
 	$(INSTALL) $(FOR_TESTS)
-	$(UNIT_AND_INTEGRATION) --include-ignored $(NO_TESTS)
+	@# An extended test plays all golden cases, so their sample would only repeat some.
+	$(UNIT_AND_INTEGRATION) --include-ignored $(NO_TESTS) --skip golden::a_sample_of_the_cases
 	@$(MAKE) --no-print-directory semver
 
 lint: ## format, clippy, documentation, and dependencies when cargo-deny is installed

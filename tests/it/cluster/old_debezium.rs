@@ -4,10 +4,15 @@ use std::time::Duration;
 
 use crate::support::connect::{self, Connect};
 use crate::support::connector::write_files;
-use crate::support::{Connector, Scene, Walpost, Worker, cleanup, wait};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup, wait};
 
 const LONG: Duration = Duration::from_secs(180);
 const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
+
+/// The JDBC drivers of these versions reject the few SCRAM iterations of a shared server.
+fn private_scene(stem: &str) -> Scene {
+    Scene::on(stem, Postgres::private(&[]), Kafka::shared())
+}
 
 /// Starts Debezium's connector and has it publish events 1 to 4.
 fn publish_with(java: &mut Connect, scene: &mut Scene, connector: &Connector) {
@@ -78,7 +83,7 @@ fn assert_seamless(scene: &Scene) {
 #[test]
 #[ignore = "extended: needs Debezium"]
 fn walpost_resumes_from_debezium_1_9() {
-    let mut scene = Scene::new("v1");
+    let mut scene = private_scene("v1");
     scene.sql("alter table outbox add column always_null text");
     let worker = connect::worker(&scene);
     let connector = with_envelope(&scene)
@@ -124,7 +129,7 @@ fn switch_steps(scene: &Scene) -> Vec<String> {
 #[test]
 #[ignore = "extended: needs Debezium"]
 fn walpost_resumes_from_debezium_2_7_with_either_plugin() {
-    let (mut scene, mut other) = (Scene::new("v2"), Scene::new("decoderbufs"));
+    let (mut scene, mut other) = (private_scene("v2"), private_scene("decoderbufs"));
     let worker = connect::worker(&scene);
     let connector = with_envelope(&scene)
         .router(
@@ -161,7 +166,7 @@ fn walpost_resumes_from_debezium_2_7_with_either_plugin() {
 #[test]
 #[ignore = "extended: needs Debezium"]
 fn a_java_offset_file_is_replaced_without_loss() {
-    let mut scene = Scene::new("standalone");
+    let mut scene = private_scene("standalone");
     let file = cleanup::folder("offsets").join("offsets.dat");
     let worker = scene.worker().positions_in(&file);
     let connector = scene.connector().set("plugin.name", "pgoutput");

@@ -24,6 +24,11 @@ pub(crate) const USER: &str = "postgres";
 /// Its password. No log, page or message of walpost may ever contain it; see [`super::process`].
 pub(crate) const PASSWORD: &str = "planted-database-password";
 
+/// The SCRAM secret of [`PASSWORD`] with one iteration. The default of 4,096 makes the logins a notable share
+/// of the tests' CPU time, so only private servers keep it.
+const CHEAP_SECRET: &str = "SCRAM-SHA-256$1:d2FscG9zdC10ZXN0LWtpdA==\
+    $lQ0ZV88uKO3y3ec4G+scPsxNECLuZIFZQSYA0pwoIfM=:1Oh93iJUQGxdaDCLF2HQnxGqy1lroNJjSXnKrEeDsTA=";
+
 /// Suits many small tests at once; nothing here has to survive a power failure.
 const SETTINGS: &[(&str, &str)] = &[
     ("wal_level", "logical"),
@@ -108,7 +113,10 @@ impl Postgres {
     pub(crate) fn for_many_databases() -> Arc<Postgres> {
         let server = Self::private(&[("autovacuum", "off")]);
         // The first connection builds a catalog cache file, which each new database then inherits.
-        server.connect("template1");
+        server
+            .connect("template1")
+            .batch_execute(&format!("alter role {USER} password '{CHEAP_SECRET}'"))
+            .unwrap();
         server
     }
 
