@@ -38,6 +38,8 @@ pub(crate) enum ConcernKind {
     /// Rows may have been deleted from a new outbox table before the waiting connector created its
     /// slot.
     DeletedBeforePublication,
+    /// The offset store no longer has the offset that the running connector has read or stored.
+    LostOffset,
 }
 
 impl ConcernKind {
@@ -50,6 +52,7 @@ impl ConcernKind {
             Self::RejectedWrites => LogCode::PublicationMismatch,
             Self::AwaitedTable => LogCode::TableMissing,
             Self::DeletedBeforePublication => LogCode::RowsDeletedBeforePublication,
+            Self::LostOffset => LogCode::OffsetLost,
         }
     }
 }

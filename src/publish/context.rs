@@ -68,6 +68,8 @@ pub(super) struct Learned {
     pub(super) lacked_publication: bool,
     /// An attempt has found no table, and could not store that yet. The table may exist by now.
     pub(super) unstored_wait: Option<TableWait>,
+    /// An attempt has found an offset in the store.
+    pub(super) has_loaded_offset: bool,
     /// The newest stored offset.
     pub(super) stored: Option<Lsn>,
     /// The largest batch that the brokers accept.
@@ -91,6 +93,7 @@ impl Context {
             kafka_authenticated: false,
             lacked_publication: false,
             unstored_wait: None,
+            has_loaded_offset: false,
             stored: None,
             batch_size: BatchSize::default(),
             streaming: Streaming::new(connector.streaming),

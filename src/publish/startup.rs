@@ -22,7 +22,7 @@ use crate::comparison::recovery::horizon::HorizonSampler;
 use crate::comparison::recovery::{Recovery, StartupFacts, SwitchCheck, server_facts, slot_facts};
 use crate::config::OffsetStorage;
 use crate::config::internal::SourceConnector;
-use crate::observability::Awaited;
+use crate::observability::{Awaited, ConcernKind};
 use crate::offset::{
     Decision, Mode, OffsetIdentity, OffsetStore, OwnTables, Policy, SlotFacts, SnapshotState,
     StoredOffset, decide_in_mode,
@@ -312,7 +312,7 @@ struct Observed {
 /// Reads the stored offset and the server's state, and makes the startup decision for `slot`.
 async fn load_and_decide(
     context: &Context,
-    learned: &Learned,
+    learned: &mut Learned,
     session: &Session,
     store: &mut OffsetStore,
     slot: Option<SlotState>,
@@ -339,6 +339,11 @@ async fn load_and_decide(
             tokio::try_join!(store.load(), connecting)?
         }
     };
+    if stored.is_some() {
+        learned.has_loaded_offset = true;
+    } else if !held && (learned.has_loaded_offset || learned.stored.is_some()) {
+        report_lost_offset(context, store);
+    }
     context.telemetry.awaits(Awaited::Postgres);
     let server = match &mut replication {
         Some(replication) => replication.identify(session).await?,
@@ -406,6 +411,19 @@ async fn load_and_decide(
         server: facts.server,
     };
     Ok((start, observed))
+}
+
+/// Asks for an operator's attention, because the attempt continues as a first start would, and verification
+/// then takes all earlier rows for older than the connector.
+fn report_lost_offset(context: &Context, store: &OffsetStore) {
+    let cause = format!(
+        "the connector's offset has disappeared from {}, so it continues as on a first start; if Kafka \
+         has lost records too, start once with snapshot.mode=always",
+        store.describe()
+    );
+    context
+        .telemetry
+        .add_concern(ConcernKind::LostOffset, cause);
 }
 
 /// Whether to find out now if the slot can be decoded, because the last stream has failed or a recovery

@@ -154,6 +154,8 @@ log_codes! {
     OffsetForeign = "offset_foreign", "troubleshooting.md#gaps-exit-code-3";
     /// The stored offset is damaged, or has an unknown format.
     OffsetInvalid = "offset_invalid", "troubleshooting.md#configuration-errors";
+    /// The stored offset has disappeared while the connector was running.
+    OffsetLost = "offset_lost", "known-limits.md#kafka-loses-acknowledged-records";
     /// The offsets file cannot be used, or the offsets topic rejects the record.
     OffsetStoreFailed = "offset_store_failed", "troubleshooting.md#configuration-errors";
     /// An offset is set or reset so that events may be skipped.

@@ -183,6 +183,15 @@ fn concern(concern: &Concern) -> ProblemNote {
             )
             .caused_by(Some(&concern.cause));
         }
+        ConcernKind::LostOffset => {
+            return ProblemNote::new(
+                "The connector's offset was lost",
+                "If Kafka has lost records too, start once with snapshot.mode=always to publish the remaining \
+                 rows again. A restart of the connector clears this.",
+                "known-limits.md#kafka-loses-acknowledged-records",
+            )
+            .caused_by(Some(&concern.cause));
+        }
         ConcernKind::UnknownTable => (
             "Changes of an unknown table were skipped",
             "If it was a partition, its changes are missing. A restart of the connector clears this.",

@@ -221,4 +221,23 @@ fn kafka_loses_acknowledged_records() {
 
     assert_eq!(kafka.truncate_logs(&topic, &[3]), [3]);
     assert_named(&outbox, &mut walpost, 4);
+
+    // Without Postgres, the connector cannot store its offset in the new cluster before it reads from there.
+    outbox.scene.postgres.stop(Shutdown::Fast);
+    wait::until("the stream has ended", wait::SOON, || {
+        walpost.get("/status").json()["connectors"][0]["state"] != "streaming"
+    });
+    kafka.wipe();
+    outbox.scene.postgres.start();
+    walpost.wait_code("offset_lost");
+    walpost.wait_ready();
+    let status = run(&["status", &format!("127.0.0.1:{}", walpost.port())]);
+    let status = status.says(&["offset was lost", "snapshot.mode=always"]);
+    assert_ne!(status.code, Some(0));
+    walpost.stop();
+
+    outbox = outbox.set("snapshot.mode", "always");
+    let walpost = outbox.start();
+    outbox.assert_exactly(1..=7);
+    assert!(!walpost.log().contains("offset_lost"));
 }
