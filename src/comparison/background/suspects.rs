@@ -248,7 +248,9 @@ fn hash_identity(topic: &str, id: &str, key: Option<u64>) -> u64 {
     FixedState::default().hash_one((topic, id, key))
 }
 
-/// Finds the latest timestamp of a record with the event id of each of `rows`, by the row's [`identity`].
+/// Maps each row's [`identity`] to the latest timestamp of a Kafka record with its event id, adjusted for clock
+/// lag. A record without a usable timestamp counts as `i64::MAX`. Skips rows without an identity, and new rows that
+/// cannot have been delivered.
 async fn find_same_ids(
     search: &mut Search<'_>,
     names: &[String],

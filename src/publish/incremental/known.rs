@@ -36,8 +36,8 @@ pub(super) struct KnownTables {
     /// The highest table OID when the tables were listed. An unlisted table up to this OID is not new, but was left
     /// out.
     newest_oid: u32,
-    /// With `table.wait.enabled`, the highest table OID when the connector got its present include and exclude
-    /// lists.
+    /// With `table.wait.enabled`, the OID above which a table counts as newer than the connector. A change of the
+    /// include or exclude lists resets it, unless the connector is still waiting for its first table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     newest_oid_at_start: Option<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -24,7 +24,7 @@ impl Herder {
     /// Overwrites the stored offsets of a stopped connector.
     ///
     /// # Errors
-    /// The connector does not exist or is not stopped, or `offsets` are invalid for the connector.
+    /// The connector does not exist or is not stopped, or `offsets` are invalid for it or cannot be stored.
     pub async fn alter_offsets(
         &self,
         name: &str,
@@ -38,7 +38,7 @@ impl Herder {
     /// Deletes the stored offsets of a stopped connector.
     ///
     /// # Errors
-    /// There is no such connector, or it is not stopped.
+    /// The connector does not exist or is not stopped, or its offsets cannot be deleted.
     pub async fn reset_offsets(&self, name: &str) -> Result<(), Refusal> {
         let (worker, connector) = self.connector(name).await?;
         self.require_stopped(name)?;
