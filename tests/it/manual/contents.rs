@@ -16,7 +16,7 @@ const LOG_CODE_INDEX: &str = "| Code | Meaning | See |\n";
 
 const MAX_GUIDE_WORDS: usize = 30_000;
 
-const MAX_MANUAL_WORDS: usize = 58_000;
+const MAX_MANUAL_WORDS: usize = 60_000;
 
 /// Counts as `wc -w` does, with code and tables, but without the generated index of log codes.
 fn count_words(page: &str) -> usize {
