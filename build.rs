@@ -1,4 +1,4 @@
-//! Lists the manual's files for the web UI, and names the commit for `walpost --version`.
+//! Lists the manual's files for the web UI of a release build, and names the commit for `walpost --version`.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -9,12 +9,28 @@ use std::{env, fs};
 const INPUTS: [&str; 6] = ["build.rs", "Cargo.lock", "Cargo.toml", "docs", "sql", "src"];
 
 fn main() -> io::Result<()> {
-    list_manual()?;
-    set_commit()
+    // Without any such directive, Cargo would run this script again after a change of any file.
+    writeln!(io::stdout(), "cargo::rerun-if-changed=build.rs")?;
+    let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    write_manual(is_release)?;
+    set_commit(is_release)
 }
 
-/// Writes `manual.rs`: a slice with the name and text of each Markdown and SVG file in `docs/`.
-fn list_manual() -> io::Result<()> {
+/// Writes `manual.rs`, an expression with the files to embed.
+///
+/// Development builds embed none, because every edit of a page would then recompile the crate.
+fn write_manual(is_release: bool) -> io::Result<()> {
+    let files = if is_release {
+        format!("Some(&[\n{}])\n", list_manual()?)
+    } else {
+        "None\n".to_owned()
+    };
+    let directory = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set"))?;
+    fs::write(Path::new(&directory).join("manual.rs"), files)
+}
+
+/// The elements of a slice with the name and text of each Markdown and SVG file in `docs/`.
+fn list_manual() -> io::Result<String> {
     writeln!(io::stdout(), "cargo::rerun-if-changed=docs")?;
     let mut entries = Vec::new();
     for file in fs::read_dir("docs")? {
@@ -27,19 +43,16 @@ fn list_manual() -> io::Result<()> {
     }
     // The order of a directory differs between hosts, and releases are reproducible.
     entries.sort();
-    let directory = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set"))?;
-    let list = format!("&[\n{}]\n", entries.concat());
-    fs::write(Path::new(&directory).join("manual.rs"), list)
+    Ok(entries.concat())
 }
 
 /// Sets `WALPOST_COMMIT`, unless the environment has set it.
 ///
 /// Development builds do not ask Git, because every commit would then recompile the crate.
-fn set_commit() -> io::Result<()> {
+fn set_commit(is_release: bool) -> io::Result<()> {
     let mut cargo = io::stdout();
     writeln!(cargo, "cargo::rerun-if-env-changed=WALPOST_COMMIT")?;
     let is_given = env::var("WALPOST_COMMIT").is_ok_and(|commit| !commit.is_empty());
-    let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
     // Without its own .git, Git would report the commit of an enclosing repository.
     if is_given || !is_release || !Path::new(".git").exists() {
         return Ok(());

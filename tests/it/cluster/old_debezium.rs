@@ -81,7 +81,6 @@ fn assert_seamless(scene: &Scene) {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn walpost_resumes_from_debezium_1_9() {
     let mut scene = private_scene("v1");
     scene.sql("alter table outbox add column always_null text");
@@ -112,7 +111,7 @@ fn walpost_resumes_from_debezium_1_9() {
 
 /// The SQL blocks of the manual's section on decoderbufs, for the scene's names.
 fn switch_steps(scene: &Scene) -> Vec<String> {
-    let page = include_str!("../../../docs/migrating-from-debezium.md");
+    let page = crate::manual::read("docs/migrating-from-debezium.md");
     let section = page
         .split("\n## ")
         .find(|part| part.starts_with("Decoderbufs slots"))
@@ -127,7 +126,6 @@ fn switch_steps(scene: &Scene) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn walpost_resumes_from_debezium_2_7_with_either_plugin() {
     let (mut scene, mut other) = (private_scene("v2"), private_scene("decoderbufs"));
     let worker = connect::worker(&scene);
@@ -164,7 +162,6 @@ fn walpost_resumes_from_debezium_2_7_with_either_plugin() {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn a_java_offset_file_is_replaced_without_loss() {
     let mut scene = private_scene("standalone");
     let file = cleanup::folder("offsets").join("offsets.dat");

@@ -2,6 +2,7 @@
 
 pub(crate) mod connector_configs;
 mod contents;
+mod embedded;
 mod layers;
 mod links;
 mod messages;
@@ -23,7 +24,7 @@ fn root() -> &'static Path {
 }
 
 /// The text of a file, by absolute path or relative to the repository.
-fn read(path: impl AsRef<Path>) -> String {
+pub(crate) fn read(path: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&fs::read(root().join(path)).unwrap()).into_owned()
 }
 

@@ -110,7 +110,6 @@ fn direct_inserts_into_partitions_share_the_sequence() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn direct_inserts_into_partitions_share_the_sequence_on_postgres_17() {
     let postgres = Postgres::at_least(17, &[]);
     direct_inserts_share_the_sequence(Scene::bare("kit", postgres, Kafka::shared()));
@@ -118,7 +117,7 @@ fn direct_inserts_into_partitions_share_the_sequence_on_postgres_17() {
 
 #[test]
 fn an_older_table_gets_the_column_only_by_the_documented_statements() {
-    let page = include_str!("../../../docs/outbox.md");
+    let page = crate::manual::read("docs/outbox.md");
     let statements = &page[page.find("CREATE SEQUENCE").unwrap()..];
     let statements = &statements[..statements.find("```").unwrap()];
     for (name, statements) in KITS

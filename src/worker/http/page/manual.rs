@@ -1,23 +1,16 @@
-//! The manual, compiled in: its runbooks then match the version, and need no internet access.
+//! Renders the pages of the manual for the web UI.
 
 use std::collections::HashSet;
 
 use pulldown_cmark::{Alignment, Event, Options, Parser, Tag, TagEnd, html};
 
-/// The name and text of each Markdown and SVG file in `docs/`, as listed by `build.rs`.
-const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manual.rs"));
+use super::manual_files::file;
 
 /// The extensions of Markdown that both GitHub and mdBook have.
 const EXTENSIONS: Options = Options::ENABLE_TABLES
     .union(Options::ENABLE_FOOTNOTES)
     .union(Options::ENABLE_STRIKETHROUGH)
     .union(Options::ENABLE_GFM);
-
-/// Returns the text of a file of the compiled-in manual, by its name in `docs/`.
-pub(super) fn file(name: &str) -> Option<&'static str> {
-    let (_, text) = FILES.iter().find(|(file, _)| *file == name)?;
-    Some(text)
-}
 
 /// A page of the manual, rendered as HTML.
 #[derive(Default)]
@@ -27,7 +20,7 @@ pub(super) struct Page {
     pub(super) html: String,
 }
 
-/// Renders a page. Raw HTML loses its tags, and a link or image whose file is not compiled in becomes text.
+/// Renders a page. Raw HTML loses its tags, and a link or image whose file is not served becomes text.
 pub(super) fn render(markdown: &str) -> Page {
     let mut page = Page::default();
     let mut anchors = HashSet::new();

@@ -10,6 +10,7 @@ mod chart;
 mod connector;
 mod letters;
 mod manual;
+mod manual_files;
 mod search;
 mod view;
 
@@ -99,7 +100,7 @@ async fn fleet(
 }
 
 async fn manual_file(PathParams(name): PathParams<String>) -> Response {
-    match manual::file(&name) {
+    match manual_files::file(&name) {
         Some(picture) if name.ends_with(".svg") => {
             let policy = [(header::CONTENT_SECURITY_POLICY, PICTURE_POLICY)];
             (policy, file("image/svg+xml", picture)).into_response()
