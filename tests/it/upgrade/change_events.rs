@@ -55,13 +55,13 @@ fn deployment(scene: Scene) -> Outbox {
     }
 }
 
-fn offset(scene: &Scene) -> Value {
+pub(super) fn offset(scene: &Scene) -> Value {
     let offsets = consumer::read(&scene.kafka.bootstrap(), &[&scene.offset_topic()]);
     offsets.last().map_or(Value::Null, Record::json)
 }
 
 #[track_caller]
-fn wait_stored(scene: &Scene, member: &str) {
+pub(super) fn wait_stored(scene: &Scene, member: &str) {
     wait::until(&format!("the offset has {member}"), wait::SOON, || {
         offset(scene).to_string().contains(member)
     });
@@ -107,7 +107,6 @@ pub(super) fn record(release: &Path) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn what_every_release_knew_of_its_tables_still_applies() {
     let mut releases = releases();
     releases.retain(|release| release.join(FILE).exists());

@@ -103,7 +103,15 @@ impl Stored {
 
     /// `create` makes the database with the recorded name, and its tables.
     pub(super) fn restore(&self, create: impl FnOnce(Arc<Postgres>, &str) -> Scene) -> Scene {
-        let postgres = Postgres::private(&[]);
+        self.restore_on(Postgres::private(&[]), create)
+    }
+
+    /// As [`Stored::restore`], on this new private server.
+    pub(super) fn restore_on(
+        &self,
+        postgres: Arc<Postgres>,
+        create: impl FnOnce(Arc<Postgres>, &str) -> Scene,
+    ) -> Scene {
         postgres.stop(Shutdown::Fast);
         set_system_id(postgres.folder(), self.system_id);
         postgres.start();

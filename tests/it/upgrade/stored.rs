@@ -13,7 +13,6 @@ use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, wait};
 const UNVERSIONED: &str = "have no header version";
 
 #[test]
-#[ignore = "extended"]
 fn stored_state_of_every_release_is_resumed() {
     for release in releases() {
         let mut scene = fixtures::restore(&release);

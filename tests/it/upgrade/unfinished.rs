@@ -28,7 +28,6 @@ pub(super) fn record(release: &Path) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn unfinished_work_of_every_release_is_resumed() {
     let mut releases = releases();
     releases.retain(|release| release.join(FILE).exists());
@@ -57,22 +56,32 @@ fn unfinished_work_of_every_release_is_resumed() {
     }
 }
 
-/// A snapshot's cursor holds only for the same OIDs, so its objects come first. The primary key follows them,
-/// because its NOT NULL takes an OID from Postgres 18 on.
+/// A snapshot's cursor and its failure hold only for the same OIDs, so their objects come first. The primary key
+/// follows them, because its NOT NULL takes an OID from Postgres 18 on.
 fn database(postgres: Arc<Postgres>, name: &str, release: &Path) -> Scene {
     let mut scene = scenario::empty_database(postgres, name);
     scene.sql(&format!(
         "create table orders (id int, note text);
          create unique index orders_pkey on orders (id);
-         create publication {name}_changes for table orders;
-         alter table orders add primary key using index orders_pkey;
-         create table keyless (note text);
-         alter table keyless replica identity full;
-         alter publication {name}_changes add table keyless;
-         insert into orders select generate_series(1, 6);
-         create function gate(is_closed bool) returns bool stable language plpgsql as
-         $$ begin if is_closed then perform pg_advisory_xact_lock_shared(1); end if; return true; end $$"
+         create publication {name}_changes for table orders"
     ));
+    let keyless = format!(
+        "create table keyless (note text);
+         alter table keyless replica identity full;
+         alter publication {name}_changes add table keyless"
+    );
+    let primary_key = "alter table orders add primary key using index orders_pkey";
+    // These releases were recorded in the other order, and identify a failure only by its table's name.
+    if release.ends_with("4f747ce4") || release.ends_with("5d2015c1") {
+        scene.sql(&format!("{primary_key}; {keyless}"));
+    } else {
+        scene.sql(&format!("{keyless}; {primary_key}"));
+    }
+    scene.sql(
+        "insert into orders select generate_series(1, 6);
+         create function gate(is_closed bool) returns bool stable language plpgsql as
+         $$ begin if is_closed then perform pg_advisory_xact_lock_shared(1); end if; return true; end $$",
+    );
     scenario::install(&mut scene, release, "outbox.sql");
     scene.sql(VIEW);
     scene.sql(&format!("create publication {name} for table outbox"));
@@ -285,6 +294,9 @@ fn rewrite_verification(scene: Scene, stored: &Stored) {
     let rewritten = horizon(&outbox.scene);
     assert_ne!(rewritten, recorded);
     assert_eq!(rewritten["uncompared"], recorded["uncompared"]);
+    if let Some(routing) = recorded.get("routing") {
+        assert_eq!(&rewritten["routing"], routing);
+    }
     let members = recorded["verified"].as_object().unwrap();
     // The state of 0.4.0 is converted instead.
     if !members.contains_key("began") {
