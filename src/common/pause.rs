@@ -1,4 +1,5 @@
-//! Named points at which a test can hold walpost. Only a build with debug assertions contains them.
+//! Named points at which a test can hold walpost, and a trigger with which it can end a wait. Only a build with
+//! debug assertions contains them.
 //!
 //! A point is armed while `$WALPOST_PAUSE_DIR/NAME` is a directory. Each task that arrives creates a file in it,
 //! and waits until the test removes that file. `tests/support/pause.rs` is the other side.
@@ -7,6 +8,9 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::Sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -30,4 +34,21 @@ fn arrive(name: &str) -> Option<PathBuf> {
     let arrival = point.join(format!("{}-{number}", std::process::id()));
     std::fs::File::create_new(&arrival).ok()?;
     Some(arrival)
+}
+
+/// Ends a wait on SIGWINCH. That signal is ignored by default, so a test may send it to a release build too.
+pub(crate) struct Trigger(Signal);
+
+impl Trigger {
+    pub(crate) fn new() -> Self {
+        Self(signal(SignalKind::window_change()).expect("SIGWINCH can be handled"))
+    }
+
+    /// Waits for `sleep` or for the signal, which may have arrived since the previous wait.
+    pub(crate) async fn shorten(&mut self, sleep: Sleep) {
+        tokio::select! {
+            () = sleep => {}
+            Some(()) = self.0.recv() => {}
+        }
+    }
 }

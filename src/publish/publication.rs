@@ -265,8 +265,13 @@ impl PublicationCheck {
 
     pub(super) async fn run(mut self) {
         let mut warning = LastWarning::default();
+        #[cfg(debug_assertions)]
+        let mut trigger = crate::common::pause::Trigger::new();
         loop {
-            sleep(CHECK_INTERVAL).await;
+            let interval = sleep(CHECK_INTERVAL);
+            #[cfg(debug_assertions)]
+            let interval = trigger.shorten(interval);
+            interval.await;
             warning.log_if_new(self.check_if_changed().await);
         }
     }

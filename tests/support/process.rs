@@ -314,6 +314,11 @@ impl Walpost {
         self.service.signal(signal);
     }
 
+    /// Makes a debug build check the catalog now instead of within 10 s. It does not wait for the check.
+    pub(crate) fn check_catalog(&self) {
+        self.signal(Signal::WINCH);
+    }
+
     pub(crate) fn is_running(&mut self) -> bool {
         self.service.ended().is_none()
     }
