@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::cleanup::{self, Service};
 use super::plain::plain;
-use super::{Connector, http, logs, ports, services, wait};
+use super::{Connector, http, logs, ports, services, timing, wait};
 
 pub(crate) const CONFLUENT: &str = "io.confluent.connect.avro.AvroConverter";
 pub(crate) const APICURIO: &str = "io.apicurio.registry.utils.converter.AvroConverter";
@@ -36,7 +36,11 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn shared() -> &'static Self {
-        static SHARED: LazyLock<Registry> = LazyLock::new(Registry::start);
+        static SHARED: LazyLock<Registry> = LazyLock::new(|| {
+            let registry = Registry::start();
+            timing::record_shared("registry", registry.service.lock().unwrap().pid());
+            registry
+        });
         &SHARED
     }
 

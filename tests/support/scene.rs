@@ -7,6 +7,7 @@ use postgres::Client;
 
 use super::connector::{Connector, Worker};
 use super::consumer::{self, Record, Tail};
+use super::kafka::leftovers;
 use super::process::Walpost;
 use super::sentinel::Origin;
 use super::{Kafka, Postgres, Transport, postgres as server, random, wait};
@@ -285,6 +286,7 @@ impl Scene {
 impl Drop for Scene {
     /// A slot left behind would keep the shared server's WAL, and each walsender decodes all of it.
     fn drop(&mut self) {
+        leftovers::register(&self.name);
         if std::thread::panicking() || Arc::strong_count(&self.postgres) == 1 {
             return;
         }

@@ -1,12 +1,14 @@
 //! Appends each test's elapsed and CPU seconds to the file that `WALPOST_TEST_TIMES` names.
 //!
 //! The test harness gives each test a thread with the test's name. CPU time is that of this thread, and of
-//! the walpost processes and private servers that it has seen end. The shared servers' time is not included.
+//! the walpost processes and private servers that it has seen end. Further lines have the CPU time that each
+//! shared server has used since its previous line.
 
 use std::cell::Cell;
 use std::fs::File;
 use std::io::Write as _;
 use std::process::{Child, ExitStatus};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::usage;
@@ -15,6 +17,14 @@ struct Account {
     test: Option<String>,
     children: Cell<Duration>,
 }
+
+struct SharedServer {
+    name: &'static str,
+    pid: u32,
+    reported: Duration,
+}
+
+static SHARED_SERVERS: Mutex<Vec<SharedServer>> = Mutex::new(Vec::new());
 
 thread_local! {
     static ACCOUNT: Account = Account {
@@ -35,10 +45,24 @@ impl Drop for Account {
             .append(true)
             .open(path)
             .unwrap();
+        let mut lines = format!("{elapsed:.2}\t{cpu:.2}\t{test}\n");
+        for server in SHARED_SERVERS.lock().unwrap().iter_mut() {
+            let used = usage::cpu_of_server(server.pid).saturating_sub(server.reported);
+            server.reported += used;
+            lines += &format!("0\t{:.2}\tshared {}\n", used.as_secs_f32(), server.name);
+        }
         // One write, so that the lines of concurrent tests do not mix.
-        let line = format!("{elapsed:.2}\t{cpu:.2}\t{test}\n");
-        file.write_all(line.as_bytes()).unwrap();
+        file.write_all(lines.as_bytes()).unwrap();
     }
+}
+
+/// Has the CPU time of a server recorded that outlives the calling test.
+pub(super) fn record_shared(name: &'static str, pid: u32) {
+    SHARED_SERVERS.lock().unwrap().push(SharedServer {
+        name,
+        pid,
+        reported: Duration::ZERO,
+    });
 }
 
 /// Has the calling test recorded when it ends.

@@ -13,6 +13,15 @@ pub(crate) fn cpu_with_children(pid: u32) -> Duration {
     ticks(&pid.to_string(), 14..=17)
 }
 
+/// As [`cpu_with_children`], and with the running children, such as the backends of Postgres.
+pub(super) fn cpu_of_server(pid: u32) -> Duration {
+    let own = cpu_with_children(pid);
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+    let children = children.unwrap_or_default();
+    let running = children.split_whitespace().map(|it| ticks(it, 14..=17));
+    own + running.sum()
+}
+
 /// CPU time of the running threads whose name meets `condition`.
 pub(crate) fn cpu_of_threads(pid: u32, condition: impl Fn(&str) -> bool) -> Duration {
     let of_thread = |path: std::path::PathBuf| {

@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use crate::support::connect::{self, Connect};
 use crate::support::connector::write_files;
+use crate::support::postgres::{PASSWORD, USER};
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup, wait};
 
 const LONG: Duration = Duration::from_secs(180);
 const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 
-/// The JDBC drivers of these versions reject the few SCRAM iterations of a shared server.
+/// The JDBC drivers of these versions reject the few SCRAM iterations of the kit's superuser.
 fn private_scene(stem: &str) -> Scene {
-    Scene::on(stem, Postgres::private(&[]), Kafka::shared())
+    let mut scene = Scene::on(stem, Postgres::private(&[]), Kafka::shared());
+    scene.sql(&format!("alter role {USER} password '{PASSWORD}'"));
+    scene
 }
 
 /// Starts Debezium's connector and has it publish events 1 to 4.

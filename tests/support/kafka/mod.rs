@@ -3,6 +3,7 @@
 mod access;
 mod class_archive;
 mod delayed;
+pub(crate) mod leftovers;
 mod losses;
 mod placement;
 mod replication;
@@ -33,7 +34,7 @@ pub(crate) use super::services::cache;
 use super::cleanup::{self, Service, Signal};
 use super::plain::plain;
 use super::tls::Authority;
-use super::{logs, ports, wait, weight};
+use super::{logs, ports, timing, wait, weight};
 
 /// The version that `tests/services/install.sh` fetches.
 pub(crate) const VERSION: &str = "4.3.1";
@@ -48,7 +49,7 @@ pub(crate) const PASSWORD: &str = "planted-kafka-password";
 /// Each pause of a broker's JVM, with its time in UTC and the heap that a collection has left.
 const PAUSES_LOG: &str = "pauses.log";
 
-/// The shared broker keeps the topics of all tests, and each of its collections pauses them all.
+/// Each garbage collection of the shared broker pauses all tests.
 const SHARED_HEAP: [&str; 2] = ["-Xms512m", "-Xmx1536m"];
 
 /// What a cluster is to be.
@@ -136,19 +137,22 @@ impl Kafka {
     /// The cluster shared by all tests of the run.
     pub(crate) fn shared() -> Arc<Kafka> {
         static SHARED: LazyLock<Arc<Kafka>> = LazyLock::new(|| {
-            if class_archive::path(broker_version()).exists() {
+            let kafka = if class_archive::path(broker_version()).exists() {
                 Kafka::start_shared(&Options {
                     java_options: &SHARED_HEAP,
                     ..Options::default()
                 })
             } else {
                 class_archive::start_and_archive()
-            }
+            };
+            timing::record_shared("Kafka", kafka.pid());
+            kafka
         });
         weight::ordinary();
         for name in ["server.log", PAUSES_LOG] {
             logs::register(&SHARED.nodes[0].folder.join(name));
         }
+        leftovers::delete(&SHARED);
         Arc::clone(&SHARED)
     }
 

@@ -25,7 +25,7 @@ pub(crate) const USER: &str = "postgres";
 pub(crate) const PASSWORD: &str = "planted-database-password";
 
 /// The SCRAM secret of [`PASSWORD`] with one iteration. The default of 4,096 makes the logins a notable share
-/// of the tests' CPU time, so only private servers keep it.
+/// of the tests' CPU time, so only other roles keep it.
 const CHEAP_SECRET: &str = "SCRAM-SHA-256$1:d2FscG9zdC10ZXN0LWtpdA==\
     $lQ0ZV88uKO3y3ec4G+scPsxNECLuZIFZQSYA0pwoIfM=:1Oh93iJUQGxdaDCLF2HQnxGqy1lroNJjSXnKrEeDsTA=";
 
@@ -78,7 +78,11 @@ thread_local! {
         if let Some(server) = idle.as_ref().filter(|server| Arc::strong_count(server) == 1) {
             server.drop_databases();
         }
-        Lease(idle.unwrap_or_else(Postgres::for_many_databases))
+        Lease(idle.unwrap_or_else(|| {
+            let server = Postgres::for_many_databases();
+            super::timing::record_shared("Postgres", server.pid());
+            server
+        }))
     };
 }
 
@@ -113,10 +117,7 @@ impl Postgres {
     pub(crate) fn for_many_databases() -> Arc<Postgres> {
         let server = Self::private(&[("autovacuum", "off")]);
         // The first connection builds a catalog cache file, which each new database then inherits.
-        server
-            .connect("template1")
-            .batch_execute(&format!("alter role {USER} password '{CHEAP_SECRET}'"))
-            .unwrap();
+        server.connect("template1");
         server
     }
 
@@ -536,7 +537,7 @@ fn initialise(bin: &Path) -> PathBuf {
     let data = folder.join("data");
     std::fs::create_dir(&data).unwrap();
     let password = folder.join("password");
-    std::fs::write(&password, PASSWORD).unwrap();
+    std::fs::write(&password, CHEAP_SECRET).unwrap();
     if let Some(user) = other_user() {
         run(plain("chown").arg(user).args([&data, &password]));
     }
