@@ -21,12 +21,9 @@ export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(nproc))))
 export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 
 INSTALL = @tests/services/install.sh
-FOR_TESTS = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus debian drivers collector watermill wagtail browser image helm patroni pg_upgrade postgis pgvector kafka-3.4.1 13 14 17 18 19
-
-# A test's #[ignore] attribute moves it from `make test` to `make test-extended`. These four have
-# it too, but are tools: two record fixtures, one takes screenshots, and one is the child process of another test.
-NO_TESTS = $(addprefix --skip ,upgrade::record_a_release avro::golden::record_new_cases \
-    manual::screenshots::take observability::logging::panics_behind_a_long_line)
+# What the tiers of tests/tiers.txt need beside one Postgres and one Kafka.
+FOR_EXTENDED = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus wagtail browser patroni pg_upgrade postgis pgvector 14 17 18 19
+FOR_TESTS = $(FOR_EXTENDED) debian drivers collector watermill image helm kafka-3.4.1 13
 
 # The producer, security, poison and exactly-once tests, which `make test-batching` repeats.
 TRANSPORT_TESTS = producer:: kafka:: tls:: credentials:: deadletter:: publish::outage:: postgres::oldest:: exactly_once \
@@ -40,12 +37,11 @@ FEATURES ?= $$(pkg-config --atleast-version=3 openssl && echo --no-default-featu
 TEST = $(CARGO) test --profile $(PROFILE) --locked $(FEATURES)
 SABOTAGED = $(TEST) --features sabotage
 TORTURE = $(TEST) --test torture --
-UNIT_AND_INTEGRATION = @tests/run $(TEST) --
-export ROUNDS SEED FROM MODE DELIVERY JOBS TRANSPORT BROKERS BROKER_FAULTS RECOVERY EVERY SOAK_SECONDS
+export TESTS ROUNDS SEED FROM MODE DELIVERY JOBS TRANSPORT BROKERS BROKER_FAULTS RECOVERY EVERY SOAK_SECONDS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-all test-long test-batching test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check sbom release services clean
+.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check sbom release services services-ci clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -62,23 +58,17 @@ demo-takeover: ## migrate a Connect cluster (CONNECTORS=20) to walpost and back;
 
 ##@ Tests for every change
 
-test: ## all unit tests, and the quick integration tests on Postgres and Kafka
-	$(INSTALL) 17 18 19
-	$(UNIT_AND_INTEGRATION)
+test: ## all unit tests, and an integration test for each guarantee and command
+	$(INSTALL)
+	@tests/run quick $(TEST)
 
-test-extended: ## the other integration tests: slow ones, Debezium, PgBouncer, Patroni, registry, browser, packages
-	$(INSTALL) $(FOR_TESTS)
-	@$(TEST) --test it -- --ignored $(NO_TESTS)
+test-extended: ## the other integration tests of .ci/run; TESTS="sink:: offset::" narrows any tier
+	$(INSTALL) $(FOR_EXTENDED)
+	@tests/run extended $(TEST)
 
 semver: ## compare the public Rust API with the last release
 	$(INSTALL) semver
 	@CARGO=$(CARGO) tests/releases/semver $(FEATURES)
-
-test-all: ## the three above, with all integration tests in one process; installs several GB of tools
-	$(INSTALL) $(FOR_TESTS)
-	@# An extended test plays all golden cases, so their sample would only repeat some.
-	$(UNIT_AND_INTEGRATION) --include-ignored $(NO_TESTS) --skip golden::a_sample_of_the_cases
-	@$(MAKE) --no-print-directory semver
 
 lint: ## format, clippy, documentation, and dependencies when cargo-deny is installed
 	$(CARGO) fmt --check
@@ -101,6 +91,15 @@ mutants-check: ## verify that every module of `make mutants` exists and has unit
 
 ##@ Long tests and measurements
 
+test-weekly: ## the integration tests that .ci/run leaves out, such as packages, the chart and further server versions
+	$(INSTALL) $(FOR_TESTS)
+	@tests/run weekly $(TEST)
+
+test-all: ## the tests of all three tiers, and semver; installs several GB of tools
+	$(INSTALL) $(FOR_TESTS)
+	@tests/run all $(TEST)
+	@$(MAKE) --no-print-directory semver
+
 test-long: ## hours: test-batching, 200 torture rounds per mode, the injected bugs, fuzzing and mutants
 	$(MAKE) test-batching
 	WALPOST_SIMULATION_SEEDS=0..20000 $(TEST) --lib batching::simulation
@@ -118,15 +117,15 @@ test-long: ## hours: test-batching, 200 torture rounds per mode, the injected bu
 
 test-batching: ## the producer, security, poison and exactly-once tests on the batching transport
 	$(INSTALL) $(FOR_TESTS)
-	@WALPOST_TEST_TRANSPORT=batching $(TEST) --test it -- --include-ignored $(TRANSPORT_TESTS)
+	@WALPOST_TEST_TRANSPORT=batching $(TEST) --test it -- $(TRANSPORT_TESTS)
 
 torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, changes or reconcile
 	$(INSTALL) torture_kafka faketime debezium pgbouncer $(WALPOST_TEST_KAFKA:%=kafka-%)
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
-	    --include-ignored reconcile::read_model::what_only_moves,$(TORTURE))
+	    reconcile::read_model::what_only_moves,$(TORTURE))
 	@# The takeovers from Debezium concern only a full run of a source.
 	@$(if $(FROM)$(filter sink changes reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
-	    --include-ignored --nocapture takeover::a_cluster takeover::a_killed)
+	    --nocapture takeover::a_cluster takeover::a_killed)
 
 torture-check: ## verify that the tests detect injected bugs (ROUNDS for longer)
 	$(INSTALL) torture_kafka faketime
@@ -140,18 +139,19 @@ soak: ## steady load with reconnects for SOAK_SECONDS; memory and descriptors st
 	$(INSTALL) torture_kafka
 	@$(TORTURE) soak
 
-# Postgres 13 and Kafka 3 get the quick tests. Extended ones need what those lack, such as SCRAM with KRaft.
+# Postgres 13 and Kafka 3 get the quick tests. Others need what those lack, such as SCRAM with KRaft.
 test-matrix: ## the integration tests on each server version (POSTGRES_VERSIONS="13 18" KAFKA_VERSIONS=3.9.1)
 	$(INSTALL) $(FOR_TESTS) 15 $(POSTGRES_VERSIONS) $(KAFKA_VERSIONS:%=kafka-%)
-	@failed=; for version in $(POSTGRES_VERSIONS); do \
+	@quick="--exact $$($(TEST) --test it -- --list | tests/select quick)" || exit; \
+	failed=; for version in $(POSTGRES_VERSIONS); do \
 	    echo "== Postgres $$version"; \
-	    extended=$$([ $$version = 13 ] || echo --include-ignored); \
+	    tests="--skip old_debezium::"; [ $$version != 13 ] || tests=$$quick; \
 	    WALPOST_TEST_PG_BIN="$$WALPOST_CACHE/postgres-$$version/bin" \
-	        $(TEST) --test it -- $$extended --skip old_debezium:: $(NO_TESTS) || failed="$$failed, Postgres $$version"; \
+	        $(TEST) --test it -- $$tests || failed="$$failed, Postgres $$version"; \
 	done; \
 	for version in $(KAFKA_VERSIONS); do \
 	    echo "== Kafka $$version"; \
-	    WALPOST_TEST_KAFKA=$$version $(TEST) --test it || failed="$$failed, Kafka $$version"; \
+	    WALPOST_TEST_KAFKA=$$version $(TEST) --test it -- $$quick || failed="$$failed, Kafka $$version"; \
 	done; \
 	if [ -n "$$failed" ]; then echo "test-matrix: failed on$${failed#,}" >&2; exit 1; fi
 
@@ -161,14 +161,13 @@ fuzz: ## every fuzz target for FUZZ_SECONDS each (FUZZ_TARGETS="avro pgoutput");
 bench: ## throughput, CPU time, memory, latency; BENCH_DEBEZIUM=1 compares
 	benches/run.sh
 
-# The harness reports elapsed time only with an unstable option, which the runner unlocks for it alone.
 test-times: export WALPOST_TEST_TIMES = $(CURDIR)/test-times.log
-test-times: ## `make test` with each test's time; then the tests that use the most CPU time (TESTS=--ignored: extended)
-	$(INSTALL) 17 18 19
+test-times: ## `make test`, then the tests and shared servers that use the most CPU time (TIER=extended, weekly or all)
 	@rm -f "$$WALPOST_TEST_TIMES"
-	@$(TEST) --lib --test it --config "target.'cfg(unix)'.runner = ['env', 'RUSTC_BOOTSTRAP=1']" -- \
-	    -Z unstable-options --report-time $(TESTS) $(NO_TESTS)
-	@printf 'elapsed\tCPU\ttest\n'; sort -k2 -rn "$$WALPOST_TEST_TIMES" | sed -n 1,40p
+	@$(MAKE) --no-print-directory test$(addprefix -,$(filter-out quick,$(TIER)))
+	@printf 'elapsed\tCPU\ttest\n'
+	@awk -F '\t' '{ elapsed[$$3] += $$1; cpu[$$3] += $$2 } END { for (it in cpu) printf "%.1f\t%.1f\t%s\n", elapsed[it], cpu[it], it }' \
+	    "$$WALPOST_TEST_TIMES" | sort -k2 -rn | sed -n 1,40p
 
 ##@ Builds and releases
 
@@ -207,8 +206,11 @@ release: ## archives and Debian packages for x86-64 and arm64, with the book, ch
 
 ##@ Setup
 
-services: ## install all test dependencies
-	$(INSTALL) $(FOR_TESTS) torture_kafka faketime semver book
+services-ci: ## install the dependencies of .ci/run
+	$(INSTALL) $(FOR_EXTENDED) torture_kafka faketime semver book
+
+services: services-ci ## install all test dependencies
+	$(INSTALL) $(FOR_TESTS)
 
 clean: ## remove build results; downloads in $WALPOST_CACHE stay
 	$(CARGO) clean

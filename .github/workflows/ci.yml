@@ -4,6 +4,12 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
+    inputs:
+      command:
+        description: Runs in place of .ci/run
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -33,4 +39,4 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-      - run: .ci/run
+      - run: ${{ inputs.command || '.ci/run' }}

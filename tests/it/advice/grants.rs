@@ -18,7 +18,6 @@ fn running() -> (Scene, Walpost) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_statement_that_adds_a_table_also_lets_the_role_read_it() {
     let (mut scene, mut walpost) = running();
     scene.sql(MIGRATION);
@@ -34,7 +33,6 @@ fn the_statement_that_adds_a_table_also_lets_the_role_read_it() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_late_table_that_cannot_be_read_stops_no_other_and_is_recovered_after_the_grant() {
     let (mut scene, mut walpost) = running();
     scene.sql(MIGRATION);
@@ -53,6 +51,7 @@ fn a_late_table_that_cannot_be_read_stops_no_other_and_is_recovered_after_the_gr
     let (cause, _) = problem(&mut walpost, "is postponed");
     assert_eq!(walpost.get("/health/ready").status, 503);
     scene.sql(cause.split_once("run: ").unwrap().1);
+    walpost.check_catalog();
     expect_keys(&mut tail, &["early", "late", "other", "restarted"]);
     walpost.wait_ready();
     walpost.stop();

@@ -84,7 +84,6 @@ fn a_publication_for_all_tables_is_replaced_without_a_loss() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn every_premature_switch_names_the_previous_publication() {
     let mut outbox = with_first_publication();
     deliver(&mut outbox, 1).stop();
@@ -109,7 +108,6 @@ fn every_premature_switch_names_the_previous_publication() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_transaction_that_overlaps_the_creation_is_not_left_to_a_recovery() {
     let mut outbox = with_first_publication();
     deliver(&mut outbox, 1).stop();

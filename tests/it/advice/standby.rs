@@ -15,7 +15,6 @@ fn set_slots(scene: &mut Scene, slots: &str) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_slot_that_holds_the_stream_is_named() {
     let mut scene = Scene::bare("advice", Postgres::at_least(17, &[]), Kafka::shared());
     init(&scene, &["--install"]).expect(0);

@@ -30,7 +30,6 @@ fn check(scene: &Scene, connector: &Connector, code: i32, text: &str) {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn each_kind_of_static_credentials_is_sent() {
     let scene = Scene::new("avro_auth");
     let port = gateway::start(None, |request| {
@@ -91,7 +90,6 @@ fn with_credentials_file(scene: &Scene, port: u16) -> (Connector, impl Fn(&str) 
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn a_rotated_password_is_picked_up() {
     let mut scene = Scene::new("avro_rotation");
     let valid = Arc::new(Mutex::new("app:planted-one"));
@@ -111,7 +109,6 @@ fn a_rotated_password_is_picked_up() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn heartbeats_that_the_registry_rejects_delay_no_event_and_resume_with_a_new_password() {
     let mut scene = Scene::new("avro_beats");
     let port = gateway::start(None, |request| {
@@ -130,7 +127,6 @@ fn heartbeats_that_the_registry_rejects_delay_no_event_and_resume_with_a_new_pas
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn expired_oauth_tokens_are_renewed() {
     let mut scene = Scene::new("avro_oauth");
     // Each token is valid for one request.
@@ -169,7 +165,6 @@ fn expired_oauth_tokens_are_renewed() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn mutual_tls_works_on_the_second_url() {
     let scene = Scene::new("avro_tls");
     let authority = Authority::new();
@@ -209,7 +204,6 @@ fn mutual_tls_works_on_the_second_url() {
 
 /// An imitation: no server of version 3 is among the test services.
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn apicurio_3_frames_with_a_four_byte_content_id() {
     let mut scene = Scene::new("avro_v3");
     let port = gateway::start(None, |request| {
@@ -246,7 +240,6 @@ fn apicurio_3_frames_with_a_four_byte_content_id() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn validation_is_offline_and_names_invalid_options() {
     let scene = Scene::new("avro_validate");
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -45,7 +45,6 @@ const TOPICS: [(&str, usize); 4] = [
 type Part = Option<(String, Vec<u8>)>;
 
 #[test]
-#[ignore = "extended: needs a schema registry and Debezium"]
 fn change_events_have_debeziums_schemas_and_bytes() {
     let registry = Registry::shared();
     let mut scene = Scene::bare(

@@ -24,7 +24,6 @@ fn has_digest(scene: &mut Scene, content: &Value) -> bool {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn an_event_that_is_resent_with_more_optional_fields_is_a_duplicate() {
     let optional = |name| json!({"name": name, "type": ["null", "int"], "default": null});
     let order = |line: Value, more: &[Value]| {
@@ -82,7 +81,6 @@ fn an_event_that_is_resent_with_more_optional_fields_is_a_duplicate() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn the_type_falls_back_to_the_name_of_a_record_in_a_union() {
     let record = |name| json!({"type": "record", "name": name, "fields": []});
     let statement =

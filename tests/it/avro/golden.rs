@@ -128,7 +128,6 @@ fn lookup(kind: &str, bytes: &[u8]) -> Value {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn records_and_schemas_match_debezium() {
     let mut differences = Vec::new();
     for case in cases() {

@@ -45,7 +45,6 @@ const CASES: &str = r#"
 "#;
 
 #[test]
-#[ignore = "extended: needs a schema registry and Java"]
 fn java_reads_each_published_event_as_it_was_written() {
     let id = json!({"name": "orderId", "type": ["double", "long"]});
     let mut branches = vec![

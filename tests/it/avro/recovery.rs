@@ -4,7 +4,6 @@ use crate::support::outbox::{Outbox, counts};
 use crate::support::registry::Registry;
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn every_row_of_an_unregistered_schema_is_compared() {
     let mut outbox = Outbox::new("avro_recover").set("errors.tolerance", "all");
     outbox.deliver(1..=3);

@@ -33,7 +33,6 @@ fn wait_replaced(walpost: &mut Walpost, what: &str, count: u64) {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn fastavro_decodes_random_documents_as_they_were_written() {
     weight::heavy();
     let seed = std::env::var("AVRO_SEED").unwrap_or("1".to_owned());
@@ -74,7 +73,6 @@ fn fastavro_decodes_random_documents_as_they_were_written() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn the_registry_is_asked_again_only_for_events_that_do_not_fit() {
     let mut scene = scene("avro_refresh");
     let subject = subject(&scene, "value");
@@ -135,7 +133,6 @@ fn the_registry_is_asked_again_only_for_events_that_do_not_fit() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn envelope_columns_are_converted_to_the_units_of_the_schema() {
     let mut scene = scene("avro_units");
     scene.sql(
@@ -198,7 +195,6 @@ fn envelope_columns_are_converted_to_the_units_of_the_schema() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn inference_reports_the_value_that_a_registered_schema_keeps() {
     let items = json!({"items": [{"item": {"sku": "a"}}, {"item": {"sku": "b", "size": "XL"}}]});
     let item = record(

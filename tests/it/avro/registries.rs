@@ -28,7 +28,6 @@ fn with_text_keys(connector: Connector) -> Connector {
 
 /// Id 1 exists in two contexts. One schema refers to a soft-deleted version in its own context.
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn ids_and_references_are_resolved_in_the_context_of_their_topic() {
     let mut scene = scene("avro_contexts");
     scene.kafka.create_topic(&scene.topic("box"), 1, &[]);
@@ -71,7 +70,6 @@ fn ids_and_references_are_resolved_in_the_context_of_their_topic() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn rules_in_the_answer_to_a_registration_stop_the_connector() {
     let mut scene = Scene::new("avro_rules");
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
@@ -100,7 +98,6 @@ fn rules_in_the_answer_to_a_registration_stop_the_connector() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn scrubbed_names_are_confluents_unless_the_subject_has_the_older_ones() {
     let registry = Registry::shared();
     let mut scene = Scene::new("avro_scrub");
@@ -143,7 +140,6 @@ fn scrubbed_names_are_confluents_unless_the_subject_has_the_older_ones() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn an_emitted_message_is_written_with_the_registered_schema() {
     let registry = Registry::shared();
     let mut scene = Scene::since(14, "avro_emitted");
@@ -169,7 +165,6 @@ fn an_emitted_message_is_written_with_the_registered_schema() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn a_schema_may_contain_comments() {
     let registry = Registry::shared();
     for apicurio in [true, false] {
@@ -207,7 +202,6 @@ fn a_schema_may_contain_comments() {
 
 /// The second registry stands for the first after a restart without its data.
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn an_id_that_names_a_second_schema_stops_source_and_sink() {
     let mut scene = scene("avro_reused");
     let [first, second] = std::thread::scope(|scope| {
@@ -244,7 +238,6 @@ fn an_id_that_names_a_second_schema_stops_source_and_sink() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn apicurio_3_options_for_tls_are_applied() {
     let scene = Scene::new("avro_tls_3");
     let (authority, other) = (Authority::new(), Authority::new());
@@ -321,7 +314,6 @@ fn apicurio_3_options_for_tls_are_applied() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn url_version_selects_the_api_under_any_path() {
     let scene = Scene::new("avro_url_version");
     let artifact = "groups/default/artifacts/walpost-check";

@@ -111,7 +111,6 @@ fn write(scene: &Scene, records: &Value) {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn the_samples_and_each_framing_round_trip() {
     let port = Registry::shared().port;
     let prefixed = |connector: Connector| {
@@ -140,7 +139,6 @@ fn the_samples_and_each_framing_round_trip() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn python_records_survive_an_outage_and_only_bad_ones_are_dead_letters() {
     let mut scene = scene("avro_sink");
     scene.sql("alter table order_view add constraint no_seven check (order_id <> '7')");
@@ -196,7 +194,6 @@ fn python_records_survive_an_outage_and_only_bad_ones_are_dead_letters() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn references_are_resolved_through_both_apis() {
     let registry = Registry::shared();
     let mut scene = scene("avro_references");
@@ -227,7 +224,6 @@ fn references_are_resolved_through_both_apis() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn an_event_that_waited_in_the_inbox_can_be_replayed() {
     let port = Registry::shared().port;
     let mut scene = scene("avro_waited");
@@ -253,7 +249,6 @@ fn an_event_that_waited_in_the_inbox_can_be_replayed() {
 
 /// Each record has 5 kB, and its JSON 180 kB.
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn batches_are_bounded_by_their_decoded_size() {
     weight::heavy();
     const RECORDS: i64 = 900;

@@ -28,7 +28,6 @@ pub(super) fn scene(stem: &str) -> Scene {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn python_reads_snapshot_stream_and_heartbeats() {
     for exactly_once in [false, true] {
         let mut scene = Scene::new("avro_python");
@@ -60,7 +59,6 @@ fn python_reads_snapshot_stream_and_heartbeats() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn record_strategy_bare_bytes_and_delegation() {
     let registry = Registry::shared();
     let mut scene = scene("avro_strategy");
@@ -100,7 +98,6 @@ fn record_strategy_bare_bytes_and_delegation() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn an_outage_inside_a_transaction_only_delays_events() {
     for exactly_once in [false, true] {
         let mut scene = scene("avro_outage");
@@ -166,7 +163,6 @@ fn an_outage_inside_a_transaction_only_delays_events() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn an_incompatible_schema_is_poison_until_replayed() {
     let registry = Registry::shared();
     for exactly_once in [false, true] {
@@ -202,7 +198,6 @@ fn an_incompatible_schema_is_poison_until_replayed() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn events_are_written_with_the_latest_or_a_fixed_schema() {
     let registry = Registry::shared();
     let schema = json!({"type": "record", "name": "Order", "aliases": ["payload"], "fields": [
@@ -236,7 +231,6 @@ fn events_are_written_with_the_latest_or_a_fixed_schema() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn a_lookup_waits_for_its_subject_and_rejects_other_schemas() {
     let registry = Registry::shared();
     let mut scene = scene("avro_lookup");
@@ -260,7 +254,6 @@ fn a_lookup_waits_for_its_subject_and_rejects_other_schemas() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn preview_and_shadow_never_register_a_schema() {
     let mut scene = scene("avro_dry_run");
     // A registration would fail the command.

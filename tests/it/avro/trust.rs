@@ -9,7 +9,6 @@ use crate::support::{Scene, cleanup};
 use crate::tls::trust::{check, text};
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn registry_certificates_are_judged_as_by_java() {
     let scene = Scene::new("avro_trust");
     let root = Authority::new();

@@ -202,6 +202,7 @@ fn tables_that_share_a_topic_are_named_also_when_one_appears_later() {
         let arguments = [&["--change-events", mode], &tables[..]].concat();
         init(&scene, &arguments).expect(0).says(&SHARED);
     }
+    walpost.check_catalog();
     walpost.wait_complaint(&SHARED);
     // The same periodic check finds this while the connector runs.
     walpost.wait_complaint(&["column n was added to public.订单"]);

@@ -240,7 +240,6 @@ fn a_process_that_has_lost_the_slot_publishes_nothing_from_its_read_buffer() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_large_transaction_is_completed_over_a_connection_that_keeps_breaking() {
     let mut scene = scene("changes");
     let relay = Relay::to(scene.postgres.port());
@@ -267,7 +266,6 @@ fn a_large_transaction_is_completed_over_a_connection_that_keeps_breaking() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn only_a_lasting_standby_warns_that_kafka_does_not_fence_it() {
     let scene = scene("unfenced");
     let mut active = Walpost::start(&scene.worker(), &[&connector(&scene)]);

@@ -63,7 +63,6 @@ fn check(oracle: &mut TableOracle, scene: &mut Scene, walpost: &mut Walpost) -> 
 }
 
 #[test]
-#[ignore = "extended"]
 fn topics_follow_the_migrations_of_wagtail() {
     weight::heavy();
     let mut scene = database("wagtail");
@@ -110,7 +109,6 @@ fn largest_offset(scene: &Scene) -> usize {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_offset_of_a_thousand_marked_tables_is_below_200_kb() {
     weight::heavy();
     let mut scene = database("thousand");

@@ -181,7 +181,6 @@ fn shadow_ignores_earlier_records_and_duplicates_but_not_a_missing_or_dropped_on
 }
 
 #[test]
-#[ignore = "extended"]
 fn shadow_finds_a_dropped_table_and_a_record_that_would_stop_the_connector() {
     let mut scene = scene("shadow");
     scene.sql("create table items (id int primary key)");
@@ -215,7 +214,6 @@ fn shadow_finds_a_dropped_table_and_a_record_that_would_stop_the_connector() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn shadow_keeps_its_memory_limit_while_the_live_connector_is_stalled() {
     weight::heavy();
     const ROWS: i64 = 120_000;
@@ -302,7 +300,6 @@ fn shadow_masks_volatile_values_with_schemas_in_strings_and_after_unwrapping() {
 }
 
 #[test]
-#[ignore = "extended: needs a schema registry"]
 fn shadow_masks_volatile_values_in_avro() {
     let mut scene = scene("shadow");
     let forms = forms(&mut scene, true);
@@ -311,7 +308,6 @@ fn shadow_masks_volatile_values_in_avro() {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn shadow_agrees_with_debezium() {
     let mut scene = scene("shadow");
     let forms = forms(&mut scene, false);

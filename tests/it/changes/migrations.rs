@@ -282,7 +282,6 @@ fn a_migration_that_waits_for_walpost_is_described_from_the_wal() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_migration_that_stays_invisible_is_described_from_the_wal() {
     assert_described_twice(&mut with_standby("absent"), release);
 }

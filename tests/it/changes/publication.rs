@@ -217,6 +217,7 @@ fn later_tables_are_added_only_with_an_identity_and_stop_no_other() {
         "{LOG}; {}; insert into orders values (1)",
         super::ORDERS
     ));
+    walpost.check_catalog();
     walpost.wait_complaint(&["public.log", NO_IDENTITY]);
     walpost.wait_log("incremental snapshot completed");
     walpost.wait_readiness(503);
@@ -371,6 +372,7 @@ fn autoset_changes_only_what_differs_and_yields_to_the_application() {
         json(&tail(&scene, "log").at_least(2)[1].value)["before"]["line"],
         "a"
     );
+    walpost.check_catalog();
     walpost.wait_complaint(&["public.log_2", LATE]);
     walpost.stop();
     assert_eq!(
@@ -389,6 +391,7 @@ fn autoset_changes_only_what_differs_and_yields_to_the_application() {
     assert_eq!(summary(tail(&scene, "orders").at_least(1)), "c1");
     walpost.wait_readiness(503);
     application.batch_execute("commit").unwrap();
+    walpost.check_catalog();
     wait::until("the identity", wait::SOON, || {
         identities(&mut scene) == "ffiif"
     });
@@ -449,7 +452,6 @@ fn autoset_makes_no_statement_of_the_application_fail() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_generated_column_rules_out_the_full_identity_on_postgres_18() {
     let mut scene = Scene::bare("generated", Postgres::at_least(18, &[]), Kafka::shared());
     scene.sql("create table sums (a int, b int generated always as (a * 2) stored)");

@@ -51,7 +51,6 @@ fn after_a_swap_only_the_new_table_writes_to_the_topic() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_rename_out_of_the_list_fails_readiness_until_the_list_follows() {
     let mut scene = scene("renamed");
     scene.sql("create table other (id int primary key)");
@@ -68,6 +67,7 @@ fn a_rename_out_of_the_list_fails_readiness_until_the_list_follows() {
     );
     assert_eq!(summary(tail(&scene, "other").exactly(1)), "c3");
     assert_eq!(summary(tail(&scene, "orders").so_far()), "c1");
+    walpost.check_catalog();
     walpost.wait_complaint(&[RENAMED, "table.include.list"]);
     walpost.wait_readiness(503);
     walpost.stop();

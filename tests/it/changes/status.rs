@@ -75,6 +75,7 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
     };
 
     scene.sql("alter table orders drop constraint orders_pkey");
+    walpost.check_catalog();
     let problem = wait::value("the status shows it", wait::SOON, || {
         rejection(&mut walpost)
     });
@@ -86,6 +87,7 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
     let (_, statement) = cause.split_once("run: ").expect(cause);
     scene.sql(statement);
     scene.sql("update orders set code = 1");
+    walpost.check_catalog();
     wait::until("it clears", wait::SOON, || {
         rejection(&mut walpost).is_none()
     });
@@ -93,8 +95,10 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
     wait_for_advice(&mut walpost, "walpost verify --repair");
 
     scene.sql("alter table orders drop constraint orders_code_key");
+    walpost.check_catalog();
     assert!(!wait_for_advice(&mut walpost, "Add a primary key").contains("--repair"));
     scene.sql("alter table orders add primary key (id)");
+    walpost.check_catalog();
     wait_for_advice(&mut walpost, "walpost verify --repair");
     walpost.stop();
 }

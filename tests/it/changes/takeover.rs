@@ -175,7 +175,6 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn the_manual_leads_from_debezium_to_walpost_and_back_under_writes() {
     let mut scene = scene("switch");
     scene.sql("insert into orders select n, 'old' from generate_series(0, 9) n");
@@ -234,7 +233,6 @@ fn the_manual_leads_from_debezium_to_walpost_and_back_under_writes() {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn a_snapshot_that_debezium_has_begun_ends_with_the_table_in_the_topic() {
     let mut scene = scene("half_snapshot");
     scene.sql("insert into orders select n, 'old' from generate_series(1, 50) n; select pg_advisory_lock(1)");

@@ -107,7 +107,6 @@ fn shadow(page: &Page, scene: &mut Scene) {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn the_migration_page_is_true() {
     let mut scene = Scene::new("handover");
     scene.create_slot();

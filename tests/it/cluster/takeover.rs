@@ -107,7 +107,6 @@ impl Topics {
 }
 
 #[test]
-#[ignore = "extended"]
 fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     let (mut scene, mut neighbour) = (Scene::new("takeover"), Scene::new("takeover"));
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));
@@ -214,7 +213,6 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_check_tells_what_would_become_of_each_connector_of_a_cluster() {
     let mut scene = Scene::new("survey");
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));
@@ -408,19 +406,16 @@ fn there_and_back(exactly_once: bool, kills: bool) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_cluster_goes_from_java_to_walpost_and_back_under_load() {
     there_and_back(false, false);
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_killed_cluster_goes_on_exactly_once_in_either_direction() {
     there_and_back(true, true);
 }
 
 #[test]
-#[ignore = "extended"]
 fn processes_share_a_cluster_s_connectors_and_take_over_from_one_that_is_killed() {
     let mut scenes: Vec<Scene> = (0..6).map(|_| Scene::new("spread")).collect();
     let (topics, worker) = (Topics::of(&scenes[0]), distributed(&scenes[0]));
@@ -461,7 +456,6 @@ fn processes_share_a_cluster_s_connectors_and_take_over_from_one_that_is_killed(
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_sink_is_not_reported_as_running_on_a_killed_worker() {
     let mut scene = sink::scene("killed");
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));

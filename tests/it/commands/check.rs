@@ -47,7 +47,6 @@ fn insert(outbox: &mut Outbox, n: u32, route: &str, size: usize) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
     for exactly_once in [false, true] {
         let mut outbox = Outbox::new("check");
@@ -123,7 +122,6 @@ fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn each_warning_about_the_database_ends_with_its_remedy() {
     let postgres = Postgres::private(&[("timezone", "Asia/Tokyo")]);
     let mut outbox = Outbox::on("check", postgres, "outbox.sql");
@@ -201,7 +199,6 @@ fn each_warning_about_the_database_ends_with_its_remedy() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn missing_topics_and_single_replicas_are_named() {
     let kafka = Kafka::start(&Options {
         nodes: 3,

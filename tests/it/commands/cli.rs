@@ -177,3 +177,11 @@ fn the_documented_reference_is_the_printed_one() {
         "make it anew: walpost config > docs/configuration.md"
     );
 }
+
+#[test]
+fn completions_name_the_commands_for_each_shell() {
+    for shell in ["bash", "zsh", "fish"] {
+        let script = run(&["completions", shell]).expect(0);
+        script.says(&["walpost", "reconcile", "log-format"]);
+    }
+}

@@ -352,7 +352,6 @@ fn at_a_terminal_each_question_has_an_answer_to_start_from() {
 
 /// Each printed command is run as it stands.
 #[test]
-#[ignore = "extended"]
 fn the_sample_shows_an_order_in_its_read_model() {
     // Topics of a name that others have, too.
     let kafka: Arc<Kafka> = Kafka::start(&Options::default());
@@ -416,7 +415,6 @@ fn the_sample_shows_an_order_in_its_read_model() {
 
 /// Since Postgres 16 a role can pass on its own REPLICATION attribute; before, only a superuser can.
 #[test]
-#[ignore = "extended"]
 fn an_owner_without_superuser_gets_a_dedicated_role_or_a_warning() {
     for postgres in [Postgres::private(&[]), Postgres::at_least(17, &[])] {
         let mut scene = Scene::bare("init", postgres, Kafka::shared());

@@ -25,7 +25,6 @@ fn assert_works_as(file: &Path, role: &str) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_second_run_reuses_the_role_and_resets_no_password_unasked() {
     let mut scene = super::init::fresh();
     let first = cleanup::folder("again").join("a.json");
@@ -85,7 +84,6 @@ fn a_second_run_reuses_the_role_and_resets_no_password_unasked() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_wrong_wal_level_is_reported_before_anything_is_created() {
     let postgres = Postgres::at_most(18, &[("wal_level", "replica")]);
     let mut scene = Scene::bare("init", postgres, Kafka::shared());

@@ -136,7 +136,6 @@ fn a_payload_that_the_relay_wraps_is_rejected_with_and_without_sent_rows() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn where_leaves_the_rows_of_other_handlers_alone() {
     // namastack
     let mut scene = with_table(
@@ -220,7 +219,6 @@ fn where_leaves_the_rows_of_other_handlers_alone() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn each_condition_has_its_own_name_slot_and_publication() {
     let mut scene = with_table(
         Scene::bare("init", Postgres::at_least(15, &[]), Kafka::shared()),
@@ -382,7 +380,6 @@ fn what_cannot_be_compared_is_not_proven_and_other_changes_are_named() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_silent_broker_or_rows_without_records_prove_nothing() {
     let scene = with_table(
         fresh(),

@@ -63,7 +63,6 @@ impl Watermill {
 }
 
 #[test]
-#[ignore = "extended: needs Watermill"]
 fn its_consumer_receives_each_message_once_across_a_cut_over_and_a_rollback() {
     let mut scene = fresh();
     let (topic, kafka) = (scene.name.clone(), scene.kafka.bootstrap());

@@ -26,7 +26,6 @@ fn validates_in_one_gigabyte(content: &str, code: i32, text: &str) {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn huge_yaml_and_json_collections_are_rejected() {
     for (start, item, end, text) in [
         ("kind: List\nitems: [", "a,", "a]", "too many"),
@@ -79,7 +78,6 @@ fn huge_lists_and_expressions_in_properties_are_rejected() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn short_texts_that_expand_are_rejected() {
     let large = write("x".repeat(4 << 20));
     let placeholder = format!("${{dir:{}:orders}}", large.trim_end_matches("/orders"));

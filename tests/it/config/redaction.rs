@@ -63,7 +63,6 @@ fn instance(template: &str) -> String {
 }
 
 #[test]
-#[ignore = "extended"]
 fn validation_shows_the_placeholder_for_every_property() {
     for shape in 0..3 {
         let (mut files, mut environment) = (Vec::new(), Vec::new());
@@ -219,7 +218,6 @@ impl Cluster {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_rest_api_shows_the_placeholder_when_postgres_or_a_file_rejects_its_value() {
     let scene = Scene::new("redaction");
     let mut cluster = Cluster::start(&scene);

@@ -21,7 +21,6 @@ fn validate(worker: &str, connector: &str) -> Finished {
 }
 
 #[test]
-#[ignore = "extended"]
 fn every_spelling_of_a_policy_rejects_every_override() {
     let families = properties::families().filter(|it| it.prefix == "producer.override.");
     let names: Vec<_> = families
@@ -58,7 +57,6 @@ fn every_spelling_of_a_policy_rejects_every_override() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_policy_allows_what_it_lists_and_a_connector_cannot_change_it() {
     let list = "connector.client.config.override.allowlist";
     let worker = format!("{POLICY}=Allowlist\n{list}=linger.ms, client.id");
@@ -83,7 +81,6 @@ fn a_policy_allows_what_it_lists_and_a_connector_cannot_change_it() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn no_link_alias_or_connector_escapes_allowed_paths() {
     let root = cleanup::folder("paths");
     // The layout of a Kubernetes secret mount, which is itself reached through a link.
@@ -127,7 +124,6 @@ fn no_link_alias_or_connector_escapes_allowed_paths() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn no_alias_or_connector_escapes_the_allowed_variables() {
     let property = "config.providers.env.param.allowlist.pattern";
     let worker = format!("{property}=PUBLIC");
@@ -144,7 +140,6 @@ fn no_alias_or_connector_escapes_the_allowed_variables() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_restriction_that_cannot_be_enforced_is_rejected() {
     let https = "listeners=https://127.0.0.1:0\nlisteners.https.ssl.keystore.location=a.pem";
     let (tls, lenient) = ("security.protocol=SSL", "unknown.properties=warn");
@@ -250,7 +245,6 @@ fn a_restriction_that_cannot_be_enforced_is_rejected() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn two_sources_for_one_store_are_rejected() {
     let tls = "producer.security.protocol=SSL";
     let both = ["are both set"];
@@ -291,7 +285,6 @@ fn two_sources_for_one_store_are_rejected() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_list_of_token_endpoints_also_restricts_connector_files() {
     let connector = "producer.override.sasl.oauthbearer.token.endpoint.url=http://127.0.0.1:1/a";
     validate("", connector).expect(0);
@@ -303,7 +296,6 @@ fn a_list_of_token_endpoints_also_restricts_connector_files() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_rest_api_obeys_the_worker() {
     let scene = Scene::new("restrictions");
     let worker = connect::worker_topics(&scene)

@@ -168,7 +168,6 @@ impl Aws {
 }
 
 #[test]
-#[ignore = "extended"]
 fn iam_tokens_are_renewed_on_every_client_and_an_sts_outage_is_retried() {
     let (aws, authority) = (Aws::start(), Authority::new());
     let mut scene = Scene::on("iam", aws.rds(), aws.msk(&authority));
@@ -259,7 +258,6 @@ fn iam_tokens_are_renewed_on_every_client_and_an_sts_outage_is_retried() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_samples_deliver_their_events() {
     let (aws, authority) = (Aws::start(), Authority::new());
     let (msk, rds) = (aws.msk(&authority), aws.rds());
@@ -292,7 +290,6 @@ fn the_samples_deliver_their_events() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn secrets_are_awaited_rotated_and_kept_through_an_outage() {
     let (aws, mut scene) = (Aws::start(), Scene::new("asm"));
     let (role, port) = (scene.name.clone(), scene.postgres.port());
@@ -416,7 +413,6 @@ fn metadata_service() -> String {
 }
 
 #[test]
-#[ignore = "extended"]
 fn profiles_assume_roles_with_a_credential_source_or_a_web_identity() {
     let aws = Aws::start();
     let mut scene = Scene::on("profile", aws.rds(), Kafka::shared());

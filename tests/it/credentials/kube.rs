@@ -122,7 +122,6 @@ impl ApiServer {
 }
 
 #[test]
-#[ignore = "extended"]
 fn certificates_and_a_rotating_password_come_from_secrets() {
     let authority = Authority::new();
     let api = ApiServer::start(&authority);

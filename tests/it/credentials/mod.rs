@@ -91,7 +91,6 @@ fn end_sessions(scene: &mut Scene) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn validate_defers_remote_values_and_rejects_what_is_not_supported() {
     let worker = worker_from("kubernetes", Worker::new(&[]), &[""]).set(
         "config.providers.vault.class",
@@ -132,7 +131,6 @@ fn validate_defers_remote_values_and_rejects_what_is_not_supported() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn iam_errors_name_iam_and_the_profile() {
     let scene = Scene::new("iam");
     let connector = connector_from("aws-iam", scene.connector(), "database.connection.");

@@ -45,7 +45,6 @@ fn token_request(scene: &Scene, server: &Identity, worker: Worker) -> String {
 }
 
 #[test]
-#[ignore = "extended"]
 fn oauth_properties_reach_the_token_endpoint() {
     let (scene, authority) = (Scene::new("oauth"), Authority::new());
     let server = authority.sign("issuer", "127.0.0.1");

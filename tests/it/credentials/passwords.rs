@@ -11,7 +11,6 @@ use crate::tls::sasl_cluster;
 
 /// Rotated in Kafka first: wait, say so, go on with whatever is right again.
 #[test]
-#[ignore = "extended"]
 fn a_kafka_password_that_changes_is_an_outage_and_no_end() {
     const OTHER: &str = "planted-rotated";
     let authority = Authority::new();
@@ -70,7 +69,6 @@ fn a_kafka_password_that_changes_is_an_outage_and_no_end() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_kafka_password_rejected_in_the_first_snapshot_is_retried() {
     let authority = Authority::new();
     let cluster = sasl_cluster(&authority);

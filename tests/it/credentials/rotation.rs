@@ -68,7 +68,6 @@ fn a_postgres_password_that_changes_is_read_again() {
 
 /// Brokers trust another authority from some moment on.
 #[test]
-#[ignore = "extended"]
 fn a_kafka_client_certificate_that_changes_is_read_again() {
     let (authority, next) = (Authority::new(), Authority::new());
     let cluster = Kafka::start(&Options {

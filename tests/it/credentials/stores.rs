@@ -30,7 +30,6 @@ fn keytool(arguments: &str) -> String {
 }
 
 #[test]
-#[ignore = "extended"]
 fn kafka_accepts_every_store_format() {
     let authority = Authority::new();
     let mut scene = Scene::on("stores", Postgres::shared(), mutual_tls_broker(&authority));
@@ -122,7 +121,6 @@ fn kafka_accepts_every_store_format() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn postgres_accepts_encrypted_keys_and_driver_settings() {
     let authority = Authority::new();
     let postgres = secured_postgres(

@@ -94,7 +94,6 @@ fn one_record_is_discarded_and_its_followers_are_replayed_in_order() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_count_survives_a_restart_and_reports_deleted_records_as_lost() {
     let mut scene = Scene::new("pending");
     let connector = tolerant(&scene);
@@ -133,7 +132,6 @@ fn the_count_survives_a_restart_and_reports_deleted_records_as_lost() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_topic_that_is_deleted_or_recreated_under_blocked_aggregates_is_reported() {
     let mut scene = Scene::new("pending");
     let name = topic(&scene);
@@ -153,7 +151,6 @@ fn a_topic_that_is_deleted_or_recreated_under_blocked_aggregates_is_reported() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_count_is_unknown_while_kafka_is_unreachable() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("pending", Postgres::shared(), kafka);
@@ -175,7 +172,6 @@ fn the_count_is_unknown_while_kafka_is_unreachable() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_sink_counts_its_records_and_settles_them_one_by_one() {
     let mut scene = sink::scene("pending");
     scene.sql("alter table effect add constraint closed check (false)");

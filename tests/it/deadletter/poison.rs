@@ -140,7 +140,6 @@ fn nothing_overtakes_a_record_that_the_broker_refuses() {
 /// A partition takes any record from a producer that is new to it, also the second behind one that it
 /// refused; with several requests on their way that one is not stopped.
 #[test]
-#[ignore = "extended"]
 fn nothing_overtakes_the_first_record_of_a_partition() {
     let port = ports::free();
     let relay = Relay::to(port);
@@ -378,7 +377,6 @@ fn rows_that_the_broker_would_refuse_do_not_each_repeat_the_snapshot() {
 
 /// The broker closes the connection without an answer, each time.
 #[test]
-#[ignore = "extended"]
 fn a_record_larger_than_a_request_may_be_is_poison() {
     let kafka = Kafka::start(&Options {
         properties: &[

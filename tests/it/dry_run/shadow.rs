@@ -39,7 +39,6 @@ pub(crate) fn expect_remedy(run: DryRun, events: u64, remedy: &str) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn it_leaves_an_exactly_once_connector_alone_and_ignores_records_outside_the_window() {
     let mut scene = Scene::new("shadow");
     scene.create_slot();
@@ -67,7 +66,6 @@ fn it_leaves_an_exactly_once_connector_alone_and_ignores_records_outside_the_win
 }
 
 #[test]
-#[ignore = "extended"]
 fn it_names_the_property_behind_each_difference() {
     let mut scene = Scene::new("shadow");
     scene.kafka.create_topic(&scene.topic("order"), 2, &[]);
@@ -115,7 +113,6 @@ fn it_names_the_property_behind_each_difference() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn it_counts_duplicates_and_missing_events_but_not_resends() {
     let mut scene = Scene::new("shadow");
     let mut live = scene.start();
@@ -141,7 +138,6 @@ fn it_counts_duplicates_and_missing_events_but_not_resends() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_stalled_live_connector_costs_neither_memory_nor_wal_and_a_kill_leaves_no_slot() {
     weight::heavy();
     const EVENTS: i64 = 250_000;
@@ -179,7 +175,6 @@ fn a_stalled_live_connector_costs_neither_memory_nor_wal_and_a_kill_leaves_no_sl
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_read_acl_is_enough_and_an_unreadable_kafka_makes_no_event_missing() {
     let authority = Authority::new();
     let users = ["reader", "writer", "stranger"].map(|user| (user, "planted-password"));

@@ -9,7 +9,6 @@ use crate::support::connect::{self, Connect};
 const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn fifty_thousand_events_are_identical_and_five_planted_differences_are_explained() {
     let mut scene = Scene::new("shadow");
     scene.create_slot();

@@ -23,7 +23,6 @@ fn the_checks_of_marking_and_verification_apply() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn what_the_broker_would_reject_is_found_without_creating_a_topic() {
     let scene = Scene::new("shadow");
     let (worker, file) = (scene.worker_for(true), scene.connector());
@@ -72,7 +71,6 @@ fn what_the_broker_would_reject_is_found_without_creating_a_topic() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn new_heartbeats_and_snapshot_modes_that_do_not_resume_are_differences() {
     let mut scene = Scene::new("shadow");
     let _live = scene.start();
@@ -99,7 +97,6 @@ fn new_heartbeats_and_snapshot_modes_that_do_not_resume_are_differences() {
 
 /// A Kafka of its own, since the test creates many topics.
 #[test]
-#[ignore = "extended"]
 fn topics_that_are_created_at_the_end_of_the_window_do_not_fail_the_run() {
     let mut scene = Scene::on(
         "shadow",

@@ -36,7 +36,6 @@ pub(crate) fn expect_cause(report: &Value, expected: [u64; 4], cause: &str) {
 
 /// A Kafka of its own, since these runs search all topics.
 #[test]
-#[ignore = "extended"]
 fn what_only_the_live_connector_would_publish_is_a_difference() {
     let kafka = Kafka::start(&Options {
         properties: &[("auto.create.topics.enable", "false")],
@@ -117,7 +116,6 @@ fn what_only_the_live_connector_would_publish_is_a_difference() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_record_above_the_topic_limit_is_a_difference_although_the_live_connector_compresses_it() {
     let mut scene = Scene::new("shadow");
     scene
@@ -137,7 +135,6 @@ fn a_record_above_the_topic_limit_is_a_difference_although_the_live_connector_co
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_file_that_would_not_start_and_an_incomplete_comparison_are_no_success() {
     let mut scene = Scene::new("shadow");
     let mut live = scene.start();
@@ -175,7 +172,6 @@ fn a_file_that_would_not_start_and_an_incomplete_comparison_are_no_success() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn another_timestamp_column_is_a_difference() {
     let mut scene = Scene::new("shadow");
     scene.sql(
@@ -200,7 +196,6 @@ fn another_timestamp_column_is_a_difference() {
 
 /// Another connector imitates Debezium's change events, by writing to the topic of a table.
 #[test]
-#[ignore = "extended"]
 fn change_events_of_a_table_are_a_difference() {
     let mut scene = Scene::new("shadow");
     let mut neighbor = Scene::new("shadow");
@@ -220,7 +215,6 @@ fn change_events_of_a_table_are_a_difference() {
 
 /// A Kafka of its own, since the run searches all topics for serial ids.
 #[test]
-#[ignore = "extended"]
 fn an_omitted_table_with_the_same_serial_ids_is_a_difference() {
     let mut scene = Scene::on(
         "shadow",
@@ -246,7 +240,6 @@ fn an_omitted_table_with_the_same_serial_ids_is_a_difference() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_filtered_event_is_not_compared_if_records_have_no_id_header() {
     let mut scene = Scene::new("shadow");
     let live = scene
@@ -269,7 +262,6 @@ fn a_filtered_event_is_not_compared_if_records_have_no_id_header() {
 
 /// A Kafka of its own, since the runs search all topics for serial ids.
 #[test]
-#[ignore = "extended"]
 fn only_the_live_connectors_records_count_for_excluded_messages_and_serial_ids() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("shadow", Postgres::shared_at_least(14), kafka.clone());

@@ -38,7 +38,6 @@ const SECOND: &str = "create table second (id serial primary key, event_id bytea
                       aggregatetype text, aggregateid text, payload jsonb)";
 
 #[test]
-#[ignore = "extended"]
 fn a_stored_table_is_a_difference_without_any_row_and_a_renamed_one_is_compared() {
     let mut scene = Scene::new("shadow");
     scene.sql(SECOND);
@@ -59,7 +58,6 @@ fn a_stored_table_is_a_difference_without_any_row_and_a_renamed_one_is_compared(
 
 /// The stored offset has only the youngest 250 tables. A Kafka of its own, since the runs search all topics.
 #[test]
-#[ignore = "extended"]
 fn without_a_complete_stored_list_rows_are_found_by_any_of_their_values() {
     let mut scene = Scene::on(
         "shadow",
@@ -119,7 +117,6 @@ fn publish_all_tables(scene: &mut Scene) -> Connector {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_slow_catalog_query_for_another_table_is_completed() {
     let mut scene = Scene::new("shadow");
     let live = publish_all_tables(&mut scene);
@@ -135,7 +132,6 @@ fn a_slow_catalog_query_for_another_table_is_completed() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_table_that_the_live_connector_gains_during_the_window_is_a_difference() {
     let mut scene = Scene::new("shadow");
     let file = publish_all_tables(&mut scene);

@@ -133,7 +133,6 @@ fn a_repair_that_leaves_a_gap_or_cannot_compare_is_no_success() {
 }
 
 #[test]
-#[ignore = "extended: needs Chromium"]
 fn the_page_lists_missing_events_and_repairs_them() {
     let browser = Browser::start();
     let (outbox, mut walpost) = with_lost_events();

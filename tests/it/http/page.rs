@@ -56,7 +56,6 @@ pub(super) fn press(browser: &Browser, label: &str) {
 }
 
 #[test]
-#[ignore = "extended: needs Chromium"]
 fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
     let browser = Browser::start();
     let kafka = Kafka::start(&Options::default());
@@ -93,7 +92,6 @@ fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
 
 /// What a fleet looks like on a night of that sort.
 #[test]
-#[ignore = "extended: needs Chromium"]
 fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
     let browser = Browser::start();
     let mut scene = Scene::new("night");

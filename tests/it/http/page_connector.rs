@@ -72,7 +72,6 @@ fn insert(scene: &mut Scene, n: u8, aggregate: &str) {
 }
 
 #[test]
-#[ignore = "extended: needs Chromium"]
 fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
     let (browser, mut scene) = (Browser::start(), Scene::new("console"));
     let [orders, _, _, view, check] = fleet(&mut scene);
@@ -171,7 +170,6 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
 }
 
 #[test]
-#[ignore = "extended: needs Chromium"]
 fn dead_letters_are_replayed_and_discarded_one_by_one_by_those_who_may() {
     let (browser, mut scene) = (Browser::start(), Scene::new("console"));
     let [orders, _, parcels, ..] = fleet(&mut scene);
@@ -275,7 +273,6 @@ fn dead_letters_are_replayed_and_discarded_one_by_one_by_those_who_may() {
 }
 
 #[test]
-#[ignore = "extended: needs Chromium"]
 fn a_missing_topic_is_named_and_the_connector_can_be_paused_and_restarted() {
     let browser = Browser::start();
     let kafka = Kafka::start(&Options {
@@ -313,7 +310,6 @@ fn a_missing_topic_is_named_and_the_connector_can_be_paused_and_restarted() {
 }
 
 #[test]
-#[ignore = "extended: needs Chromium"]
 fn a_search_runs_alone_ends_in_time_and_leaves_no_query_behind() {
     let (browser, mut scene) = (Browser::start(), Scene::new("console"));
     let [orders, _, _, view, check] = fleet(&mut scene);

@@ -3,7 +3,19 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use crate::support::{Scene, Walpost, http, wait};
+use crate::support::{Scene, Walpost, command, http, wait};
+
+#[test]
+fn the_probe_command_fails_unless_the_endpoint_is_healthy() {
+    let scene = Scene::new("http");
+    let mut walpost = scene.start();
+    let port = walpost.port();
+    let probe = |path| command::run(&["probe", &format!("http://127.0.0.1:{port}{path}")]);
+    probe("/health/ready").expect(0);
+    probe("/health/unknown").expect(1).says(&["404"]);
+    walpost.stop();
+    probe("/health/ready").expect(1);
+}
 
 #[test]
 fn every_page_answers_and_says_what_it_should() {
@@ -95,7 +107,6 @@ fn lag_of_an_idle_connector_is_zero_or_absent() {
 
 /// A publication that loses its table while we run.
 #[test]
-#[ignore = "extended"]
 fn a_table_dropped_from_the_publication_turns_health_red() {
     let mut scene = Scene::new("http");
     let connector = scene
@@ -107,6 +118,7 @@ fn a_table_dropped_from_the_publication_turns_health_red() {
     walpost.wait_ready();
     walpost.allow("publication");
     scene.sql(&format!("alter publication {name} drop table outbox"));
+    // No `check_catalog()` here: this test covers the real timer of the publication check.
     walpost.wait_readiness(503);
     let answer = walpost.get("/health/ready");
     assert!(answer.body.contains("publication"), "{}", answer.body);

@@ -283,7 +283,6 @@ fn full(wanted: &Value) -> Option<(String, Vec<String>)> {
 }
 
 #[test]
-#[ignore = "extended"]
 fn every_answer_is_that_of_a_real_worker() {
     let cases = include_str!("../../rest/cases.jsonl").lines();
     let cases: Vec<Case> = cases

@@ -144,7 +144,6 @@ fn status_needs_a_running_walpost_and_its_credentials() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn status_notices_a_kafka_outage_although_no_event_waits() {
     let kafka = Kafka::start(&Options::default());
     let scene = Scene::on("verdict", Postgres::shared(), Arc::clone(&kafka));

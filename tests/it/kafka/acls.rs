@@ -32,7 +32,6 @@ fn worker(scene: &Scene, authority: &Authority, user: &str) -> Worker {
 }
 
 #[test]
-#[ignore = "extended"]
 fn each_right_of_the_list_is_enough_and_its_absence_is_named() {
     let authority = Authority::new();
     let passwords = USERS.map(|(user, _)| (user, PASSWORD));

@@ -9,7 +9,6 @@ use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 /// A leader dies under load: its followers take over and nothing is lost or out of order. A topic
 /// that then has too few replicas is waited for, and is seen to be.
 #[test]
-#[ignore = "extended"]
 fn a_lost_leader_costs_nothing_and_too_few_replicas_are_waited_for() {
     let kafka = Kafka::start(&Options {
         nodes: 3,

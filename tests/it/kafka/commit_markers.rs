@@ -43,7 +43,6 @@ fn commit_without_leader(outbox: &mut Outbox, coordinator: &Gateway, event: i64)
 
 /// Fails on a broker without the bug. The manual and the torture tests' Kafka version are then outdated.
 #[test]
-#[ignore = "extended"]
 fn verify_repairs_a_committed_event_that_the_broker_has_aborted() {
     let ports = [ports::free(), ports::free()];
     let [coordinator, leader] = ports.map(Gateway::to_port);

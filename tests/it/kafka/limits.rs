@@ -24,7 +24,6 @@ fn wait_for(time: Duration) {
 
 /// The client checks its own limit before compression, and worded it like a broker's error.
 #[test]
-#[ignore = "extended"]
 fn the_limit_that_a_large_record_hits_is_named() {
     let mut scene = Scene::new("size");
     let topic = scene.topic("order");
@@ -56,7 +55,6 @@ fn the_limit_that_a_large_record_hits_is_named() {
 /// The first records of a hundred new topics at once: metadata spreads late, and what was queued
 /// for a topic that was not known yet failed.
 #[test]
-#[ignore = "extended"]
 fn many_new_topics_at_once_lose_nothing() {
     let kafka = Kafka::start(&Options {
         properties: &[("auto.create.topics.enable", "false")],
@@ -90,7 +88,6 @@ fn many_new_topics_at_once_lose_nothing() {
 /// A backlog filled the client's queue before its connection was up: "queue full" was fatal, the
 /// restart doubled what had been sent, and waiting for room kept a core busy.
 #[test]
-#[ignore = "extended"]
 fn a_full_queue_is_waited_out_without_doubles_and_without_a_busy_loop() {
     let port = ports::free();
     let relay = Relay::to(port);
@@ -146,7 +143,6 @@ fn a_full_queue_is_waited_out_without_doubles_and_without_a_busy_loop() {
 
 /// Statically linked clients lacked a codec or an authentication mechanism.
 #[test]
-#[ignore = "extended"]
 fn every_codec_and_mechanism_is_in_this_binary() {
     let mut scene = Scene::new("codecs");
     let codecs = ["none", "gzip", "snappy", "lz4", "zstd"];
@@ -244,7 +240,6 @@ fn token() -> String {
 
 /// Tokens expired while no row came, and the client noticed only when it was used.
 #[test]
-#[ignore = "extended"]
 fn a_token_is_renewed_while_nothing_is_sent() {
     weight::heavy();
     let authority = Authority::new();
@@ -305,7 +300,6 @@ fn a_token_is_renewed_while_nothing_is_sent() {
 
 /// What is refused for want of a right was retried in silence.
 #[test]
-#[ignore = "extended"]
 fn a_right_taken_away_turns_readiness_red_and_its_return_is_enough() {
     let authority = Authority::new();
     let kafka = Kafka::start(&Options {
@@ -364,7 +358,6 @@ fn a_right_taken_away_turns_readiness_red_and_its_return_is_enough() {
 /// A name that did not resolve ended the start; the addresses that brokers had left were tried
 /// for ever.
 #[test]
-#[ignore = "extended: needs Linux namespaces"]
 fn brokers_that_move_to_other_addresses_are_found_by_name() {
     const NAME: &str = "broker.walpost.test";
     let (own, port) = (ports::free(), ports::free());

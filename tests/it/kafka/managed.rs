@@ -67,7 +67,6 @@ fn delivered(scene: &mut Scene) -> BTreeSet<i64> {
 }
 
 #[test]
-#[ignore = "extended"]
 fn throttling_skips_no_event_and_does_not_stop_the_connector() {
     let (mut scene, gateway, worker) = stage();
     let mut walpost = start(&worker, &tolerant(&scene));
@@ -82,7 +81,6 @@ fn throttling_skips_no_event_and_does_not_stop_the_connector() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn only_the_invalid_record_of_a_rejected_batch_is_skipped() {
     for support in ["disabled", "enabled"] {
         let (mut scene, gateway, worker) = stage();
@@ -100,7 +98,6 @@ fn only_the_invalid_record_of_a_rejected_batch_is_skipped() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_batch_that_exceeds_a_segment_is_split_without_skipping_a_record() {
     let (mut scene, gateway, worker) = stage();
     let _walpost = start(&worker, &tolerant(&scene));
@@ -124,7 +121,6 @@ fn insert_padded(scene: &mut Scene, numbers: std::ops::RangeInclusive<i64>, byte
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_rejected_topic_creation_quotes_the_broker() {
     let (scene, gateway, worker) = stage();
     let dlq = scene.topic("dlq");
@@ -150,7 +146,6 @@ fn a_rejected_topic_creation_quotes_the_broker() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn disconnects_on_a_large_request_are_diagnosed_and_skip_nothing() {
     for support in ["disabled", "enabled"] {
         let (mut scene, gateway, worker) = stage();
@@ -182,7 +177,6 @@ fn disconnects_on_a_large_request_are_diagnosed_and_skip_nothing() {
 
 /// With the offset unread, a dropped slot would be created again and the gap would go unnoticed.
 #[test]
-#[ignore = "extended"]
 fn a_metadata_error_is_not_an_empty_offsets_topic() {
     let (mut scene, gateway, worker) = stage();
     let mut walpost = start(&worker, &tolerant(&scene));
@@ -210,7 +204,6 @@ fn a_metadata_error_is_not_an_empty_offsets_topic() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn every_command_works_under_a_limit_of_four_new_connections_a_second() {
     let (limit, authority) = (ConnectionLimit::default(), Authority::new());
     let ports = [limit.relay(), limit.relay(), limit.relay()];
@@ -262,7 +255,6 @@ fn every_command_works_under_a_limit_of_four_new_connections_a_second() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_broker_without_describe_configs_is_like_a_missing_acl() {
     let mut outbox = Outbox::new("configs");
     let gateway = Gateway::to(&outbox.scene.kafka);

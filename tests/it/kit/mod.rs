@@ -4,6 +4,7 @@ mod checker;
 mod logs;
 #[cfg(feature = "sabotage")]
 mod sabotage;
+mod tiers;
 mod weight;
 
 use std::io::{Read as _, Write as _};
@@ -17,7 +18,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Relay, Scene, codes, kafka, ports};
+use crate::support::{Kafka, Postgres, Relay, Scene, codes, kafka, ports, wait};
 
 #[test]
 fn a_server_of_our_own_stops_and_starts_with_its_data() {
@@ -37,7 +38,6 @@ fn a_server_of_our_own_stops_and_starts_with_its_data() {
 /// Started under `nohup` in the background of a shell that hides new files, allows few open ones, has
 /// no home, and sets what each of the programs would heed.
 #[test]
-#[ignore = "extended"]
 fn what_the_run_inherits_does_not_matter() {
     let heeded = [
         ("LC_ALL", "tr_TR.nowhere"),
@@ -58,7 +58,6 @@ fn what_the_run_inherits_does_not_matter() {
         .arg("bash")
         .arg(std::env::current_exe().unwrap())
         .args([
-            "--include-ignored",
             "--exact",
             "publish::restart::sigterm_is_answered_in_every_state",
         ])
@@ -112,7 +111,21 @@ fn records_written_are_records_read() {
 }
 
 #[test]
-#[ignore = "extended"]
+fn only_the_topics_of_a_finished_test_are_deleted() {
+    let leave_topic = || {
+        let scene = Scene::new("kit");
+        scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
+        scene.topic("order")
+    };
+    let own = leave_topic();
+    let finished = std::thread::spawn(leave_topic).join().unwrap();
+    wait::until("the topic is deleted", wait::SOON, || {
+        !Kafka::shared().topics().contains_key(&finished)
+    });
+    assert!(Kafka::shared().topics().contains_key(&own));
+}
+
+#[test]
 fn a_secured_cluster_lets_in_whom_it_knows() {
     let authority = Authority::new();
     let cluster = Kafka::start(&kafka::Options {

@@ -114,7 +114,7 @@ fn run(kind: &str, test: &str) -> String {
     std::fs::write(&broken, script).unwrap();
     std::fs::set_permissions(&broken, std::fs::Permissions::from_mode(0o755)).unwrap();
     let output = Command::new(std::env::current_exe().unwrap())
-        .args(["--include-ignored", "--exact", test])
+        .args(["--exact", test])
         .env("WALPOST_BIN", broken)
         // Some injected bugs exist only with librdkafka.
         .env_remove("WALPOST_TEST_TRANSPORT")

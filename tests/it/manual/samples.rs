@@ -94,7 +94,6 @@ fn expect_record_as_in_readme(scene: &mut Scene) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_snapshot_query_sorts_rows() {
     let mut scene = Scene::bare("sorted", Postgres::shared(), Kafka::shared());
     scene.sql(&file("outbox.sql"));
@@ -139,7 +138,6 @@ fn the_sink_statements_delete_on_a_tombstone_and_handle_two_types() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_offsets_request_is_valid() {
     let body = sample("docs/rest-api.md", "json");
     assert_eq!(
@@ -151,7 +149,6 @@ fn the_offsets_request_is_valid() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
     let authority = Authority::new();
     let kafka = Kafka::start(&Options {

@@ -237,7 +237,6 @@ fn equal_events_of_different_rows_are_each_replayed() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn rows_that_a_crash_left_unmarked_are_marked_after_the_restart() {
     for (exactly_once, has_condition) in [(false, true), (true, true), (false, false)] {
         let mut outbox = marked();
@@ -380,7 +379,6 @@ fn a_commit_that_is_streamed_before_it_is_visible_is_marked_afterwards() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn events_flow_while_the_statement_fails_and_rows_beyond_the_queue_are_marked_later() {
     let mut outbox = marked();
     let (role, password) = (outbox.scene.name.clone(), postgres::PASSWORD);
@@ -430,7 +428,6 @@ fn a_statement_that_leaves_its_rows_unsent_is_reported() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_sweep_that_fails_is_reported_and_repeated() {
     let mut outbox = marked();
     outbox.deliver(1..=3);
@@ -580,7 +577,6 @@ fn an_id_from_before_a_server_restart_marks_no_other_row() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn verify_tells_rows_of_the_old_relay_from_lost_events() {
     let mut outbox = marked();
     let verified = |outbox: &Outbox, code| counts(&outbox.json(&["verify", "--all"], code));
@@ -617,7 +613,6 @@ fn verify_tells_rows_of_the_old_relay_from_lost_events() {
 
 /// The scope began with a sample that the running stream took in the background.
 #[test]
-#[ignore = "extended"]
 fn verify_answers_for_the_first_events_after_the_connector_is_ready() {
     let outbox = marked();
     let relay = Relay::to(outbox.scene.postgres.port());

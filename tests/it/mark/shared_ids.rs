@@ -6,7 +6,6 @@ use crate::support::wait;
 const PLAIN: &str = "create table outbox (like template including defaults";
 
 #[test]
-#[ignore = "extended"]
 fn a_rejected_row_is_not_marked_with_a_delivered_one_that_has_its_id() {
     let partitioned = "partition by hash (aggregatetype);
         create table part partition of outbox for values with (modulus 1, remainder 0)";

@@ -23,7 +23,6 @@ fn names(obstacle: &Value, cause: &str, remedy: &str) -> bool {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_missing_topic_is_named_until_it_is_created() {
     let kafka = Kafka::start(&Options {
         properties: &[("auto.create.topics.enable", "false")],
@@ -79,7 +78,6 @@ fn a_missing_topic_is_named_until_it_is_created() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn an_unreachable_advertised_address_is_named() {
     let (own, closed) = (ports::free(), ports::free());
     let kafka = Kafka::start(&Options {

@@ -90,7 +90,6 @@ fn a_reader_that_pauses_loses_no_line() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn lines_beyond_the_queue_are_counted_and_reported() {
     const POISON: u64 = 7_000;
     let mut scene = Scene::new("log");

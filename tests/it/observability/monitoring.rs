@@ -34,14 +34,12 @@ fn promtool(arguments: &[&str], input: Stdio) {
 }
 
 #[test]
-#[ignore = "extended: needs monitoring tools"]
 fn alerts_fire_when_they_should_and_only_then() {
     let tests = published("alerts_test.yaml");
     promtool(&["test", "rules", tests.to_str().unwrap()], Stdio::null());
 }
 
 #[test]
-#[ignore = "extended: needs monitoring tools"]
 fn the_dashboard_counts_a_connector_whose_process_has_ended_as_inactive() {
     let dashboard = fs::read_to_string(published("grafana.json")).unwrap();
     let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
@@ -220,7 +218,6 @@ fn selectors(query: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "extended: needs monitoring tools"]
 fn every_query_of_board_and_rules_finds_what_it_asks_for() {
     let mut all = Everything::start();
     let prometheus = Prometheus::scraping(all.walpost.port(), &published("alerts.yaml"));
@@ -285,7 +282,6 @@ fn every_query_of_board_and_rules_finds_what_it_asks_for() {
 }
 
 #[test]
-#[ignore = "extended: needs monitoring tools"]
 fn names_are_as_prometheus_wants_them_and_those_of_others_can_be_turned_off() {
     let scene = Scene::new("monitoring");
     let worker = scene.worker().set("metrics.compatibility", "false");

@@ -13,7 +13,6 @@ const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// Orchestrators send SIGTERM, then SIGKILL; only Ctrl-C was heard, or only while idle.
 #[test]
-#[ignore = "extended"]
 fn sigterm_ends_it_inside_a_large_transaction_and_with_a_frozen_database() {
     let mut scene = Scene::new("sigterm");
     let mut walpost = scene.start();
@@ -51,7 +50,6 @@ fn sigterm_ends_it_inside_a_large_transaction_and_with_a_frozen_database() {
 
 /// A container's first process has no default answer to signals.
 #[test]
-#[ignore = "extended: needs Linux namespaces"]
 fn the_first_process_of_a_container_hears_its_signals() {
     let mut scene = Scene::new("first");
     for (round, signal) in [(1, Signal::TERM), (2, Signal::INT)] {
@@ -87,7 +85,6 @@ fn the_first_process_of_a_container_hears_its_signals() {
 
 /// A position that could not be written was confirmed all the same.
 #[test]
-#[ignore = "extended"]
 fn a_position_that_cannot_be_written_is_not_confirmed() {
     let mut scene = Scene::new("unwritable");
     let folder = cleanup::folder("offsets").join("volume");
@@ -121,7 +118,6 @@ fn a_position_that_cannot_be_written_is_not_confirmed() {
 
 /// Lag was computed only when an event was handled, so it kept its last good value.
 #[test]
-#[ignore = "extended"]
 fn lag_is_never_a_good_value_that_froze() {
     let mut scene = Scene::on(
         "frozen",
@@ -155,7 +151,6 @@ fn lag_is_never_a_good_value_that_froze() {
 
 /// Settings for TLS that pointed nowhere ended a run as a success.
 #[test]
-#[ignore = "extended"]
 fn a_missing_certificate_and_an_option_not_offered_are_named() {
     let scene = Scene::new("offline");
     let bad = scene

@@ -7,7 +7,6 @@ use crate::support::kafka::Options;
 use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, wait};
 
 #[test]
-#[ignore = "extended"]
 fn a_restart_with_an_old_backlog_is_unready_until_kafka_answers() {
     let mut scene = Scene::on(
         "lag",

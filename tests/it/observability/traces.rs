@@ -43,7 +43,6 @@ fn start(scene: &Scene, connectors: &[&Connector], environment: &[(&str, &str)])
 }
 
 #[test]
-#[ignore = "extended: needs monitoring tools"]
 fn a_trace_goes_on_from_the_request_to_the_read_model() {
     let authority = Authority::new();
     let identity = authority.sign("collector", "127.0.0.1");
@@ -171,7 +170,6 @@ fn micros(scene: &mut Scene) -> i64 {
 }
 
 #[test]
-#[ignore = "extended: needs monitoring tools"]
 fn a_record_that_kafka_refuses_says_so_in_its_trace() {
     let port = ports::free();
     let collector = Collector::start(port, None);
@@ -203,7 +201,6 @@ fn a_record_that_kafka_refuses_says_so_in_its_trace() {
 }
 
 #[test]
-#[ignore = "extended: needs monitoring tools"]
 fn a_collector_that_is_away_holds_up_no_event_and_is_said_once() {
     let port = ports::free();
     let mut scene = Scene::new("traces");

@@ -28,7 +28,6 @@ fn create_slot(outbox: &mut Outbox) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_later_lsn_a_recreated_slot_and_a_missing_slot_without_a_snapshot_skip_events() {
     let mut outbox = Outbox::new("offsets");
     outbox.deliver(1..=2);

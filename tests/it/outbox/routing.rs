@@ -16,7 +16,6 @@ const DELICATE: [&str; 6] = [
 /// A JSON writer between table and topic escaped texts a second time, put quotes around keys, took
 /// numbers through 64-bit floats, dropped nulls and empty arrays.
 #[test]
-#[ignore = "extended"]
 fn a_payload_that_is_not_expanded_arrives_as_postgres_writes_it() {
     let mut scene = Scene::new("routing");
     scene.sql(
@@ -75,7 +74,6 @@ fn expanded(connector: Connector) -> Connector {
 /// Schemas were guessed from the first element, or from a null: members vanished, tasks ended.
 /// Expansion is Debezium's to the byte; what has no one schema stays the text it is, whole.
 #[test]
-#[ignore = "extended"]
 fn an_expanded_payload_is_the_same_document_or_stays_text() {
     let mut scene = Scene::new("routing");
     scene.sql("alter table outbox alter payload type text");
@@ -117,7 +115,6 @@ fn an_expanded_payload_is_the_same_document_or_stays_text() {
 
 /// NULL was lumped in with whatever is no text: values became tombstones, and each one a warning.
 #[test]
-#[ignore = "extended"]
 fn only_null_and_blank_text_are_tombstones() {
     let mut scene = Scene::new("routing");
     scene.sql("alter table outbox alter payload type text");
@@ -171,7 +168,6 @@ fn only_null_and_blank_text_are_tombstones() {
 
 /// A column's precision decided the unit, so that records came from the year 50,000.
 #[test]
-#[ignore = "extended"]
 fn a_record_timestamp_is_in_milliseconds_whatever_the_column() {
     let mut scene = Scene::new("routing");
     let columns = [
@@ -234,7 +230,6 @@ fn a_record_timestamp_is_in_milliseconds_whatever_the_column() {
 
 /// A NULL in a header of a type that takes none ended the task.
 #[test]
-#[ignore = "extended"]
 fn headers_carry_nulls_empty_texts_numbers_and_bytes() {
     let mut scene = Scene::new("routing");
     scene.sql(
@@ -299,7 +294,6 @@ fn headers_carry_nulls_empty_texts_numbers_and_bytes() {
 /// Route values are free text: Kafka refused the topic without a word about the row, or a clean-up
 /// mapped two values to one topic.
 #[test]
-#[ignore = "extended"]
 fn a_topic_name_that_kafka_does_not_accept_is_named_with_its_row() {
     let mut scene = Scene::new("routing");
     let connector = scene
@@ -348,7 +342,6 @@ fn a_topic_name_that_kafka_does_not_accept_is_named_with_its_row() {
 
 /// A column is placed before the migration has run, or old rows lack it.
 #[test]
-#[ignore = "extended"]
 fn a_backlog_from_before_the_column_follows_the_same_rule() {
     let mut scene = Scene::new("routing");
     let mut walpost = scene.start();
@@ -377,7 +370,6 @@ fn a_backlog_from_before_the_column_follows_the_same_rule() {
 
 /// Tools tidy the outbox: a purge of it is no event, and must not hold the slot back.
 #[test]
-#[ignore = "extended"]
 fn a_purge_passes_in_silence_and_many_updates_are_told_in_few_lines() {
     let mut scene = Scene::new("routing");
     let name = scene.name.clone();

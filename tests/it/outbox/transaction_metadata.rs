@@ -20,7 +20,6 @@ fn with_metadata(scene: &Scene) -> Connector {
 
 /// Both read the same WAL through a slot each, so ids, LSNs and commit times must match too.
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn records_equal_those_of_debezium() {
     let mut scene = Scene::new("boundaries");
     let name = scene.name.clone();

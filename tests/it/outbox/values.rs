@@ -5,7 +5,6 @@ use crate::support::{Record, Scene};
 
 /// A parser of times that knows neither infinity nor eras ended the stream for ever.
 #[test]
-#[ignore = "extended"]
 fn times_beyond_every_calendar_are_headers_and_no_stop() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add ts timestamptz, add d date");
@@ -40,7 +39,6 @@ fn times_beyond_every_calendar_are_headers_and_no_stop() {
 
 /// JSON has no NaN: the encoder's error took the rest of the batch along, or came again for ever.
 #[test]
-#[ignore = "extended"]
 fn numbers_that_are_none_are_text_in_json() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add n numeric, add f float8");
@@ -79,7 +77,6 @@ fn numbers_that_are_none_are_text_in_json() {
 
 /// In the mode that has no form for it, the row stops the stream; it is not passed over.
 #[test]
-#[ignore = "extended"]
 fn a_number_without_a_form_stops_before_its_row_and_names_the_column() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add n numeric");
@@ -107,7 +104,6 @@ fn a_number_without_a_form_stops_before_its_row_and_names_the_column() {
 
 /// The binary form of a uuid leaked into JSON; a domain was not known by its base type's name.
 #[test]
-#[ignore = "extended"]
 fn domains_act_as_their_base_type_and_every_type_arrives() {
     let mut scene = Scene::new("values");
     scene.sql(
@@ -159,7 +155,6 @@ fn domains_act_as_their_base_type_and_every_type_arrives() {
 /// Postgres prints `+00`, `+05:30` or, for old dates, an offset with seconds; a parser of RFC 3339
 /// dropped the changes that had them.
 #[test]
-#[ignore = "extended"]
 fn an_event_time_is_the_same_instant_whatever_the_zone() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add created_at timestamptz");
@@ -207,7 +202,6 @@ fn an_event_time_is_the_same_instant_whatever_the_zone() {
 /// The same columns as a record's timestamp: the parser's error stopped the stream, or the value
 /// wrapped around to some other year.
 #[test]
-#[ignore = "extended"]
 fn a_moment_that_kafka_cannot_date_becomes_the_commits_once_reported() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add ts timestamptz, add d date, add p timestamp");

@@ -92,7 +92,6 @@ fn shape(record: &Record) -> Value {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn the_connect_image_replaces_debeziums_with_the_same_variables() {
     let mut scene = Scene::new("switch");
     let worker = connect::worker(&scene)

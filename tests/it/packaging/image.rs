@@ -31,7 +31,6 @@ fn files(root: &Path) -> BTreeSet<PathBuf> {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn the_image_adds_one_file_to_its_base_and_has_no_other_program() {
     let image = Image::built();
     let (all, base) = (files(image.root()), files(image.base()));
@@ -98,7 +97,6 @@ fn run(image: &Image, scene: &Scene, port: u16) -> Command {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn the_image_runs_as_its_own_user_answers_its_probe_and_stops_cleanly() {
     let image = Image::built();
     let user = image.config()["User"].as_str().unwrap();
@@ -145,7 +143,6 @@ fn the_image_runs_as_its_own_user_answers_its_probe_and_stops_cleanly() {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn the_image_ends_with_walposts_exit_codes() {
     let image = Image::built();
     let mut command = image.container(&[], &[], &image.words("/Cmd"));
@@ -157,7 +154,6 @@ fn the_image_ends_with_walposts_exit_codes() {
 
 /// What `.dockerignore` leaves out, an image's build does not see.
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn an_image_is_built_from_all_that_the_binary_is_made_of() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let ignore = fs::read_to_string(root.join(".dockerignore")).unwrap();
@@ -190,7 +186,6 @@ fn an_image_is_built_from_all_that_the_binary_is_made_of() {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn the_compose_file_is_valid_and_mounts_files_that_exist() {
     let tools = services::drivers("compose");
     let mut command = plain(tools.join("cmd"));

@@ -134,7 +134,6 @@ fn with_files(manifests: &[Value], command: &str) -> Finished {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn every_form_of_the_chart_is_valid_for_kubernetes_and_for_walpost() {
     let tools = services::drivers("helm");
     let awkward = json!({
@@ -214,7 +213,6 @@ fn every_form_of_the_chart_is_valid_for_kubernetes_and_for_walpost() {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn the_chart_refuses_what_could_not_work() {
     let tools = services::drivers("helm");
     let refused = [
@@ -245,7 +243,6 @@ fn the_chart_refuses_what_could_not_work() {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn the_plain_manifests_are_those_of_the_chart() {
     let tools = services::drivers("helm");
     let mut render = plain(root().join("kubernetes/render"));
@@ -267,7 +264,6 @@ fn the_plain_manifests_are_those_of_the_chart() {
 
 /// docs/kubernetes.md shows the values that the manifests are made with.
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn the_values_that_the_manual_shows_are_those_that_are_tested() {
     let values = fs::read_to_string(root().join(VALUES)).unwrap();
     let shown: String = values.lines().map(|line| format!("    {line}\n")).collect();
@@ -365,7 +361,6 @@ fn here(scene: &Scene) -> Value {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn a_pod_of_the_chart_runs_and_reads_a_changed_secret() {
     let (tools, image) = (services::drivers("helm"), Image::built());
     let mut scene = shop();
@@ -408,7 +403,6 @@ fn a_pod_of_the_chart_runs_and_reads_a_changed_secret() {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn commands_in_a_pod_of_the_chart_reach_the_listener_that_accepts_writes() {
     let (tools, image) = (services::drivers("helm"), Image::built());
     let mut scene = Scene::new("exec");

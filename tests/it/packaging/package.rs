@@ -44,7 +44,6 @@ fn packed_by(packer: &str) -> PathBuf {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn the_same_binary_gives_the_same_package_with_sound_and_locked_in_services() {
     let (package, again) = (package(), package());
     assert!(
@@ -76,7 +75,6 @@ fn the_same_binary_gives_the_same_package_with_sound_and_locked_in_services() {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn the_same_binary_gives_the_same_archive_from_which_it_runs() {
     let [archive, again] = ["packaging/archive"; 2].map(packed_by);
     assert!(
@@ -105,7 +103,6 @@ fn exposure(analyze: &mut Command) {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn whoever_started_the_service_hears_of_its_start_its_state_and_its_stop() {
     let scene = Scene::new("notify");
     let path = cleanup::folder("notify").join("socket");
@@ -224,7 +221,6 @@ fn inside(init: &str) -> Command {
 }
 
 #[test]
-#[ignore = "extended: needs packaging tools"]
 fn a_connector_is_a_service_from_the_package_to_its_purge() {
     let machine = Machine::boot(&package());
     machine.run("dpkg -i /walpost.deb");

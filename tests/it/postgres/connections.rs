@@ -14,7 +14,6 @@ use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, wait};
 /// The old walsender lives until it notices that its client is gone; the new process died of it,
 /// or hung without a word.
 #[test]
-#[ignore = "extended"]
 fn a_slot_held_by_a_vanished_host_is_waited_for() {
     // Long enough for the second process to find the slot taken on a busy machine.
     let postgres = Postgres::private(&[("wal_sender_timeout", "8s")]);
@@ -44,7 +43,6 @@ fn a_slot_held_by_a_vanished_host_is_waited_for() {
 
 /// A server that stops waits for its walsenders; one that cannot confirm held it up for ever.
 #[test]
-#[ignore = "extended"]
 fn undelivered_rows_do_not_keep_a_server_from_stopping() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("stopping", Postgres::private(&[]), kafka);
@@ -73,7 +71,6 @@ fn undelivered_rows_do_not_keep_a_server_from_stopping() {
 
 /// Passwords were pasted into URLs, or read by a shell.
 #[test]
-#[ignore = "extended"]
 fn a_password_is_taken_literally_wherever_it_comes_from() {
     let mut scene = Scene::new("password");
     let role = scene.name.clone();
@@ -113,7 +110,6 @@ fn a_password_is_taken_literally_wherever_it_comes_from() {
 /// Timeouts set on the role ended the session that creates the slot, or the one that holds the
 /// snapshot, and left a slot behind.
 #[test]
-#[ignore = "extended"]
 fn timeouts_of_the_role_end_neither_slot_creation_nor_a_slow_snapshot() {
     let mut scene = Scene::new("timeouts");
     let database = scene.name.clone();
@@ -152,7 +148,6 @@ fn timeouts_of_the_role_end_neither_slot_creation_nor_a_slow_snapshot() {
 
 /// Catalog flags gave wrong answers on managed servers: what matters is whether it works.
 #[test]
-#[ignore = "extended"]
 fn each_want_of_the_server_ends_in_the_statement_that_mends_it() {
     let postgres = Postgres::private(&[("max_replication_slots", "1")]);
     let mut scene = Scene::on("wants", postgres, Kafka::shared());
@@ -187,7 +182,6 @@ fn each_want_of_the_server_ends_in_the_statement_that_mends_it() {
 
 /// Poolers refuse a replication connection, or answer it with something of their own.
 #[test]
-#[ignore = "extended: needs PgBouncer"]
 fn a_pooler_in_between_is_recognised_and_the_way_around_it_said() {
     let mut scene = Scene::new("pooler");
     let pooler = PgBouncer::start(&scene.postgres, "pool_mode = session");

@@ -45,7 +45,6 @@ pub(crate) fn wait_replayed(scene: &mut Scene, standby: &Postgres) {
 
 /// Patroni's case: the primary dies under load, its standby has the slot and is promoted.
 #[test]
-#[ignore = "extended"]
 fn a_failover_slot_is_followed_to_the_promoted_standby() {
     let (mut scene, standby) = pair(17, &[("sync_replication_slots", "on")]);
     let connector = to(&scene, &[&scene.postgres, &standby]).set("slot.failover", "true");
@@ -95,7 +94,6 @@ fn a_failover_slot_is_followed_to_the_promoted_standby() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_slot_that_would_stay_behind_is_told_of() {
     let postgres = Postgres::at_least(17, &[]);
     let mut scene = Scene::on("failover", postgres, Kafka::shared());
@@ -110,7 +108,6 @@ fn a_slot_that_would_stay_behind_is_told_of() {
 /// Rows went out that the new primary does not have: what it commits instead may lie below the
 /// stored position.
 #[test]
-#[ignore = "extended"]
 fn a_promoted_standby_behind_the_stored_position_is_a_gap() {
     let (mut scene, standby) = pair(15, &[]);
     let connector = to(&scene, &[&scene.postgres, &standby]);
@@ -131,7 +128,6 @@ fn a_promoted_standby_behind_the_stored_position_is_a_gap() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_promoted_standby_without_the_slot_is_a_gap() {
     let (mut scene, standby) = pair(15, &[]);
     let connector = to(&scene, &[&scene.postgres, &standby]);
@@ -151,7 +147,6 @@ fn a_promoted_standby_without_the_slot_is_a_gap() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_server_that_will_do_is_found_among_several_and_check_names_it() {
     let (scene, standby) = pair(15, &[]);
     let nobody = format!("127.0.0.1:{}", ports::free());
@@ -190,7 +185,6 @@ fn the_server_that_will_do_is_found_among_several_and_check_names_it() {
 
 /// Another cluster under the same name, with the same database, slot and publication.
 #[test]
-#[ignore = "extended"]
 fn a_cluster_that_is_not_ours_is_a_gap() {
     let mut scene = Scene::on("failover", Postgres::private(&[]), Kafka::shared());
     let mut walpost = scene.start();
@@ -214,7 +208,6 @@ fn a_cluster_that_is_not_ours_is_a_gap() {
 /// A server that shuts down waits for its walsenders, and these for us. With rows that Kafka does
 /// not take we can never have them all: let go, so that a switch-over is not held up.
 #[test]
-#[ignore = "extended"]
 fn a_server_can_stop_while_kafka_takes_nothing() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("failover", Postgres::private(&[]), kafka);

@@ -26,7 +26,6 @@ fn check(scene: &Scene, connector: &Connector) -> Finished {
 }
 
 #[test]
-#[ignore = "extended"]
 fn row_level_security_stops_a_snapshot_but_not_a_stream() {
     let mut scene = Scene::new("rls");
     let connector = unprivileged(&mut scene);
@@ -56,7 +55,6 @@ fn row_level_security_stops_a_snapshot_but_not_a_stream() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn row_level_security_on_a_table_of_an_overridden_statement_stops_the_snapshot() {
     let mut scene = Scene::new("rls");
     let connector = unprivileged(&mut scene)
@@ -70,7 +68,6 @@ fn row_level_security_on_a_table_of_an_overridden_statement_stops_the_snapshot()
 }
 
 #[test]
-#[ignore = "extended"]
 fn counting_as_a_synchronous_standby_is_reported() {
     let postgres = Postgres::private(&[("synchronous_commit", "local")]);
     let mut scene = Scene::on("sync", postgres, Kafka::shared());
@@ -104,7 +101,6 @@ fn counting_as_a_synchronous_standby_is_reported() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_longer_wal_sender_timeout_survives_a_freeze() {
     let mut scene = Scene::new("freeze");
     let connector = scene
@@ -134,7 +130,6 @@ fn break_functions(scene: &mut Scene, functions: &[&str], sqlstate: &str) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_server_is_identified_without_control_functions() {
     let mut scene = Scene::new("identity");
     let connector = unprivileged(&mut scene);
@@ -155,7 +150,6 @@ fn the_server_is_identified_without_control_functions() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn aurora_without_logical_replication_is_an_error_and_its_reader_is_retried() {
     let mut scene = Scene::new("aurora");
     let position = ["pg_current_wal_lsn() returns pg_lsn"];
@@ -169,7 +163,6 @@ fn aurora_without_logical_replication_is_an_error_and_its_reader_is_retried() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn check_gives_the_remedies_of_the_service() {
     let postgres = Postgres::at_most(18, &[("wal_level", "replica")]);
     let mut scene = Scene::on("service", postgres, Kafka::shared());
@@ -207,7 +200,6 @@ fn check_gives_the_remedies_of_the_service() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn check_warns_about_a_failover_slot_without_native_synchronization() {
     let scene = Scene::on("failover", Postgres::at_least(17, &[]), Kafka::shared());
     let warns = |failover: &str| {

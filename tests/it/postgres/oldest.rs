@@ -11,7 +11,6 @@ use crate::support::{Kafka, Postgres, Scene, Walpost, kafka, verification, wait}
 const NO_MESSAGES: &str = "Postgres 13 does not send logical messages";
 
 #[test]
-#[ignore = "extended"]
 fn kafka_3_and_postgres_13_deliver_all_but_logical_messages() {
     let kafka = Kafka::start(&kafka::Options {
         version: Some(kafka::OLDEST_VERSION),

@@ -31,7 +31,6 @@ fn postgres_19_needs_no_restart_for_wal_level() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn postgres_19_cannot_decode_a_minimal_wal() {
     let settings = [("wal_level", "minimal"), ("max_wal_senders", "0")];
     let outbox = Outbox::on("versions", Postgres::at_least(19, &settings), "outbox.sql");
@@ -41,7 +40,6 @@ fn postgres_19_cannot_decode_a_minimal_wal() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_standby_of_postgres_19_decodes_only_if_its_primary_does() {
     const PROBLEM: &str = "effective_wal_level is replica on this standby";
     let settings = [("wal_level", "replica")];
@@ -65,7 +63,6 @@ fn a_standby_of_postgres_19_decodes_only_if_its_primary_does() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_slot_of_a_repack_does_not_count_as_used() {
     let postgres = Postgres::at_least(19, &[("max_replication_slots", "1")]);
     let mut scene = Scene::on("versions", postgres, Kafka::shared());

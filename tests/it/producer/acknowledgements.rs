@@ -110,7 +110,6 @@ fn a_rejected_first_request_of_a_transaction_loses_nothing() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_rejected_first_request_to_a_recreated_topic_loses_nothing() {
     for exactly_once in [false, true] {
         let mut stage = Stage::start(Scene::new("acks"), exactly_once);
@@ -146,7 +145,6 @@ fn a_rejected_first_request_to_a_recreated_topic_loses_nothing() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn order_holds_after_the_broker_has_forgotten_an_idle_producer() {
     let kafka = Kafka::start(&Options {
         properties: &[
@@ -200,7 +198,6 @@ fn retriable_errors_and_a_lost_response_keep_the_order() {
 
 /// No fault is injected: a broker rejects requests for a new partition until it has become its leader.
 #[test]
-#[ignore = "extended"]
 fn topics_that_the_connector_creates_lose_nothing() {
     weight::heavy();
     const TOPICS: usize = 40;

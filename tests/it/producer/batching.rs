@@ -29,7 +29,6 @@ fn read_with_java(scene: &Scene, count: usize) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "extended"]
 fn java_and_librdkafka_read_every_codec() {
     let mut scene = Scene::new("codecs");
     let topics = CODECS.map(|codec| (scene.topic(codec), 1));

@@ -141,7 +141,6 @@ fn a_restart_switches_the_transport_either_way() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn kills_under_load_double_nothing() {
     let mut scene = Scene::new("once");
     let mut rng = random::generator("once-kills");
@@ -294,7 +293,6 @@ fn a_transaction_that_timed_out_comes_again_and_once() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_transaction_over_the_limit_goes_on_inside_after_a_kill() {
     let mut scene = Scene::new("once");
     // Slow enough to be killed three times inside it.
@@ -569,7 +567,6 @@ fn a_crowd_of_standbys_doubles_nothing() {
 
 /// Also the answer to a commit may be lost with the broker.
 #[test]
-#[ignore = "extended"]
 fn a_kafka_that_dies_and_comes_back_doubles_nothing() {
     let kafka = Kafka::start(&kafka::Options::default());
     let scene = Scene::on("once", Postgres::shared(), kafka);

@@ -113,7 +113,6 @@ fn with_pool(connector: Connector) -> Connector {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_pool_grows_under_load_and_shrinks_when_idle() {
     let mut stage = Stage::start(24, |connector| {
         with_pool(connector).set("producer.override.pool.max.clients", "3")
@@ -134,7 +133,6 @@ fn the_pool_grows_under_load_and_shrinks_when_idle() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn nothing_overtakes_a_rejected_record_on_another_client() {
     let mut stage = Stage::start(24, with_pool);
     stage.write_until_logged(r#""clients":3"#);
@@ -154,7 +152,6 @@ fn nothing_overtakes_a_rejected_record_on_another_client() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_connection_limit_only_keeps_the_pool_small() {
     let mut stage = Stage::start(24, with_pool);
     stage.scene.events("other", "k", 1, 1);
@@ -169,7 +166,6 @@ fn a_connection_limit_only_keeps_the_pool_small() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn keys_spread_over_added_partitions() {
     let mut stage = Stage::start(1, |connector| {
         connector.set("producer.override.metadata.max.age.ms", "500")
@@ -184,7 +180,6 @@ fn keys_spread_over_added_partitions() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn startup_takes_no_round_trip_per_partition_or_topic() {
     let mut scene = Scene::new("partitions");
     let topics: Vec<(String, i32)> = (10..40).map(|n| (scene.topic(&n.to_string()), 1)).collect();

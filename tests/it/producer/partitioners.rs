@@ -133,7 +133,6 @@ fn shadow_and_replay_follow_the_partitioner() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn verify_looks_for_proof_in_the_partition_of_the_key_and_repairs_there() {
     let mut outbox = Outbox::new("partitioners").set(PROPERTY, FNV1A);
     let topic = create(&outbox.scene, "order", PARTITIONS);
@@ -296,7 +295,6 @@ fn succeed(command: &mut Command) {
 }
 
 #[test]
-#[ignore = "extended: needs drivers for other languages"]
 fn keys_go_where_clients_in_java_and_go_put_them() {
     const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/http/clients");
     let drivers = services::drivers("partitioners");

@@ -36,7 +36,6 @@ fn streaming(scene: &mut Scene) -> Connector {
 }
 
 #[test]
-#[ignore = "extended"]
 fn transactions_fit_into_their_timeout_under_a_quota() {
     let mut scene = Scene::on(
         "quota",
@@ -94,21 +93,18 @@ fn earlier_transactions_become_visible(last: &str, api: i16, code: i16) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn complete_transactions_are_committed_before_waiting_for_a_topic() {
     const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
     earlier_transactions_become_visible("'blocked', 'order'", METADATA, UNKNOWN_TOPIC_OR_PARTITION);
 }
 
 #[test]
-#[ignore = "extended"]
 fn complete_transactions_are_committed_before_waiting_inside_a_transaction() {
     const LEADER_NOT_AVAILABLE: i16 = 5;
     earlier_transactions_become_visible("'order', 'blocked'", METADATA, LEADER_NOT_AVAILABLE);
 }
 
 #[test]
-#[ignore = "extended"]
 fn complete_transactions_are_committed_if_kafka_keeps_rejecting_a_later_one() {
     earlier_transactions_become_visible("'order', 'blocked'", PRODUCE, TOPIC_AUTHORIZATION_FAILED);
 }
@@ -157,14 +153,12 @@ fn restarts_repeat_nothing_with_compression(exactly_once: bool, same_transaction
 }
 
 #[test]
-#[ignore = "extended"]
 fn restarts_repeat_nothing_around_a_compressed_record_that_is_too_large() {
     restarts_repeat_nothing_with_compression(false, false);
     restarts_repeat_nothing_with_compression(false, true);
 }
 
 #[test]
-#[ignore = "extended"]
 fn restarts_repeat_nothing_around_a_compressed_record_that_is_too_large_exactly_once() {
     restarts_repeat_nothing_with_compression(true, false);
     restarts_repeat_nothing_with_compression(true, true);
@@ -172,7 +166,6 @@ fn restarts_repeat_nothing_around_a_compressed_record_that_is_too_large_exactly_
 
 /// The message arrives before the transaction that wrote it, whose commit is the next WAL record.
 #[test]
-#[ignore = "extended"]
 fn resuming_after_a_non_transactional_message_skips_no_transaction() {
     for exactly_once in [false, true] {
         let mut scene = Scene::since(14, "progress");
@@ -196,7 +189,6 @@ fn resuming_after_a_non_transactional_message_skips_no_transaction() {
 
 /// The gateway rejects only the first producer, as a broker might for what that client has cached.
 #[test]
-#[ignore = "extended"]
 fn a_stalled_attempt_starts_over_with_new_clients() {
     const NOT_LEADER_OR_FOLLOWER: i16 = 6;
     let mut scene = Scene::new("progress");

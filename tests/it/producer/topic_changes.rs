@@ -27,7 +27,6 @@ fn stay_quiet(walpost: &mut Walpost) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_recreated_topic_gets_its_keys_by_the_new_partition_count() {
     for (exactly_once, before, after) in [(false, 2, 6), (true, 2, 6), (false, 6, 2)] {
         let mut scene = Scene::new("changes");
@@ -58,7 +57,6 @@ fn a_recreated_topic_gets_its_keys_by_the_new_partition_count() {
 
 /// librdkafka ignores a leader whose epoch is lower than that of the deleted topic.
 #[test]
-#[ignore = "extended"]
 fn a_topic_that_is_recreated_on_another_broker_is_delivered_to() {
     let kafka = Kafka::start(&Options {
         nodes: 2,
@@ -82,7 +80,6 @@ fn a_topic_that_is_recreated_on_another_broker_is_delivered_to() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_raised_size_limit_counts_for_the_next_event() {
     let mut scene = Scene::new("changes");
     let topic = scene.topic("order");
@@ -131,7 +128,6 @@ fn is_recent(scene: &Scene, aggregate: &str) -> bool {
 const HOUR: &str = "3600000";
 
 #[test]
-#[ignore = "extended"]
 fn a_late_event_gets_the_current_time_only_if_its_topic_would_not_keep_it() {
     let mut scene = Scene::new("changes");
     let topics = [
@@ -170,7 +166,6 @@ fn a_late_event_gets_the_current_time_only_if_its_topic_would_not_keep_it() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_late_event_gets_the_current_time_if_the_retention_is_unknown() {
     let mut scene = Scene::new("changes");
     let (gateway, topic) = (Gateway::to(&scene.kafka), scene.topic("order"));
@@ -192,7 +187,6 @@ fn a_late_event_gets_the_current_time_if_the_retention_is_unknown() {
 
 /// The broker either stores the waiting events with their commit time, or rejects them for it.
 #[test]
-#[ignore = "extended"]
 fn events_that_become_late_while_kafka_is_frozen_are_sent_with_the_current_time() {
     let kafka = Kafka::start(&Options::default());
     let mut cases = [
@@ -228,7 +222,6 @@ fn events_that_become_late_while_kafka_is_frozen_are_sent_with_the_current_time(
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_quota_does_not_let_events_expire_in_the_queue() {
     let mut scene = Scene::on(
         "changes",
@@ -266,7 +259,6 @@ fn a_quota_does_not_let_events_expire_in_the_queue() {
 
 /// The offset follows the acknowledgement much later here, as it does in a long snapshot.
 #[test]
-#[ignore = "extended"]
 fn only_the_wait_for_the_acknowledgement_makes_an_event_late() {
     let mut scene = Scene::new("changes");
     let (gateway, topic) = (Gateway::to(&scene.kafka), scene.topic("order"));
@@ -293,7 +285,6 @@ fn only_the_wait_for_the_acknowledgement_makes_an_event_late() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_late_replay_of_a_dead_letter_gets_the_current_time() {
     let mut scene = Scene::new("changes");
     let topic = scene.topic("order");
@@ -318,7 +309,6 @@ fn a_late_replay_of_a_dead_letter_gets_the_current_time() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn an_old_timestamp_column_is_kept_with_one_warning() {
     let mut scene = Scene::new("changes");
     scene

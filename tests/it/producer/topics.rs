@@ -10,7 +10,6 @@ use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 #[test]
-#[ignore = "extended"]
 fn topics_are_created_as_the_groups_say() {
     let kafka = Kafka::start(&Options {
         properties: &[("auto.create.topics.enable", "false")],
@@ -47,7 +46,6 @@ fn topics_are_created_as_the_groups_say() {
 /// Brokers that have not registered yet look like a cluster that is too small, for the broker's own
 /// number of copies as for the file's.
 #[test]
-#[ignore = "extended"]
 fn too_few_brokers_for_a_new_topic_are_waited_for() {
     let kafka = Kafka::start(&Options {
         properties: &[("default.replication.factor", "3")],
@@ -106,7 +104,6 @@ fn a_topic_may_grow_and_rows_name_its_new_partitions() {
 
 /// Late, not lost.
 #[test]
-#[ignore = "extended"]
 fn a_missing_topic_is_waited_for_and_its_rows_arrive_when_it_appears() {
     let kafka = Kafka::start(&Options {
         properties: &[("auto.create.topics.enable", "false")],
@@ -135,7 +132,6 @@ fn a_missing_topic_is_waited_for_and_its_rows_arrive_when_it_appears() {
 
 /// A right that is missing is named, with topic; nothing is confirmed; the grant helps.
 #[test]
-#[ignore = "extended"]
 fn a_missing_right_is_named_within_seconds() {
     let authority = Authority::new();
     let kafka = Kafka::start(&Options {

@@ -10,7 +10,6 @@ use crate::support::{Kafka, Postgres, Scene, random, wait};
 /// After a reconnect the server sends an unconfirmed transaction from its beginning; a connector
 /// that repeated more than that, or began in the middle, confused its consumers.
 #[test]
-#[ignore = "extended"]
 fn only_unconfirmed_transactions_come_again_after_a_kill() {
     let mut scene = Scene::new("duplicates");
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
@@ -77,7 +76,6 @@ fn only_unconfirmed_transactions_come_again_after_a_kill() {
 /// A restart of Postgres before the first stored position: no offset was found, and all of the
 /// outbox was published once more.
 #[test]
-#[ignore = "extended"]
 fn a_restart_of_postgres_at_the_end_of_the_snapshot_does_not_repeat_it_in_silence() {
     const ROWS: usize = 10_000;
     let mut scene = Scene::on("duplicates", Postgres::private(&[]), Kafka::shared());

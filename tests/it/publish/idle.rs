@@ -36,7 +36,6 @@ fn the_slot_follows_while_only_other_tables_are_written() {
 /// A keepalive's position confirms nothing that still waits for Kafka. Positions are in a file: in a
 /// topic of the same cluster none could be stored, right or wrong.
 #[test]
-#[ignore = "extended"]
 fn a_frozen_kafka_holds_the_slot_before_the_waiting_row() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("idle", Postgres::shared(), kafka);
@@ -118,7 +117,6 @@ fn an_idle_connector_does_not_hold_up_a_server_that_stops() {
 /// Sessions are dear to the server: beside the stream there is one, and one more only for a query of
 /// the operator's or a check of the publication, which may take long.
 #[test]
-#[ignore = "extended"]
 fn one_session_beside_the_stream_is_enough() {
     let mut scene = Scene::new("idle");
     let _walpost = scene.start();
@@ -161,7 +159,6 @@ fn heartbeats_are_sent_and_their_query_is_run() {
 
 /// The heartbeat topic is first missing, and then on a broker that stops.
 #[test]
-#[ignore = "extended"]
 fn an_unavailable_heartbeat_topic_delays_no_event() {
     let kafka = Kafka::start(&Options {
         nodes: 3,

@@ -42,13 +42,11 @@ fn delivers_while_locked(mut scene: Scene, published: &str, locked: &str) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_lock_on_another_published_table_does_not_delay_delivery() {
     delivers_while_locked(private_scene(), "outbox, other", "other");
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_lock_on_an_idle_partition_does_not_delay_delivery() {
     let mut scene = private_scene();
     scene.sql(
@@ -62,7 +60,6 @@ fn a_lock_on_an_idle_partition_does_not_delay_delivery() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_lock_on_an_outbox_with_a_row_filter_does_not_delay_a_late_table() {
     let mut scene = private_scene();
     let name = scene.name.clone();

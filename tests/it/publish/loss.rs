@@ -9,7 +9,6 @@ use crate::support::{Kafka, Postgres, Scene, wait};
 /// The new slot starts later than the stored position, and Postgres moves the start forward to it
 /// without a word; a connector that only reconnects never looks.
 #[test]
-#[ignore = "extended"]
 fn a_slot_made_anew_while_we_stream_is_a_gap() {
     let mut scene = Scene::new("loss");
     let mut walpost = scene.start();
@@ -40,7 +39,6 @@ fn a_slot_made_anew_while_we_stream_is_a_gap() {
 /// pgoutput looks the publication up as it was at each position: every reconnect failed although
 /// the publication plainly existed, or rows before it were passed over.
 #[test]
-#[ignore = "extended"]
 fn a_publication_younger_than_its_slot_is_explained_and_nothing_is_passed_over() {
     let mut scene = Scene::new("loss");
     let name = scene.name.clone();
@@ -67,7 +65,6 @@ fn a_publication_younger_than_its_slot_is_explained_and_nothing_is_passed_over()
 
 /// Begins and commits went on, rows did not, and all looked well.
 #[test]
-#[ignore = "extended"]
 fn a_publication_dropped_under_the_stream_stops_before_the_row_it_would_hide() {
     let mut scene = Scene::new("loss");
     let name = scene.name.clone();
@@ -90,7 +87,6 @@ fn a_publication_dropped_under_the_stream_stops_before_the_row_it_would_hide() {
 
 /// A row filter on row positions dropped rows; so did a test on the wrong end of a commit.
 #[test]
-#[ignore = "extended"]
 fn back_to_back_commits_and_kills_lose_neither() {
     let mut scene = Scene::new("loss");
     let mut walpost = scene.start();
@@ -116,7 +112,6 @@ fn back_to_back_commits_and_kills_lose_neither() {
 /// Everything of a transaction carries its commit's end; a flush in the middle confirmed that end
 /// while the tail was unsent.
 #[test]
-#[ignore = "extended"]
 fn a_kill_inside_a_large_transaction_loses_none_of_it() {
     let relay_of = |scene: &Scene| crate::support::Relay::to(scene.postgres.port());
     let mut scene = Scene::on("loss", Postgres::private(&[]), Kafka::shared());

@@ -13,7 +13,6 @@ use crate::support::{Kafka, Postgres, Relay, Scene, Walpost, ports, random, wait
 
 /// Kafka is away, then back; nothing is lost and the process stays.
 #[test]
-#[ignore = "extended"]
 fn kafka_may_stop_freeze_and_be_killed() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("outage", Postgres::shared(), kafka);
@@ -54,7 +53,6 @@ fn kafka_may_stop_freeze_and_be_killed() {
 
 /// While a lookup waited for a broker that refused connections, librdkafka reconnected in a busy loop.
 #[test]
-#[ignore = "extended"]
 fn an_event_that_waits_for_a_stopped_broker_costs_little_cpu_time() {
     const WINDOW: Duration = Duration::from_secs(8);
     let kafka = Kafka::start(&Options::default());
@@ -80,14 +78,12 @@ fn an_event_that_waits_for_a_stopped_broker_costs_little_cpu_time() {
 /// A broker that the controller does not admit answers, and names no broker at all. The Kafka client
 /// library believes it, forgets every address that it has, and falls silent.
 #[test]
-#[ignore = "extended"]
 fn a_cluster_without_brokers_is_returned_to() {
     survives_a_cluster_without_brokers(false);
 }
 
 /// The same in transactions.
 #[test]
-#[ignore = "extended"]
 fn a_cluster_without_brokers_is_returned_to_exactly_once() {
     survives_a_cluster_without_brokers(true);
 }
@@ -127,7 +123,6 @@ fn survives_a_cluster_without_brokers(exactly_once: bool) {
 
 /// Its brokers come back under other addresses, to which only `bootstrap.servers` leads.
 #[test]
-#[ignore = "extended"]
 fn a_cluster_that_moved_while_it_was_away_is_found_again() {
     let own = ports::free();
     let (old, new) = (Relay::to(own), Relay::to(own));
@@ -156,7 +151,6 @@ fn a_cluster_that_moved_while_it_was_away_is_found_again() {
 
 /// Postgres restarts under us, and walsenders are ended.
 #[test]
-#[ignore = "extended"]
 fn postgres_may_restart_crash_and_end_our_session() {
     let mut scene = Scene::on("outage", Postgres::private(&[]), Kafka::shared());
     let mut walpost = scene.start();
@@ -197,7 +191,6 @@ fn postgres_may_restart_crash_and_end_our_session() {
 
 /// Each attempt failed in the same words, and each was a line in the log.
 #[test]
-#[ignore = "extended"]
 fn an_outage_is_told_once_however_many_attempts_it_takes() {
     let mut scene = Scene::on("outage", Postgres::private(&[]), Kafka::shared());
     let mut walpost = scene.start();
@@ -224,7 +217,6 @@ fn an_outage_is_told_once_however_many_attempts_it_takes() {
 
 /// A line that is cut again and again, also in the middle of transactions.
 #[test]
-#[ignore = "extended"]
 fn a_cut_line_to_postgres_loses_nothing() {
     let scene = Scene::new("outage");
     let relay = Relay::to(scene.postgres.port());
@@ -254,7 +246,6 @@ fn a_cut_line_to_postgres_loses_nothing() {
 
 /// No reset arrives; the silence itself has to be noticed.
 #[test]
-#[ignore = "extended"]
 fn a_half_open_line_is_noticed_and_replaced() {
     let postgres = Postgres::private(&[("wal_sender_timeout", "6s")]);
     let mut scene = Scene::on("outage", postgres, Kafka::shared());
@@ -281,7 +272,6 @@ fn a_half_open_line_is_noticed_and_replaced() {
 
 /// A slow Kafka and a short `wal_sender_timeout`; one pass is enough.
 #[test]
-#[ignore = "extended"]
 fn a_slow_kafka_does_not_cost_the_connection() {
     weight::heavy();
     let port = ports::free();
@@ -326,7 +316,6 @@ fn a_slow_kafka_does_not_cost_the_connection() {
 
 /// A machine that gives us a tenth of its time: the server is answered between the rows.
 #[test]
-#[ignore = "extended"]
 fn a_process_that_hardly_runs_keeps_the_connection() {
     let postgres = Postgres::private(&[("wal_sender_timeout", "2s")]);
     let mut scene = Scene::on("starved", postgres, Kafka::shared());
@@ -352,7 +341,6 @@ fn a_process_that_hardly_runs_keeps_the_connection() {
 
 /// Nobody listens at the start: it says so, can be stopped, and goes on once Kafka is there.
 #[test]
-#[ignore = "extended"]
 fn a_start_without_kafka_waits_for_it() {
     let kafka = Kafka::start(&Options::default());
     kafka.stop_node(0);
@@ -374,7 +362,6 @@ fn a_start_without_kafka_waits_for_it() {
 /// Restarted with a backlog while Kafka answers nothing: the first record waits for its topic to be
 /// looked up, again in each attempt.
 #[test]
-#[ignore = "extended"]
 fn a_restart_with_a_backlog_and_no_kafka_says_what_it_waits_for() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("outage", Postgres::shared(), kafka);

@@ -145,7 +145,6 @@ pub(crate) fn wait_delivered(scene: &Scene, committed: &HashMap<String, i64>) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn thirty_kills_under_load_lose_nothing_and_keep_each_key_in_order() {
     weight::heavy();
     let scene = Scene::new("kills");
@@ -228,7 +227,6 @@ fn sigterm_is_answered_in_every_state() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_second_signal_ends_at_once() {
     let kafka = crate::support::Kafka::start(&crate::support::kafka::Options::default());
     let mut scene = Scene::on("restart", crate::support::Postgres::shared(), kafka);
@@ -258,7 +256,6 @@ fn a_second_signal_ends_at_once() {
 
 /// Kafka rejects one large event, or a batch of small ones.
 #[test]
-#[ignore = "extended"]
 fn a_survivable_rejection_during_shutdown_is_a_clean_stop() {
     let kafka = crate::support::Kafka::start(&crate::support::kafka::Options::default());
     for (tolerance, rows, hashes, delivered) in [("all", 1, 300, 2), ("none", 100, 1, 102)] {

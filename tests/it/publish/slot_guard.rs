@@ -35,7 +35,6 @@ fn dropping(scene: &Scene, after_ms: &str) -> Connector {
 }
 
 #[test]
-#[ignore = "extended"]
 fn retained_wal_is_warned_about_makes_unready_and_its_limit_is_foreseen() {
     let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1GB")]);
     let mut scene = Scene::on("guard", postgres, Kafka::shared());
@@ -81,7 +80,6 @@ fn retained_wal_is_warned_about_makes_unready_and_its_limit_is_foreseen() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_slot_above_the_limit_is_dropped_and_every_instance_stops() {
     let mut scene = Scene::on("guard", Postgres::private(&[]), Kafka::shared());
     let mut walpost = Walpost::start(&scene.worker(), &[&dropping(&scene, "1000")]);
@@ -111,7 +109,6 @@ fn a_slot_above_the_limit_is_dropped_and_every_instance_stops() {
 
 /// That is when WAL piles up.
 #[test]
-#[ignore = "extended"]
 fn the_slot_is_dropped_although_kafka_never_answered() {
     let mut scene = Scene::on("guard", Postgres::private(&[]), Kafka::shared());
     scene.create_slot();
@@ -126,7 +123,6 @@ fn the_slot_is_dropped_although_kafka_never_answered() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_backlog_that_is_worked_off_is_not_given_up() {
     let mut scene = Scene::on("guard", Postgres::private(&[]), Kafka::shared());
     scene.create_slot();

@@ -56,7 +56,6 @@ fn the_seam_between_snapshot_and_stream_has_no_gap_and_no_duplicate() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_crash_during_the_snapshot_starts_it_again_and_says_so() {
     let mut scene = Scene::new("snapshot");
     fill(&mut scene, 60_000);
@@ -165,7 +164,6 @@ fn mode_always_reads_the_existing_rows_at_each_start() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_large_snapshot_needs_little_memory() {
     weight::heavy();
     let mut scene = Scene::new("snapshot");

@@ -85,7 +85,6 @@ fn a_standby_stops_at_once() {
 /// Neither finds a slot. One makes it and stores a position before the other has read what is stored:
 /// then no slot is gone.
 #[test]
-#[ignore = "extended"]
 fn of_two_that_start_at_once_the_slower_one_becomes_the_standby() {
     let mut scene = Scene::new("standby");
     let (worker, connector) = (scene.worker(), scene.connector());

@@ -7,7 +7,6 @@ use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 /// The server will never serve the slot again; a client that took this for a passing error tried
 /// for ever, and one that looked only at its start did not notice while Kafka was away.
 #[test]
-#[ignore = "extended"]
 fn a_slot_given_up_while_kafka_is_away_is_foretold_and_a_gap() {
     let postgres = Postgres::private(&[
         ("max_slot_wal_keep_size", "16MB"),
@@ -62,7 +61,6 @@ fn a_slot_given_up_while_kafka_is_away_is_foretold_and_a_gap() {
 
 /// The consumer was retired, the slot stayed and filled the primary's disk.
 #[test]
-#[ignore = "extended"]
 fn a_start_says_what_the_slot_holds_back_and_how_to_remove_it() {
     let mut scene = Scene::new("wal");
     let mut walpost = scene.start();

@@ -7,7 +7,6 @@ use crate::support::pgbouncer::PgBouncer;
 use crate::support::postgres::{PASSWORD, USER};
 
 #[test]
-#[ignore = "extended: needs PgBouncer"]
 fn transaction_mode_is_rejected_before_any_session_state_reaches_the_pool() {
     let (scene, direct) = shop("outbox.sql");
     for pool in [
@@ -43,7 +42,6 @@ fn transaction_mode_is_rejected_before_any_session_state_reaches_the_pool() {
 }
 
 #[test]
-#[ignore = "extended: needs PgBouncer"]
 fn session_mode_works() {
     let (scene, file) = shop("outbox.sql");
     let pooler = PgBouncer::start(&scene.postgres, "pool_mode = session");

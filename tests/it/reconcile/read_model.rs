@@ -202,7 +202,6 @@ fn said<'a>(first: &[&'a str], then: &[&'a str]) -> Vec<&'a str> {
 
 /// The six loans as they were published, with what is said of each.
 #[test]
-#[ignore = "extended"]
 fn six_loans_are_told_apart_and_repaired() {
     let mut library = Library::new();
     let mut walpost = library.start();
@@ -274,7 +273,6 @@ fn six_loans_are_told_apart_and_repaired() {
 /// Writers never stop: short and long transactions, some rolled back, some committed without waiting for the
 /// disk. Only what was made wrong on purpose is ever called wrong.
 #[test]
-#[ignore = "extended"]
 fn what_only_moves_is_no_difference() {
     weight::heavy();
     let mut library = Library::new();
@@ -355,7 +353,6 @@ fn write_loans(mut client: Client, writer: u32, stop: &AtomicBool) -> u64 {
 
 /// The read model is gone, and there is no log to read it from: the business rows are enough.
 #[test]
-#[ignore = "extended"]
 fn a_lost_read_model_is_rebuilt_from_its_source() {
     let mut library = Library::new();
     let mut walpost = library.start();
@@ -395,7 +392,6 @@ fn a_lost_read_model_is_rebuilt_from_its_source() {
 
 /// The second run says so; a side that is away is another matter, and neither leaves a report.
 #[test]
-#[ignore = "extended"]
 fn a_run_that_cannot_compare_says_why_and_leaves_no_report() {
     let mut library = Library::new();
     let mut walpost = library.start();
@@ -425,7 +421,6 @@ fn a_run_that_cannot_compare_says_why_and_leaves_no_report() {
 
 /// It would show differences that there are none.
 #[test]
-#[ignore = "extended"]
 fn a_side_on_a_standby_is_refused() {
     let primary = Postgres::primary(13, &[]);
     let standby = primary.standby(&[]);
@@ -450,7 +445,6 @@ fn a_side_on_a_standby_is_refused() {
 
 /// A commit that waits for a standby is published before anybody can see it at the source.
 #[test]
-#[ignore = "extended"]
 fn what_waits_for_a_standby_is_no_difference() {
     // Only who asks for it waits. The server takes its time to load this.
     let server = Postgres::private(&[("synchronous_commit", "local")]);
@@ -462,7 +456,6 @@ fn what_waits_for_a_standby_is_no_difference() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn what_waits_until_a_standby_shows_it_is_no_difference() {
     let server = Postgres::primary(13, &[("synchronous_commit", "local")]);
     let standby = server.standby(&[]);
@@ -515,7 +508,6 @@ fn still_unseen(
 
 /// Both sides send their keys in the order of the same bytes, whatever is on their disks.
 #[test]
-#[ignore = "extended"]
 fn a_database_in_an_old_encoding_can_be_compared() {
     let mut library = Library::new();
     let old = format!("{}_old", library.scene.name);
@@ -544,7 +536,6 @@ fn a_database_in_an_old_encoding_can_be_compared() {
 
 /// A sink that applies versions in order has an inbox, which a repair has to move along.
 #[test]
-#[ignore = "extended"]
 fn a_view_of_our_own_sink_is_repaired_together_with_its_inbox() {
     let mut library = Library::new();
     library.view.batch_execute(&file("inbox.sql")).unwrap();

@@ -78,7 +78,6 @@ impl Bank {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_restored_read_model_is_not_repaired_before_its_sink_has_caught_up() {
     let mut bank = Bank::new();
     let mut source = bank.source.start();
@@ -115,7 +114,6 @@ fn a_restored_read_model_is_not_repaired_before_its_sink_has_caught_up() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_consumer_group_that_does_not_exist_is_an_error() {
     let mut bank = Bank::new();
     let mut source = bank.source.start();

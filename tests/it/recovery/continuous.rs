@@ -546,7 +546,6 @@ fn dead_lettered_events_are_verified_also_while_they_are_replayed() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn rows_that_a_recovery_is_about_to_publish_raise_no_alarm() {
     let mut outbox = verifying().set("table.include.list", "public.outbox.*");
     let mut walpost = outbox.start();
@@ -560,7 +559,6 @@ fn rows_that_a_recovery_is_about_to_publish_raise_no_alarm() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_large_table_is_compared_in_bounded_memory_and_scanned_less_often() {
     weight::heavy();
     let mut outbox = verifying();

@@ -180,7 +180,6 @@ fn with_debeziums_offset_the_row_of_the_last_record_is_evidence() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_late_table_whose_first_row_was_just_deleted_keeps_its_event() {
     let mut outbox = Outbox::new("deletes").set("table.include.list", "public.outbox.*");
     outbox.deliver(1..=1);

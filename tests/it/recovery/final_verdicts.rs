@@ -179,7 +179,6 @@ fn a_snapshot_of_the_unsent_rows_is_verified_without_the_sent_ones() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn an_unreadable_topic_leaves_only_its_own_new_rows_unverified() {
     let authority = Authority::new();
     let kafka = Kafka::start(&Options {

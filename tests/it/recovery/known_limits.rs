@@ -69,7 +69,6 @@ pub(crate) fn assert_named(outbox: &Outbox, walpost: &mut Walpost, missing: u64)
 }
 
 #[test]
-#[ignore = "extended"]
 fn rows_that_postgres_does_not_send() {
     let mut outbox = initialized(Postgres::private(&[]), Kafka::shared())
         .set("table.include.list", "public.outbox.*");
@@ -106,7 +105,6 @@ fn rows_that_postgres_does_not_send() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_table_that_a_publication_for_all_tables_excepts() {
     let mut outbox = initialized(Postgres::at_least(19, &[]), Kafka::shared())
         .set("table.include.list", "public.outbox.*");
@@ -126,7 +124,6 @@ fn a_table_that_a_publication_for_all_tables_excepts() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn settings_and_commands_that_discard_events() {
     let mut outbox = initialized(Postgres::private(&[]), Kafka::shared())
         .set("table.include.list", "public.outbox.*")
@@ -177,7 +174,6 @@ fn settings_and_commands_that_discard_events() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_restore_from_a_disk_snapshot() {
     let mut outbox = initialized(Postgres::private(&[]), Kafka::shared());
     outbox.connector = outbox.connector.without("offset.gap.strategy");
@@ -204,7 +200,6 @@ fn a_restore_from_a_disk_snapshot() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn kafka_loses_acknowledged_records() {
     let mut outbox = initialized(Postgres::private(&[]), Kafka::start(&Options::default()));
     let (kafka, topic) = (Arc::clone(&outbox.scene.kafka), outbox.topic());

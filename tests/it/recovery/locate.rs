@@ -36,7 +36,6 @@ fn id_of(outbox: &mut Outbox, version: i64) -> String {
 }
 
 #[test]
-#[ignore = "extended"]
 fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
     let mut outbox = Outbox::new("locate")
         .set("errors.tolerance", "all")
@@ -187,7 +186,6 @@ fn each_sink_reports_its_own_state() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn an_inbox_row_counts_only_for_its_own_event_and_its_absence_proves_nothing() {
     let mut outbox = Outbox::new("locate");
     outbox.scene.sql(&file("inbox.sql"));

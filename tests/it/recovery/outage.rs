@@ -16,7 +16,6 @@ fn bootstrap_through_relay(outbox: &mut Outbox) -> Relay {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_slot_that_is_invalidated_during_an_outage_is_recovered_after_it() {
     let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1MB")]);
     let mut outbox = Outbox::on("outage", postgres, "outbox.sql");

@@ -46,7 +46,6 @@ fn last_line(text: &str) -> &str {
 }
 
 #[test]
-#[ignore = "extended"]
 fn verify_names_what_it_has_compared_and_its_advice_covers_the_same_rows() {
     let mut outbox = Outbox::new("output");
     (outbox.scene)

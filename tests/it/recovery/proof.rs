@@ -99,7 +99,6 @@ fn exactly_once_delivery_stops_at_a_possible_duplicate() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn end_offsets_prove_a_loss_where_timestamps_cannot() {
     let mut with_column = Outbox::new("proof");
     with_column.connector =

@@ -34,7 +34,6 @@ fn servers() -> [Arc<Postgres>; 2] {
 }
 
 #[test]
-#[ignore = "extended"]
 fn one_recovery_passes_a_recreated_publication() {
     for (postgres, members) in servers().into_iter().zip(["table outbox", "all tables"]) {
         let mut outbox = published(postgres, members, "stop");

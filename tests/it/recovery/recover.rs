@@ -181,7 +181,6 @@ fn offsets_from_an_older_copy_publish_only_what_kafka_lacks() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_killed_recovery_continues_without_duplicates_in_both_modes() {
     const LAST: i64 = 1_500;
     for exactly_once in [false, true] {
@@ -465,7 +464,6 @@ fn a_promoted_lagging_standby_is_recovered_and_its_lost_commits_are_reported() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_restored_backup_is_recovered_also_when_it_has_written_past_the_offset() {
     for filler_rows in [0, 20_000] {
         let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
@@ -663,7 +661,6 @@ fn on_a_compacted_topic_no_row_overwrites_a_later_event() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_table_that_is_published_late_is_recovered_before_its_new_rows() {
     for exactly_once in [false, true] {
         let mut outbox = Outbox::new("recover").set("table.include.list", "public.outbox.*");

@@ -74,7 +74,6 @@ fn without_compaction_a_newer_record_does_not_prevent_a_repair() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_guessed_version_gives_way_if_time_and_transaction_id_both_contradict_it() {
     const SENT: (&str, &str) = (
         "transforms.outbox.table.fields.additional.placement",

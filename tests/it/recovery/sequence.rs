@@ -15,7 +15,6 @@ fn unversioned(n: i64) -> String {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_transaction_that_began_first_and_inserted_last_is_recovered_last() {
     let server = || Postgres::private(&[]);
     for mut outbox in [
@@ -41,7 +40,6 @@ fn a_transaction_that_began_first_and_inserted_last_is_recovered_last() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn init_and_check_warn_until_a_remedy_is_applied() {
     let mut scene = Scene::bare("sequence", Postgres::private(&[]), Kafka::shared());
     scene.sql(&scene::file("../tests/releases/783552e/sql/outbox.sql"));

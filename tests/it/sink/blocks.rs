@@ -195,7 +195,6 @@ fn versioned_events_follow_too() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_kill_between_the_dead_letter_and_its_commit_keeps_the_order() {
     let mut it = Setup::new("killed");
     it.set("consumer.override.session.timeout.ms", "6000");
@@ -223,7 +222,6 @@ fn a_kill_between_the_dead_letter_and_its_commit_keeps_the_order() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn blocks_are_restored_with_the_read_model() {
     let mut it = Setup::new("restored");
     let start = |it: &Setup| it.start().allowing("lost its latest commits");
@@ -257,7 +255,6 @@ fn blocks_are_restored_with_the_read_model() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_replay_releases_a_busy_key() {
     let mut it = Setup::new("busy");
     it.send(&[("A1", BAD)]);
@@ -296,7 +293,6 @@ fn a_replay_releases_a_busy_key() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn of_two_concurrent_replays_one_settles_the_records() {
     let mut it = Setup::new("twice");
     it.send(&[("A1", BAD), ("A2", OK)]);
@@ -321,7 +317,6 @@ fn of_two_concurrent_replays_one_settles_the_records() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_lost_record_and_a_reset_release_their_keys() {
     let mut it = Setup::new("lost");
     it.send(&[("A1", BAD), ("B1", BAD)]);
@@ -425,7 +420,6 @@ fn without_ordering_every_advice_warns_and_a_replay_names_overtaken_events() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_first_released_inbox_holds_blocks() {
     let mut it = Setup::new("older");
     it.scene

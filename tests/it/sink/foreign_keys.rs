@@ -30,7 +30,6 @@ fn send(writer: &Writer, id: &str, parent: &str) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn children_wait_for_a_parent_that_another_task_is_slow_to_apply() {
     let (mut scene, connector, [children, parents]) = family("slow");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("orphan");
@@ -65,7 +64,6 @@ fn children_wait_for_a_parent_that_another_task_is_slow_to_apply() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn of_two_blocked_partitions_only_the_older_record_is_rejected() {
     let (mut scene, connector, [loans, members]) = family("chain");
     send(&members, "orphan", "nobody");
@@ -81,7 +79,6 @@ fn of_two_blocked_partitions_only_the_older_record_is_rejected() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn many_orphans_in_two_partitions_share_one_timeout() {
     let (mut scene, connector, writers) = family("orphans");
     for n in 0..40 {

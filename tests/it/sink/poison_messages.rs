@@ -84,7 +84,6 @@ fn every_kind_of_violation_is_named_without_values() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_newer_postgres_reports_the_same_violations() {
     names_every_violation(on("named", Postgres::at_least(18, &[])));
 }

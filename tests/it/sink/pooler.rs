@@ -7,7 +7,6 @@ use crate::support::postgres::{PASSWORD, USER};
 use crate::support::{Walpost, wait};
 
 #[test]
-#[ignore = "extended: needs PgBouncer"]
 fn sinks_that_share_a_backend_keep_their_own_statements_and_settings() {
     let mut scene = scene("pooled");
     scene.sql("create schema other; create table other.effect (event_id text, zone text)");

@@ -64,7 +64,6 @@ fn fail_over(scene: &Scene, records: &[Record], translated: i64) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_mirror_and_a_restore_together_skip_nothing() {
     let mut scene = scene("mirror");
     let (writer, connector) = (Writer::new(&scene, 1), sink(&scene, EFFECT));
@@ -94,7 +93,6 @@ fn a_mirror_and_a_restore_together_skip_nothing() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn an_open_transaction_in_a_mirror_delays_only_its_own_partition() {
     let mut scene = scene("open");
     let (topic, connector) = (scene.topic("loan"), sink(&scene, EFFECT));
@@ -142,7 +140,6 @@ fn an_open_transaction_in_a_mirror_delays_only_its_own_partition() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_lagging_mirror_repeats_no_event_that_was_skipped_deliberately() {
     let mut scene = scene("lagging");
     let (writer, connector) = (Writer::new(&scene, 1), sink(&scene, EFFECT));
@@ -169,7 +166,6 @@ fn a_lagging_mirror_repeats_no_event_that_was_skipped_deliberately() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn records_without_ids_need_one_match_or_an_operator() {
     let mut scene = scene("anonymous");
     let (topic, connector) = (scene.topic("loan"), sink(&scene, EFFECT));
@@ -207,7 +203,6 @@ fn records_without_ids_need_one_match_or_an_operator() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_copy_with_new_timestamps_and_the_groups_offsets_needs_an_operator() {
     let mut scene = scene("restamped");
     let (topic, connector) = (scene.topic("loan"), sink(&scene, EFFECT));
@@ -251,7 +246,6 @@ fn with_ids_a_foreign_offset_on_a_replaced_topic_needs_no_operator() {
 /// Cutting a broker's segments imitates an unclean election. Records without ids are the harder case,
 /// because the new ones reuse the offsets that serve as their ids.
 #[test]
-#[ignore = "extended"]
 fn truncated_logs_and_rejected_commits_are_noticed() {
     let mut scene = with(
         "truncated",
@@ -292,7 +286,6 @@ fn truncated_logs_and_rejected_commits_are_noticed() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
     let mut scene = scene("renamed");
     scene.sql("alter table effect add check (event_id <> 'E0')");
@@ -343,7 +336,6 @@ fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn two_databases_in_one_consumer_group_are_not_ready() {
     let (mut scene, mut copy) = (scene("production"), scene("copy"));
     let (writer, connector) = (Writer::new(&scene, 2), sink(&scene, EFFECT));

@@ -43,7 +43,6 @@ fn a_kill_before_the_commit_leaves_nothing() {
 
 /// After COMMIT, before the consumer group has the offsets: nothing is even read again.
 #[test]
-#[ignore = "extended"]
 fn a_kill_between_commit_and_offsets_repeats_nothing() {
     let mut scene = scene("after");
     let writer = Writer::new(&scene, 2);
@@ -93,7 +92,6 @@ fn a_stop_in_the_midst_of_a_backlog_skips_nothing() {
 
 /// Partitions move to a second process and back; a third comes when they are gone.
 #[test]
-#[ignore = "extended"]
 fn partitions_move_between_processes_without_doubles() {
     move_partitions("RangeAssignor");
     move_partitions("CooperativeStickyAssignor");
@@ -180,7 +178,6 @@ fn partitions_that_come_back_after_an_outage_are_read_again() {
 
 /// The database is away, its connections are cut, its server crashes.
 #[test]
-#[ignore = "extended"]
 fn a_database_that_goes_and_comes_back_is_waited_for() {
     let mut scene = on("outage", Postgres::private(&[]));
     let relay = Relay::to(scene.postgres.port());
@@ -214,7 +211,6 @@ fn a_database_that_goes_and_comes_back_is_waited_for() {
 
 /// Ready unless records wait and nothing is committed.
 #[test]
-#[ignore = "extended"]
 fn only_records_that_wait_in_vain_make_a_sink_unready() {
     let mut scene = scene("ready");
     let relay = Relay::to(scene.postgres.port());
@@ -246,7 +242,6 @@ fn only_records_that_wait_in_vain_make_a_sink_unready() {
 
 /// It answers each attempt, or lets the first one wait.
 #[test]
-#[ignore = "extended"]
 fn a_database_that_answers_and_takes_nothing_makes_a_sink_unready() {
     let stall_with = |answer: &str| {
         let mut scene = scene("full");
@@ -391,7 +386,6 @@ fn what_a_restored_database_has_lost_is_applied_again() {
 
 /// The brokers are away, and come back; one that stays away holds up no stop.
 #[test]
-#[ignore = "extended"]
 fn a_kafka_that_is_away_is_waited_for_and_holds_up_no_stop() {
     let kafka = Kafka::start(&kafka::Options::default());
     let mut scene = with("brokers", Postgres::shared(), kafka);
@@ -410,7 +404,6 @@ fn a_kafka_that_is_away_is_waited_for_and_holds_up_no_stop() {
 
 /// Here it is a neighbour that holds the group up; a member that the client has forgotten looks the same.
 #[test]
-#[ignore = "extended"]
 fn a_member_without_an_answer_from_its_group_joins_it_anew() {
     let mut scene = scene("unanswered");
     let writer = Writer::new(&scene, 2);

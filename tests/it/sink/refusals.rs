@@ -128,7 +128,6 @@ fn what_passes_by_itself_is_tried_again_in_place() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_statement_that_no_longer_fits_the_database_ends_the_sink() {
     let mut scene = scene("unfit");
     let writer = Writer::new(&scene, 1);

@@ -21,7 +21,6 @@ pub(crate) fn group(scene: &Scene) -> Group {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_sink_that_restarts_while_its_database_is_restored_loses_nothing() {
     let mut scene = scene("down");
     let (writer, relay) = (Writer::new(&scene, 1), Relay::to(scene.postgres.port()));
@@ -44,7 +43,6 @@ fn a_sink_that_restarts_while_its_database_is_restored_loses_nothing() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn pg_restore_under_a_running_sink_loses_nothing() {
     let mut scene = scene("clean");
     let writer = Writer::new(&scene, 2);
@@ -65,7 +63,6 @@ fn pg_restore_under_a_running_sink_loses_nothing() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_lost_commit_of_a_waiting_event_is_repeated() {
     let mut scene = scene("waiting");
     let writer = Writer::new(&scene, 1);
@@ -112,7 +109,6 @@ pub(crate) fn apply_as_released(scene: &mut Scene, prefix: &str, from: i64, to: 
 }
 
 #[test]
-#[ignore = "extended"]
 fn an_upgrade_needs_only_the_inbox_and_survives_mixed_versions_and_old_backups() {
     let mut scene = released("upgrade");
     let (role, topic, group) = (scene.name.clone(), scene.topic("loan"), group(&scene));
@@ -157,7 +153,6 @@ fn an_upgrade_needs_only_the_inbox_and_survives_mixed_versions_and_old_backups()
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_deliberate_move_is_adopted_once() {
     let mut scene = scene("moved");
     let (writer, topic, group) = (Writer::new(&scene, 1), scene.topic("loan"), group(&scene));
@@ -181,7 +176,6 @@ fn a_deliberate_move_is_adopted_once() {
 
 /// A session with its application name stands in for a `pg_restore` that has yet to create the triggers.
 #[test]
-#[ignore = "extended"]
 fn a_sink_applies_nothing_while_pg_restore_is_connected() {
     let mut scene = scene("triggers");
     let writer = Writer::new(&scene, 1);
@@ -217,7 +211,6 @@ fn a_sink_applies_nothing_while_pg_restore_is_connected() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_replay_that_a_restore_has_lost_is_pending_again() {
     let mut scene = scene("replay");
     scene.sql("alter table effect add constraint closed check (event_id <> 'E2')");

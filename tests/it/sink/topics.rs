@@ -132,7 +132,6 @@ fn latest_holds_for_the_very_first_start_only() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn deleted_unread_records_are_a_gap_until_it_is_accepted() {
     let mut scene = scene("gap");
     let (writer, topic) = (Writer::new(&scene, 1), scene.topic("loan"));
@@ -178,7 +177,6 @@ fn deleted_unread_records_are_a_gap_until_it_is_accepted() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn records_deleted_from_an_added_partition_are_a_gap_but_not_those_before_the_first_start() {
     let mut scene = scene("added");
     let topic = scene.topic("loan");
@@ -199,7 +197,6 @@ fn records_deleted_from_an_added_partition_are_a_gap_but_not_those_before_the_fi
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_partition_behind_an_open_transaction_is_stalled_while_others_advance() {
     let mut scene = scene("unstable");
     let (writer, topic) = (Writer::new(&scene, 2), scene.topic("loan"));
@@ -266,7 +263,6 @@ fn a_sink_whose_join_is_rejected_is_not_ready() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_wiped_cluster_at_the_same_address_is_read_from_its_beginning() {
     let mut scene = with(
         "wiped",
@@ -288,7 +284,6 @@ fn a_wiped_cluster_at_the_same_address_is_read_from_its_beginning() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn missing_acls_on_the_group_the_configuration_or_one_topic_are_reported() {
     let authority = crate::support::tls::Authority::new();
     let kafka = Kafka::start(&kafka::Options {

@@ -165,7 +165,6 @@ fn an_unlogged_table_is_found_however_the_statement_reaches_it() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_running_sink_reports_an_unlogged_table_until_it_is_logged() {
     const REMEDY: &str = "ALTER TABLE effect SET LOGGED";
     let mut scene = scene("unlogged");

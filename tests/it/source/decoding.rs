@@ -8,7 +8,6 @@ const ID: &str = "bad00000-0000-4000-8000-000000000bad";
 
 /// A value that is stored out of line and was not changed comes as a mark, which was read as null.
 #[test]
-#[ignore = "extended"]
 fn an_update_beside_a_large_payload_is_no_event_and_no_tombstone() {
     let mut scene = Scene::new("decoding");
     scene.sql("alter table outbox alter payload set storage external");
@@ -42,7 +41,6 @@ fn an_update_beside_a_large_payload_is_no_event_and_no_tombstone() {
 
 /// Rows of a backlog were read with today's catalog, or a new shape was taken without a word.
 #[test]
-#[ignore = "extended"]
 fn a_backlog_is_read_with_the_shape_each_row_was_written_in() {
     let mut scene = Scene::new("decoding");
     let mut walpost = scene.start();

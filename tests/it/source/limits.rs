@@ -17,7 +17,6 @@ fn wait_confirmed(scene: &mut Scene, limit: Duration) {
 
 /// `WALPOST_TEST_ROWS=5000000` runs the full size.
 #[test]
-#[ignore = "extended"]
 #[expect(
     clippy::disallowed_methods,
     reason = "a client without a group cannot fetch"
@@ -72,7 +71,6 @@ fn one_large_transaction_passes_through_in_little_memory() {
 
 /// Kafka takes nothing, and there is more than may wait; that is bounded in bytes.
 #[test]
-#[ignore = "extended"]
 fn large_rows_are_bounded_in_bytes_not_in_number() {
     weight::heavy();
     let port = ports::free();

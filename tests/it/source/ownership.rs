@@ -20,7 +20,6 @@ fn renamed_tables(walpost: &mut Walpost) -> f64 {
 /// A new session went by names only: the first start passed over the rows and exited, the second
 /// was behind them.
 #[test]
-#[ignore = "extended"]
 fn a_table_renamed_while_stopped_is_followed_until_the_file_names_it() {
     let folder = cleanup::folder("ownership");
     for (store, change, now) in [

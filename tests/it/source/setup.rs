@@ -12,14 +12,12 @@ const NEXT: Duration = Duration::from_secs(30);
 /// A first start creates the slot, and the session that did it outlived its host: the next process
 /// waited for hours for a slot that nobody read.
 #[test]
-#[ignore = "extended"]
 fn a_host_that_vanishes_does_not_keep_the_next_one_out() {
     next_one_streams(false);
 }
 
 /// The same with exactly-once delivery.
 #[test]
-#[ignore = "extended"]
 fn a_host_that_vanishes_does_not_keep_the_next_one_out_exactly_once() {
     next_one_streams(true);
 }
@@ -45,7 +43,6 @@ fn next_one_streams(exactly_once: bool) {
 
 /// Here nobody streams yet: the slot is free, and only the lock of its set-up keeps others out.
 #[test]
-#[ignore = "extended"]
 fn a_host_that_vanishes_while_it_sets_up_the_slot_is_replaced() {
     let mut scene = Scene::on("vanished", Postgres::at_least(14, &[]), Kafka::shared());
     scene.event("k", 1);
@@ -74,7 +71,6 @@ fn a_host_that_vanishes_while_it_sets_up_the_slot_is_replaced() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_connection_that_goes_silent_during_startup_is_replaced() {
     let mut scene = Scene::on("silent", Postgres::private(&[]), Kafka::shared());
     scene.event("k", 1);

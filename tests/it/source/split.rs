@@ -75,7 +75,6 @@ fn split_error(scene: &mut Scene) -> String {
 }
 
 #[test]
-#[ignore = "extended"]
 fn one_slot_is_split_while_the_application_writes() {
     let mut scene = scene("outbox.sql");
     let mut old = Walpost::start(
@@ -128,7 +127,6 @@ fn one_slot_is_split_while_the_application_writes() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn new_shards_snapshot_only_their_own_rows() {
     let mut scene = scene("outbox_partitioned.sql");
     scene.sql(&events(1));
@@ -149,7 +147,6 @@ fn new_shards_snapshot_only_their_own_rows() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_slot_that_carries_another_table_is_not_split() {
     let mut scene = scene("outbox_partitioned.sql");
     scene.sql(
@@ -180,7 +177,6 @@ fn a_slot_that_carries_another_table_is_not_split() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_row_filter_and_a_column_list_must_be_repeated() {
     let mut scene = scene("outbox.sql");
     scene.sql(

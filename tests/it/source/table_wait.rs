@@ -114,6 +114,7 @@ fn migrations_may_build_the_tables_in_steps() {
     scene.sql("update orders set id = 2; alter table orders add primary key (id)");
     walpost.wait_streaming();
     scene.sql("create table items (id int primary key); insert into items values (3)");
+    walpost.check_catalog();
     for (table, expected) in [("orders", "r2"), ("items", "r3")] {
         let mut tail = changes::tail(&scene, table);
         assert_eq!(changes::summary(tail.exactly(1)), expected);

@@ -7,7 +7,6 @@ use crate::support::{Kafka, Postgres, Scene, Walpost};
 
 /// The stream describes the published columns only; code that counted by the catalog panicked.
 #[test]
-#[ignore = "extended"]
 fn columns_are_matched_by_name_when_the_publication_lists_some() {
     // Column lists came with 15.
     let mut scene = Scene::on("tables", Postgres::at_least(15, &[]), Kafka::shared());
@@ -46,7 +45,6 @@ fn columns_are_matched_by_name_when_the_publication_lists_some() {
 
 /// Rows carry the leaf's name or the root's, as the publication says; a filter by name dropped them.
 #[test]
-#[ignore = "extended"]
 fn rows_of_every_partition_arrive_in_both_modes() {
     for root in [false, true] {
         let mut scene = Scene::new("tables");
@@ -91,7 +89,6 @@ fn rows_of_every_partition_arrive_in_both_modes() {
 
 /// Names were pasted into SQL unquoted, folded, or split at the first dot.
 #[test]
-#[ignore = "extended"]
 fn names_are_taken_exactly_as_the_catalog_has_them() {
     let mut scene = Scene::new("tables");
     let database = format!("My-Db {}", scene.name);
@@ -148,7 +145,6 @@ fn names_are_taken_exactly_as_the_catalog_has_them() {
 /// Up to Postgres 17 the stream has no generated columns: a check against the catalog failed for
 /// one that nobody reads, or a null was invented for one that is the key.
 #[test]
-#[ignore = "extended"]
 fn a_generated_column_matters_only_where_it_is_read() {
     let mut scene = Scene::new("tables");
     scene.sql(
@@ -181,7 +177,6 @@ fn a_generated_column_matters_only_where_it_is_read() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn an_error_names_its_table_among_hundreds() {
     let mut scene = Scene::new("tables");
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);

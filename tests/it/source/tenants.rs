@@ -62,7 +62,6 @@ fn wait_late_tables(walpost: &mut Walpost, tables: u32) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_table_that_an_operator_adds_late_is_reported() {
     let mut scene = scene();
     let alter = format!("alter publication {}", scene.name);
@@ -94,6 +93,7 @@ fn a_table_that_an_operator_adds_late_is_reported() {
     scene.sql(&format!("{alter} drop table t1.outbox"));
     insert(&mut scene, "t1.outbox", "lost");
     scene.sql(&format!("{alter} add table t1.outbox"));
+    walpost.check_catalog();
     walpost.wait_complaint(&["t1.outbox", ADDED, "walpost recover"]);
     wait_late_tables(&mut walpost, late + 1);
     walpost.stop();
@@ -133,7 +133,6 @@ fn a_partitioned_table_is_late_unless_all_its_partitions_were_published() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_table_that_begins_to_match_is_added_while_running_and_at_startup() {
     let mut runs = ["all_tables", "filtered"].map(|mode| {
         let mut scene = scene();
@@ -152,6 +151,7 @@ fn a_table_that_begins_to_match_is_added_while_running_and_at_startup() {
         )
     });
     for (scene, walpost) in &mut runs {
+        walpost.check_catalog();
         walpost.wait_complaint(&["added t2.outbox", ADDED]);
         walpost.wait_complaint(&["t3.outbox", "requires column"]);
         wait_late_tables(walpost, 1);
@@ -174,7 +174,6 @@ fn a_table_that_begins_to_match_is_added_while_running_and_at_startup() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_table_that_cannot_be_added_fails_readiness_and_stops_no_other() {
     for (mode, privileged, filter) in [
         ("all_tables", false, ""),
@@ -273,7 +272,6 @@ fn publishing_a_table_without_a_key_does_not_break_its_deletes() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_locked_table_is_added_later_and_delays_no_other() {
     let mut scene = scene();
     let mut walpost = start(&scene, &connector(&scene, "all_tables"));
@@ -291,6 +289,7 @@ fn a_locked_table_is_added_later_and_delays_no_other() {
     expect_keys(&mut scene.tail("order"), &["waiting"]);
     assert_eq!(walpost.get("/health/ready").status, 503);
     migration.batch_execute("commit").unwrap();
+    walpost.check_catalog();
     walpost.wait_complaint(&["added t2.outbox"]);
     walpost.wait_ready();
     walpost.stop();

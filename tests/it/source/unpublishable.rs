@@ -116,7 +116,6 @@ fn is_reported_while_running(mut scene: Scene, change: &str, undo: &str, remedy:
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_partition_that_becomes_unlogged_fails_readiness_and_stops_no_other_table() {
     let change = "alter table parts_t set unlogged";
     let undo = "alter table parts_t set logged";

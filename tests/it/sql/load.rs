@@ -19,7 +19,6 @@ fn events(count: u32, age: &str) -> String {
 const READ: &str = "select sum(pg_stat_get_xact_tuples_returned(oid))::bigint from pg_class where relname like 'outbox%'";
 
 #[test]
-#[ignore = "extended"]
 fn outbox_expect_reads_one_event_per_changed_row() {
     for outbox in OUTBOXES {
         for key_type in ["varchar(255)", "bigint"] {
@@ -44,7 +43,6 @@ fn outbox_expect_reads_one_event_per_changed_row() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn batched_deletes_stay_linear_beside_an_old_snapshot_and_skip_locked_rows() {
     for outbox in OUTBOXES {
         let mut scene = scene(&[outbox, "cleanup.sql"]);
@@ -80,7 +78,6 @@ fn times_out_behind(scene: &mut Scene, transaction: &str, maintenance: &str) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn partition_maintenance_behind_a_long_reader_lets_inserts_pass() {
     let mut scene = scene(&["outbox_partitioned.sql", "cleanup.sql"]);
     scene.sql(OLD_PARTITION);
@@ -95,7 +92,6 @@ fn partition_maintenance_behind_a_long_reader_lets_inserts_pass() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn installing_beside_a_long_writer_lets_inserts_pass() {
     for outbox in OUTBOXES {
         let mut scene = scene(&[outbox]);
@@ -120,7 +116,6 @@ fn installing_beside_a_long_writer_lets_inserts_pass() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_default_partition_is_scanned_once_and_cleaned() {
     let mut scene = scene(&["outbox_partitioned.sql", "cleanup.sql"]);
     for (count, age) in [(1000, "9 days"), (2, "2 days"), (1, "-15 days")] {
@@ -134,7 +129,6 @@ fn the_default_partition_is_scanned_once_and_cleaned() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn recording_a_cutoff_takes_the_delete_privilege_on_the_outbox_and_no_other() {
     let mut scene = scene(&["outbox.sql", "cleanup.sql"]);
     let job = random::name("job");

@@ -95,7 +95,6 @@ fn postgres_client_certificates_let_in_and_their_absence_does_not() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn postgres_version_1_certificates_and_common_names_work_in_every_mode() {
     let authority = Authority::new();
     let server = authority.sign_without_extensions("localhost");
@@ -154,7 +153,6 @@ fn postgres_reports_a_wrong_password_and_not_the_rejected_fallback() {
 
 /// The channel is bound by the digest that the certificate's own signature uses.
 #[test]
-#[ignore = "extended"]
 fn scram_with_channel_binding_works_with_every_signature() {
     for (algorithm, digest) in [
         ("rsa:2048", "sha384"),
@@ -197,7 +195,6 @@ fn delivers_with_each_transport(scene: &mut Scene, worker: &Worker) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn kafka_sasl_over_tls_with_every_mechanism() {
     let authority = Authority::new();
     let cluster = sasl_cluster(&authority);
@@ -213,7 +210,6 @@ fn kafka_sasl_over_tls_with_every_mechanism() {
 
 /// Quotes, blanks and separators are the password's own.
 #[test]
-#[ignore = "extended"]
 fn a_password_of_any_characters_is_sent_as_it_is() {
     let authority = Authority::new();
     let odd = r#"a "b"; c\d\\e=f,'g' #h ${i} äß→ ü\"#;
@@ -248,7 +244,6 @@ fn a_password_of_any_characters_is_sent_as_it_is() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn kafka_client_certificates() {
     let authority = Authority::new();
     let cluster = Kafka::start(&Options {

@@ -32,7 +32,6 @@ pub(crate) fn text(path: &Path) -> &str {
 }
 
 #[test]
-#[ignore = "extended"]
 fn restrictions_that_cannot_be_enforced_are_rejected() {
     let sink = |query: &str| {
         validate(format!(
@@ -86,7 +85,6 @@ fn restrictions_that_cannot_be_enforced_are_rejected() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_sink_rejects_settings_that_it_would_misread_or_ignore() {
     let sink = |rest: &str| {
         validate(format!(
@@ -118,7 +116,6 @@ fn a_sink_rejects_settings_that_it_would_misread_or_ignore() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn postgres_is_verified_as_the_url_demands() {
     let (authority, stranger) = (Authority::new(), Authority::new().certificate());
     let server = authority.sign("localhost", "localhost");
@@ -208,7 +205,6 @@ fn postgres_is_verified_as_the_url_demands() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_source_rejects_weaker_authentication_than_it_requires() {
     let authority = Authority::new();
     let server = authority.sign("localhost", "localhost");
@@ -268,7 +264,6 @@ fn certificate_of(address: &str) -> PathBuf {
 }
 
 #[test]
-#[ignore = "extended"]
 fn any_certificate_of_a_brokers_chain_is_a_trust_anchor() {
     let root = Authority::new();
     let issuer = root.intermediate();

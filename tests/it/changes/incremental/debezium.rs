@@ -70,7 +70,6 @@ fn comparable(record: &Record) -> Value {
 }
 
 #[test]
-#[ignore = "extended: needs Debezium"]
 fn a_signal_gives_debeziums_records() {
     let mut scene = Scene::bare("same_signal", Postgres::shared(), Kafka::shared());
     scene.sql(TABLES);

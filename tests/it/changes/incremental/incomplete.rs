@@ -71,7 +71,6 @@ fn a_row_that_the_broker_rejects_fails_only_its_snapshot() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_row_that_the_broker_rejects_fails_only_its_snapshot_in_the_other_modes() {
     reject_a_row(false, "none");
     reject_a_row(true, "gzip");
@@ -90,7 +89,6 @@ fn a_snapshot_with_a_tolerated_row_publishes_the_others_and_fails() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_snapshot_without_its_topic_lets_the_stream_go_on_and_can_be_stopped() {
     let mut scene = scene("no_topic");
     scene.sql("create table lost (id int primary key); insert into lost values (1)");
@@ -190,7 +188,6 @@ fn keys_are_compared_as_their_index_compares_them() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn an_attached_partition_needs_attention_on_postgres_14_until_a_restart() {
     for via_root in [false, true] {
         let mut scene = Scene::bare("attached", Postgres::at_most(14, &[]), Kafka::shared());

@@ -253,7 +253,6 @@ fn a_truncate_a_new_key_and_a_drop_give_a_correct_result_or_an_error() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_streamed_commit_that_queries_do_not_see_is_awaited_also_by_the_next_process() {
     let server = Postgres::private(&[
         ("synchronous_standby_names", "absent"),
@@ -332,7 +331,6 @@ fn neither_an_open_writer_nor_a_lock_holds_up_what_it_need_not() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_standby_server_is_read_while_the_primary_has_an_open_transaction() {
     let primary = Postgres::primary(17, &[]);
     let standby = primary.standby(&[]);

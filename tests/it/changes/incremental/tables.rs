@@ -148,6 +148,7 @@ fn a_late_or_newly_selected_table_is_read_once_and_a_table_that_was_always_strea
     let position = scene.position();
     scene.wait_confirmed(position);
     scene.sql("alter table old_name rename to new_name");
+    // No `check_catalog()` here: this test covers the listing that the real timer causes.
     wait_completed(&scene, &mut walpost, "new_name");
     walpost.stop();
 
@@ -321,7 +322,6 @@ fn only_the_rows_of_an_attached_partition_are_read() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_table_or_partition_that_is_dropped_during_a_listing_gets_no_snapshot() {
     let mut scene = scene("dropped");
     create_topics(&scene, &["parts"]);
@@ -338,6 +338,7 @@ fn a_table_or_partition_that_is_dropped_during_a_listing_gets_no_snapshot() {
     settle(&scene, &mut walpost);
     // The query for the history of the tables that the listing has found.
     relay.stall_at("tree (lineage)");
+    walpost.check_catalog();
     wait::until("a listing is under way", wait::SOON, || relay.is_stalled());
     walpost.allow_codes(&["rows_changed_without_events"]);
     scene.sql("drop table p1, plain");
@@ -349,7 +350,6 @@ fn a_table_or_partition_that_is_dropped_during_a_listing_gets_no_snapshot() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn large_rows_need_memory_for_a_few_of_them() {
     weight::heavy();
     let mut scene = scene("large_rows");
@@ -387,6 +387,7 @@ fn an_outbox_is_read_only_if_a_request_has_its_name() {
         "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload text);
          insert into outbox values (1, 'a', 'b', 'c')",
     );
+    walpost.check_catalog();
     walpost.wait_complaint(&["public.outbox", "the Event Router rules out"]);
     let receipt = post(&scene, &mut walpost, "", &json!({ "tables": [".*"] })).json();
     assert_eq!(receipt["tables"], json!(["public.orders"]));

@@ -302,7 +302,6 @@ fn compare_converter(site: &Site, java: &mut Connect, converter: impl Fn(Connect
 }
 
 #[test]
-#[ignore = "extended: needs Debezium, PostGIS, pgvector and a schema registry"]
 fn random_tables_have_debeziums_records() {
     let (rounds, mut rng) = match std::env::var("ORACLE_ROUNDS") {
         Ok(rounds) => (rounds.parse().unwrap(), random::generator("oracle")),

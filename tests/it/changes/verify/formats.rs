@@ -110,7 +110,6 @@ fn unwrapped_rows_with_renamed_metadata_and_a_text_key() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn avro() {
     let port = Registry::shared().port;
     let plain = |it: Connector| {

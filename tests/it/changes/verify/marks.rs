@@ -331,6 +331,7 @@ fn a_rename_during_a_listing_marks_nothing() {
     let listing = pauses.at("listing_has_read_names");
     // Any change of the catalog causes a listing.
     site.scene.sql("create schema unused");
+    site.walpost.check_catalog();
     listing.wait();
     site.scene.sql("alter table orders rename to renamed");
     listing.release();

@@ -210,7 +210,6 @@ fn the_connector_itself_refuses_a_deletion_that_could_do_harm() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn avro_keys_are_deleted_with_their_old_schema() {
     let port = Registry::shared().port;
     for is_confluent in [true, false] {

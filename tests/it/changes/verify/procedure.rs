@@ -155,7 +155,6 @@ fn an_offset_that_skips_changes_warns_until_the_operator_dismisses_it() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn after_a_promotion_without_slot_synchronization_the_procedure_makes_the_topic_equal() {
     let primary = Postgres::primary(13, &[]);
     let standby = primary.standby(&[]);

@@ -111,13 +111,11 @@ fn the_role_can_mark_and_no_more(scene: &mut Scene) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn tables_of_public_projects_are_recognized() {
     assert_eq!(run_cases(include_str!("public.sql")), (16, 2));
 }
 
 #[test]
-#[ignore = "extended"]
 fn each_rule_concludes_asks_or_rejects() {
     assert_eq!(run_cases(include_str!("rules.sql")).0, 50);
 }
@@ -306,7 +304,6 @@ fn columns_that_could_be_a_marker_cause_a_warning_once_there_are_rows() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_keys_of_sent_rows_are_compared_with_the_records() {
     const WARNING: &str = "no sampled record has the";
     let mut scene = fresh();
@@ -334,7 +331,6 @@ fn the_keys_of_sent_rows_are_compared_with_the_records() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_polled_table_takes_no_partial_publication_and_no_slot_of_others() {
     let mut scene = fresh();
     scene.sql("create table outbox (id serial primary key, topic text, payload text, sent bool)");

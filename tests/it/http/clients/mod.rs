@@ -42,7 +42,6 @@ fn live(language: &str, program: impl FnOnce(String, &Scene) -> Command) {
 }
 
 #[test]
-#[ignore = "extended: needs drivers for other languages"]
 fn a_client_in_java_leads_a_connector_through_its_life() {
     let drivers = services::drivers("java");
     live("java", |address, scene| {
@@ -62,7 +61,6 @@ fn a_client_in_java_leads_a_connector_through_its_life() {
 }
 
 #[test]
-#[ignore = "extended: needs drivers for other languages"]
 fn a_client_in_python_leads_a_connector_through_its_life() {
     let drivers = services::drivers("python");
     live("python", |address, scene| {

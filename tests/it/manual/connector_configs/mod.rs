@@ -217,13 +217,11 @@ fn every_file_has_a_case() {
 }
 
 #[test]
-#[ignore = "extended: needs servers of its own"]
 fn run_on_plain_servers() {
     Site::new(Postgres::at_least(17, &[]), Kafka::shared()).run(Servers::Plain, |_| {});
 }
 
 #[test]
-#[ignore = "extended: needs servers of its own"]
 fn run_with_a_registry() {
     let registry = Registry::shared();
     Site::new(Postgres::private(&[]), Kafka::shared())
@@ -233,7 +231,6 @@ fn run_with_a_registry() {
 }
 
 #[test]
-#[ignore = "extended: needs servers of its own"]
 fn run_with_tls() {
     let authority = Authority::new();
     let client = authority.sign("walpost", "walpost");

@@ -76,7 +76,6 @@ fn change_events(shop: &Outbox) -> String {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn a_synchronized_slot() {
     let mut page = Procedure::open(PAGE, "Postgres 17 and later");
     let (outbox, standby) = pair(&mut page, 17);
@@ -98,7 +97,6 @@ fn a_synchronized_slot() {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn a_synchronized_slot_with_change_events() {
     let mut page = Procedure::open(PAGE, "Postgres 17 and later");
     let (shop, standby) = pair(&mut page, 17);
@@ -120,7 +118,6 @@ fn a_synchronized_slot_with_change_events() {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn no_slot_synchronization() {
     let mut page = Procedure::open(PAGE, "With an outbox");
     let (outbox, standby) = pair(&mut page, 14);
@@ -141,7 +138,6 @@ fn no_slot_synchronization() {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn no_slot_synchronization_with_change_events() {
     let mut page = Procedure::open(PAGE, "With change events");
     let (shop, standby) = pair(&mut page, 14);
@@ -184,7 +180,6 @@ fn no_slot_synchronization_with_change_events() {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn patroni_switches_over_recreates_the_slot_and_promotes_a_lagging_replica() {
     let mut page = Procedure::open(PAGE, "Patroni");
     let db1 = Postgres::stopped(Path::new(DEBIAN_BIN));

@@ -29,7 +29,6 @@ fn console_consumer() -> String {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn from_init_to_an_event_a_poison_event_a_recovery_and_a_sink() {
     // `check` reports on the default topics, which other tests create on the shared broker.
     let cluster = Kafka::start(&kafka::Options::default());
@@ -117,7 +116,6 @@ fn build_a_read_model(outbox: &Outbox, publish: &Procedure) {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn from_init_to_change_events_without_a_column() {
     let scene = Scene::bare("tutorial", Postgres::private(&[]), Kafka::shared());
     let mut shop = Outbox {

@@ -228,7 +228,6 @@ fn finish_lagging_copy(page: &mut Procedure, outbox: &Outbox) -> Walpost {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn another_kafka_cluster() {
     let (old, new) = (Kafka::shared(), Kafka::start(&Options::default()));
     let (mut complete, view) = shop_with_view();

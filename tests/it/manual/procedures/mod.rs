@@ -59,7 +59,6 @@ fn expect_recovery(walpost: &mut Walpost, cause: &str) -> String {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn a_lost_slot() {
     let mut page = Procedure::open("docs/recovery.md", "With an outbox");
     let mut outbox = shop();
@@ -75,7 +74,6 @@ fn a_lost_slot() {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn an_event_did_not_arrive() {
     let mut page = Procedure::open("docs/missing-event.md", "A consumer lacks an outbox event");
     let mut outbox = shop();
@@ -95,7 +93,6 @@ fn an_event_did_not_arrive() {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn one_schema_per_tenant() {
     let mut page = Procedure::open("docs/several-outboxes.md", "One schema per tenant");
     let mut outbox = shop()

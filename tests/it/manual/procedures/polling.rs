@@ -130,13 +130,11 @@ fn cut_over_and_roll_back(column: &str, unsent: &str, sent: &str) {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn with_a_timestamp() {
     cut_over_and_roll_back("sent_at timestamptz", "sent_at IS NULL", "sent_at = now()");
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn with_a_boolean() {
     cut_over_and_roll_back(
         "sent boolean not null default false",
@@ -146,14 +144,12 @@ fn with_a_boolean() {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn with_a_text() {
     let column = "status text not null default 'new'";
     cut_over_and_roll_back(column, "status = 'new'", "status = 'published'");
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn with_an_enum() {
     let column = "status state not null default 'PENDING'";
     cut_over_and_roll_back(column, "status = 'PENDING'", "status = 'SENT'");

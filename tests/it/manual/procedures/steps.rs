@@ -270,7 +270,6 @@ fn matches(expected: &str, printed: &str) -> bool {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn only_an_ellipsis_matches_other_output() {
     assert!(matches(
         "gap …\n…\nmissing 3\n",

@@ -40,20 +40,17 @@ fn upgrade_from(old_bin: &Path) {
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn pg_upgrade_loses_the_slot() {
     upgrade_from(Path::new(DEBIAN_BIN));
 }
 
 /// From Postgres 17 on, `pg_upgrade` checks and copies slots, also into the same version.
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn pg_upgrade_keeps_the_slot() {
     upgrade_from(upgrade_bin());
 }
 
 #[test]
-#[ignore = "extended: needs the tools that the manual names"]
 fn another_postgres_server() {
     let mut page = Procedure::open(PAGE, "Move to another Postgres server");
     let mut outbox = shop();

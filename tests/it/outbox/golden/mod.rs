@@ -77,7 +77,6 @@ fn a_sample_of_the_cases_is_written_as_debezium_wrote_it() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn every_case_is_written_as_debezium_wrote_it() {
     play(1, 1);
 }

@@ -97,7 +97,6 @@ fn columns_that_another_transaction_swaps_make_no_tombstone() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_change_that_was_undone_again_loses_no_event() {
     assert_delivered_despite(stopped_after(SPARE_COLUMN), SWAP, SWAP, true);
     for undo in [
@@ -188,7 +187,6 @@ fn a_dropped_partition_loses_no_event_after_an_unreported_rollback() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_renamed_table_loses_no_event_after_an_unreported_rollback() {
     for undo in [
         "drop table outbox_new",
@@ -207,7 +205,6 @@ fn a_renamed_table_loses_no_event_after_an_unreported_rollback() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_table_that_passes_through_a_published_schema_loses_no_event_after_an_unreported_rollback() {
     let it = with_own_publication(
         "create schema staging; create table staging.outbox (like outbox including all);
@@ -229,7 +226,6 @@ fn a_table_that_is_published_by_the_transaction_and_then_removed_loses_no_event(
 
 /// Only dead index entries show that table, so each new major version must pass this.
 #[test]
-#[ignore = "extended"]
 fn the_newest_version_also_shows_a_removed_table() {
     assert_delivered_from_a_removed_table(|| {
         let server = Postgres::at_least(19, &[("logical_decoding_work_mem", "64kB")]);
@@ -294,7 +290,6 @@ fn ddl_on_other_tables_causes_no_fallback() {
 
 /// The commit check looks up at most 100,000 later transaction ids, and beyond that assumes a rollback.
 #[test]
-#[ignore = "extended"]
 fn ddl_on_a_discarded_table_causes_a_fallback_only_after_many_transactions() {
     for (transactions, fallbacks) in [(1_000, &[][..]), (100_001, &[CHANGED])] {
         let mut it = with_own_publication("", "all tables", "public.outbox");
@@ -323,7 +318,6 @@ fn around_another_writer(it: &mut Streamed, ddl: &str) {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_transaction_sees_its_own_changes_of_the_publication() {
     let cases: [(&str, &str, &[i64]); 3] = [
         ("set (publish = 'delete')", "set (publish = 'insert')", &[2]),
@@ -360,7 +354,6 @@ fn a_transaction_sees_the_enum_label_that_it_has_renamed() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_commit_that_stays_invisible_is_read_again() {
     let server = Postgres::at_least(
         14,

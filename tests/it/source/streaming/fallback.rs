@@ -10,7 +10,6 @@ use crate::support::{Kafka, Scene, wait};
 const FULL: &str = "exceed the buffer";
 
 #[test]
-#[ignore = "extended"]
 fn an_oversized_transaction_is_read_again_and_no_standby_takes_the_slot() {
     for exactly_once in [false, true] {
         let mut it = Streamed::new(exactly_once);
@@ -188,7 +187,6 @@ fn a_row_that_the_server_cannot_send_stops_nothing_if_it_is_rolled_back() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn a_failed_fallback_is_continued_by_the_next_attempt() {
     let mut it = Streamed::new(true);
     let mut walpost = it.start();
@@ -229,7 +227,6 @@ fn a_stop_during_a_fallback_is_clean() {
 
 /// The message has the same LSN as the row after it, and the offset counts both.
 #[test]
-#[ignore = "extended"]
 fn an_offset_inside_a_transaction_means_the_same_in_both_protocols() {
     for (first, second) in [("false", "true"), ("true", "false"), ("true", "true")] {
         let mut it = with_messages()

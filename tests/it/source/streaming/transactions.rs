@@ -4,7 +4,6 @@ use super::{BULK, CHANGED, ROLLED_BACK, Streamed, assert_fallbacks, events};
 use crate::support::consumer;
 
 #[test]
-#[ignore = "extended"]
 fn interleaved_transactions_arrive_in_commit_order_without_what_was_rolled_back() {
     for exactly_once in [false, true] {
         let mut it = Streamed::new(exactly_once);
@@ -55,7 +54,6 @@ fn interleaved_transactions_arrive_in_commit_order_without_what_was_rolled_back(
 }
 
 #[test]
-#[ignore = "extended"]
 fn released_savepoints_and_aborted_transactions_spill_nothing() {
     for exactly_once in [false, true] {
         let mut it = Streamed::new(exactly_once);
@@ -132,7 +130,6 @@ fn a_relation_message_applies_only_once_its_transaction_commits() {
 
 /// The stored offset passes the buffered rows, and the next stream sends them again.
 #[test]
-#[ignore = "extended"]
 fn an_open_transaction_survives_a_stop_and_a_crash() {
     for exactly_once in [false, true] {
         let mut it = Streamed::new(exactly_once);

@@ -138,7 +138,6 @@ fn failed_once(consumer: &mut Scene) {
 }
 
 #[test]
-#[ignore = "extended: needs drivers for other languages"]
 fn the_consumer_in_python_applies_each_event_once() {
     let drivers = services::drivers("python");
     let mut consumer = consumer();
@@ -150,7 +149,6 @@ fn the_consumer_in_python_applies_each_event_once() {
 }
 
 #[test]
-#[ignore = "extended: needs drivers for other languages"]
 fn the_consumer_in_java_applies_each_event_once() {
     let mut consumer = consumer();
     let program = program("java", 0, "Billing.java", &consumer);
@@ -163,7 +161,6 @@ fn the_consumer_in_java_applies_each_event_once() {
 }
 
 #[test]
-#[ignore = "extended: needs drivers for other languages"]
 fn the_consumer_in_go_applies_each_event_once() {
     let drivers = services::drivers("go");
     let mut consumer = consumer();
@@ -187,7 +184,6 @@ fn the_consumer_in_go_applies_each_event_once() {
 }
 
 #[test]
-#[ignore = "extended: needs drivers for other languages"]
 fn the_consumer_in_node_applies_each_event_once() {
     let drivers = services::drivers("node");
     let mut consumer = consumer();
@@ -199,7 +195,6 @@ fn the_consumer_in_node_applies_each_event_once() {
 }
 
 #[test]
-#[ignore = "extended"]
 fn the_consumer_in_rust_applies_each_event_once() {
     assert!(page().contains(include_str!("billing.rs")));
     let mut consumer = consumer();
@@ -214,7 +209,6 @@ const CHARGE: &str = r#"{"amount": 10}"#;
 
 /// The provider does what it is asked to and dies before it answers.
 #[test]
-#[ignore = "extended: needs drivers for other languages"]
 fn a_call_that_was_cut_off_is_repeated_with_its_key() {
     let drivers = services::drivers("python");
     let provider = TcpListener::bind("127.0.0.1:0").unwrap();
