@@ -133,6 +133,13 @@ impl SnapshotLog {
         self.state().is_next_due()
     }
 
+    /// Whether an offset at `lsn` would have a newer state of incremental snapshots than the last one.
+    pub(crate) fn has_unstored_at(&self, lsn: Lsn) -> bool {
+        let state = self.state();
+        let next = state.later.front();
+        next.is_some_and(|next| next.lsn <= lsn && !next.awaits_rows)
+    }
+
     pub(super) fn add_to_offset(&self, members: &mut Map<String, Value>, at: Option<Lsn>) {
         let mut state = self.state();
         state.at = at;
@@ -186,6 +193,7 @@ mod tests {
         log.on_delivered(lsn(10), true);
         assert!(log.has_unstored());
         assert_eq!((stored_at(19), log.stored()), ("chunk".to_owned(), 0));
+        assert!(log.has_unstored_at(lsn(20)) && !log.has_unstored_at(lsn(19)));
         log.on_stored();
         assert_eq!((stored_at(20), log.stored()), ("move".to_owned(), 2));
     }

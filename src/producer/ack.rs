@@ -347,6 +347,10 @@ impl Tracker {
             .min(1.0)
     }
 
+    pub(super) fn acknowledged_records(&self) -> u64 {
+        self.acks.released_records.load(Ordering::Acquire)
+    }
+
     pub(super) fn acknowledged_bytes(&self) -> u64 {
         self.acks.released_bytes.load(Ordering::Acquire)
     }

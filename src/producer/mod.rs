@@ -416,6 +416,11 @@ impl Producer {
         self.tracker.is_idle() && self.acknowledged.is_none()
     }
 
+    /// How many records Kafka has acknowledged so far, counted in whole batches.
+    pub(crate) fn acknowledged_records(&self) -> u64 {
+        self.tracker.acknowledged_records()
+    }
+
     /// The records that are enqueued and not yet acknowledged.
     pub fn in_flight(&self) -> InFlight {
         self.tracker.in_flight()

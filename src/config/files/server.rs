@@ -235,6 +235,6 @@ fn offsets(origin: &str, connector: &mut Map, findings: &mut Findings) {
     connector
         .entry("name".to_owned())
         .or_insert_with(|| "kafka".to_owned());
-    // 0 means after every batch, which needs no setting here.
+    // 0 only avoids Debezium's default of a minute, and could conflict with another file's value.
     connector.retain(|name, value| name != "offset.flush.interval.ms" || value.trim() != "0");
 }

@@ -9,24 +9,24 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Committer, IDLE_INTERVAL, Position, Write};
+use super::store_schedule::{StoreSchedule, Unstored};
+use super::{Committer, Position, Write};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::offset::{OffsetStore, Partial, Stored};
 use crate::producer::{Delivered, Moved, Producer};
 use crate::publish::timer::Timer;
 
-/// The longest interval between offset writes, even if `offset.flush.interval.ms` is larger.
-/// Frequent writes are cheap and reduce duplicates after a crash.
-const STORE_INTERVAL: Duration = Duration::from_millis(50);
-
 pub(super) struct AtLeastOnce {
     store: Arc<OffsetStore>,
-    interval: Duration,
+    schedule: StoreSchedule,
     /// The next offset to write; a newer one replaces it.
     waiting: Option<(Delivered, Option<Partial>)>,
+    /// What the producer has delivered since the last write.
+    since_write: Unstored,
+    /// The producer's count of acknowledged records at the last delivered offset.
+    acknowledged_records: u64,
     in_progress: Option<Write<'static, Option<Stored>>>,
-    last_write: Option<Instant>,
     timer: Timer,
 }
 
@@ -34,28 +34,40 @@ impl AtLeastOnce {
     pub(super) fn new(store: Arc<OffsetStore>, flush_interval: Duration) -> Self {
         Self {
             store,
-            interval: flush_interval.min(STORE_INTERVAL),
+            schedule: StoreSchedule::new(flush_interval),
             waiting: None,
+            since_write: Unstored::default(),
+            acknowledged_records: 0,
             in_progress: None,
-            last_write: None,
             timer: Timer::new(),
         }
     }
 
+    /// What a write of the `delivered` offset would make durable.
+    fn unstored(&self, delivered: &Delivered, position: &Position) -> Unstored {
+        let lsn = delivered.resume_point().lsn();
+        let snapshots = self.store.snapshots_if_any();
+        Unstored {
+            has_new_state: self.since_write.has_new_state
+                || self.store.has_unstored_metadata()
+                || snapshots.is_some_and(|snapshots| snapshots.has_unstored_at(lsn)),
+            is_awaited: position.is_confirmation_awaited,
+            ..self.since_write
+        }
+    }
+
     /// The earliest time to write the waiting offset.
-    fn due_at(&self) -> Option<Instant> {
+    fn due_at(&self, position: &Position) -> Option<Instant> {
         let (delivered, _) = self.waiting.as_ref()?;
-        let interval = match delivered.resume_point().commit() {
-            Some(_) => self.interval,
-            None => IDLE_INTERVAL,
-        };
-        Some(self.last_write? + interval)
+        self.schedule.due_at(self.unstored(delivered, position))
     }
 
     /// Starts writing the waiting offset or, without one, a change of the outbox tables.
     fn start_write(&mut self, position: &mut Position) -> Option<Write<'static, Option<Stored>>> {
         if let Some((delivered, partial)) = self.waiting.take() {
-            self.last_write = Some(Instant::now());
+            let written = self.unstored(&delivered, position);
+            self.schedule.on_write(written, Instant::now());
+            self.since_write = Unstored::default();
             position.stored = Some((delivered.resume_point(), partial));
             let store = Arc::clone(&self.store);
             return Some(Box::pin(async move {
@@ -99,6 +111,11 @@ impl Committer for AtLeastOnce {
         } else {
             position.unfinished.left_out
         };
+        let acknowledged = producer.acknowledged_records();
+        self.since_write.records += acknowledged - self.acknowledged_records;
+        self.acknowledged_records = acknowledged;
+        self.since_write.has_commit |= delivered.resume_point().commit().is_some();
+        self.since_write.has_new_state |= is_checkpoint;
         self.waiting = Some((delivered, partial));
         Some(lsn)
     }
@@ -109,7 +126,7 @@ impl Committer for AtLeastOnce {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Stored>, Failure>> {
         if self.in_progress.is_none() {
-            if let Some(due) = self.due_at().filter(|_| !position.closing) {
+            if let Some(due) = self.due_at(position).filter(|_| !position.closing) {
                 ready!(self.timer.poll_until(due, cx));
             }
             self.in_progress = self.start_write(position);

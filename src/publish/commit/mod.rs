@@ -5,6 +5,7 @@
 mod at_least_once;
 mod exactly_once;
 mod schedule;
+mod store_schedule;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -44,6 +45,8 @@ pub(super) struct Position {
     pub(super) is_commit_forced: bool,
     /// The read part of the open transaction is stored as soon as it is delivered.
     pub(super) is_checkpoint_due: bool,
+    /// The application's commits, or the server's shutdown, may be waiting for a confirmed offset.
+    pub(super) is_confirmation_awaited: bool,
 }
 
 impl Position {

@@ -110,6 +110,11 @@ impl Pipeline {
         }
     }
 
+    /// Sets whether Postgres waits for confirmed offsets, which are then stored sooner.
+    pub(in crate::publish) fn set_confirmation_awaited(&mut self, is_awaited: bool) {
+        self.position.is_confirmation_awaited = is_awaited;
+    }
+
     /// The last resume point read; `None` during the snapshot.
     pub(in crate::publish) fn resume_lsn(&self) -> Option<Lsn> {
         self.position.lsn()

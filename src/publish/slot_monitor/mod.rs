@@ -7,6 +7,7 @@
 
 mod retained_wal;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -47,6 +48,7 @@ pub(super) struct MonitorHandle {
     attempt: watch::Sender<AttemptState>,
     shared_session: SharedSession,
     stopping: Arc<Notify>,
+    synchronous: Arc<AtomicBool>,
 }
 
 /// The attempt's SQL session, until the monitor takes it.
@@ -82,6 +84,11 @@ impl MonitorHandle {
             .send_modify(|attempt| attempt.walsender_pid = backend_pid);
     }
 
+    /// Whether walpost counted as a synchronous standby at the last sample.
+    pub(super) fn is_synchronous(&self) -> bool {
+        self.synchronous.load(Ordering::Relaxed)
+    }
+
     /// Resolves when the server is shutting down and waits for the stream to be closed.
     pub(super) async fn server_stopping(&self) {
         self.stopping.notified().await;
@@ -105,7 +112,7 @@ pub(super) struct SlotMonitor {
     /// The walsender that was streaming when the last sample failed.
     failed_beside: Option<i32>,
     /// At the last sample, walpost counted as a synchronous standby.
-    synchronous: bool,
+    synchronous: Arc<AtomicBool>,
     /// At the last sample, why the stream waited for a standby.
     standby_wait: Option<String>,
 }
@@ -141,13 +148,14 @@ impl SlotMonitor {
             kept_until: None,
             last_warning: None,
             failed_beside: None,
-            synchronous: false,
+            synchronous: Arc::default(),
             standby_wait: None,
         };
         let handle = MonitorHandle {
             attempt: sender,
             shared_session,
             stopping,
+            synchronous: Arc::clone(&monitor.synchronous),
         };
         (monitor, handle)
     }
@@ -282,10 +290,10 @@ impl SlotMonitor {
         }
         self.standby_wait.clone_from(&standby_wait);
         self.telemetry.standby_wait(standby_wait);
-        if synchronous && !self.synchronous {
+        let was_synchronous = self.synchronous.swap(synchronous, Ordering::Relaxed);
+        if synchronous && !was_synchronous {
             warn!(LogCode::SynchronousStandbyMatched, "{SYNCHRONOUS_STANDBY}");
         }
-        self.synchronous = synchronous;
         self.telemetry
             .update_source(|figures| figures.synchronous_standby = synchronous);
         Ok(sample)

@@ -107,6 +107,8 @@ impl RunningStream<'_> {
         self.reader.report_walsender(&self.session);
         let source = &mut self.reader.source;
         source.set_read_hints(self.pipeline.read_hints());
+        let is_awaited = self.context.monitor.is_synchronous() || source.is_reply_requested();
+        self.pipeline.set_confirmation_awaited(is_awaited);
         let has_reached = |until: Lsn| !source.in_transaction() && source.received() >= until;
         if let Some((_, failure)) = self.outdated.take_if(|(until, _)| has_reached(*until)) {
             return Err(failure);

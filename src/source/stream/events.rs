@@ -147,6 +147,7 @@ impl Source {
                 reply_requested,
             } => {
                 if reply_requested {
+                    self.status.is_reply_requested = true;
                     self.status.due = Instant::now();
                 }
                 Ok(self.handle_keepalive(wal_end))

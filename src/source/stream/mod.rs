@@ -108,6 +108,8 @@ struct StatusTimer {
     due: Instant,
     /// A message has arrived since the last status update.
     received_message: bool,
+    /// See [`Source::is_reply_requested`].
+    is_reply_requested: bool,
     /// How long the server may take to send a requested reply.
     reply_timeout: Duration,
     /// The deadline for the requested reply, if one is outstanding.
@@ -159,6 +161,7 @@ impl Source {
                 interval: status_interval(options.status_interval, walsender.timeout()),
                 due: Instant::now(),
                 received_message: false,
+                is_reply_requested: false,
                 reply_timeout: reply_timeout.max(options.status_interval.saturating_mul(2)),
                 reply_deadline: None,
             },
@@ -348,6 +351,12 @@ impl Source {
         self.status.due
     }
 
+    /// Whether the server has requested a status update since the last confirmed offset. A server that is
+    /// shutting down keeps doing so until everything is confirmed.
+    pub(crate) fn is_reply_requested(&self) -> bool {
+        self.status.is_reply_requested
+    }
+
     /// Whether a transaction is partly read.
     pub fn in_transaction(&self) -> bool {
         self.transactions.is_open()
@@ -412,6 +421,7 @@ impl Source {
             return Ok(());
         }
         self.position.confirmed = Some(point.lsn());
+        self.status.is_reply_requested = false;
         self.send_status(false).await
     }
 

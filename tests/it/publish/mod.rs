@@ -5,6 +5,7 @@ mod duplicates;
 mod idle;
 mod locks;
 mod loss;
+mod offset_rate;
 mod outage;
 pub(crate) mod restart;
 mod slot_guard;
