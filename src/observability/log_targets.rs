@@ -33,6 +33,10 @@ const MOVED: &[(&str, &str)] = &[
         "walpost::recovery::plan",
         "walpost::comparison::recovery::plan",
     ),
+    (
+        "walpost::source::changed_tables",
+        "walpost::source::change_events::altered",
+    ),
     ("walpost::systemd", "walpost::worker::systemd"),
     ("walpost::traces", "walpost::outbound::traces"),
 ];
@@ -80,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    /// Modules that log, by their paths in 0.4.0 and today.
+    /// Modules that log, by their paths in a release and today.
     const MODULES: &[(&str, &str)] = &[
         ("outbound::traces", "outbound::traces"),
         (
@@ -99,6 +103,7 @@ mod tests {
         ("recovery::plan", "comparison::recovery::plan"),
         ("recovery::progress", "comparison::progress"),
         ("recovery::topics", "comparison::topics"),
+        ("source::changed_tables", "source::change_events::altered"),
         ("worker::http::listeners", "worker::http::listeners"),
         ("worker::http::peers", "worker::http::peers"),
     ];

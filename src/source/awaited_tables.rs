@@ -5,7 +5,7 @@
 
 use super::ReplicationSlot;
 use super::catalog::{Catalog, Selection, Table, oid_array, with_descendants};
-use super::change_publication::selects_every_table;
+use super::change_events::publication::selects_every_table;
 use super::publication::may_be_empty;
 use crate::common::error::Failure;
 use crate::config::SnapshotMode;

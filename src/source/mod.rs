@@ -13,10 +13,7 @@
 
 mod awaited_tables;
 pub(crate) mod catalog;
-mod change_publication;
-mod change_snapshot;
-mod change_tables;
-mod changed_tables;
+mod change_events;
 mod coverage;
 mod exclusions;
 mod hiding;
@@ -59,9 +56,9 @@ pub(crate) use awaited_tables::{
     TableWrites, find_table_wait, has_waited_for_tables, state_at_registration,
 };
 pub(crate) use catalog::{Catalog, LateTable};
-pub(crate) use change_snapshot::ChangeSnapshot;
-pub(crate) use change_tables::{Deselected, follow_outboxes, is_change_table};
-pub(crate) use changed_tables::ChangedTables;
+pub(crate) use change_events::{
+    ChangeSnapshot, ChangedTables, Deselected, follow_outboxes, is_change_table,
+};
 pub(crate) use coverage::Coverage;
 pub(crate) use hiding::Hiding;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};

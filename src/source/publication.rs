@@ -12,7 +12,7 @@
 //! publication to inserts, unless there is another logical slot or the connector needs updates.
 
 use super::catalog::{Catalog, Publication, Table, TableName};
-use super::change_publication::{Operations, comment_statement, is_left_out, members};
+use super::change_events::publication::{Operations, comment_statement, is_left_out, members};
 use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
 use super::preflight::{RouteTable, coverage_at_start};
 use super::replica_identity::set_identities;

@@ -8,7 +8,7 @@
 use tracing::info;
 
 use super::catalog::{Catalog, Key, Publication, Table};
-use super::change_publication::needs_identity;
+use super::change_events::publication::needs_identity;
 use super::coverage::{EXCLUSIVE_LOCK_TIMEOUT, LOCK_TIMEOUT};
 use super::slot::ReplicationSlot;
 use crate::common::error::Failure;

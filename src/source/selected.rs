@@ -2,7 +2,7 @@
 //! queries does not grow with the tables.
 
 use super::catalog::{Catalog, Publication, Table, Types};
-use super::change_publication::by_partition;
+use super::change_events::publication::by_partition;
 use super::resolved::{ResolvedTable, RuleNames, expected_relation};
 use super::row::Relation;
 use crate::common::error::Failure;

@@ -13,7 +13,7 @@ use crate::postgres::{Session, literal};
 use crate::source::catalog::{
     Catalog, Key, Member, Publication, Renamed, Table, TableName, oid_array,
 };
-use crate::source::change_publication::takes_every_table;
+use crate::source::change_events::publication::takes_every_table;
 use crate::source::restrictions::Restrictions;
 use crate::source::table_definition::enum_labels;
 use crate::source::{RouteTable, TableDefinition, is_change_table};

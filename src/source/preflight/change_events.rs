@@ -7,7 +7,7 @@ use crate::common::log::LogCode;
 use crate::config::Autocreate;
 use crate::postgres::identifier;
 use crate::source::catalog::{Catalog, Publication, Table};
-use crate::source::change_publication::{Operations, is_left_out, needs_identity};
+use crate::source::change_events::publication::{Operations, is_left_out, needs_identity};
 use crate::source::is_change_table;
 use crate::source::publication::switch_steps;
 use crate::source::replica_identity::{Autoset, lacks_identity, may_reject_writes, remedy};

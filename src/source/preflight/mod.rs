@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, HashSet};
 use tracing::info;
 
 use super::catalog::{Catalog, Publication, Table};
-use super::change_publication::members;
+use super::change_events::publication::members;
 use super::coverage::{Coverage, PublicationChange};
 use super::messages::check_messages;
 use super::outboxes::OutboxTable;

@@ -10,7 +10,7 @@ use crate::config::Autocreate;
 use crate::postgres::identifier;
 use crate::source::ReplicationSlot;
 use crate::source::catalog::{Catalog, Publication, Table, TableName};
-use crate::source::change_publication::{replaces_all_tables, takes_every_table};
+use crate::source::change_events::publication::{replaces_all_tables, takes_every_table};
 use crate::source::coverage::{MissingTable, PublicationChange};
 use crate::source::publication::{
     alter_statement, create_statement, identity_statements, inserts_only, may_be_empty,

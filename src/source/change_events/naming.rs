@@ -4,11 +4,11 @@
 //!
 //! A rename stops nothing, because the new name is a new topic, which needs a snapshot anyway.
 
-use super::catalog::TableName;
-use super::{Inventory, RouteTable, TableRouting};
 use crate::config::internal::SourceConnector;
 use crate::config::{Pattern, Renamed};
 use crate::offset::Own;
+use crate::source::catalog::TableName;
+use crate::source::{Inventory, RouteTable, TableRouting};
 
 /// Whether the connector has change events, and no router takes the table of this name.
 pub(crate) fn is_change_table(

@@ -5,10 +5,10 @@
 //! root without a key is replaced by its partitions, because it would publish each new one before that has an
 //! identity.
 
-use super::catalog::{Publication, Table};
 use crate::config::Autocreate;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{identifier, literal};
+use crate::source::catalog::{Publication, Table};
 
 /// Marks a publication that was created for a connector without lists, in place of `FOR ALL TABLES`.
 /// Without the mark, somebody has chosen its tables, and adding others would disclose their rows.
@@ -20,20 +20,20 @@ const SHARED: &str = "walpost adds the tables of each connector";
 
 /// The values of a publication's option `publish`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Operations([bool; 4]);
+pub(in crate::source) struct Operations([bool; 4]);
 
 impl Operations {
     const NAMES: [&str; 4] = ["insert", "update", "delete", "truncate"];
 
     /// A skipped truncate marks its table, so the connector must see it.
-    pub(super) const TRUNCATES: Self = Self([false, false, false, true]);
+    pub(in crate::source) const TRUNCATES: Self = Self([false, false, false, true]);
 
-    pub(super) fn of(it: &Publication) -> Self {
+    pub(in crate::source) fn of(it: &Publication) -> Self {
         Self([it.inserts, it.updates, it.deletes, it.truncates])
     }
 
     /// Those that `skipped.operations` does not name.
-    pub(super) fn wanted(connector: &SourceConnector) -> Self {
+    pub(in crate::source) fn wanted(connector: &SourceConnector) -> Self {
         let routing = &connector.routing;
         Self([
             routing.insert_events,
@@ -45,25 +45,25 @@ impl Operations {
 
     /// Those of a new publication. The delete and the create of a key change come from an update, so it has
     /// updates, unless it could otherwise include a table without a replica identity.
-    pub(super) fn for_new(connector: &SourceConnector, tables: &[Table]) -> Self {
+    pub(in crate::source) fn for_new(connector: &SourceConnector, tables: &[Table]) -> Self {
         let Self([inserts, _, deletes, _]) = Self::wanted(connector);
         let updates = needs_identity(connector) || !tables.iter().any(Table::lacks_identity);
         Self([inserts, updates, deletes, false]).with(Self::TRUNCATES)
     }
 
-    pub(super) fn has_updates(self) -> bool {
+    pub(in crate::source) fn has_updates(self) -> bool {
         self.0[1]
     }
 
-    pub(super) fn with(self, other: Self) -> Self {
+    pub(in crate::source) fn with(self, other: Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at] || other.0[at]))
     }
 
-    pub(super) fn without(self, other: Self) -> Self {
+    pub(in crate::source) fn without(self, other: Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at] && !other.0[at]))
     }
 
-    pub(super) fn names(self) -> Vec<&'static str> {
+    pub(in crate::source) fn names(self) -> Vec<&'static str> {
         let names = Self::NAMES.into_iter().zip(self.0);
         names
             .filter_map(|(name, has)| has.then_some(name))
@@ -71,31 +71,31 @@ impl Operations {
     }
 
     /// The value of `skipped.operations` that leaves only these.
-    pub(super) fn as_skipped(self) -> String {
+    pub(in crate::source) fn as_skipped(self) -> String {
         let codes = ["c", "u", "d", "t"].into_iter().zip(self.0);
         let codes: Vec<_> = codes.filter(|it| !it.1).map(|it| it.0).collect();
         codes.join(",")
     }
 
-    pub(super) fn option(self) -> String {
+    pub(in crate::source) fn option(self) -> String {
         format!("publish = '{}'", self.names().join(", "))
     }
 }
 
 /// Whether the connector wants updates or deletes, for which a table needs a replica identity.
-pub(super) fn needs_identity(connector: &SourceConnector) -> bool {
+pub(in crate::source) fn needs_identity(connector: &SourceConnector) -> bool {
     connector.routing.update_events || connector.routing.delete_events
 }
 
 /// Whether a new publication must leave the table out, so that its updates and deletes keep working.
-pub(super) fn is_left_out(connector: &SourceConnector, table: &Table) -> bool {
+pub(in crate::source) fn is_left_out(connector: &SourceConnector, table: &Table) -> bool {
     connector.change_events.is_some() && needs_identity(connector) && table.lacks_identity()
 }
 
 /// The tables that the publication is to name. It must not name a root without a key, because Postgres would
 /// reject the updates and deletes of each new partition. Nor must it name the root of partitions with column
 /// lists or row filters, which a new partition would lack. A root that it has already stays.
-pub(super) fn members(
+pub(in crate::source) fn members(
     connector: &SourceConnector,
     publication: Option<&Publication>,
     tables: Vec<Table>,
@@ -122,7 +122,7 @@ pub(super) fn members(
 }
 
 /// Replaces each root for which `applies` with its selected partitions, if only those have replica identities.
-pub(super) fn by_partition(
+pub(in crate::source) fn by_partition(
     connector: &SourceConnector,
     tables: Vec<Table>,
     applies: impl Fn(&Table) -> bool,
@@ -149,24 +149,27 @@ fn selected_partitions(connector: &SourceConnector, root: &Table) -> Vec<Table> 
     leaves.map(|leaf| root.described_partition(leaf)).collect()
 }
 
-pub(super) fn selects_every_table(connector: &SourceConnector) -> bool {
+pub(in crate::source) fn selects_every_table(connector: &SourceConnector) -> bool {
     connector.change_events.is_some()
         && !connector.tables.has_lists()
         && connector.publication.autocreate == Autocreate::AllTables
 }
 
 /// Whether walpost has created the publication in place of one `FOR ALL TABLES`.
-pub(super) fn replaces_all_tables(publication: &Publication) -> bool {
+pub(in crate::source) fn replaces_all_tables(publication: &Publication) -> bool {
     matches!(publication.comment.as_deref(), Some(EVERY_TABLE | SHARED))
 }
 
 /// Whether every table of the database belongs into the publication.
-pub(super) fn takes_every_table(connector: &SourceConnector, publication: &Publication) -> bool {
+pub(in crate::source) fn takes_every_table(
+    connector: &SourceConnector,
+    publication: &Publication,
+) -> bool {
     selects_every_table(connector) && replaces_all_tables(publication)
 }
 
 /// The statement after which a new publication [replaces one for all tables](replaces_all_tables), if it should.
-pub(super) fn comment_statement(connector: &SourceConnector) -> Option<String> {
+pub(in crate::source) fn comment_statement(connector: &SourceConnector) -> Option<String> {
     let settings = &connector.publication;
     let comment = if selects_every_table(connector) {
         EVERY_TABLE

@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::changed_tables::ChangedTables;
-use super::replication::first;
-use super::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
-use super::snapshot::{SnapshotProgress, SnapshotReader, Step};
+use super::altered::ChangedTables;
 use crate::common::error::Failure;
 use crate::common::xid::FullXid;
 use crate::postgres::row::OwnedTuple;
+use crate::source::replication::first;
+use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
+use crate::source::snapshot::{SnapshotProgress, SnapshotReader, Step};
 
 pub(crate) struct ChangeSnapshot {
     reader: SnapshotReader,

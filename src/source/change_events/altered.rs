@@ -15,15 +15,15 @@ use std::collections::{BTreeSet, HashSet};
 
 use tracing::info;
 
-use super::RouteTable;
-use super::catalog::{Catalog, Table};
-use super::replication::first;
-use super::restrictions::LastListing;
-use super::snapshot::{LockFailure, SnapshotReader, select_override, statements};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal};
+use crate::source::RouteTable;
+use crate::source::catalog::{Catalog, Table};
+use crate::source::replication::first;
+use crate::source::restrictions::LastListing;
+use crate::source::snapshot::{LockFailure, SnapshotReader, select_override, statements};
 
 const KEEP_LOCK: &str = "RELEASE locking";
 const RELEASE_LOCK: &str = "ROLLBACK TO locking; RELEASE locking";
