@@ -13,11 +13,10 @@ use crate::config::SnapshotRequest;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::key_list::{KeyColumn, KeyGroup, KeyTerms, NamedKeys, key_from_json};
 use crate::postgres::Session;
-use crate::publish::published_in;
-use crate::records::{KeyOverlap, delete_refusal, route_table, shares_keys};
-use crate::source::incremental::{
-    CapturedTable, CapturedTables, Key, KeySpeller, LocatedKey, Plan, Spelling, captured_tables,
-};
+use crate::publish::known_in;
+use crate::records::{KeyOverlap, delete_refusal, record_shape, route_table, shares_keys};
+use crate::source::incremental::{Key, KeySpeller, LocatedKey, Plan, Spelling};
+use crate::source::tables::{CapturedTable, CapturedTables, captured_tables};
 
 const NO_ROOT_KEY: &str =
     "it has no usable key that is unique across its partitions; name one partition";
@@ -105,7 +104,7 @@ pub(crate) async fn look_up(
     let connector = config.single_source("snapshot")?;
     let session = Session::open(&connector.database, "snapshot keys").await?;
     let connector = connector.at(session.host());
-    let captured = captured_tables(&session, &connector, route_table).await?;
+    let captured = captured_tables(&session, &connector, route_table, record_shape).await?;
     let target = find_target(request, &captured.tables)?;
     let mut speller = open(&session, &connector, &target, &captured.tables)
         .await
@@ -230,7 +229,7 @@ async fn takes_unlocated_keys(
         // Only a transform can merge topics, and reading the offset is slow.
         if overlaps.is_empty() && !connector.routing.transforms.is_empty() {
             let facts = StartupFacts::read(&config.worker, connector, session).await?;
-            let mut published = published_in(&facts);
+            let mut published = known_in(&facts).published;
             published.update(captured);
             let former = published.former_partitions(root);
             overlaps.extend(former.iter().map(|it| overlap(&it.name)));

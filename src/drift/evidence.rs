@@ -4,7 +4,7 @@ use super::report::{KeyStatus, Report, TableReport};
 use super::units::Unit;
 use crate::common::lsn::Lsn;
 use crate::publish::requests::{Evidence, TableResult, TableVersion};
-use crate::source::incremental::{CapturedTables, PartitionedTable};
+use crate::source::tables::{CapturedTables, PartitionedTable};
 
 /// A partitioned table none of whose former partitions has left a topic behind.
 #[derive(Debug)]

@@ -65,11 +65,9 @@ pub(crate) use crate::observability::ComparisonVerdict as Verdict;
 use crate::observability::MarkedTable;
 use crate::offset::{Mode, Policy, SnapshotState};
 use crate::postgres::Session;
-use crate::publish::{
-    changed_keys_in, has_same_lists, listing_in, marked_in, published_in, queued_tables,
-};
-use crate::records::route_table;
-use crate::source::incremental::captured_tables;
+use crate::publish::{known_in, queued_tables};
+use crate::records::{record_shape, route_table};
+use crate::source::tables::{captured_tables, changed_keys};
 
 /// How often a table is compared if its definition keeps changing.
 const MAX_ROUNDS: usize = 3;
@@ -103,7 +101,8 @@ impl<'w> Comparison<'w> {
         let connector = configured.at(session.host());
         let facts = StartupFacts::read(worker, &connector, &session).await?;
         verify_streaming(&connector, &facts)?;
-        let has_same_tables = has_same_lists(facts.known_tables(), &connector);
+        let known = known_in(&facts);
+        let has_same_tables = known.has_lists_of(&connector);
         let reader = TopicReader::open(&connector.delivery.producer, "walpost-verify")?;
         Ok(Self {
             worker,
@@ -111,7 +110,7 @@ impl<'w> Comparison<'w> {
             reader: Arc::new(reader),
             registry_access: RegistryAccess::ReadOnly,
             has_same_tables,
-            marked: marked_in(&facts),
+            marked: known.marked().into_values().collect(),
             mark: facts.drift.map(|mark| mark.id),
         })
     }
@@ -167,9 +166,10 @@ impl<'w> Comparison<'w> {
         let session = self.session().await?;
         let facts = StartupFacts::read(self.worker, connector, &session).await?;
         let began = facts.server.wal_position;
-        let listing = listing_in(&facts);
-        let captured = captured_tables(&session, connector, route_table).await?;
-        let mut published = published_in(&facts);
+        let known = known_in(&facts);
+        let listing = known.last_listing();
+        let captured = captured_tables(&session, connector, route_table, record_shape).await?;
+        let mut published = known.published.clone();
         published.update(&captured);
         let all = ConnectorTables {
             connector,
@@ -184,7 +184,7 @@ impl<'w> Comparison<'w> {
                 )));
             }
         }
-        let changed_keys = changed_keys_in(&facts, connector, &captured);
+        let changed_keys = changed_keys(connector, known, &captured);
         let inspection = Inspection::new(
             connector,
             &captured,

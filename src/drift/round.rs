@@ -23,9 +23,9 @@ use crate::comparison::log_reading;
 use crate::comparison::recovery::StartupFacts;
 use crate::kafka::{Offsets, ScannedPartition};
 use crate::postgres::Session;
-use crate::records::route_table;
+use crate::records::{record_shape, route_table};
 use crate::source::ReplicationSlot;
-use crate::source::incremental::{CapturedTable, captured_tables};
+use crate::source::tables::{CapturedTable, captured_tables};
 
 /// Runs blocking work on another thread.
 pub(super) fn blocking<T: Send + 'static>(
@@ -179,7 +179,13 @@ impl<'a, 'c> Round<'a, 'c> {
         }
         let parts =
             |table: &CapturedTable| BTreeSet::from_iter(table.partitions.iter().map(|it| it.oid));
-        let now = captured_tables(session, &self.comparison.connector, route_table).await?;
+        let now = captured_tables(
+            session,
+            &self.comparison.connector,
+            route_table,
+            record_shape,
+        )
+        .await?;
         let differs = |unit: &&Unit<'_>| match &unit.merged {
             Some(Merged { root, .. }) => {
                 let mut roots = now.partitioned.iter();

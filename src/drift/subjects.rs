@@ -4,7 +4,7 @@
 use super::report::Report;
 use super::tables::Inspection;
 use super::units::Scope;
-use crate::source::incremental::CapturedTables;
+use crate::source::tables::CapturedTables;
 
 /// A selected table or root, which the connector may have marked.
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use crate::common::xid::Xid;
 use crate::config::Converter;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
-use crate::publish::snapshot_exclusion;
-use crate::records::{RecordShape, ValueLayout, delete_refusal, fixed_change_topic};
-use crate::source::incremental::{CapturedTable, CapturedTables, Plan, Wanted};
+use crate::records::{ValueLayout, delete_refusal, fixed_change_topic};
+use crate::source::incremental::{Plan, Wanted};
+use crate::source::tables::{CapturedTable, CapturedTables, snapshot_exclusion};
 use crate::source::{LastListing, LostRestriction};
 
 /// A unit that can be compared. Of merged partitions, the first one stands for the others.
@@ -144,14 +144,7 @@ impl<'c> Inspection<'c> {
         {
             return SnapshotEffect::Unsuitable;
         }
-        let definition = &table.definition;
-        let shape = RecordShape::of(
-            self.connector,
-            &definition.relation,
-            &definition.facts,
-            &definition.rules,
-        );
-        if shape.replaces_null {
+        if table.definition.shape.replaces_null {
             SnapshotEffect::ReplacesNull
         } else {
             SnapshotEffect::Harmless

@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::config::{Autocreate, SnapshotRequest};
-use crate::publish::{PublishedTable, PublishedTables};
 use crate::records::{fixed_change_topic, route_table};
 use crate::source::TableRouting;
-use crate::source::incremental::{CapturedTable, CapturedTables, PartitionedTable};
+use crate::source::tables::{
+    CapturedTable, CapturedTables, PartitionedTable, PublishedTable, PublishedTables,
+};
 
 /// How many topics of former partitions the report names for one table.
 const MAX_NAMED_TOPICS: usize = 10;

@@ -16,6 +16,10 @@ const MOVED: &[(&str, &str)] = &[
         "walpost::outbox::json_headers",
         "walpost::records::event_router::json_headers",
     ),
+    (
+        "walpost::publish::incremental::migrations::listing",
+        "walpost::publish::incremental::findings",
+    ),
     ("walpost::recovery", "walpost::comparison"),
     (
         "walpost::recovery::continuous",
@@ -92,6 +96,10 @@ mod tests {
             "records::event_router::json_headers",
         ),
         ("outbox::losses", "records::losses"),
+        (
+            "publish::incremental::migrations::listing",
+            "publish::incremental::findings",
+        ),
         ("publish::recovery", "publish::recovery"),
         ("recovery::continuous", "comparison::background"),
         ("recovery::gap", "comparison::recovery::gap"),
@@ -128,6 +136,8 @@ mod tests {
             "walpost::outbo",
             "walpost::outbox",
             "walpost::outbox::json",
+            "walpost::publish::incremental",
+            "walpost::publish::incremental::migrations",
             "walpost::recov",
             "walpost::recovery",
             "walpost::recovery::cont",

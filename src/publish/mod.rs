@@ -40,10 +40,7 @@ mod timer;
 
 pub(crate) use attempt::producer_options;
 pub(crate) use counters::announce_change_events;
-pub(crate) use incremental::{
-    FinishedSnapshots, PublishedTable, PublishedTables, changed_keys_in, has_same_lists,
-    listing_in, marked_in, published_in, queued_tables, snapshot_exclusion,
-};
+pub(crate) use incremental::{FinishedSnapshots, known_in, listing_in, queued_tables};
 pub(crate) use recovery::Recovered;
 pub(crate) use startup::{combine_failures, identity};
 pub(crate) use supervisor::{about, recover, run};

@@ -2,13 +2,14 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::common::record::Record;
 use crate::config::SnapshotRequest;
-use crate::observability::{LastComparison, MarkKind, MarkedTable, StreamingGuard};
+use crate::observability::{MarkedTable, StreamingGuard};
+pub(crate) use crate::source::tables::{ComparisonResult, Evidence, TableResult, TableVersion};
 
 /// The number of requests that can wait for a stream before their senders have to wait too.
 const QUEUED_CALLS: usize = 16;
@@ -122,53 +123,6 @@ pub(crate) struct OldKeyDeletion {
     /// The tombstones for the old keys. Once this channel is closed, a snapshot publishes the
     /// table's rows again.
     pub(crate) tombstones: mpsc::Receiver<Record<'static>>,
-}
-
-/// The result of comparing topics with their tables, which `walpost verify` sends to the running
-/// connector.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ComparisonResult {
-    pub(crate) summary: LastComparison,
-    pub(crate) is_repair: bool,
-    pub(crate) tables: Vec<TableResult>,
-}
-
-/// Identifies a table and its definition at the time when its comparison with the topic began.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct TableVersion {
-    pub(crate) oid: u32,
-    pub(crate) checksum: u32,
-    /// The end of the WAL when the comparison of the table began.
-    pub(crate) lsn: u64,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TableResult {
-    pub(crate) version: TableVersion,
-    pub(crate) stale_values: Evidence,
-    pub(crate) leftover_rows: Evidence,
-    pub(crate) old_keys: Evidence,
-}
-
-/// Whether a comparison has found, ruled out or left open one [`MarkKind`] of difference between a
-/// topic and its table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Evidence {
-    Absent,
-    Unknown,
-    Found,
-}
-
-impl TableResult {
-    pub(crate) fn evidence(&self, kind: MarkKind) -> Evidence {
-        match kind {
-            MarkKind::StaleValues => self.stale_values,
-            MarkKind::LeftoverRows => self.leftover_rows,
-            MarkKind::OldKeys => self.old_keys,
-            MarkKind::DeletedRows => Evidence::Unknown,
-        }
-    }
 }
 
 #[cfg(test)]

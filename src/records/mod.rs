@@ -47,8 +47,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 pub(crate) use changes::{
-    ChangeRecords, KeyOverlap, KeyPart, Op, RecordShape, SOURCE_VERSION, ValueLayout,
-    delete_refusal, shares_keys,
+    ChangeRecords, KeyOverlap, KeyPart, Op, SOURCE_VERSION, ValueLayout, delete_refusal,
+    record_shape, shares_keys,
 };
 pub(crate) use columns::UnchangedToast;
 pub(crate) use convert::avro::{Pending, SchemaRequest};

@@ -15,8 +15,6 @@ mod awaited_tables;
 pub(crate) mod catalog;
 mod change_events;
 mod coverage;
-mod exclusions;
-mod hiding;
 mod holder;
 pub(crate) mod incremental;
 mod lock;
@@ -26,7 +24,6 @@ mod outboxes;
 mod ownership;
 mod partitions;
 pub mod pgoutput;
-mod possible_roots;
 mod preflight;
 mod projection;
 mod publication;
@@ -36,7 +33,6 @@ mod relation;
 mod replica_identity;
 mod replication;
 mod resolved;
-mod restrictions;
 pub mod row;
 mod selected;
 mod server;
@@ -46,7 +42,7 @@ mod snapshot;
 mod stream;
 mod stream_facts;
 mod streaming;
-mod table_definition;
+pub(crate) mod tables;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -60,7 +56,6 @@ pub(crate) use change_events::{
     ChangeSnapshot, ChangedTables, Deselected, follow_outboxes, is_change_table,
 };
 pub(crate) use coverage::Coverage;
-pub(crate) use hiding::Hiding;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub use lock::SetupLock;
 pub(crate) use outbox_rows::{
@@ -86,7 +81,6 @@ pub(crate) use replica_identity::{
 };
 pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames};
-pub(crate) use restrictions::{LastListing, LostRestriction, Restriction, UnprobedTables};
 pub(crate) use selected::SelectedTables;
 pub(crate) use server::Server;
 pub(crate) use server::synchronous::SYNCHRONOUS_STANDBY;
@@ -98,7 +92,7 @@ pub use snapshot::{SnapshotProgress, SnapshotReader};
 pub use stream::Source;
 pub(crate) use stream_facts::StreamFacts;
 pub(crate) use streaming::{ProtocolSwitch, Streaming};
-pub(crate) use table_definition::{ColumnState, TableDefinition};
+pub(crate) use tables::{Hiding, LastListing, LostRestriction};
 pub(crate) use temporary::TemporaryStream;
 pub use transaction::Unfinished;
 

@@ -16,7 +16,7 @@ use super::change_events::publication::{Operations, comment_statement, is_left_o
 use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
 use super::preflight::{RouteTable, coverage_at_start};
 use super::replica_identity::set_identities;
-use super::restrictions::{LastListing, LostRestriction};
+use super::tables::{LastListing, LostRestriction};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::{SourceConnector, TransformKind};

@@ -18,8 +18,9 @@ use crate::common::xid::Xid;
 use crate::observability::{ConcernKind, SnapshotPhase};
 use crate::records::{delete_refusal, shares_keys};
 use crate::source::incremental::{
-    Answer, CapturedTables, ChunkReader, Command, Plan, Wanted, Window, is_transient,
+    Answer, ChunkReader, Command, Plan, Wanted, Window, is_transient,
 };
+use crate::source::tables::CapturedTables;
 
 /// How long to wait before a failed snapshot query is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -56,7 +57,7 @@ impl IncrementalSnapshots {
             let signals = self.queue.work.signals.len();
             let calls = self.calls.waiting.len();
             self.begin_listing();
-            let known = self.queue.known_tables.clone();
+            let known = self.queue.listed_oids.clone();
             (
                 Some(Command::List { known }),
                 ReaderState::Listing(WaitingRequests { signals, calls }),

@@ -112,7 +112,7 @@ impl IncrementalSnapshots {
             let outcome = pipeline.read(&mut events, session, to_commit).await;
             let truncates = pipeline.take_truncates();
             if !truncates.is_empty() {
-                self.queue.migrations.add_truncates(truncates);
+                self.queue.known.add_truncates(truncates);
                 self.store_marks();
             }
             // Also after a failure, which is followed by a last offset.

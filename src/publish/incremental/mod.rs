@@ -6,9 +6,9 @@
 //!
 //! - Running: `cycle` is the state machine, `commands` talks to the reader, and `events` puts chunks into the
 //!   stream. `checkpoints` waits for the offset, and `handover` outlasts a restart of the stream.
-//! - Stored with the offset: `queue` has the jobs, `known` finds new tables, and `published` records the tables for
-//!   `walpost verify`.
-//! - Schema changes: `migrations` marks tables, and `remedies` acts on the marks. `old_keys` publishes the
+//! - Stored with the offset: `queue` has the jobs and the [known tables](crate::source::tables). `stored_tables`
+//!   reads and changes those tables while no stream runs.
+//! - Schema changes: `findings` logs them, and `remedies` acts on the marks. `old_keys` publishes the
 //!   tombstones that precede the snapshot of a table whose key has changed.
 //!
 //! Without a signal table, a client sends its request to the running process. A logical decoding message would be a
@@ -18,19 +18,17 @@ mod checkpoints;
 mod commands;
 mod cycle;
 mod events;
+mod findings;
 mod finished;
 mod handover;
-mod known;
-mod migrations;
 mod obsolete;
 mod old_keys;
 mod outcome;
-mod published;
 mod queue;
 mod remedies;
 mod rewrites;
+mod stored_tables;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use tokio::sync::{Notify, oneshot};
@@ -40,223 +38,37 @@ use tracing::info;
 use super::context::Context;
 use super::drift;
 use super::heartbeat::LastWarning;
-use super::startup::Prepared;
 use super::timer::Timer;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
-use crate::comparison::recovery::StartupFacts;
+use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
-use crate::config::{SnapshotMode, SnapshotRequest};
-use crate::observability::{MarkedTable, Telemetry};
-use crate::offset::{OffsetStore, Ownership};
+use crate::observability::Telemetry;
+use crate::offset::OffsetStore;
 use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamCallReceiver, StreamRequest};
-use crate::records::route_table;
-use crate::source::LastListing;
-use crate::source::incremental::{
-    Answer, CapturedTable, CapturedTables, ChunkReader, captured_tables,
-};
+use crate::records::{record_shape, route_table};
+use crate::source::incremental::{Answer, ChunkReader};
+use crate::source::tables::{CapturedTable, CapturedTables};
 use checkpoints::Checkpoints;
 use commands::ReaderThread;
 use cycle::SnapshotCycle;
 use events::StreamHistory;
 pub(crate) use finished::FinishedSnapshots;
 pub(super) use handover::SnapshotHandover;
-pub(crate) use known::exclusion as snapshot_exclusion;
-use known::{KnownTables, exclusion};
-use migrations::Listing;
 use old_keys::OldKeyDeletions;
-pub(crate) use published::{PublishedTable, PublishedTables};
-use queue::{Queue, StoredQueue, decode, encode};
+use queue::{Queue, StoredQueue, decode};
 use remedies::Remedies;
+pub(super) use stored_tables::{
+    StreamStart, adopt_tables, automatic_tables, forget_tables, mark_truncates, stored_listing,
+    upgrade_listing,
+};
+pub(crate) use stored_tables::{known_in, listing_in};
 
 /// How many client requests may wait for the tables to be listed from the catalog.
 const MAX_CALLS: usize = 16;
 
 type SnapshotCall = (SnapshotRequest, oneshot::Sender<SnapshotReceipt>);
-
-/// Whether the stream starts from an existing slot, from a new slot, or after an initial snapshot.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum StreamStart {
-    ExistingSlot,
-    NewSlot,
-    Snapshot,
-}
-
-/// Records the published tables in the offset as needing no incremental snapshot. Call this before the stream
-/// starts. With an existing slot, an offset that already lists its tables is not changed.
-///
-/// Returns the OIDs of the tables that were left out because a mask or filter no longer applies to them. No
-/// snapshot may read those tables.
-pub(super) async fn adopt_tables(
-    ready: &Prepared,
-    start: StreamStart,
-) -> Result<Vec<u32>, Failure> {
-    let replaces = start != StreamStart::ExistingSlot;
-    let connector = &ready.connector;
-    let log = ready.store.snapshots();
-    if connector.change_events.is_none() || (!replaces && log.current().known.is_some()) {
-        return Ok(Vec::new());
-    }
-    let tables = captured_tables(&ready.session, connector, route_table).await?;
-    let before = decode::<KnownTables>(log.current().known.as_deref());
-    let earlier = before.as_ref().map(|it| it.listing_for(connector, &tables));
-    let earlier = earlier.unwrap_or_default();
-    let rules = &connector.routing.columns;
-    let losses = tables.restrictions.losses(rules, &earlier);
-    if replaces || !tables.tables.is_empty() {
-        let mut known = KnownTables::new(connector, &tables, &earlier, &losses);
-        let before = before.as_ref();
-        let mut published = before
-            .and_then(|it| it.published.clone())
-            .unwrap_or_default();
-        let mut migrations = before.map(|it| it.migrations.clone()).unwrap_or_default();
-        let listing = Listing {
-            connector,
-            captured: &tables,
-            before,
-            now: &known,
-        };
-        migrations.begin_listing();
-        migrations.update(&listing, &mut published);
-        // An initial snapshot is repeated until it is complete.
-        for table in &tables.tables {
-            if start == StreamStart::Snapshot
-                && known.has(table)
-                && exclusion(connector, table).is_none()
-            {
-                migrations.begin_snapshot(table.origin.oid);
-                migrations.complete_snapshot(table.origin.oid);
-            }
-        }
-        known.migrations = migrations;
-        known.published = Some(published);
-        if let Some(wait) = ready.store.loaded_table_wait()
-            && wait.system_id == ready.server.system_id
-            && wait.database == ready.server.database
-        {
-            known.start_at(&wait);
-            // No initial snapshot reads the tables that were created since the registration.
-            if !ready.has_waited && connector.snapshot.mode == SnapshotMode::NoData {
-                let newer = tables.tables.iter();
-                let newer = newer.filter(|table| known.is_newer_than_connector(table));
-                let newer = BTreeSet::from_iter(newer.map(|table| table.origin.oid));
-                known.forget(&newer);
-            }
-        }
-        log.set_known(encode(&known));
-    }
-    Ok(losses.iter().map(|loss| loss.sender).collect())
-}
-
-/// Returns the OIDs of the tables that get an automatic incremental snapshot if the initial snapshot [leaves them
-/// out](forget_tables).
-pub(super) async fn automatic_tables(ready: &Prepared) -> Result<HashSet<u32>, Failure> {
-    let connector = &ready.connector;
-    if connector.snapshot.mode == SnapshotMode::InitialOnly {
-        return Ok(HashSet::new());
-    }
-    let mut tables = captured_tables(&ready.session, connector, route_table)
-        .await?
-        .tables;
-    tables.retain(|it| it.refusal.is_none() && exclusion(connector, it).is_none());
-    Ok(tables.iter().map(|it| it.origin.oid).collect())
-}
-
-/// Records that the initial snapshot has not read the tables with the OIDs in `unread`, so that they get
-/// incremental snapshots. Call this before storing the offset that ends the initial snapshot.
-pub(super) fn forget_tables(store: &OffsetStore, unread: &BTreeSet<u32>) {
-    let log = store.snapshots();
-    if !unread.is_empty()
-        && let Some(mut known) = decode::<KnownTables>(log.current().known.as_deref())
-    {
-        known.forget(unread);
-        log.set_known(encode(&known));
-    }
-}
-
-/// Marks the topics of the truncated tables, given by OID, as possibly holding rows that no longer exist. Call this
-/// before storing the offset that ends the initial snapshot.
-pub(super) fn mark_truncates(store: &OffsetStore, truncates: BTreeMap<u32, Lsn>) {
-    let log = store.snapshots();
-    if let Some(mut known) = decode::<KnownTables>(log.current().known.as_deref()) {
-        known.migrations.add_truncates(truncates);
-        log.set_known(encode(&known));
-    }
-}
-
-/// Upgrades the table list in an offset of 0.5.0 or earlier, which lacks the tables' names. Call this after
-/// [`OffsetStore::recall`], and before the catalog's names replace the stored names in `ownership`.
-pub(super) fn upgrade_listing(store: &OffsetStore, ownership: &Ownership) {
-    let log = store.snapshots();
-    if let Some(known) = decode_upgraded(log.current().known.as_deref(), ownership) {
-        log.set_known(encode(&known));
-    }
-}
-
-fn decode_upgraded(known: Option<&str>, ownership: &Ownership) -> Option<KnownTables> {
-    let mut known = decode::<KnownTables>(known)?;
-    known.upgrade(&ownership.all());
-    Some(known)
-}
-
-/// Returns the published tables, and the masks and filters of each, as of the store's last offset.
-pub(super) fn stored_listing(store: &OffsetStore) -> LastListing {
-    let known = decode::<KnownTables>(store.snapshots().current().known.as_deref());
-    known.map_or_else(LastListing::default, |it| it.listing())
-}
-
-/// Returns the published tables, and the masks and filters of each, from the stored offset in `facts`.
-pub(crate) fn listing_in(facts: &StartupFacts) -> LastListing {
-    let known = decode_upgraded(facts.known_tables(), &facts.stored_tables());
-    known.map_or_else(LastListing::default, |it| it.listing())
-}
-
-/// The tables that the connector has published, from an offset's list of known tables.
-pub(crate) fn published_in(facts: &StartupFacts) -> PublishedTables {
-    let known = decode_upgraded(facts.known_tables(), &facts.stored_tables());
-    known.and_then(|it| it.published).unwrap_or_default()
-}
-
-/// Returns the tables whose topics the stored offset marks as possibly outdated. The offset has these marks under
-/// every `migration.strategy`.
-pub(crate) fn marked_in(facts: &StartupFacts) -> Vec<MarkedTable> {
-    let Some(known) = decode::<KnownTables>(facts.known_tables()) else {
-        return Vec::new();
-    };
-    let published = known.published.unwrap_or_default();
-    known.migrations.marked(&published).into_values().collect()
-}
-
-/// Returns the OIDs of the tables whose record key has changed, including the changes in `captured` that the
-/// running connector has not noticed yet.
-pub(crate) fn changed_keys_in(
-    facts: &StartupFacts,
-    connector: &SourceConnector,
-    captured: &CapturedTables,
-) -> BTreeSet<u32> {
-    let Some(before) = decode::<KnownTables>(facts.known_tables()) else {
-        return BTreeSet::new();
-    };
-    let now = KnownTables::new(connector, captured, &before.listing(), &[]);
-    let listing = Listing {
-        connector,
-        captured,
-        before: Some(&before),
-        now: &now,
-    };
-    let published = before.published.clone().unwrap_or_default();
-    before
-        .migrations
-        .clone()
-        .into_changed_keys(&listing, published)
-}
-
-/// Whether `known`, the encoded table list of an offset, was selected by the present include and exclude lists of
-/// `connector`. True if the offset has no table list.
-pub(crate) fn has_same_lists(known: Option<&str>, connector: &SourceConnector) -> bool {
-    decode::<KnownTables>(known).is_none_or(|it| it.has_lists_of(connector))
-}
 
 /// The `schema.table` of each unfinished snapshot in an offset.
 pub(crate) fn queued_tables(work: Option<&str>) -> Vec<String> {
@@ -337,6 +149,7 @@ impl IncrementalSnapshots {
             context.session_factory(),
             Arc::clone(connector),
             route_table,
+            record_shape,
             max_rows,
         );
         let streaming = context.telemetry.streams_changes();

@@ -8,9 +8,9 @@
 use tracing::info;
 
 use super::queue::Queue;
-use crate::config::internal::SourceConnector;
 use crate::observability::{SnapshotPhase, TableSnapshot};
-use crate::source::incremental::{CapturedTable, Wanted};
+use crate::source::incremental::Wanted;
+use crate::source::tables::CapturedTable;
 
 /// A snapshot to queue in place of one whose table was renamed or replaced.
 struct Successor<'t> {
@@ -21,18 +21,14 @@ struct Successor<'t> {
 impl Queue {
     /// Stops the unfinished and failed snapshots whose tables were renamed or are missing from `tables`, and queues
     /// snapshots of the tables that took their place. Returns whether any snapshot was stopped.
-    pub(super) fn stop_obsolete(
-        &mut self,
-        connector: &SourceConnector,
-        tables: &[CapturedTable],
-    ) -> bool {
+    pub(super) fn stop_obsolete(&mut self, tables: &[CapturedTable]) -> bool {
         // The successors are queued last, because two tables may have swapped their names.
         let mut successors = Vec::new();
         let had_jobs = self.stop_obsolete_jobs(tables, &mut successors);
         let had_failures = self.stop_obsolete_failures(tables, &mut successors);
         for Successor { table, wanted } in successors {
             if !self.withheld.contains(&table.origin.oid) {
-                self.add_unrequested(connector, table, wanted);
+                self.add_unrequested(table, wanted);
             }
         }
         had_jobs || had_failures

@@ -16,8 +16,9 @@ use crate::publish::pipeline::{EventSource, Exclusion, Pipeline};
 use crate::publish::requests::{OldKeyDeletion, SnapshotReceipt, TableVersion};
 use crate::publish::slot_reader::SlotReader;
 use crate::source::Unfinished;
-use crate::source::incremental::{CapturedTable, CapturedTables, Wanted};
+use crate::source::incremental::Wanted;
 use crate::source::row::{Details, Event};
+use crate::source::tables::{CapturedTable, CapturedTables};
 
 struct Call {
     request: OldKeyDeletion,
@@ -143,10 +144,10 @@ impl IncrementalSnapshots {
             let table = self.unchanged_table(captured, version);
             tables.push(table.ok_or("the table has changed since the comparison; try again")?);
         }
-        let migrations = &self.queue.migrations;
+        let known = &self.queue.known;
         if !tables
             .iter()
-            .any(|it| migrations.has(it.origin.oid, MarkKind::OldKeys))
+            .any(|it| known.has_mark(it.origin.oid, MarkKind::OldKeys))
         {
             return Err("no change of its key is recorded".to_owned());
         }
@@ -160,7 +161,7 @@ impl IncrementalSnapshots {
         for table in &tables {
             self.queue.add(table, Wanted::All)?;
             self.queue
-                .migrations
+                .known
                 .begin_deletion(table.origin.oid, request.has_several_partitions);
         }
         self.deletions.running = Some(request);

@@ -8,10 +8,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::known::{KnownTables, exclusion, loss_of};
-use super::migrations::{Listing, Migrations};
+use super::findings::log_findings;
 use super::outcome::{Refusal, RequestOutcome};
-use super::published::PublishedTables;
 use super::rewrites::Rewrites;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
@@ -21,7 +19,10 @@ use crate::config::internal::SourceConnector;
 use crate::config::key_list::{KeyGroup, NamedKeys};
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::SnapshotMembers;
-use crate::source::incremental::{CapturedTable, CapturedTables, Scan, Wanted};
+use crate::source::incremental::{Scan, Wanted};
+use crate::source::tables::{
+    CapturedTable, CapturedTables, KnownTables, MissingRows, UnsentRows, compare_while_streaming,
+};
 
 /// How many failed snapshots the offset keeps, so that the status still shows them after a restart.
 const STORED_FAILURES: usize = 20;
@@ -84,12 +85,20 @@ pub(super) struct StoredQueue {
     pub(super) rewrites: Rewrites,
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Arc<str> {
+fn encode(value: &impl Serialize) -> Arc<str> {
     serde_json::to_string(value).unwrap_or_default().into()
 }
 
 pub(super) fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
-    let decoded = serde_json::from_str(text?).ok();
+    warn_if_invalid(serde_json::from_str(text?).ok())
+}
+
+pub(super) fn decode_tables(text: Option<&str>) -> KnownTables {
+    let known = text.and_then(|text| warn_if_invalid(KnownTables::decode(text)));
+    known.unwrap_or_default()
+}
+
+fn warn_if_invalid<T>(decoded: Option<T>) -> Option<T> {
     if decoded.is_none() {
         warn!(
             LogCode::OffsetInvalid,
@@ -120,15 +129,12 @@ pub(super) struct Discovery {
 /// The queued and the ended incremental snapshots, with the table list that decides which tables need a snapshot.
 pub(super) struct Queue {
     pub(super) work: StoredQueue,
-    known: Option<Arc<str>>,
+    pub(super) known: KnownTables,
+    /// The text of the known tables, which all offsets share until the tables change.
+    encoded_known: Option<Arc<str>>,
     /// The OIDs of the tables and partitions that needed no further snapshot after the last listing of the catalog.
-    pub(super) known_tables: Option<BTreeSet<u32>>,
-    /// The present and former tables with change events. They are kept decoded, because the stream also adds to
-    /// them.
-    pub(super) published: PublishedTables,
-    pub(super) migrations: Migrations,
-    /// Whether the published tables, or the warnings that their topics are outdated, have changed since the offset's
-    /// table list was last encoded.
+    pub(super) listed_oids: Option<BTreeSet<u32>>,
+    /// Whether the known tables have changed since they were last encoded.
     pub(super) is_known_outdated: bool,
     pub(super) ended: Vec<EndedSnapshot>,
     /// The OIDs of the tables that get no automatic snapshot because a mask or filter no longer applies to them.
@@ -152,19 +158,14 @@ impl Queue {
         let mut seen = HashSet::new();
         ended.retain(|it| seen.insert(it.view.table.clone()));
         ended.iter_mut().for_each(|it| it.recorded = Some(0));
-        let known = decode::<KnownTables>(stored.known.as_deref());
-        let mut migrations = known
-            .as_ref()
-            .map(|it| it.migrations.clone())
-            .unwrap_or_default();
-        migrations.start_at(start);
+        let mut known = decode_tables(stored.known.as_deref());
+        known.rewind_to(start);
         Self {
             work,
-            migrations,
+            listed_oids: known.oids(),
+            known,
+            encoded_known: stored.known,
             is_known_outdated: false,
-            known_tables: known.as_ref().map(KnownTables::oids),
-            published: known.and_then(|it| it.published).unwrap_or_default(),
-            known: stored.known,
             ended,
             withheld: HashSet::new(),
             start,
@@ -174,7 +175,7 @@ impl Queue {
     /// Encodes the snapshot queue for the offset and passes it to `store`. Returns the checkpoint number that
     /// `store` assigns.
     pub(super) fn checkpoint(&mut self, store: impl FnOnce(SnapshotMembers) -> u64) -> u64 {
-        if std::mem::take(&mut self.is_known_outdated) {
+        if self.is_known_outdated {
             self.encode_known();
         }
         let failed = self.ended.iter().rev().filter(|it| it.has_failed());
@@ -189,7 +190,7 @@ impl Queue {
             signals.is_empty() && jobs.is_empty() && failed.is_empty() && rewrites.is_empty();
         let number = store(SnapshotMembers {
             work: (!is_empty).then(|| encode(&self.work)),
-            known: self.known.clone(),
+            known: self.encoded_known.clone(),
         });
         for ended in &mut self.ended {
             ended.recorded.get_or_insert(number);
@@ -208,111 +209,90 @@ impl Queue {
         captured: &CapturedTables,
         requested: &HashSet<u32>,
     ) -> Discovery {
-        let mut before = decode::<KnownTables>(self.known.as_deref());
-        let earlier = before
-            .as_ref()
-            .map(|it| it.listing_for(connector, captured));
-        let earlier = &earlier.unwrap_or_default();
-        let mut losses = captured
-            .restrictions
-            .losses(&connector.routing.columns, earlier);
-        let accepted = Vec::from_iter(losses.extract_if(.., |it| requested.contains(&it.sender)));
-        self.withheld = losses.iter().map(|loss| loss.sender).collect();
-        let mut now = KnownTables::new(connector, captured, earlier, &losses);
-        let listing = Listing {
-            connector,
-            captured,
-            before: before.as_ref(),
-            now: &now,
-        };
-        let migrated = self.migrations.update(&listing, &mut self.published);
-        if let Some(before) = &mut before {
-            now.keep_start_of(before);
-            before.pass_attached(&mut now, captured, self.start);
-        }
-        now.migrations = self.migrations.clone();
-        now.published = Some(self.published.clone());
-        self.known_tables = Some(now.oids());
-        let stored = self.known.replace(encode(&now));
+        let (comparison, gaps) =
+            compare_while_streaming(connector, &self.known, captured, requested, self.start);
+        log_findings(&comparison.findings);
+        self.withheld = comparison.losses.iter().map(|loss| loss.sender).collect();
+        self.known = comparison.known;
+        self.listed_oids = self.known.oids();
         let mut discovery = Discovery {
-            must_be_stored: stored != self.known,
-            has_other_tables: before.as_ref().is_none_or(|it| !it.has_same_tables(&now)),
-            has_obsolete_snapshots: self.stop_obsolete(connector, &captured.tables),
-            unsent_partitions: now.unsent_partitions(captured),
-            migrated,
+            must_be_stored: self.encode_known(),
+            has_other_tables: gaps.has_other_tables,
+            has_obsolete_snapshots: self.stop_obsolete(&captured.tables),
+            unsent_partitions: gaps.unsent_partitions,
+            migrated: comparison.findings.migrated,
             ..Discovery::default()
         };
-        // Debezium's offset names no tables.
-        let Some(before) = before else {
-            return discovery;
-        };
-        for table in &captured.tables {
-            if let Some(loss) = loss_of(table, &losses) {
-                let cause = loss.without_snapshot();
-                if before.has(table) {
-                    self.fail_jobs(table, &cause);
+        for (table, missing) in gaps.tables {
+            self.on_missing_rows(table, missing, &mut discovery);
+        }
+        discovery
+    }
+
+    fn on_missing_rows(
+        &mut self,
+        table: &CapturedTable,
+        missing: MissingRows,
+        discovery: &mut Discovery,
+    ) {
+        match missing {
+            MissingRows::Snapshot(UnsentRows::All) => {
+                discovery.late_tables += 1;
+                self.add_unrequested(table, Wanted::All);
+            }
+            MissingRows::Snapshot(UnsentRows::Partitions(oids)) => {
+                discovery.late_tables += 1;
+                for oid in oids {
+                    self.add_unrequested(table, Wanted::Partition(oid));
                 }
-                // `KnownTables` omits the table, and so cannot show that it was published again.
-                discovery.has_other_tables = true;
-                discovery.withheld.insert(cause);
-                continue;
             }
-            if !discovery.must_be_stored || loss_of(table, &accepted).is_some() {
-                continue;
-            }
-            let unsent = before.unsent(&now, table);
-            if unsent.is_empty() || before.has_only_streamed_rows(&now, table) {
-                continue;
-            }
-            if table.refusal.is_some()
-                && let Some(lsn) = before.only_rewritten_before(&now, table)
-            {
-                self.work.rewrites.expect_truncate(table.origin.oid, lsn);
-                continue;
-            }
-            discovery.late_tables += 1;
-            // A wait ends with the first table, and later migrations create the others.
-            let excluded_by = if !before.has(table) && now.is_newer_than_connector(table) {
-                exclusion(&connector.for_new_tables(), table)
-            } else {
-                exclusion(connector, table)
-            };
-            if let Some(property) = excluded_by {
+            MissingRows::ExcludedBy(property) => {
+                discovery.late_tables += 1;
                 warn!(
                     LogCode::TablePublishedLate,
                     "{} is newly selected or published, or has a newly attached partition, so rows may be \
                      missing from Kafka; {property} rules out an automatic snapshot, \"walpost snapshot\" takes one",
                     table.label
                 );
-                continue;
             }
-            for wanted in unsent {
-                self.add_unrequested(connector, table, wanted);
+            MissingRows::AwaitTruncate(lsn) => {
+                self.work.rewrites.expect_truncate(table.origin.oid, lsn);
+            }
+            MissingRows::Withheld {
+                cause,
+                was_readable,
+            } => {
+                if was_readable {
+                    self.fail_jobs(table, &cause);
+                }
+                discovery.withheld.insert(cause);
             }
         }
-        discovery
     }
 
     /// Records a table that appeared in the stream as published. Returns whether the offset must be updated.
     pub(super) fn add_streamed_table(&mut self, oid: u32, name: (String, String)) -> bool {
-        let is_new = self.published.add_streamed(oid, name);
+        let is_new = self.known.published.add_streamed(oid, name);
         self.is_known_outdated |= is_new;
         is_new
     }
 
     /// Clears every mark of an outdated topic, and acknowledges the tables that are no longer published.
     pub(super) fn dismiss_all(&mut self) {
-        self.published.dismiss();
-        self.migrations.dismiss(|_| true);
+        self.known.published.dismiss();
+        self.known.dismiss(|_| true);
         self.is_known_outdated = true;
     }
 
-    fn encode_known(&mut self) {
-        if let Some(mut known) = decode::<KnownTables>(self.known.as_deref()) {
-            known.published = Some(self.published.clone());
-            known.migrations = self.migrations.clone();
-            self.known = Some(encode(&known));
+    /// Encodes the known tables for the next checkpoint, and returns whether their text has changed.
+    fn encode_known(&mut self) -> bool {
+        self.is_known_outdated = false;
+        let encoded = self.known.encode();
+        let has_changed = encoded.is_some() && encoded != self.encoded_known;
+        if has_changed {
+            self.encoded_known = encoded;
         }
+        has_changed
     }
 
     /// Makes each new table need a snapshot if its data file was replaced and the stream, now at `at`, has passed
@@ -322,10 +302,8 @@ impl Queue {
         if tables.is_empty() {
             return false;
         }
-        if let Some(mut known) = decode::<KnownTables>(self.known.as_deref()) {
-            known.forget(&tables);
-            self.known = Some(encode(&known));
-        }
+        self.known.forget(&tables);
+        self.is_known_outdated = true;
         true
     }
 
@@ -507,17 +485,12 @@ impl Queue {
 
     /// Queues a snapshot of rows that the stream has not sent. If a snapshot could harm the topic's earlier
     /// records, marks the table as needing a repair instead.
-    pub(super) fn add_unrequested(
-        &mut self,
-        connector: &SourceConnector,
-        table: &CapturedTable,
-        wanted: Wanted,
-    ) {
+    pub(super) fn add_unrequested(&mut self, table: &CapturedTable, wanted: Wanted) {
         // Without a usable key, the snapshot publishes nothing, and only its failure reports the table.
         if table.refusal.is_none()
-            && let Some(harm) = self.migrations.harm_to_earlier_records(connector, table)
+            && let Some(harm) = self.known.harm_to_earlier_records(table)
         {
-            if self.migrations.mark_unsent_rows(table.origin.oid) {
+            if self.known.mark_unsent_rows(table.origin.oid) {
                 warn!(
                     LogCode::RowsChangedWithoutEvents,
                     "{} gets no automatic snapshot, because {harm}, so rows may be missing from Kafka; \
@@ -534,7 +507,7 @@ impl Queue {
 
     pub(super) fn add_after_migration(&mut self, table: &CapturedTable) {
         let oid = table.origin.oid;
-        self.migrations.note_queued_snapshot(oid);
+        self.known.note_queued_snapshot(oid);
         // A failure is logged, and shows in the status.
         drop(self.add(table, Wanted::All));
         for job in &mut self.work.jobs {
@@ -582,8 +555,8 @@ impl Queue {
         };
         // Other rows do not make up for those that a failure has left out.
         let is_whole = job.wanted == Wanted::All && state == SnapshotPhase::Completed;
-        if is_whole {
-            self.migrations.complete_snapshot(job.oid);
+        if is_whole && self.known.is_marked(job.oid) {
+            self.known.complete_snapshot(job.oid);
             self.is_known_outdated = true;
         }
         let earlier = self
@@ -734,5 +707,33 @@ mod tests {
             (discovery.must_be_stored, discovery.has_other_tables)
         });
         assert_eq!(found, [(true, true), (false, false), (true, false)]);
+    }
+
+    #[test]
+    fn checkpoints_share_one_text_until_the_tables_change() {
+        fn text(queue: &mut Queue) -> Arc<str> {
+            let mut known = None;
+            queue.checkpoint(|members| {
+                known = members.known;
+                0
+            });
+            known.unwrap()
+        }
+        let stored = SnapshotMembers {
+            known: Some("invalid".into()),
+            work: None,
+        };
+        let mut queue = Queue::new(stored, Vec::new(), Lsn::MIN);
+        queue.dismiss_all();
+        assert_eq!(&*text(&mut queue), "invalid");
+
+        let connector = SourceConnector::for_test(&[]);
+        let texts = [(); 2].map(|()| {
+            queue.discover(&connector, &CapturedTables::default(), &HashSet::new());
+            text(&mut queue)
+        });
+        assert!(Arc::ptr_eq(&texts[0], &texts[1]));
+        queue.add_streamed_table(7, ("s".to_owned(), "streamed".to_owned()));
+        assert!(text(&mut queue).contains("streamed"));
     }
 }

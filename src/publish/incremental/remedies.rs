@@ -9,13 +9,15 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::IncrementalSnapshots;
-use super::migrations::strategy;
+use super::findings::log_finding;
+use crate::config::internal::SourceConnector;
 use crate::config::{MigrationStrategy, SnapshotRequest};
 use crate::observability::{MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
 use crate::publish::requests::{ComparisonResult, SnapshotReceipt};
-use crate::records::RecordShape;
-use crate::source::incremental::{CapturedTables, Range, Wanted};
+use crate::records::record_shape;
+use crate::source::incremental::{Range, Wanted};
 use crate::source::row::Change;
+use crate::source::tables::CapturedTables;
 
 /// How long the catalog must show no further schema change before automatic snapshots are queued.
 const QUIET: Duration = Duration::from_secs(10);
@@ -55,13 +57,13 @@ pub(super) struct Remedies {
 impl IncrementalSnapshots {
     pub(super) fn begin_listing(&mut self) {
         self.remedies.listed_comparisons = self.remedies.comparisons.len();
-        self.queue.migrations.begin_listing();
+        self.queue.known.begin_listing();
         self.deletions.begin_listing();
     }
 
     pub(super) fn record_layout(&mut self, change: &Change<'_>) {
-        if self.queue.migrations.add_layout(&self.connector, change) {
-            self.cycle.must_list |= self.queue.migrations.has_many_layouts();
+        if self.queue.known.add_layout(&self.connector, change) {
+            self.cycle.must_list |= self.queue.known.has_many_layouts();
             self.remedies.list_at.get_or_insert(Instant::now() + QUIET);
             self.store_marks();
         }
@@ -92,7 +94,7 @@ impl IncrementalSnapshots {
             remedies.burst = Some(Burst { began, ends });
         }
         remedies.burst.take_if(|it| it.ends <= now);
-        let for_layouts = self.queue.migrations.has_layouts().then_some(now + QUIET);
+        let for_layouts = self.queue.known.has_layouts().then_some(now + QUIET);
         remedies.list_at = remedies.burst.map(|it| it.ends).or(for_layouts);
         self.queue_automatic(captured);
         self.report();
@@ -107,9 +109,7 @@ impl IncrementalSnapshots {
                 .map(|it| (it.origin.oid, captured.version_of(it)));
             let roots = captured.partitioned.iter().map(|it| (it.oid, it.version()));
             let checksums = BTreeMap::from_iter(tables.chain(roots));
-            self.queue
-                .migrations
-                .apply_comparison(&comparison, &checksums);
+            self.queue.known.apply_comparison(&comparison, &checksums);
             let receipt = SnapshotReceipt {
                 marked: self.mark_status().marked_tables,
                 ..SnapshotReceipt::default()
@@ -125,19 +125,19 @@ impl IncrementalSnapshots {
         self.remedies.obstacles.clear();
         self.remedies.eligible.clear();
         self.remedies.keyless.clear();
-        let migrations = &self.queue.migrations;
+        let known = &self.queue.known;
         let is_automatic = strategy(&self.connector) == MigrationStrategy::Snapshot;
         for table in &captured.tables {
             let oid = table.origin.oid;
-            if table.refusal.is_some() || migrations.lacks_record_key(oid) {
+            if table.refusal.is_some() || known.lacks_record_key(oid) {
                 self.remedies.keyless.insert(oid);
             }
-            if !is_automatic || !migrations.has(oid, MarkKind::StaleValues) {
+            if !is_automatic || !known.has_mark(oid, MarkKind::StaleValues) {
                 continue;
             }
             let is_withheld = self.queue.withheld.contains(&oid);
             let loss = is_withheld.then(|| "a mask or filter no longer applies to it".to_owned());
-            match loss.or_else(|| migrations.snapshot_obstacle(&self.connector, table)) {
+            match loss.or_else(|| known.snapshot_obstacle(&self.connector, table)) {
                 Some(obstacle) => _ = self.remedies.obstacles.insert(oid, obstacle),
                 None => _ = self.remedies.eligible.insert(oid),
             }
@@ -157,8 +157,7 @@ impl IncrementalSnapshots {
         }
         for table in &captured.tables {
             let oid = table.origin.oid;
-            if !self.remedies.eligible.contains(&oid) || !self.queue.migrations.needs_snapshot(oid)
-            {
+            if !self.remedies.eligible.contains(&oid) || !self.queue.known.needs_snapshot(oid) {
                 continue;
             }
             let automatic = self
@@ -194,7 +193,7 @@ impl IncrementalSnapshots {
         // The statistics can be wrong, and a default can be newer than the listing.
         if job.follows_migration {
             let plan = &planned.plan;
-            let shape = RecordShape::of(
+            let shape = record_shape(
                 connector,
                 &plan.relation,
                 &plan.resolved.facts,
@@ -213,11 +212,18 @@ impl IncrementalSnapshots {
         }
         if job.wanted == Wanted::All && matches!(job.scan.next_range(), Some(Range::Start)) {
             let oid = job.oid;
+            let known = &mut self.queue.known;
+            // The snapshot of an unmarked table changes nothing, and encoding all tables for each one is slow.
+            if !known.has_layouts() && !known.is_marked(oid) {
+                return;
+            }
             let tables = self.catalog.tables();
             if let Some(table) = tables.iter().find(|it| it.origin.oid == oid) {
-                self.queue.migrations.judge_layouts_of(connector, table);
+                for finding in known.judge_layouts_of(connector, table) {
+                    log_finding(&table.selected_as, &finding);
+                }
             }
-            self.queue.migrations.begin_snapshot(oid);
+            known.begin_snapshot(oid);
             self.queue.is_known_outdated = true;
         }
     }
@@ -226,7 +232,7 @@ impl IncrementalSnapshots {
     /// clears its partitions.
     pub(super) fn dismiss_marks(&mut self, request: &SnapshotRequest) -> SnapshotReceipt {
         let matcher = request.matcher();
-        let mut labels = self.queue.published.labels();
+        let mut labels = self.queue.known.published.labels();
         let unmatched = matcher.unmatched(&Vec::from_iter(labels.values().map(String::as_str)));
         let mut receipt = SnapshotReceipt::default();
         if let Some(text) = unmatched.first() {
@@ -238,10 +244,11 @@ impl IncrementalSnapshots {
         labels.retain(|_, label| matcher.selects(&[label.as_str()]));
         let partitions = self
             .queue
+            .known
             .published
             .partitions_of(|root| labels.contains_key(&root));
         self.queue
-            .migrations
+            .known
             .dismiss(|oid| labels.contains_key(&oid) || partitions.contains(&oid));
         self.store_marks();
         receipt.tables.extend(labels.into_values());
@@ -249,14 +256,14 @@ impl IncrementalSnapshots {
     }
 
     pub(super) fn mark_status(&self) -> MarkStatus {
-        let migrations = &self.queue.migrations;
+        let known = &self.queue.known;
         let mut marked_tables = Vec::new();
         if strategy(&self.connector) != MigrationStrategy::Log {
-            for (oid, mut table) in migrations.marked(&self.queue.published) {
+            for (oid, mut table) in known.marked() {
                 if table.has(MarkKind::StaleValues) {
                     table.no_snapshot = self.remedies.obstacles.get(&oid).cloned();
                     table.awaits_snapshot = self.remedies.eligible.contains(&oid)
-                        && (migrations.needs_snapshot(oid) || self.has_whole_job(oid));
+                        && (known.needs_snapshot(oid) || self.has_whole_job(oid));
                 }
                 if self.queue.withheld.contains(&oid) {
                     table.no_repair = Some(RepairObstacle::LostRule);
@@ -269,7 +276,12 @@ impl IncrementalSnapshots {
         marked_tables.sort_by(|one, other| one.table.cmp(&other.table));
         MarkStatus {
             marked_tables,
-            last_comparison: migrations.last_comparison.clone(),
+            last_comparison: known.last_comparison.clone(),
         }
     }
+}
+
+fn strategy(connector: &SourceConnector) -> MigrationStrategy {
+    let options = connector.change_events.as_ref();
+    options.map_or(MigrationStrategy::Log, |it| it.migration_strategy)
 }

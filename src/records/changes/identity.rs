@@ -10,8 +10,9 @@ use crate::config::internal::{SourceConnector, Transform, TransformKind};
 use crate::config::{ChangeTransform, Converter, FieldAction, FieldTransform, JsonConverter};
 use crate::postgres::row::{Cell, OwnedTuple};
 use crate::records::{Item, RecordBuilder, described, fixed_change_topic, raw_topic, transform};
-use crate::source::incremental::{CapturedTable, Plan};
+use crate::source::incremental::Plan;
 use crate::source::row::{Change, Details, Operation, Relation};
+use crate::source::tables::CapturedTable;
 
 /// Why a delete of a key of this table could miss its row, or hit another one. `tables` are all captured ones.
 pub(crate) fn delete_refusal(

@@ -38,9 +38,10 @@ pub(crate) use table::{Column, Key, Renamed, Table, TableName};
 pub(super) use types::{Types, text_type};
 
 /// The fields that every [`Table`] has. The flag for a detach came with Postgres 14, hence `to_jsonb`.
+/// `pg_relation_is_publishable` bypasses the snapshot, so it misjudges a table that was dropped or set logged since.
 const LISTED: &str = "c.oid::bigint, ARRAY[n.nspname, c.relname] AS name, \
     c.relkind = 'p' AS partitioned, c.relkind = 'f' AS is_foreign, \
-    pg_relation_is_publishable(c.oid) IS FALSE AS is_unpublishable, \
+    c.relkind = 'f' OR c.relpersistence <> 'p' OR pg_relation_is_publishable(c.oid) IS FALSE AS is_unpublishable, \
     c.relkind = 'r' AND c.relhassubclass AS has_children, pg_has_role(c.relowner, 'USAGE') AS owned, \
     ARRAY(SELECT json_build_array(inhparent::bigint, to_jsonb(i) @> '{\"inhdetachpending\": true}') \
     FROM pg_inherits i WHERE inhrelid = c.oid) AS inherits";

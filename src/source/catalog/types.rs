@@ -29,12 +29,13 @@ const TYPES: &str = "WITH RECURSIVE wanted (oid) AS (\
     SELECT CASE t.typtype WHEN 'd' THEN t.typbasetype ELSE t.typelem END \
     FROM wanted JOIN pg_type t USING (oid) LEFT JOIN pg_type e ON e.oid = t.typelem \
     WHERE t.typtype = 'd' OR e.typarray = t.oid OR t.oid IN (22, 30)) \
-    SELECT json_build_array(t.oid::bigint, n.nspname, t.typname, t.typtype, t.typbasetype::bigint, t.typtypmod, \
-    CASE WHEN e.typarray = t.oid OR t.oid IN (22, 30) THEN t.typelem::bigint ELSE 0 END, \
-    ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder), \
-    n.nspname = ANY (current_schemas(true))) \
+    SELECT to_json(r) FROM (SELECT t.oid::bigint, n.nspname AS schema, t.typname AS name, t.typtype AS class, \
+    t.typbasetype::bigint AS base, t.typtypmod AS modifier, \
+    CASE WHEN e.typarray = t.oid OR t.oid IN (22, 30) THEN t.typelem::bigint ELSE 0 END AS element, \
+    ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder) AS labels, \
+    n.nspname = ANY (current_schemas(true)) AS is_in_search_path \
     FROM wanted JOIN pg_type t USING (oid) JOIN pg_namespace n ON n.oid = t.typnamespace \
-    LEFT JOIN pg_type e ON e.oid = t.typelem";
+    LEFT JOIN pg_type e ON e.oid = t.typelem) r";
 
 #[derive(Debug, Deserialize)]
 struct TypeRow {
@@ -103,6 +104,11 @@ impl Catalog<'_> {
 }
 
 impl Types {
+    pub(in crate::source) fn enum_oids(&self) -> Vec<u32> {
+        let enums = self.0.values().filter(|row| row.class == 'e');
+        enums.map(|row| row.oid).collect()
+    }
+
     /// See [`Catalog::column_types`].
     pub(super) fn of_columns(
         &self,

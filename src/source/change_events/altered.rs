@@ -22,8 +22,8 @@ use crate::postgres::{Session, literal};
 use crate::source::RouteTable;
 use crate::source::catalog::{Catalog, Table};
 use crate::source::replication::first;
-use crate::source::restrictions::LastListing;
 use crate::source::snapshot::{LockFailure, SnapshotReader, select_override, statements};
+use crate::source::tables::LastListing;
 
 const KEEP_LOCK: &str = "RELEASE locking";
 const RELEASE_LOCK: &str = "ROLLBACK TO locking; RELEASE locking";

@@ -4,8 +4,8 @@
 
 use tracing::debug;
 
-use super::tables::CapturedTable;
 use crate::postgres::Session;
+use crate::source::tables::CapturedTable;
 
 /// Whether the table's file is empty, so that no open transaction has written a row either. `false` if the
 /// table is locked, because the listing waits for this query.

@@ -18,7 +18,6 @@
 //!   a tie would skip rows.
 
 mod ambiguity;
-mod attached;
 mod connection;
 mod cursor;
 mod keyless;
@@ -26,26 +25,20 @@ mod keyless;
 mod model;
 mod order;
 mod partition_tree;
-mod partitioned;
 mod plan;
 mod reader;
 mod scan;
 mod spelling;
-mod tables;
-mod version;
 mod visibility;
 mod window;
 
-pub(crate) use super::catalog::Renamed;
 pub(crate) use connection::is_transient;
 pub(crate) use cursor::{Step, TableCursor};
 pub(crate) use partition_tree::LocatedKey;
-pub(crate) use partitioned::PartitionedTable;
 pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command};
 pub(crate) use scan::{Publishable, Scan};
 pub(crate) use spelling::{KeySpeller, Spelling};
-pub(crate) use tables::{CapturedTable, CapturedTables, Origin, captured_tables};
 pub(crate) use visibility::StreamedXids;
 pub(crate) use window::{RowChange, Window};
 

@@ -7,10 +7,10 @@
 
 use super::Key;
 use super::plan::{Plan, verify_access};
-use super::tables::{CapturedTable, usable_key};
 use crate::common::error::Failure;
 use crate::postgres::{Connection, Doing, Session, array, identifier, literal, number};
 use crate::source::catalog::{Catalog, Publication, Table, oid_array, with_descendants};
+use crate::source::tables::{CapturedTable, usable_key};
 
 /// The partitions under a partition's root, including itself.
 pub(crate) struct PartitionTree {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::order::ColumnOrder;
 use super::partition_tree::{PartitionTree, reader_of, rows_through, without_children};
-use super::tables::{CapturedTable, Exposure, usable_key};
 use super::{Key, Range, Wanted, key_of};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -17,6 +16,7 @@ use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
 use crate::source::resolved::{ResolvedTable, RuleNames};
 use crate::source::row::Relation;
 use crate::source::snapshot::reject_row_security;
+use crate::source::tables::{CapturedTable, Exposure, usable_key};
 
 /// No lock outlasts these, also if this process freezes. Row estimates may call for JIT, which takes longer
 /// than a chunk.

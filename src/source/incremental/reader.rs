@@ -11,12 +11,12 @@ use tokio::time::timeout;
 use super::connection::ChunkConnection;
 use super::keyless::has_empty_file;
 use super::plan::Plan;
-use super::tables::{CapturedTables, captured_tables};
 use super::{Chunk, LatestKeys, Range, Wanted};
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
+use crate::source::tables::{CapturedTables, ShapeOf, captured_tables};
 use crate::source::{RouteTable, SessionFactory, follow_outboxes};
 
 /// The connection is closed after this time without a command.
@@ -53,6 +53,7 @@ pub(crate) struct ChunkReader {
     sessions: SessionFactory,
     connector: Arc<SourceConnector>,
     routing: RouteTable,
+    shape_of: ShapeOf,
     /// The result of the last [`Command::List`].
     listed: Arc<CapturedTables>,
     chunks: ChunkConnection,
@@ -63,12 +64,14 @@ impl ChunkReader {
         sessions: SessionFactory,
         connector: Arc<SourceConnector>,
         routing: RouteTable,
+        shape_of: ShapeOf,
         max_rows: usize,
     ) -> Self {
         Self {
             sessions,
             connector,
             routing,
+            shape_of,
             listed: Arc::default(),
             chunks: ChunkConnection::new(max_rows),
         }
@@ -112,7 +115,8 @@ impl ChunkReader {
         match command {
             Command::List { known } => {
                 let (session, connector) = self.session().await?;
-                let mut captured = captured_tables(&session, &connector, self.routing).await?;
+                let mut captured =
+                    captured_tables(&session, &connector, self.routing, self.shape_of).await?;
                 let next_xid = session
                     .number("read the next transaction id", NEXT_XID)
                     .await?;

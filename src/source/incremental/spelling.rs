@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use super::ambiguity::KeyType;
 use super::partition_tree::LocatedKey;
 use super::plan::Plan;
-use super::tables::CapturedTable;
 use super::{Key, Wanted};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::config::key_list::{KeyColumn, KeyTerms};
 use crate::postgres::{Connection, Doing, Session, literal, number, sqlstate};
 use crate::source::replication::first;
+use crate::source::tables::CapturedTable;
 
 /// For the column `$2` of the table `$1`: its base type with and without the modifier, whether it is a string,
 /// whether its input depends on the session, and whether equal values have one text.

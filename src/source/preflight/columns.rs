@@ -7,7 +7,7 @@ use crate::config::internal::{Router, SourceConnector};
 use crate::config::{NameAdjustment, Place, closest_spelling};
 use crate::postgres::identifier;
 use crate::source::catalog::{Column, Table, TableName};
-use crate::source::hiding::ProbeChain;
+use crate::source::tables::ProbeChain;
 
 const HEADERS: &str = "table.field.event.headers";
 

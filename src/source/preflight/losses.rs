@@ -4,7 +4,7 @@
 use super::Check;
 use crate::common::error::Failure;
 use crate::source::catalog::{Catalog, Publication, Selection, Table};
-use crate::source::restrictions::{LostRestriction, Restrictions};
+use crate::source::tables::{LostRestriction, Restrictions};
 
 impl Check<'_> {
     pub(super) async fn find_losses(

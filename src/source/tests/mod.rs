@@ -4,6 +4,7 @@ mod access;
 mod boundaries;
 mod catalog;
 mod connectors;
+mod listing;
 mod preflights;
 mod server;
 mod snapshots;

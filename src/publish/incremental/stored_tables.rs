@@ -1,0 +1,151 @@
+//! Reads and changes the known tables of an offset, at startup and for commands.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use super::findings::log_findings;
+use super::queue::decode_tables;
+use crate::common::error::Failure;
+use crate::common::lsn::Lsn;
+use crate::comparison::recovery::StartupFacts;
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
+use crate::offset::{OffsetStore, Ownership};
+use crate::postgres::Session;
+use crate::publish::startup::Prepared;
+use crate::records::{record_shape, route_table};
+use crate::source::tables::{
+    CapturedTables, KnownTables, LastListing, captured_tables, compare_at_start, snapshot_exclusion,
+};
+
+/// Whether the stream starts from an existing slot, from a new slot, or after an initial snapshot.
+#[derive(Clone, Copy, PartialEq)]
+pub(in crate::publish) enum StreamStart {
+    ExistingSlot,
+    NewSlot,
+    Snapshot,
+}
+
+/// Records the published tables in the offset as needing no incremental snapshot. Call this before the stream
+/// starts. With an existing slot, an offset that already lists its tables is not changed.
+///
+/// Returns the OIDs of the tables that were left out because a mask or filter no longer applies to them. No
+/// snapshot may read those tables.
+pub(in crate::publish) async fn adopt_tables(
+    ready: &Prepared,
+    start: StreamStart,
+) -> Result<Vec<u32>, Failure> {
+    let replaces = start != StreamStart::ExistingSlot;
+    let connector = &ready.connector;
+    let log = ready.store.snapshots();
+    if connector.change_events.is_none() || (!replaces && log.current().known.is_some()) {
+        return Ok(Vec::new());
+    }
+    let tables = list_tables(connector).await?;
+    let comparison = compare_at_start(connector, load(&ready.store), &tables);
+    if replaces || !tables.tables.is_empty() {
+        log_findings(&comparison.findings);
+        let mut known = comparison.known;
+        // An initial snapshot is repeated until it is complete.
+        for table in &tables.tables {
+            if start == StreamStart::Snapshot
+                && known.has(table)
+                && snapshot_exclusion(connector, table).is_none()
+            {
+                known.begin_snapshot(table.origin.oid);
+                known.complete_snapshot(table.origin.oid);
+            }
+        }
+        if let Some(wait) = ready.store.loaded_table_wait()
+            && wait.system_id == ready.server.system_id
+            && wait.database == ready.server.database
+        {
+            known.start_at(&wait);
+            // No initial snapshot reads the tables that were created since the registration.
+            if !ready.has_waited && connector.snapshot.mode == SnapshotMode::NoData {
+                let newer = tables.tables.iter();
+                let newer = newer.filter(|table| known.is_newer_than_connector(table));
+                let newer = BTreeSet::from_iter(newer.map(|table| table.origin.oid));
+                known.forget(&newer);
+            }
+        }
+        save(&ready.store, &known);
+    }
+    Ok(comparison.losses.iter().map(|loss| loss.sender).collect())
+}
+
+/// Returns the OIDs of the tables that get an automatic incremental snapshot if the initial snapshot [leaves them
+/// out](forget_tables).
+pub(in crate::publish) async fn automatic_tables(
+    ready: &Prepared,
+) -> Result<HashSet<u32>, Failure> {
+    let connector = &ready.connector;
+    if connector.snapshot.mode == SnapshotMode::InitialOnly {
+        return Ok(HashSet::new());
+    }
+    let mut tables = list_tables(connector).await?.tables;
+    tables.retain(|it| it.refusal.is_none() && snapshot_exclusion(connector, it).is_none());
+    Ok(tables.iter().map(|it| it.origin.oid).collect())
+}
+
+/// Records that the initial snapshot has not read the tables with the OIDs in `unread`, so that they get
+/// incremental snapshots. Call this before storing the offset that ends the initial snapshot.
+pub(in crate::publish) fn forget_tables(store: &OffsetStore, unread: &BTreeSet<u32>) {
+    if !unread.is_empty() {
+        let mut known = load(store);
+        known.forget(unread);
+        save(store, &known);
+    }
+}
+
+/// Marks the topics of the truncated tables, given by OID, as possibly holding rows that no longer exist. Call this
+/// before storing the offset that ends the initial snapshot.
+pub(in crate::publish) fn mark_truncates(store: &OffsetStore, truncates: BTreeMap<u32, Lsn>) {
+    let mut known = load(store);
+    known.add_truncates(truncates);
+    save(store, &known);
+}
+
+/// Upgrades the table list in an offset of 0.5.0 or earlier, which lacks the tables' names. Call this after
+/// [`OffsetStore::recall`], and before the catalog's names replace the stored names in `ownership`.
+pub(in crate::publish) fn upgrade_listing(store: &OffsetStore, ownership: &Ownership) {
+    let mut known = load(store);
+    if known.is_listed() {
+        known.upgrade(&ownership.all());
+        save(store, &known);
+    }
+}
+
+/// Returns the published tables, and the masks and filters of each, as of the store's last offset.
+pub(in crate::publish) fn stored_listing(store: &OffsetStore) -> LastListing {
+    load(store).last_listing()
+}
+
+/// Returns the known tables of the stored offset in `facts`.
+pub(crate) fn known_in(facts: &StartupFacts) -> KnownTables {
+    let mut known = decode_tables(facts.known_tables());
+    known.upgrade(&facts.stored_tables().all());
+    known
+}
+
+/// Returns the published tables, and the masks and filters of each, from the stored offset in `facts`.
+pub(crate) fn listing_in(facts: &StartupFacts) -> LastListing {
+    known_in(facts).last_listing()
+}
+
+/// Lists the tables on a new session. The periodic check of the publication shares the attempt's session, and must not
+/// see the listing's older snapshot.
+async fn list_tables(connector: &SourceConnector) -> Result<CapturedTables, Failure> {
+    let session = Box::pin(Session::open(&connector.database, "snapshot catalog")).await?;
+    captured_tables(&session, connector, route_table, record_shape).await
+}
+
+fn load(store: &OffsetStore) -> KnownTables {
+    decode_tables(store.snapshots().current().known.as_deref())
+}
+
+/// Sets the known tables of the next offset, unless the catalog has never been listed.
+fn save(store: &OffsetStore, known: &KnownTables) {
+    if let Some(text) = known.encode() {
+        store.snapshots().set_known(text);
+    }
+}

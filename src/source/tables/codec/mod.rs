@@ -1,0 +1,110 @@
+//! The text of [`KnownTables`] in the offset, which earlier releases read and write too.
+//!
+//! The text is JSON with one collection for each part of an entry. Only the types of this module are serialized, so
+//! their field names and their order must not change, while those of the working state may.
+
+mod packed;
+pub(super) mod published;
+mod restrictions;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::known::entry::{Membership, Unprobed};
+use super::known::facts::ColumnMark;
+use super::known::{KnownTables, ListingScope};
+use crate::common::xid::Xid;
+use packed::Migrations;
+use published::Published;
+use restrictions::EncodedRestriction;
+
+/// Each map has table OIDs as its keys.
+#[derive(Serialize, Deserialize)]
+struct Encoded {
+    lists: u32,
+    /// The fingerprint of each membership, with the transaction and the owner of the last rename.
+    tables: BTreeMap<u32, (u32, (u32, u32))>,
+    newest_oid: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    newest_oid_at_start: Option<u32>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    restrictions: Vec<EncodedRestriction>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    unprobed: BTreeMap<u32, Option<(String, String)>>,
+    /// The highest column number and the data file. Only 0.5.0 and earlier add entries.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    columns: BTreeMap<u32, (i16, u32)>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    attached: BTreeMap<u32, u64>,
+    /// `None` in an offset of 0.5.0 or earlier.
+    published: Option<Published>,
+    /// `None` in an offset of 0.5.0 or earlier.
+    migrations: Option<Migrations>,
+}
+
+impl KnownTables {
+    /// Returns the text for the offset; `None` before the first listing. The cost grows with the tables, so keep the
+    /// text until the state changes.
+    pub(crate) fn encode(&self) -> Option<Arc<str>> {
+        let scope = self.scope?;
+        let tables = self.parts(|entry| {
+            let membership = entry.membership?;
+            let (xid, owner) = membership.renamed;
+            Some((membership.fingerprint, (xid.as_u32(), owner)))
+        });
+        let columns = self.parts(|entry| entry.column_mark.map(|it| (it.0, it.1)));
+        let encoded = Encoded {
+            lists: scope.lists,
+            tables: tables.collect(),
+            newest_oid: scope.newest_oid,
+            newest_oid_at_start: scope.newest_oid_at_start,
+            restrictions: restrictions::encode(self),
+            unprobed: self.parts(|it| Some(it.unprobed.clone()?.name)).collect(),
+            columns: columns.collect(),
+            attached: self.parts(|it| it.attached_before).collect(),
+            published: (!self.lacks_names).then(|| Published::from(&self.published)),
+            migrations: Some(Migrations::of(self)),
+        };
+        serde_json::to_string(&encoded).ok().map(Arc::from)
+    }
+
+    /// Returns `None` if `text` is invalid.
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        let encoded: Encoded = serde_json::from_str(text).ok()?;
+        let mut known = Self::new(ListingScope {
+            lists: encoded.lists,
+            newest_oid: encoded.newest_oid,
+            newest_oid_at_start: encoded.newest_oid_at_start,
+        });
+        for (oid, (fingerprint, (xid, owner))) in encoded.tables {
+            known.entry(oid).membership = Some(Membership {
+                fingerprint,
+                renamed: (Xid::new(xid), owner),
+            });
+        }
+        for restriction in encoded.restrictions {
+            known.add_restriction(restriction.into());
+        }
+        for (oid, name) in encoded.unprobed {
+            known.entry(oid).unprobed = Some(Unprobed { name });
+        }
+        for (oid, (last_number, file)) in encoded.columns {
+            known.entry(oid).column_mark = Some(ColumnMark(last_number, file));
+        }
+        for (oid, lsn) in encoded.attached {
+            known.entry(oid).attached_before = Some(lsn);
+        }
+        match encoded.published {
+            Some(published) => known.published = published.into(),
+            None => known.lacks_names = true,
+        }
+        if let Some(migrations) = encoded.migrations {
+            migrations.add_to(&mut known)?;
+        }
+        Some(known)
+    }
+}

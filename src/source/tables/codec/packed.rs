@@ -1,0 +1,307 @@
+//! The member `migrations`: the definitions and the marks, which must stay small with thousands of columns.
+//!
+//! `packed` is the base64 of unsigned LEB128 numbers. It has four lists, each after its length:
+//!
+//! | List | Numbers of an entry |
+//! |---|---|
+//! | Tables | OID, file XOR OID, `hides_columns`, `key_schemas`, and the lists of columns, key columns and partitions |
+//! | Marks | OID, a bit for each cause, LSN, and the flags `has_snapshot_begun` (1) and `was_snapshot_queued` (2) |
+//! | Enums | OID, count, hash |
+//! | Layouts | OID, name, LSN, and the lists of columns and key columns |
+//!
+//! Each OID and LSN is XORed with the previous one. A column is its name plus 65,536 times its type's position in
+//! `types`, counted from 1. A smaller number repeats the column that was written at that position, counted from 0.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+
+use crate::observability::{ComparisonVerdict, LastComparison, MarkCause};
+use crate::source::tables::known::entry::Mark;
+use crate::source::tables::known::facts::{ColumnFact, ColumnType, EnumFact, Layout, StoredTable};
+use crate::source::tables::known::{KnownTables, MAX_LAYOUTS};
+
+const NAMES: usize = 1 << 16;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Migrations {
+    publication: String,
+    /// The type OID and the type modifier of each distinct column type. The packed columns refer to them by
+    /// position.
+    types: Vec<(u32, i32)>,
+    packed: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_comparison: Option<EncodedComparison>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EncodedComparison {
+    timestamp_seconds: i64,
+    #[serde(with = "EncodedVerdict")]
+    verdict: ComparisonVerdict,
+    tables: u64,
+    all_tables: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ComparisonVerdict", rename_all = "snake_case")]
+enum EncodedVerdict {
+    Different,
+    PartlyVerified,
+    Verified,
+}
+
+impl Migrations {
+    pub(super) fn of(state: &KnownTables) -> Self {
+        let tables = Vec::from_iter(state.parts(|it| it.definition.as_ref()));
+        let marks = Vec::from_iter(state.parts(|it| it.mark.as_ref()));
+        let mut writer = Writer::default();
+        writer.size(tables.len());
+        for (oid, table) in &tables {
+            writer.table(*oid, table);
+        }
+        writer.size(marks.len());
+        for (oid, mark) in &marks {
+            writer.oid(*oid);
+            writer.number(mark.causes.iter().copied().map(bit).sum::<u64>());
+            writer.lsn(mark.lsn);
+            writer
+                .number(u8::from(mark.has_snapshot_begun) + 2 * u8::from(mark.was_snapshot_queued));
+        }
+        writer.size(state.enums.len());
+        for (oid, labels) in &state.enums {
+            writer.oid(*oid);
+            writer.size(labels.count);
+            writer.number(labels.hash);
+        }
+        writer.size(state.layouts.len().min(MAX_LAYOUTS));
+        for layout in state.layouts.iter().take(MAX_LAYOUTS) {
+            writer.oid(layout.oid);
+            writer.number(layout.name);
+            writer.lsn(layout.lsn);
+            writer.columns(&layout.columns);
+            writer.columns(&layout.key);
+        }
+        Self {
+            publication: state.publication.clone(),
+            types: writer
+                .types
+                .iter()
+                .map(|it| (it.oid, it.modifier))
+                .collect(),
+            packed: STANDARD.encode(&writer.bytes),
+            last_comparison: state.last_comparison.as_ref().map(|it| EncodedComparison {
+                timestamp_seconds: it.timestamp_seconds,
+                verdict: it.verdict,
+                tables: it.tables,
+                all_tables: it.all_tables,
+            }),
+        }
+    }
+
+    /// Returns `None` if the packed numbers are invalid.
+    pub(super) fn add_to(self, state: &mut KnownTables) -> Option<()> {
+        let mut reader = Reader {
+            bytes: STANDARD.decode(&self.packed).ok()?.into_iter(),
+            types: self.types,
+            ..Reader::default()
+        };
+        let tables: Vec<_> = reader.list(Reader::table)?;
+        for (oid, table) in tables {
+            state.entry(oid).definition = Some(table);
+        }
+        let marks: Vec<_> = reader.list(Reader::mark)?;
+        for (oid, mark) in marks {
+            *state.add_mark(oid) = mark;
+        }
+        state.enums = reader.list(Reader::labels)?;
+        state.layouts = reader.list(Reader::layout)?;
+        state.publication = self.publication;
+        state.last_comparison = self.last_comparison.map(|it| LastComparison {
+            timestamp_seconds: it.timestamp_seconds,
+            verdict: it.verdict,
+            tables: it.tables,
+            all_tables: it.all_tables,
+        });
+        Some(())
+    }
+}
+
+fn bit(cause: MarkCause) -> u64 {
+    1 << (cause as u32)
+}
+
+#[derive(Default)]
+struct Writer {
+    bytes: Vec<u8>,
+    types: Vec<ColumnType>,
+    type_positions: BTreeMap<ColumnType, usize>,
+    positions: BTreeMap<ColumnFact, usize>,
+    last_oid: u32,
+    last_lsn: u64,
+}
+
+impl Writer {
+    fn number(&mut self, number: impl Into<u64>) {
+        let mut rest: u64 = number.into();
+        while rest >= 0x80 {
+            self.bytes.push((rest as u8) | 0x80);
+            rest >>= 7;
+        }
+        self.bytes.push(rest as u8);
+    }
+
+    fn size(&mut self, size: usize) {
+        self.number(size as u64);
+    }
+
+    fn oid(&mut self, oid: u32) {
+        self.number(oid ^ self.last_oid);
+        self.last_oid = oid;
+    }
+
+    fn lsn(&mut self, lsn: u64) {
+        self.number(lsn ^ self.last_lsn);
+        self.last_lsn = lsn;
+    }
+
+    fn columns(&mut self, columns: &[ColumnFact]) {
+        self.size(columns.len());
+        for column in columns {
+            if let Some(&position) = self.positions.get(column) {
+                self.size(position);
+                continue;
+            }
+            let position = self.positions.len();
+            if position < NAMES {
+                self.positions.insert(*column, position);
+            }
+            let next = self.types.len();
+            let index = *self
+                .type_positions
+                .entry(column.column_type)
+                .or_insert(next);
+            if index == next {
+                self.types.push(column.column_type);
+            }
+            self.size((index + 1) * NAMES + usize::from(column.name));
+        }
+    }
+
+    fn table(&mut self, oid: u32, table: &StoredTable) {
+        self.oid(oid);
+        self.number(table.file ^ oid);
+        self.number(table.hides_columns);
+        self.number(table.key_schemas);
+        self.columns(&table.columns);
+        self.columns(&table.key);
+        self.size(table.partitions.len());
+        for partition in &table.partitions {
+            self.oid(*partition);
+        }
+    }
+}
+
+#[derive(Default)]
+struct Reader {
+    bytes: std::vec::IntoIter<u8>,
+    types: Vec<(u32, i32)>,
+    columns: Vec<ColumnFact>,
+    last_oid: u32,
+    last_lsn: u64,
+}
+
+impl Reader {
+    fn number<N: TryFrom<u64>>(&mut self) -> Option<N> {
+        let mut number = 0_u64;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte = self.bytes.next()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return N::try_from(number).ok();
+            }
+        }
+        None
+    }
+
+    fn list<T, C: FromIterator<T>>(&mut self, entry: fn(&mut Self) -> Option<T>) -> Option<C> {
+        let length: usize = self.number()?;
+        (0..length).map(|_| entry(self)).collect()
+    }
+
+    fn oid(&mut self) -> Option<u32> {
+        let difference: u32 = self.number()?;
+        self.last_oid ^= difference;
+        Some(self.last_oid)
+    }
+
+    fn lsn(&mut self) -> Option<u64> {
+        let difference: u64 = self.number()?;
+        self.last_lsn ^= difference;
+        Some(self.last_lsn)
+    }
+
+    fn column(&mut self) -> Option<ColumnFact> {
+        let number: usize = self.number()?;
+        if number < NAMES {
+            return self.columns.get(number).copied();
+        }
+        let (oid, modifier) = *self.types.get(number / NAMES - 1)?;
+        let column = ColumnFact {
+            name: (number % NAMES) as u16,
+            column_type: ColumnType { oid, modifier },
+        };
+        self.columns.push(column);
+        Some(column)
+    }
+
+    fn table(&mut self) -> Option<(u32, StoredTable)> {
+        let oid = self.oid()?;
+        let table = StoredTable {
+            file: self.number::<u32>()? ^ oid,
+            hides_columns: self.number::<u8>()? != 0,
+            key_schemas: self.number()?,
+            columns: self.list(Self::column)?,
+            key: self.list(Self::column)?,
+            partitions: self.list(Self::oid)?,
+        };
+        Some((oid, table))
+    }
+
+    fn mark(&mut self) -> Option<(u32, Mark)> {
+        let oid = self.oid()?;
+        let bits: u64 = self.number()?;
+        let lsn = self.lsn()?;
+        let flags: u8 = self.number()?;
+        let causes = MarkCause::ALL.into_iter().filter(|it| bits & bit(*it) != 0);
+        let mark = Mark {
+            causes: causes.collect(),
+            lsn,
+            has_snapshot_begun: flags & 1 != 0,
+            was_snapshot_queued: flags & 2 != 0,
+        };
+        Some((oid, mark))
+    }
+
+    fn labels(&mut self) -> Option<(u32, EnumFact)> {
+        let oid = self.oid()?;
+        let labels = EnumFact {
+            count: self.number()?,
+            hash: self.number()?,
+        };
+        Some((oid, labels))
+    }
+
+    fn layout(&mut self) -> Option<Layout> {
+        Some(Layout {
+            oid: self.oid()?,
+            name: self.number()?,
+            lsn: self.lsn()?,
+            columns: self.list(Self::column)?,
+            key: self.list(Self::column)?,
+            precedes_listing: false,
+        })
+    }
+}

@@ -1,0 +1,150 @@
+use serde_json::{Value, json};
+
+use super::*;
+use crate::observability::MarkCause;
+use crate::source::tables::known::facts::{ColumnFact, ColumnType, EnumFact, Layout, StoredTable};
+
+const OID: u32 = 7;
+
+fn column(name: u16) -> ColumnFact {
+    ColumnFact {
+        name,
+        column_type: ColumnType {
+            oid: u32::from(name % 20) + 1,
+            modifier: -1,
+        },
+    }
+}
+
+fn unpack(text: &str) -> Option<KnownTables> {
+    let migrations: Migrations = serde_json::from_str(text).unwrap();
+    let mut state = KnownTables::default();
+    migrations.add_to(&mut state).map(|()| state)
+}
+
+#[test]
+fn the_encoding_has_its_released_value() {
+    let mut state = KnownTables::default();
+    let table = StoredTable {
+        file: OID,
+        hides_columns: true,
+        columns: vec![column(22)],
+        key: vec![column(22)],
+        key_schemas: 9,
+        partitions: vec![8],
+    };
+    state.entry(OID).definition = Some(table);
+    state.raise(OID, MarkCause::KeyChanged, 50);
+    state.add_mark(OID).has_snapshot_begun = true;
+    state.enums.insert(6, EnumFact { count: 2, hash: 3 });
+    state.layouts.push(Layout {
+        oid: OID,
+        name: 4,
+        lsn: 51,
+        columns: vec![column(22)],
+        ..Layout::default()
+    });
+    let mut stored = json!({ "publication": "", "types": [[3, -1]], "packed": "AQcAAQkBloAEAQABDwEPgBAyAQEBAgMBAQQBAQAA" });
+    assert_eq!(json!(Migrations::of(&state)), stored);
+    assert_eq!(unpack(&stored.to_string()).unwrap(), state);
+    for damaged in ["", "!", "AQcA", "////////////////"] {
+        stored["packed"] = json!(damaged);
+        assert!(unpack(&stored.to_string()).is_none());
+    }
+}
+
+#[test]
+fn a_thousand_marked_tables_without_a_common_column_stay_small() {
+    let mut state = KnownTables::default();
+    for number in 0..1_000_u16 {
+        let oid = 5_000_000 + u32::from(number) * 10;
+        let table = StoredTable {
+            file: oid + 100_000,
+            columns: (0..15).map(|at| column(number * 15 + at)).collect(),
+            key: vec![column(number * 15)],
+            key_schemas: u16::MAX,
+            ..StoredTable::default()
+        };
+        state.entry(oid).definition = Some(table);
+        for cause in MarkCause::ALL {
+            state.raise(oid, cause, u64::from(oid) << 10);
+        }
+    }
+    let text = json!(Migrations::of(&state)).to_string();
+    assert!(text.len() < 90_000, "{}", text.len());
+    assert_eq!(unpack(&text).unwrap(), state);
+}
+
+/// Every member of the format of 0.6.0, in its order.
+fn every_member() -> Value {
+    let root = json!({ "root": [5, "s.root"] });
+    json!({
+        "lists": 1,
+        "tables": { "7": [2, [3, 10]], "12": [4, [0, 0]] },
+        "newest_oid": 20,
+        "newest_oid_at_start": 6,
+        "restrictions": [
+            { "oid": 0, "name": "s.gone", "rule_names": ["s.gone"], "row_filter": true },
+            { "oid": 7, "name": "s.a", "rule_names": ["s.a"], "column_list": true },
+            {
+                "oid": 7, "name": "s.b", "rule_names": ["s.b", "s.root"], "column_list": true, "row_filter": true,
+                "named_columns": { "of": 5, "columns": [[2, "ssn"]] },
+                "is_guess": true, "transformed_as": ["s", "b"], "had_unknown_name": true,
+            },
+            { "root": { "oid": 5, "name": "s.root", "rule_names": ["s.root"] } },
+            { "excluded": [[9, ["s", "x"], false]], "selected": [11, 13] },
+        ],
+        "unprobed": { "7": null, "14": ["s", "old"] },
+        "columns": { "7": [2, 15] },
+        "attached": { "12": 500 },
+        "published": {
+            "present": [[root, "s", [[7, "a"], [12, "c"]]], ["unknown", "s", [[16, "d"]]]],
+            "former": [["none", "t", [[18, "f"], [17, "e"]]]],
+            "dismissed": [["none", "s", [[7, "b"]]]],
+            "forgotten": [root, "unknown"],
+            "unnamed": { "19": root },
+        },
+        "migrations": {
+            "publication": "p",
+            "types": [[3, -1]],
+            "packed": "AQcAAQkBloAEAQABDwEPgBAyAQEBAgMBAQQBAQAA",
+            "last_comparison": { "timestamp_seconds": 1, "verdict": "partly_verified", "tables": 2, "all_tables": true },
+        },
+    })
+}
+
+#[test]
+fn every_member_has_its_released_value() {
+    let text = every_member().to_string();
+    let known = KnownTables::decode(&text).unwrap();
+    assert_eq!(known.encode().as_deref(), Some(&*text));
+    let entry = &known.entries[&OID];
+    assert_eq!(entry.membership.unwrap().renamed, (Xid::new(3), 10));
+    assert_eq!(entry.restrictions.len(), 2);
+    assert_eq!(known.marked()[&OID].causes, [MarkCause::KeyChanged]);
+}
+
+#[test]
+fn a_list_without_names_keeps_asking_for_its_upgrade() {
+    let mut stored = json!({ "lists": 1, "tables": { "7": [2, [3, 10]] }, "newest_oid": 7 });
+    let known = KnownTables::decode(&stored.to_string()).unwrap();
+    stored["published"] = Value::Null;
+    stored["migrations"] = json!({ "publication": "", "types": [], "packed": "AAAAAA==" });
+    assert_eq!(known.encode().as_deref(), Some(&*stored.to_string()));
+    assert_eq!(KnownTables::default().encode(), None);
+}
+
+#[test]
+fn a_damaged_text_is_rejected_or_can_be_stored_again() {
+    let text = every_member().to_string();
+    for at in 0..text.len() {
+        assert_eq!(KnownTables::decode(&text[..at]), None);
+        for character in ["0", "/"] {
+            let mut damaged = text.clone();
+            damaged.replace_range(at..=at, character);
+            if let Some(known) = KnownTables::decode(&damaged) {
+                assert_eq!(KnownTables::decode(&known.encode().unwrap()), Some(known));
+            }
+        }
+    }
+}

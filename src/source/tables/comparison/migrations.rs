@@ -1,0 +1,275 @@
+//! Compares a listing of the catalog with the stored definitions, and marks the tables whose topics are outdated.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use super::columns::{Finding, ListedTable};
+use super::unsent::Interval;
+use crate::config::internal::SourceConnector;
+use crate::observability::{MarkCause, MarkKind};
+use crate::source::catalog::TableName;
+use crate::source::tables::known::KnownTables;
+use crate::source::tables::known::entry::TableEntry;
+use crate::source::tables::known::facts::{EnumFact, Layout, name_hash};
+use crate::source::tables::known::published::NameHolder;
+use crate::source::tables::listing::{CapturedTable, CapturedTables, Origin};
+
+/// The changes in a listing that leave topics outdated.
+#[derive(Default)]
+pub(crate) struct Findings {
+    /// The OIDs of the changed tables.
+    pub(crate) migrated: BTreeSet<u32>,
+    /// The reasons to log, by the name that selects each table, so that a table's partitions share one warning.
+    pub(crate) warnings: BTreeMap<String, BTreeSet<Finding>>,
+}
+
+impl Findings {
+    fn warn(&mut self, table: &str, findings: impl IntoIterator<Item = Finding>) {
+        let warnings = self.warnings.entry(table.to_owned()).or_default();
+        warnings.extend(findings);
+    }
+}
+
+/// Adds the definitions, marks and names to `now`, which has the memberships of `captured`.
+pub(super) fn compare(
+    connector: &SourceConnector,
+    before: &KnownTables,
+    captured: &CapturedTables,
+    now: &mut KnownTables,
+) -> Findings {
+    carry_over(before, now);
+    now.publication.clone_from(&connector.publication.name);
+    for (oid, labels) in &captured.enum_labels {
+        now.enums.insert(*oid, EnumFact::of(labels));
+    }
+    let baseline = Baseline::new(before, captured);
+    let mut findings = Findings::default();
+    for table in captured.tables.iter().filter(|it| it.has_change_events) {
+        let found = baseline.update_table(connector, table, now);
+        if found.is_empty() {
+            continue;
+        }
+        findings.migrated.insert(table.origin.oid);
+        // A table that has lost a restriction has its own warning, and a snapshot would expose its values.
+        if now.has(table) {
+            findings.warn(&table.selected_as, found);
+        }
+    }
+    update_roots(now, captured, &mut findings);
+    now.published.update(captured);
+    forget_former(now, captured);
+    findings
+}
+
+/// Copies the state that outlasts a listing.
+fn carry_over(before: &KnownTables, now: &mut KnownTables) {
+    for (oid, definition) in before.parts(|it| it.definition.clone()) {
+        now.entry(oid).definition = Some(definition);
+    }
+    for (oid, mark) in before.parts(|it| it.mark.clone()) {
+        *now.add_mark(oid) = mark;
+    }
+    let newer_layouts = before.layouts.iter().filter(|it| !it.precedes_listing);
+    now.layouts = newer_layouts.cloned().collect();
+    now.published = before.published.clone();
+    now.last_comparison = before.last_comparison.clone();
+}
+
+/// The state that a listing is compared with, indexed for the lookups of each table.
+struct Baseline<'k> {
+    before: &'k KnownTables,
+    holders: BTreeMap<TableName, NameHolder>,
+    /// The OIDs of the enum types in which a label was renamed.
+    relabeled: BTreeSet<u32>,
+    /// The layouts that were streamed before the listing began, by the [`name_hash`] of their tables.
+    layouts: HashMap<u32, Vec<Layout>>,
+}
+
+impl<'k> Baseline<'k> {
+    fn new(before: &'k KnownTables, captured: &CapturedTables) -> Self {
+        let mut relabeled = BTreeSet::new();
+        for (oid, labels) in &captured.enum_labels {
+            if before
+                .enums
+                .get(oid)
+                .is_some_and(|it| !it.is_kept_by(labels))
+            {
+                relabeled.insert(*oid);
+            }
+        }
+        let mut layouts: HashMap<u32, Vec<Layout>> = HashMap::new();
+        for layout in before.layouts.iter().filter(|it| it.precedes_listing) {
+            layouts.entry(layout.name).or_default().push(layout.clone());
+        }
+        Self {
+            before,
+            holders: before.published.holders(),
+            relabeled,
+            layouts,
+        }
+    }
+
+    /// Stores the definition of `table` in `now`, and marks the table if needed. Returns the reasons for that mark.
+    fn update_table(
+        &self,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+        now: &mut KnownTables,
+    ) -> Vec<Finding> {
+        let oid = table.origin.oid;
+        let listed = ListedTable::new(connector, &table.definition);
+        let mut findings = self.changes_of_rows(table, &listed, now);
+        let earlier = self
+            .before
+            .definition(oid)
+            .filter(|it| !it.columns.is_empty());
+        if let Some(earlier) = earlier {
+            findings.extend(listed.changes_since(earlier, &self.relabeled));
+        } else if let Some(mark) = self.before.entries.get(&oid).and_then(|it| it.column_mark) {
+            findings.extend(listed.changes_since_release(mark));
+        }
+        for finding in &findings {
+            now.raise(oid, finding.cause, 0);
+        }
+        let mut stored = listed.to_stored(earlier);
+        stored.partitions = table.partitions.iter().map(|it| it.oid).collect();
+        now.entry(oid).definition = Some(stored);
+        if let Some(layouts) = self.layouts.get(&name_hash(&table.definition.relation)) {
+            findings.extend(now.judge_layouts(layouts, oid, &listed));
+        }
+        // The migration may have replaced a hidden column with one that no rule names.
+        if earlier.is_some_and(|it| it.hides_columns) && now.has_mark(oid, MarkKind::StaleValues) {
+            now.entry(oid)
+                .definition
+                .get_or_insert_default()
+                .hides_columns = true;
+        }
+        findings
+    }
+
+    /// Returns why the topic of `table` may have rows that the table lacks.
+    fn changes_of_rows(
+        &self,
+        table: &CapturedTable,
+        listed: &ListedTable<'_>,
+        now: &KnownTables,
+    ) -> Vec<Finding> {
+        let before = self.before;
+        let oid = table.origin.oid;
+        let holder = self.holders.get(&table.name).copied();
+        // A rename or a switch of the publication changes each fingerprint too, and skips no change.
+        let is_comparable =
+            holder == Some(NameHolder::Listed(oid)) && before.publication == now.publication;
+        let interval = Interval { before, now };
+        let has_returned = |part: &Origin| is_comparable && interval.has_returned(part);
+        let mut causes = Vec::new();
+        match holder {
+            Some(holder) if holder.oid() != oid => causes.push(MarkCause::Recreated),
+            Some(NameHolder::Former(_)) if before.definition(oid).is_some() => {
+                causes.push(MarkCause::Returned)
+            }
+            _ if has_returned(&table.origin) => causes.push(MarkCause::Returned),
+            _ => {}
+        }
+        if let Some(predecessor) = holder.map(NameHolder::oid).filter(|_| !causes.is_empty()) {
+            let has_other_key = before
+                .definition(predecessor)
+                .is_some_and(|it| !listed.has_key_of(it));
+            if has_other_key || before.has_mark(predecessor, MarkKind::OldKeys) {
+                causes.push(MarkCause::KeyChanged);
+            }
+        } else if let Some(stored) = before.definition(oid) {
+            let kept = table.partitions.iter().filter(|it| !has_returned(it));
+            let kept = BTreeSet::from_iter(kept.map(|it| it.oid));
+            if stored.partitions.iter().any(|it| !kept.contains(it)) {
+                causes.push(MarkCause::PartitionRemoved);
+            }
+        }
+        causes.into_iter().map(Finding::of_table).collect()
+    }
+}
+
+impl KnownTables {
+    /// Marks the table `oid` if records that were streamed with one of the column `layouts` no longer match its
+    /// definition. Returns the reasons that are new for the table.
+    fn judge_layouts(
+        &mut self,
+        layouts: &[Layout],
+        oid: u32,
+        listed: &ListedTable<'_>,
+    ) -> Vec<Finding> {
+        let mut new = Vec::new();
+        for layout in layouts {
+            let findings = self
+                .definition(oid)
+                .map(|it| listed.changes_since_layout(layout, it));
+            for finding in findings.unwrap_or_default() {
+                if self.raise(oid, finding.cause, layout.lsn) {
+                    new.push(finding);
+                }
+            }
+        }
+        new
+    }
+
+    /// Compares the column layouts streamed for `table` with its definition now. Call this before a snapshot's
+    /// first chunk, or those layouts would mark the topic as outdated after the snapshot.
+    pub(crate) fn judge_layouts_of(
+        &mut self,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+    ) -> Vec<Finding> {
+        let name = name_hash(&table.definition.relation);
+        let layouts = Vec::from_iter(self.layouts.extract_if(.., |it| it.name == name));
+        let listed = ListedTable::new(connector, &table.definition);
+        self.judge_layouts(&layouts, table.origin.oid, &listed)
+    }
+}
+
+/// Marks a partitioned table as possibly differing from its topics if it has lost a partition that was published
+/// under its own name. A detached partition that is still published does not count.
+fn update_roots(now: &mut KnownTables, captured: &CapturedTables, findings: &mut Findings) {
+    let listed = captured.tables.iter().map(|it| it.origin.oid);
+    let listed = BTreeSet::from_iter(listed.filter(|oid| now.definition(*oid).is_some()));
+    for root in &captured.partitioned {
+        let stored = now.entry(root.oid).definition.get_or_insert_default();
+        let is_detached = |oid: &u32| !root.leaves.contains_key(oid);
+        let (still_published, gone): (Vec<u32>, Vec<u32>) = stored
+            .partitions
+            .iter()
+            .copied()
+            .filter(is_detached)
+            .partition(|oid| listed.contains(oid));
+        let attached = root
+            .leaves
+            .keys()
+            .copied()
+            .filter(|oid| listed.contains(oid));
+        stored.partitions = attached.chain(still_published).collect();
+        if !gone.is_empty() {
+            now.raise(root.oid, MarkCause::PartitionRemoved, 0);
+            let finding = Finding::of_table(MarkCause::PartitionRemoved);
+            findings.warn(&root.label, [finding]);
+        }
+    }
+}
+
+/// Reduces the definition of each table that is no longer captured to its key, for as long as its name is remembered.
+fn forget_former(now: &mut KnownTables, captured: &CapturedTables) {
+    let mut listed = BTreeSet::from_iter(captured.tables.iter().map(|it| it.origin.oid));
+    listed.extend(captured.partitioned.iter().map(|it| it.oid));
+    let mut kept = BTreeSet::from_iter(now.published.all().map(|it| it.oid));
+    kept.extend(&listed);
+    now.remove_marks(|oid| !kept.contains(&oid));
+    for (oid, entry) in &mut now.entries {
+        if !kept.contains(oid) {
+            entry.definition = None;
+        } else if !listed.contains(oid)
+            && let Some(definition) = &mut entry.definition
+        {
+            definition.columns.clear();
+            definition.partitions.clear();
+        }
+    }
+    now.entries
+        .retain(|_, entry| *entry != TableEntry::default());
+}

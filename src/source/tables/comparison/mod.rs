@@ -1,0 +1,215 @@
+//! Compares a listing of the catalog with the known tables. It has no I/O, no clock and no log.
+//!
+//! A comparison answers three questions:
+//!
+//! 1. Which tables have lost a restriction? Such a table gets no membership, so it is not read until the restriction
+//!    is restored or a request accepts the loss.
+//! 2. Which topics has a migration outdated (`migrations`)?
+//! 3. Which rows has the stream not sent (`unsent`)?
+
+mod columns;
+mod migrations;
+mod obstacles;
+#[cfg(test)]
+mod tests;
+mod unsent;
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use super::known::entry::{Membership, Unprobed, fingerprint, hash_of_lists};
+use super::known::{KnownTables, ListingScope};
+use super::listing::{CapturedTable, CapturedTables};
+use super::restrictions::{LastListing, LostRestriction};
+use crate::common::lsn::Lsn;
+use crate::config::internal::SourceConnector;
+use crate::observability::MarkKind;
+use crate::source::catalog::Renamed;
+pub(crate) use columns::Finding;
+pub(crate) use migrations::Findings;
+pub(crate) use obstacles::snapshot_exclusion;
+use unsent::Interval;
+pub(crate) use unsent::{MissingRows, UnsentRows};
+
+/// The result of comparing a listing with the known tables.
+pub(crate) struct Comparison {
+    /// The state that replaces the compared one.
+    pub(crate) known: KnownTables,
+    pub(crate) losses: Vec<LostRestriction>,
+    pub(crate) findings: Findings,
+}
+
+/// What a running stream has missed between two listings.
+pub(crate) struct StreamGaps<'c> {
+    /// Whether any table may have joined or left the publication.
+    pub(crate) has_other_tables: bool,
+    /// The tables whose rows may be missing from Kafka, in the order of the listing.
+    pub(crate) tables: Vec<(&'c CapturedTable, MissingRows)>,
+    /// A warning for each newly attached partition whose changes Postgres 14 may not send.
+    pub(crate) unsent_partitions: BTreeSet<String>,
+}
+
+/// Compares a listing that is newer than everything in `before`, for a stream that has not started yet.
+pub(crate) fn compare_at_start(
+    connector: &SourceConnector,
+    mut before: KnownTables,
+    captured: &CapturedTables,
+) -> Comparison {
+    before.begin_listing();
+    let earlier = earlier_restrictions(connector, &before, captured);
+    let losses = captured
+        .restrictions
+        .losses(&connector.routing.columns, &earlier);
+    compare(connector, &before, captured, &earlier, losses)
+}
+
+/// Compares a listing during a stream that began at `start`. The tables whose OIDs are in `requested` may lose their
+/// restrictions: a request for all rows of a table by its exact name accepts that hidden values are published.
+pub(crate) fn compare_while_streaming<'c>(
+    connector: &SourceConnector,
+    before: &KnownTables,
+    captured: &'c CapturedTables,
+    requested: &HashSet<u32>,
+    start: Lsn,
+) -> (Comparison, StreamGaps<'c>) {
+    let earlier = earlier_restrictions(connector, before, captured);
+    let mut losses = captured
+        .restrictions
+        .losses(&connector.routing.columns, &earlier);
+    let accepted = losses.extract_if(.., |it| requested.contains(&it.sender));
+    let accepted: HashSet<u32> = accepted.map(|it| it.sender).collect();
+    let mut comparison = compare(connector, before, captured, &earlier, losses);
+    let mut gaps = StreamGaps {
+        has_other_tables: true,
+        tables: Vec::new(),
+        unsent_partitions: BTreeSet::new(),
+    };
+    // Debezium's offset names no tables.
+    if !before.is_listed() {
+        return (comparison, gaps);
+    }
+
+    let now = &mut comparison.known;
+    keep_start(before, now);
+    let before = &*unsent::follow_attached(before, now, captured, start);
+    let interval = Interval { before, now };
+    gaps.has_other_tables = !interval.has_same_tables();
+    gaps.unsent_partitions = unsent::partition_warnings(now, captured);
+    let losses = first_losses(&comparison.losses);
+    for table in &captured.tables {
+        let oid = table.origin.oid;
+        if let Some(loss) = losses.get(&oid) {
+            // The table has no membership that could show that it was published again.
+            gaps.has_other_tables = true;
+            let withheld = MissingRows::Withheld {
+                cause: loss.without_snapshot(),
+                was_readable: before.has(table),
+            };
+            gaps.tables.push((table, withheld));
+        } else if !accepted.contains(&oid)
+            && let Some(missing) = interval.missing_rows(connector, table)
+        {
+            gaps.tables.push((table, missing));
+        }
+    }
+    (comparison, gaps)
+}
+
+/// Returns the OIDs of the tables whose record key has changed, including the changes in `captured` that the
+/// running connector has not noticed yet.
+pub(crate) fn changed_keys(
+    connector: &SourceConnector,
+    mut before: KnownTables,
+    captured: &CapturedTables,
+) -> BTreeSet<u32> {
+    before.begin_listing();
+    let earlier = before.last_listing();
+    let known = compare(connector, &before, captured, &earlier, Vec::new()).known;
+    let oids = known.entries.keys().copied();
+    oids.filter(|oid| known.has_mark(*oid, MarkKind::OldKeys))
+        .collect()
+}
+
+fn compare(
+    connector: &SourceConnector,
+    before: &KnownTables,
+    captured: &CapturedTables,
+    earlier: &LastListing,
+    losses: Vec<LostRestriction>,
+) -> Comparison {
+    let mut known = KnownTables::new(ListingScope {
+        lists: hash_of_lists(connector),
+        newest_oid: captured.newest_oid,
+        newest_oid_at_start: connector.waits_for_table.then_some(captured.newest_oid),
+    });
+    let withheld = first_losses(&losses);
+    for table in &captured.tables {
+        if !withheld.contains_key(&table.origin.oid) {
+            add_memberships(&mut known, table);
+        }
+    }
+    let restrictions = &captured.restrictions;
+    for restriction in restrictions.to_remember(&connector.routing.columns, earlier, &losses) {
+        known.add_restriction(restriction);
+    }
+    for (oid, name) in restrictions.still_unprobed(earlier) {
+        known.entry(oid).unprobed = Some(Unprobed { name });
+    }
+    let findings = migrations::compare(connector, before, captured, &mut known);
+    Comparison {
+        known,
+        losses,
+        findings,
+    }
+}
+
+fn add_memberships(known: &mut KnownTables, table: &CapturedTable) {
+    // The records of these partitions do not have their names.
+    let partitions = table.partitions.iter().map(|it| (it, Renamed::default()));
+    for (part, renamed) in partitions.chain([(&table.origin, table.origin.renamed)]) {
+        known.entry(part.oid).membership = Some(Membership {
+            fingerprint: fingerprint(part, table),
+            renamed,
+        });
+    }
+}
+
+/// Returns the first of each table's `losses`, by OID.
+fn first_losses(losses: &[LostRestriction]) -> HashMap<u32, &LostRestriction> {
+    losses.iter().rev().map(|it| (it.sender, it)).collect()
+}
+
+/// Returns the stored masks and filters to compare with those of `captured`. A table that may have been renamed
+/// from an unrecorded name counts as having lost a transform, because any predicate may have matched that name.
+fn earlier_restrictions(
+    connector: &SourceConnector,
+    before: &KnownTables,
+    captured: &CapturedTables,
+) -> LastListing {
+    let mut listing = before.last_listing();
+    let transforms = &connector.routing.transforms;
+    if transforms.iter().all(|it| it.predicate.is_none()) {
+        return listing;
+    }
+    for table in captured.tables.iter().filter(|it| !it.is_outbox) {
+        let oid = table.origin.oid;
+        if listing.unprobed.get(&oid).is_some_and(Option::is_none)
+            && let Some(membership) = before.membership(oid)
+            && membership.fingerprint != fingerprint(&table.origin, table)
+        {
+            listing.add_unknown_rename(oid, &table.label);
+        }
+    }
+    listing
+}
+
+/// Keeps the OID above which a table counts as newer than the connector, unless the include or exclude lists have
+/// changed.
+fn keep_start(before: &KnownTables, now: &mut KnownTables) {
+    if let (Some(before), Some(now)) = (before.scope, &mut now.scope)
+        && let (Some(earlier), Some(start)) =
+            (before.newest_oid_at_start, &mut now.newest_oid_at_start)
+        && before.lists == now.lists
+    {
+        *start = earlier;
+    }
+}

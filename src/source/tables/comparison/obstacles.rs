@@ -1,0 +1,79 @@
+//! Why a table must not get an automatic snapshot.
+
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
+use crate::observability::{MarkCause, MarkKind};
+use crate::source::tables::known::KnownTables;
+use crate::source::tables::listing::CapturedTable;
+
+const TWO_KEYS: &str = "consumers would have each row under two keys";
+const LOSES_NULL: &str = "a NULL would be published as its column's default";
+
+/// Returns the name of the setting that rules out an automatic snapshot of `table`, if there is one.
+pub(crate) fn snapshot_exclusion(
+    connector: &SourceConnector,
+    table: &CapturedTable,
+) -> Option<&'static str> {
+    let wanted = &connector.change_events.as_ref()?.snapshot_tables;
+    let name = &table.selected_as;
+    let overrides = &connector.snapshot.select_overrides;
+    if table.is_outbox {
+        Some("the Event Router")
+    } else if connector.snapshot.mode == SnapshotMode::NoData {
+        Some("snapshot.mode")
+    } else if !wanted.is_empty() && !wanted.iter().any(|pattern| pattern.matches(name)) {
+        Some("snapshot.include.collection.list")
+    } else {
+        let is_overridden = overrides.contains_key(name) || overrides.contains_key(&table.label);
+        is_overridden.then_some("snapshot.select.statement.overrides")
+    }
+}
+
+impl KnownTables {
+    /// Returns why `table` must not get an automatic snapshot after a schema change, or `None` if it may.
+    pub(crate) fn snapshot_obstacle(
+        &self,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+    ) -> Option<String> {
+        let oid = table.origin.oid;
+        let definition = &table.definition;
+        let max_rows = connector.change_events.as_ref()?.migration_max_rows;
+        let reason = if self.definition(oid).is_some_and(|it| it.hides_columns) {
+            "it hides a column, so check first that the migration exposes no hidden value"
+        } else if self.has_mark(oid, MarkKind::OldKeys) {
+            TWO_KEYS
+        } else if self.has_mark(oid, MarkKind::DeletedRows) {
+            "consumers must first have read the tombstones of its old keys"
+        } else if let Some(property) = snapshot_exclusion(connector, table) {
+            return Some(format!("{property} rules it out"));
+        } else if table.refusal.is_some() {
+            "it has no usable key"
+        } else if definition.shape.replaces_null {
+            LOSES_NULL
+        } else if definition.live_rows.max(table.estimated_rows.unwrap_or(0)) > max_rows {
+            "it has more rows than migration.snapshot.max.rows"
+        } else if self.causes(oid).any(|it| it == MarkCause::RowsDiffer) {
+            "a repair may have withheld its rows on purpose"
+        } else {
+            return None;
+        };
+        Some(reason.to_owned())
+    }
+
+    /// Returns how a snapshot could harm the earlier records in the topic of a table that was recreated, or that
+    /// has returned to the publication.
+    pub(crate) fn harm_to_earlier_records(&self, table: &CapturedTable) -> Option<&'static str> {
+        let oid = table.origin.oid;
+        let continues_topic = self
+            .causes(oid)
+            .any(|it| matches!(it, MarkCause::Recreated | MarkCause::Returned));
+        if !continues_topic {
+            None
+        } else if self.has_mark(oid, MarkKind::OldKeys) {
+            Some(TWO_KEYS)
+        } else {
+            table.definition.shape.replaces_null.then_some(LOSES_NULL)
+        }
+    }
+}

@@ -1,0 +1,163 @@
+use std::sync::Arc;
+
+use super::*;
+use crate::common::xid::Xid;
+use crate::observability::MarkCause;
+use crate::source::row::{Relation, TableFacts};
+use crate::source::tables::listing::{Exposure, Origin, RecordShape, TableDefinition};
+
+const ALL_ROWS: MissingRows = MissingRows::Snapshot(UnsentRows::All);
+
+fn origin(oid: u32) -> Origin {
+    Origin {
+        oid,
+        entry: 0,
+        renamed: Renamed::default(),
+        is_as_created: true,
+        is_published_from_start: true,
+        rewritten_before: None,
+    }
+}
+
+/// A table `s.t` without columns, which has been published since its creation.
+fn table(oid: u32) -> CapturedTable {
+    let definition = TableDefinition {
+        relation: Relation {
+            oid,
+            schema: "s".to_owned(),
+            table: "t".to_owned(),
+            replica_identity: b'd',
+            columns: Vec::new(),
+        },
+        facts: TableFacts {
+            columns: Vec::new(),
+        },
+        shape: RecordShape::default(),
+        columns: Vec::new(),
+        last_number: 0,
+        file: oid,
+        was_rewritten: false,
+        hides_columns: false,
+        live_rows: 0,
+    };
+    CapturedTable {
+        label: "s.t".to_owned(),
+        name: ("s".to_owned(), "t".to_owned()),
+        selected_as: "s.t".to_owned(),
+        is_outbox: false,
+        has_change_events: true,
+        origin: origin(oid),
+        partitions: Vec::new(),
+        definition: Arc::new(definition),
+        estimated_rows: None,
+        refusal: None,
+        is_known_empty: false,
+        exposure: Exposure::default(),
+    }
+}
+
+fn listing(tables: Vec<CapturedTable>) -> CapturedTables {
+    CapturedTables {
+        tables,
+        newest_oid: 10,
+        ..CapturedTables::default()
+    }
+}
+
+/// Applies a listing of a stream that began at the LSN `start`, and checks that the offset keeps the whole result.
+fn apply(known: &mut KnownTables, captured: &CapturedTables, start: u64) -> Option<MissingRows> {
+    let connector = SourceConnector::for_test(&[]);
+    let start = Lsn::new(start).unwrap();
+    let (comparison, mut gaps) =
+        compare_while_streaming(&connector, known, captured, &HashSet::new(), start);
+    *known = KnownTables::decode(&comparison.known.encode().unwrap()).unwrap();
+    assert_eq!(*known, comparison.known);
+    gaps.tables.pop().map(|(_, missing)| missing)
+}
+
+fn known_after(tables: Vec<CapturedTable>) -> KnownTables {
+    let mut known = KnownTables::default();
+    assert_eq!(apply(&mut known, &listing(tables), 1), None);
+    known
+}
+
+#[test]
+fn a_new_table_needs_a_snapshot_unless_all_its_rows_were_streamed() {
+    let missing = |change: fn(&mut CapturedTable)| {
+        let mut new = table(11);
+        change(&mut new);
+        apply(&mut known_after(Vec::new()), &listing(vec![new]), 1)
+    };
+    assert_eq!(missing(|_| ()), None);
+    assert_eq!(missing(|it| *it = table(10)), Some(ALL_ROWS));
+    assert_eq!(
+        missing(|it| it.origin.is_as_created = false),
+        Some(ALL_ROWS)
+    );
+    assert_eq!(
+        missing(|it| it.origin.rewritten_before = Some(5)),
+        Some(ALL_ROWS)
+    );
+    let keyless = missing(|it| {
+        it.origin.rewritten_before = Some(5);
+        it.refusal = Some("no key".to_owned());
+    });
+    assert_eq!(keyless, Some(MissingRows::AwaitTruncate(5)));
+    let empty = missing(|it| {
+        it.origin.is_published_from_start = false;
+        it.is_known_empty = true;
+    });
+    assert_eq!(empty, None);
+}
+
+#[test]
+fn a_table_that_has_left_the_stream_for_a_while_is_marked_and_read() {
+    let outcome = |change: fn(&mut Origin)| {
+        let mut known = known_after(vec![table(7)]);
+        let mut now = table(7);
+        change(&mut now.origin);
+        let missing = apply(&mut known, &listing(vec![now]), 1);
+        (missing, Vec::from_iter(known.causes(7)))
+    };
+    let returned = (Some(ALL_ROWS), vec![MarkCause::Returned]);
+    assert_eq!(outcome(|it| it.entry = 1), returned);
+    assert_eq!(outcome(|it| it.renamed = (Xid::new(9), 0)), returned);
+    assert_eq!(
+        outcome(|it| it.renamed = (Xid::new(9), 1)),
+        (None, Vec::new())
+    );
+}
+
+#[test]
+fn an_entry_ends_when_another_table_takes_its_name() {
+    let mut known = known_after(vec![table(7)]);
+    known.raise(7, MarkCause::KeyChanged, 0);
+    apply(&mut known, &listing(Vec::new()), 1);
+    assert!(known.membership(7).is_none() && known.is_marked(7));
+
+    apply(&mut known, &listing(vec![table(11)]), 1);
+    assert_eq!(Vec::from_iter(known.entries.keys()), [&11]);
+    assert_eq!(
+        Vec::from_iter(known.causes(11)),
+        [MarkCause::Recreated, MarkCause::KeyChanged]
+    );
+}
+
+#[test]
+fn a_partition_that_postgres_14_may_omit_is_read_again_by_the_first_later_stream() {
+    let mut known = known_after(vec![table(7)]);
+    let mut captured = listing(vec![table(7)]);
+    captured.tables[0].partitions.push(origin(8));
+    captured.attached.labels.insert(8, "s.part".to_owned());
+    captured.attached.before = 50;
+    for (start, is_read, warnings) in [(1, true, 1), (49, false, 1), (50, true, 0), (50, false, 0)]
+    {
+        let expected = is_read.then(|| MissingRows::Snapshot(UnsentRows::Partitions(vec![8])));
+        assert_eq!(apply(&mut known, &captured, start), expected, "{start}");
+        assert_eq!(
+            unsent::partition_warnings(&known, &captured).len(),
+            warnings
+        );
+        assert!(!known.is_marked(7));
+    }
+}

@@ -1,0 +1,214 @@
+//! The stored facts of a table that its records depend on.
+
+use crate::common::hash::fnv1a;
+use crate::config::internal::SourceConnector;
+use crate::postgres::row::Column;
+use crate::source::row::{Change, Relation};
+
+/// The type OIDs of `bigint`, `smallint` and `integer`.
+const INTEGERS: [u32; 3] = [20, 21, 23];
+const TEXTS: [u32; 2] = [25, 1043];
+const TEXT_ARRAYS: [u32; 2] = [1009, 1015];
+const NUMERIC: u32 = 1700;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ColumnType {
+    pub(crate) oid: u32,
+    pub(crate) modifier: i32,
+}
+
+impl ColumnType {
+    /// Whether every value of the type `before` keeps its encoding in records after the column changes to this
+    /// type.
+    pub(crate) fn keeps_values_of(self, before: Self) -> bool {
+        let is_limited = self.modifier >= 0;
+        let is_wider = !is_limited || (0..=self.modifier).contains(&before.modifier);
+        // The low half of a numeric's modifier has the scale.
+        let has_same_scale = is_limited && (self.modifier & 0xffff) == (before.modifier & 0xffff);
+        let is_alike = self.are_both_in(before, &TEXTS)
+            || self.are_both_in(before, &TEXT_ARRAYS)
+            || (self.are_both_in(before, &[NUMERIC]) && has_same_scale);
+        self == before || (is_alike && is_wider)
+    }
+
+    /// Whether record keys stay equal after a key column changes from the type `before` to this type. The key's
+    /// schema is compared separately.
+    fn keeps_keys_of(self, before: Self) -> bool {
+        self.keeps_values_of(before) || self.are_both_in(before, &INTEGERS)
+    }
+
+    fn are_both_in(self, other: Self, oids: &[u32]) -> bool {
+        oids.contains(&self.oid) && oids.contains(&other.oid)
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ColumnFact {
+    /// The [`short_hash`] of the column's name.
+    pub(crate) name: u16,
+    /// The column's type, or `ColumnType::default()` if the column is dropped or Postgres does not stream it.
+    pub(crate) column_type: ColumnType,
+}
+
+impl ColumnFact {
+    pub(crate) fn of(column: &Column) -> Self {
+        Self {
+            name: short_hash(&column.name),
+            column_type: ColumnType {
+                oid: column.type_oid,
+                modifier: column.type_modifier,
+            },
+        }
+    }
+
+    pub(crate) fn is_sent(self) -> bool {
+        self.column_type != ColumnType::default()
+    }
+
+    pub(crate) fn keeps_keys_of(self, before: Self) -> bool {
+        self.name == before.name && self.column_type.keeps_keys_of(before.column_type)
+    }
+}
+
+/// Returns the FNV-1a hash of `text`, folded to 16 bits because every offset stores a hash for each column.
+pub(crate) fn short_hash(text: &str) -> u16 {
+    let hash = fnv1a(text.as_bytes());
+    ((hash >> 16) ^ hash) as u16
+}
+
+pub(crate) fn name_hash(relation: &Relation) -> u32 {
+    fnv1a(format!("{}\0{}", relation.schema, relation.table).as_bytes())
+}
+
+/// The number of an enum's labels, and their hash in the order of their creation.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct EnumFact {
+    pub(crate) count: usize,
+    pub(crate) hash: u32,
+}
+
+impl EnumFact {
+    pub(crate) fn of(labels: &[String]) -> Self {
+        Self {
+            count: labels.len(),
+            hash: fnv1a(labels.join("\0").as_bytes()),
+        }
+    }
+
+    /// Whether `labels` still begins with the enum type's stored labels, so that no label was renamed.
+    pub(crate) fn is_kept_by(self, labels: &[String]) -> bool {
+        labels.get(..self.count).map(Self::of) == Some(self)
+    }
+}
+
+/// What release 0.5.0 stored instead of [`StoredTable`]: a table's highest column number, and the number of its
+/// data file.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct ColumnMark(pub(crate) i16, pub(crate) u32);
+
+/// The parts of a table's definition that its records depend on, as stored in the offset. For a partitioned table
+/// whose partitions are published under their own names, only `partitions` is set.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct StoredTable {
+    pub(crate) file: u32,
+    /// Whether a column of the table is masked or excluded, or was when the values in its topic became stale.
+    pub(crate) hides_columns: bool,
+    /// The table's columns, ordered by `attnum`. A dropped column keeps its name, because earlier records still
+    /// have that field.
+    pub(crate) columns: Vec<ColumnFact>,
+    pub(crate) key: Vec<ColumnFact>,
+    /// A hash of the schemas of the table's record key.
+    pub(crate) key_schemas: u16,
+    pub(crate) partitions: Vec<u32>,
+}
+
+/// The columns that a table had in a streamed change, kept until they can be compared with the catalog.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Layout {
+    pub(crate) oid: u32,
+    /// The [`name_hash`] of the table's schema and name.
+    pub(crate) name: u32,
+    pub(crate) lsn: u64,
+    pub(crate) columns: Vec<ColumnFact>,
+    /// The columns of the record key, in no particular order. Empty unless the Relation message identifies that
+    /// key.
+    pub(crate) key: Vec<ColumnFact>,
+    /// Whether a query of the catalog has begun since the replication stream showed the table with these columns. The
+    /// offset does not store this flag.
+    pub(crate) precedes_listing: bool,
+}
+
+impl Layout {
+    pub(crate) fn of(connector: &SourceConnector, change: &Change<'_>) -> Self {
+        let relation: &Relation = change.relation;
+        let mut patterns = connector
+            .change_events
+            .iter()
+            .flat_map(|it| &it.key_columns);
+        let path = |it: &Column| format!("{}.{}.{}", relation.schema, relation.table, it.name);
+        let has_configured_key =
+            patterns.any(|pattern| relation.columns.iter().any(|it| pattern.matches(&path(it))));
+        let shows_key = relation.replica_identity == b'd' && !has_configured_key;
+        let key = relation.columns.iter().filter(|it| shows_key && it.key);
+        Self {
+            oid: relation.oid,
+            name: name_hash(relation),
+            lsn: change.lsn.as_u64(),
+            columns: relation.columns.iter().map(ColumnFact::of).collect(),
+            key: key.map(ColumnFact::of).collect(),
+            precedes_listing: false,
+        }
+    }
+
+    /// Whether the columns and the key that a streamed change had are those of the stored definition `table`.
+    pub(crate) fn is_that_of(&self, table: &StoredTable) -> bool {
+        let sent = table.columns.iter().filter(|it| it.is_sent());
+        sent.eq(&self.columns) && self.has_key(&table.key)
+    }
+
+    pub(crate) fn has_key(&self, key: &[ColumnFact]) -> bool {
+        let is_kept = |before: &ColumnFact| key.iter().any(|now| now.keeps_keys_of(*before));
+        self.key.is_empty() || (self.key.len() == key.len() && self.key.iter().all(is_kept))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_wider_text_or_numeric_keeps_its_values() {
+        let of = |oid, modifier| ColumnType { oid, modifier };
+        let numeric = |precision: i32, scale: i32| of(NUMERIC, (precision << 16) + scale + 4);
+        for (before, now, is_kept) in [
+            (of(1043, 14), of(1043, 24), true),
+            (of(1043, 14), of(25, -1), true),
+            (of(1043, 24), of(1043, 14), false),
+            (of(25, -1), of(1043, 14), false),
+            (of(1042, 14), of(1042, 24), false),
+            (of(23, -1), of(20, -1), false),
+            (numeric(8, 2), numeric(10, 2), true),
+            (numeric(8, 2), numeric(10, 3), false),
+            (numeric(8, 2), of(NUMERIC, -1), false),
+        ] {
+            assert_eq!(now.keeps_values_of(before), is_kept, "{before:?} {now:?}");
+        }
+    }
+
+    #[test]
+    fn each_hash_of_a_fact_has_its_released_value() {
+        let relation = Relation {
+            oid: 1,
+            schema: "a".to_owned(),
+            table: "b".to_owned(),
+            replica_identity: b'd',
+            columns: Vec::new(),
+        };
+        assert_eq!(short_hash("a"), 0xcd20);
+        assert_eq!(name_hash(&relation), 0x10f3_abd2);
+        assert_eq!(
+            EnumFact::of(&[relation.schema, relation.table]).hash,
+            0x10f3_abd2
+        );
+    }
+}

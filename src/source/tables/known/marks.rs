@@ -1,0 +1,232 @@
+//! The marks of the tables that a migration or a truncate has changed without change events.
+//!
+//! A definition that came and went between two listings shows only in the stream, so each layout of the stream that
+//! differs from the stored definition waits for the next listing.
+//!
+//! A remedy clears only what preceded its beginning:
+//!
+//! - A whole snapshot flags the mark with its first chunk, and each new cause of stale values removes that flag.
+//! - A comparison brings a checksum of the definition that it began with, and the LSN of that time. The first
+//!   must match a new listing, and the second must follow each cause that the stream has shown.
+
+use std::collections::BTreeMap;
+
+use super::entry::Mark;
+use super::facts::Layout;
+use super::{KnownTables, MAX_LAYOUTS};
+use crate::common::lsn::Lsn;
+use crate::config::internal::SourceConnector;
+use crate::observability::{MarkCause, MarkKind, MarkedTable};
+use crate::source::row::Change;
+
+impl KnownTables {
+    pub(super) fn mark(&self, oid: u32) -> Option<&Mark> {
+        self.entries.get(&oid)?.mark.as_ref()
+    }
+
+    fn mark_mut(&mut self, oid: u32) -> Option<&mut Mark> {
+        self.entries.get_mut(&oid)?.mark.as_mut()
+    }
+
+    pub(crate) fn is_marked(&self, oid: u32) -> bool {
+        self.mark(oid).is_some()
+    }
+
+    /// Returns the mark of the table `oid`, which is created if needed.
+    pub(in crate::source::tables) fn add_mark(&mut self, oid: u32) -> &mut Mark {
+        self.mark_count += usize::from(!self.is_marked(oid));
+        self.entry(oid).mark.get_or_insert_default()
+    }
+
+    pub(in crate::source::tables) fn remove_marks(&mut self, is_removed: impl Fn(u32) -> bool) {
+        for (oid, entry) in &mut self.entries {
+            if entry.mark.take_if(|_| is_removed(*oid)).is_some() {
+                self.mark_count -= 1;
+            }
+        }
+    }
+
+    /// Marks the topic of the table `oid` as outdated because of `cause`. Returns whether that cause is new for the
+    /// table.
+    pub(in crate::source::tables) fn raise(
+        &mut self,
+        oid: u32,
+        cause: MarkCause,
+        lsn: u64,
+    ) -> bool {
+        let mark = self.add_mark(oid);
+        mark.lsn = mark.lsn.max(lsn);
+        if is_stale_by_migration(cause) {
+            mark.was_snapshot_queued = false;
+        }
+        if matches!(cause.kind(), MarkKind::StaleValues | MarkKind::DeletedRows) {
+            mark.has_snapshot_begun = false;
+        }
+        mark.causes.insert(cause)
+    }
+
+    pub(super) fn clear(&mut self, oid: u32, is_cleared: impl Fn(MarkKind) -> bool) {
+        if let Some(mark) = self.mark_mut(oid) {
+            mark.causes.retain(|cause| !is_cleared(cause.kind()));
+            if mark.causes.is_empty() {
+                self.entry(oid).mark = None;
+                self.mark_count -= 1;
+            }
+        }
+    }
+
+    pub(in crate::source::tables) fn causes(&self, oid: u32) -> impl Iterator<Item = MarkCause> {
+        let mark = self.mark(oid).into_iter();
+        mark.flat_map(|it| it.causes.iter().copied())
+    }
+
+    pub(crate) fn has_mark(&self, oid: u32, kind: MarkKind) -> bool {
+        self.causes(oid).any(|cause| cause.kind() == kind)
+    }
+
+    /// Lowers the stored LSNs of truncates and schema changes to at most `start`, where the stream begins. After a
+    /// failover the WAL may end before a stored LSN, and the stream repeats any later change.
+    pub(crate) fn rewind_to(&mut self, start: Lsn) {
+        let marks = self
+            .entries
+            .values_mut()
+            .filter_map(|it| Some(&mut it.mark.as_mut()?.lsn));
+        for lsn in marks.chain(self.layouts.iter_mut().map(|it| &mut it.lsn)) {
+            *lsn = start.as_u64().min(*lsn);
+        }
+    }
+
+    pub(crate) fn add_truncates(&mut self, truncates: BTreeMap<u32, Lsn>) {
+        for (oid, lsn) in truncates {
+            self.raise(oid, MarkCause::Truncated, lsn.as_u64());
+        }
+    }
+
+    /// Keeps the columns of `change`, a table's first change after a Relation message, if they differ from the
+    /// stored definition. Returns whether they differ, in which case the catalog must be listed.
+    pub(crate) fn add_layout(&mut self, connector: &SourceConnector, change: &Change<'_>) -> bool {
+        let layout = Layout::of(connector, change);
+        let is_new = self
+            .definition(layout.oid)
+            .is_none_or(|it| !layout.is_that_of(it));
+        if is_new {
+            self.layouts.retain(|it| {
+                it.oid != layout.oid
+                    || it.name != layout.name
+                    || it.columns != layout.columns
+                    || it.key != layout.key
+            });
+            self.layouts.push(layout);
+        }
+        is_new
+    }
+
+    pub(crate) fn has_layouts(&self) -> bool {
+        !self.layouts.is_empty()
+    }
+
+    /// Whether so many schema changes from the stream await a comparison with the catalog that the catalog should be
+    /// queried now, before they exceed their room in the offset.
+    pub(crate) fn has_many_layouts(&self) -> bool {
+        self.layouts.len() > MAX_LAYOUTS / 2
+    }
+
+    pub(crate) fn begin_listing(&mut self) {
+        for layout in &mut self.layouts {
+            layout.precedes_listing = true;
+        }
+    }
+
+    pub(crate) fn begin_snapshot(&mut self, oid: u32) {
+        if let Some(mark) = self.mark_mut(oid) {
+            mark.has_snapshot_begun = true;
+            mark.was_snapshot_queued = true;
+        }
+    }
+
+    pub(crate) fn complete_snapshot(&mut self, oid: u32) {
+        let Some(mark) = self.mark_mut(oid).filter(|it| it.has_snapshot_begun) else {
+            return;
+        };
+        mark.has_snapshot_begun = false;
+        let is_first = mark.causes.remove(&MarkCause::OldKeysDeleted);
+        if !is_first {
+            mark.causes.remove(&MarkCause::SecondSnapshotDue);
+        }
+        self.clear(oid, |kind| kind == MarkKind::StaleValues);
+    }
+
+    /// Marks the table as needing a snapshot, because its old keys are about to get tombstones. A topic with
+    /// several Kafka partitions needs a second snapshot: a consumer can read a row of the first one before the
+    /// tombstone of that row's old key.
+    pub(crate) fn begin_deletion(&mut self, oid: u32, has_several_partitions: bool) {
+        self.raise(oid, MarkCause::OldKeysDeleted, 0);
+        if has_several_partitions {
+            self.raise(oid, MarkCause::SecondSnapshotDue, 0);
+        }
+    }
+
+    /// Whether a schema change has left stale values in the topic of the table `oid`, and no snapshot was queued
+    /// for that change yet.
+    pub(crate) fn needs_snapshot(&self, oid: u32) -> bool {
+        self.causes(oid).any(is_stale_by_migration)
+            && self.mark(oid).is_some_and(|it| !it.was_snapshot_queued)
+    }
+
+    pub(crate) fn note_queued_snapshot(&mut self, oid: u32) {
+        if let Some(mark) = self.mark_mut(oid) {
+            mark.was_snapshot_queued = true;
+        }
+    }
+
+    /// Marks the topic of the table `oid` as lacking rows that were never streamed. Returns whether that mark is
+    /// new.
+    pub(crate) fn mark_unsent_rows(&mut self, oid: u32) -> bool {
+        self.raise(oid, MarkCause::RowsUnsent, 0)
+    }
+
+    pub(crate) fn dismiss(&mut self, is_dismissed: impl Fn(u32) -> bool) {
+        self.remove_marks(&is_dismissed);
+        self.layouts.retain(|it| !is_dismissed(it.oid));
+    }
+
+    /// Returns, by OID, the published tables whose topics are marked as outdated, regardless of
+    /// `migration.strategy`.
+    pub(crate) fn marked(&self) -> BTreeMap<u32, MarkedTable> {
+        let mut marked = BTreeMap::new();
+        if self.mark_count == 0 {
+            return marked;
+        }
+        for (oid, table) in self.published.labels() {
+            let causes = Vec::from_iter(self.causes(oid));
+            if !causes.is_empty() && self.has_remedy(oid) {
+                let table = MarkedTable {
+                    table,
+                    causes,
+                    no_snapshot: None,
+                    awaits_snapshot: false,
+                    no_repair: None,
+                };
+                marked.insert(oid, table);
+            }
+        }
+        marked
+    }
+
+    pub(crate) fn lacks_record_key(&self, oid: u32) -> bool {
+        self.definition(oid).is_some_and(|it| it.key.is_empty())
+    }
+
+    /// Whether a snapshot or a repair could correct the topic of the table `oid`. Records without a key cannot be
+    /// replaced, so the schema changes of such a table are only logged.
+    fn has_remedy(&self, oid: u32) -> bool {
+        self.definition(oid).is_some_and(|table| {
+            let is_root = table.columns.is_empty();
+            is_root || !table.key.is_empty() || self.has_mark(oid, MarkKind::OldKeys)
+        })
+    }
+}
+
+fn is_stale_by_migration(cause: MarkCause) -> bool {
+    cause.kind() == MarkKind::StaleValues && cause != MarkCause::RowsDiffer
+}

@@ -1,0 +1,191 @@
+//! The state of the tables that the offset keeps between two listings of the catalog.
+
+pub(super) mod entry;
+pub(super) mod facts;
+mod marks;
+pub(super) mod published;
+#[cfg(test)]
+mod tests;
+pub(super) mod verification;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::listing::CapturedTable;
+use super::restrictions::{LastListing, Restriction};
+use crate::config::internal::SourceConnector;
+use crate::observability::LastComparison;
+use crate::offset::{Own, OwnTables, TableWait};
+use entry::{Membership, TableEntry, Unprobed, hash_of_lists};
+use facts::{EnumFact, Layout, StoredTable};
+use published::{Parent, PublishedTables};
+
+/// How many column layouts from the stream the offset stores until they are compared with the catalog.
+pub(super) const MAX_LAYOUTS: usize = 50;
+
+/// The last listing of the catalog, with what the stream and the operator have added since.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct KnownTables {
+    /// `None` before the first listing, as with Debezium's offset.
+    pub(super) scope: Option<ListingScope>,
+    /// The name of the publication at the last listing.
+    pub(super) publication: String,
+    /// The entry of each table, by OID.
+    pub(super) entries: BTreeMap<u32, TableEntry>,
+    /// How many entries have a mark. The status asks after each chunk of a snapshot.
+    mark_count: usize,
+    /// The exclusions, and the restrictions that wait for the next table of a name.
+    other_restrictions: Vec<Restriction>,
+    /// The history of names. It is no part of the entries, because a name and its topic pass from table to table.
+    pub(crate) published: PublishedTables,
+    /// Whether this state comes from 0.5.0 or earlier, and [`Self::upgrade`] has not added the names yet.
+    pub(super) lacks_names: bool,
+    /// The enum types of the columns, by OID.
+    pub(super) enums: BTreeMap<u32, EnumFact>,
+    /// The column layouts from the stream that wait for the next listing, oldest first.
+    pub(super) layouts: Vec<Layout>,
+    pub(crate) last_comparison: Option<LastComparison>,
+}
+
+/// Which tables a listing has considered.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) struct ListingScope {
+    /// A hash of the include and exclude lists.
+    pub(super) lists: u32,
+    /// The highest table OID when the tables were listed. An unlisted table up to this OID is not new, but was left
+    /// out.
+    pub(super) newest_oid: u32,
+    /// With `table.wait.enabled`, the OID above which a table counts as newer than the connector. A change of the
+    /// include or exclude lists resets it, unless the connector is still waiting for its first table.
+    pub(super) newest_oid_at_start: Option<u32>,
+}
+
+impl KnownTables {
+    pub(super) fn new(scope: ListingScope) -> Self {
+        Self {
+            scope: Some(scope),
+            ..Self::default()
+        }
+    }
+
+    /// Whether the catalog has ever been listed.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.scope.is_some()
+    }
+
+    /// Returns the entry of the table `oid`, which is created if needed.
+    pub(super) fn entry(&mut self, oid: u32) -> &mut TableEntry {
+        self.entries.entry(oid).or_default()
+    }
+
+    /// Returns one `part` of each entry that has it, in the order of the OIDs.
+    pub(super) fn parts<'k, T>(
+        &'k self,
+        part: impl Fn(&'k TableEntry) -> Option<T>,
+    ) -> impl Iterator<Item = (u32, T)> {
+        let entries = self.entries.iter();
+        entries.filter_map(move |(oid, entry)| Some((*oid, part(entry)?)))
+    }
+
+    pub(super) fn membership(&self, oid: u32) -> Option<Membership> {
+        self.entries.get(&oid)?.membership
+    }
+
+    pub(super) fn definition(&self, oid: u32) -> Option<&StoredTable> {
+        self.entries.get(&oid)?.definition.as_ref()
+    }
+
+    /// Whether `table` needs no automatic snapshot.
+    pub(crate) fn has(&self, table: &CapturedTable) -> bool {
+        self.membership(table.origin.oid).is_some()
+    }
+
+    /// Returns the OIDs of the tables and partitions that need no automatic snapshot; `None` before the first listing.
+    pub(crate) fn oids(&self) -> Option<BTreeSet<u32>> {
+        let oids = self.parts(|it| it.membership).map(|(oid, _)| oid);
+        self.is_listed().then(|| oids.collect())
+    }
+
+    /// Makes the next listing of the catalog queue snapshots of the tables and partitions in `oids`.
+    pub(crate) fn forget(&mut self, oids: &BTreeSet<u32>) {
+        for oid in oids {
+            if let Some(entry) = self.entries.get_mut(oid) {
+                entry.membership = None;
+            }
+        }
+        if let Some(scope) = &mut self.scope {
+            scope.newest_oid = oids.iter().copied().fold(scope.newest_oid, u32::max);
+        }
+    }
+
+    pub(super) fn add_restriction(&mut self, restriction: Restriction) {
+        match &restriction {
+            Restriction::Table(table) | Restriction::Root { root: table } if table.oid != 0 => {
+                self.entry(table.oid).restrictions.push(restriction);
+            }
+            _ => self.other_restrictions.push(restriction),
+        }
+    }
+
+    pub(super) fn restrictions(&self) -> impl Iterator<Item = &Restriction> {
+        let of_tables = self.entries.values().flat_map(|it| &it.restrictions);
+        self.other_restrictions.iter().chain(of_tables)
+    }
+
+    /// Returns the published tables, and the masks and filters of each.
+    pub(crate) fn last_listing(&self) -> LastListing {
+        LastListing {
+            restrictions: self.restrictions().cloned().collect(),
+            tables: self.oids(),
+            unprobed: self.parts(|it| Some(it.unprobed.clone()?.name)).collect(),
+        }
+    }
+
+    /// Whether the present include and exclude lists of `connector` have selected the known tables. True before the
+    /// first listing.
+    pub(crate) fn has_lists_of(&self, connector: &SourceConnector) -> bool {
+        self.scope
+            .is_none_or(|it| it.lists == hash_of_lists(connector))
+    }
+
+    /// Makes every table that was created since the connector began to wait for its first table (`wait`) count as newer
+    /// than the connector.
+    pub(crate) fn start_at(&mut self, wait: &TableWait) {
+        if let Some(scope) = &mut self.scope {
+            scope.newest_oid_at_start = Some(wait.newest_oid);
+        }
+    }
+
+    pub(crate) fn is_newer_than_connector(&self, table: &CapturedTable) -> bool {
+        let start = self.scope.and_then(|it| it.newest_oid_at_start);
+        start.is_some_and(|start| table.origin.oid > start)
+    }
+
+    /// Upgrades a table list of 0.5.0 or earlier with the table names and partition roots in `own`, which comes
+    /// from the same offset.
+    pub(crate) fn upgrade(&mut self, own: &OwnTables) {
+        if !std::mem::take(&mut self.lacks_names) {
+            return;
+        }
+        let name_of = |oid: &u32| match own.get(oid)? {
+            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
+            Own::PartitionOf(_) => None,
+        };
+        // Exactly the tables whose names are in change events have a column mark, but the oldest lists have none.
+        let has_column_marks = self.entries.values().any(|it| it.column_mark.is_some());
+        for (oid, entry) in &mut self.entries {
+            if entry.membership.is_none() || (has_column_marks && entry.column_mark.is_none()) {
+                continue;
+            }
+            entry.unprobed = Some(Unprobed { name: name_of(oid) });
+            let root = match own.get(oid) {
+                Some(Own::Table(..)) => continue,
+                Some(Own::PartitionOf(root)) => name_of(root)
+                    .map(|(schema, table)| Parent::Root(*root, format!("{schema}.{table}"))),
+                // `own` is limited in size.
+                None => None,
+            };
+            self.published
+                .add_unnamed(*oid, root.unwrap_or(Parent::Unknown));
+        }
+    }
+}

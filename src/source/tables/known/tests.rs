@@ -1,0 +1,109 @@
+use super::verification::{ComparisonResult, Evidence, TableResult, TableVersion};
+use super::*;
+use crate::observability::{ComparisonVerdict, MarkCause, MarkKind};
+
+const OID: u32 = 7;
+
+/// Returns the result of a comparison that has found no records without a row.
+fn comparison(checksum: u32, lsn: u64, stale_values: Evidence) -> ComparisonResult {
+    ComparisonResult {
+        summary: LastComparison {
+            timestamp_seconds: 1,
+            verdict: ComparisonVerdict::Verified,
+            tables: 1,
+            all_tables: true,
+        },
+        is_repair: false,
+        tables: vec![TableResult {
+            version: TableVersion {
+                oid: OID,
+                checksum,
+                lsn,
+            },
+            stale_values,
+            leftover_rows: Evidence::Absent,
+            old_keys: Evidence::Absent,
+        }],
+    }
+}
+
+#[test]
+fn a_snapshot_clears_only_the_stale_values_that_preceded_it() {
+    let mut state = KnownTables::default();
+    state.raise(OID, MarkCause::ColumnAdded, 0);
+    state.note_queued_snapshot(OID);
+    assert!(!state.needs_snapshot(OID));
+    state.begin_snapshot(OID);
+    state.raise(OID, MarkCause::ColumnAdded, 0);
+    state.complete_snapshot(OID);
+    assert!(state.needs_snapshot(OID));
+
+    state.raise(OID, MarkCause::Truncated, 5);
+    state.begin_snapshot(OID);
+    state.complete_snapshot(OID);
+    assert_eq!(Vec::from_iter(state.causes(OID)), [MarkCause::Truncated]);
+}
+
+#[test]
+fn a_comparison_clears_only_what_preceded_it_and_keeps_what_it_has_found() {
+    for (result, expected) in [
+        (comparison(1, 50, Evidence::Absent), None),
+        (
+            comparison(1, 49, Evidence::Absent),
+            Some(MarkCause::Truncated),
+        ),
+        (
+            comparison(2, 50, Evidence::Absent),
+            Some(MarkCause::Truncated),
+        ),
+        (
+            comparison(1, 50, Evidence::Found),
+            Some(MarkCause::RowsDiffer),
+        ),
+    ] {
+        let mut state = KnownTables::default();
+        state.raise(OID, MarkCause::Truncated, 50);
+        state.apply_comparison(&result, &BTreeMap::from([(OID, 1)]));
+        assert_eq!(
+            Vec::from_iter(state.causes(OID)),
+            Vec::from_iter(expected),
+            "{result:?}"
+        );
+    }
+}
+
+#[test]
+fn any_comparison_marks_a_table_that_differs() {
+    for is_repair in [false, true] {
+        let mut state = KnownTables::default();
+        let result = ComparisonResult {
+            is_repair,
+            ..comparison(1, 50, Evidence::Found)
+        };
+        state.apply_comparison(&result, &BTreeMap::from([(OID, 1)]));
+        assert!(state.has_mark(OID, MarkKind::StaleValues));
+        assert!(!state.needs_snapshot(OID));
+    }
+}
+
+#[test]
+fn only_later_snapshots_make_up_for_the_deletion_of_old_keys() {
+    for (has_several_partitions, snapshots) in [(false, 1), (true, 2)] {
+        let mut state = KnownTables::default();
+        state.raise(OID, MarkCause::KeyChanged, 0);
+        state.begin_snapshot(OID);
+        state.begin_deletion(OID, has_several_partitions);
+        state.complete_snapshot(OID);
+        for _ in 0..snapshots {
+            state.apply_comparison(
+                &comparison(1, 50, Evidence::Absent),
+                &BTreeMap::from([(OID, 1)]),
+            );
+            assert!(state.has_mark(OID, MarkKind::DeletedRows));
+            state.begin_snapshot(OID);
+            state.complete_snapshot(OID);
+        }
+        assert!(state.entries.values().all(|it| it.mark.is_none()));
+        assert_eq!(state.mark_count, 0);
+    }
+}

@@ -1,0 +1,86 @@
+//! The result of `walpost verify`, and what it does to the marks of its tables.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::KnownTables;
+use crate::observability::{LastComparison, MarkCause, MarkKind};
+
+/// The result of comparing topics with their tables, which `walpost verify` sends to the running
+/// connector.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ComparisonResult {
+    pub(crate) summary: LastComparison,
+    pub(crate) is_repair: bool,
+    pub(crate) tables: Vec<TableResult>,
+}
+
+/// Identifies a table and its definition at the time when its comparison with the topic began.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct TableVersion {
+    pub(crate) oid: u32,
+    pub(crate) checksum: u32,
+    /// The end of the WAL when the comparison of the table began.
+    pub(crate) lsn: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TableResult {
+    pub(crate) version: TableVersion,
+    pub(crate) stale_values: Evidence,
+    pub(crate) leftover_rows: Evidence,
+    pub(crate) old_keys: Evidence,
+}
+
+/// Whether a comparison has found, ruled out or left open one [`MarkKind`] of difference between a
+/// topic and its table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Evidence {
+    Absent,
+    Unknown,
+    Found,
+}
+
+impl TableResult {
+    pub(crate) fn evidence(&self, kind: MarkKind) -> Evidence {
+        match kind {
+            MarkKind::StaleValues => self.stale_values,
+            MarkKind::LeftoverRows => self.leftover_rows,
+            MarkKind::OldKeys => self.old_keys,
+            MarkKind::DeletedRows => Evidence::Unknown,
+        }
+    }
+}
+
+impl KnownTables {
+    /// Clears the marks that a run of `walpost verify` has disproved, and marks the tables in which it found
+    /// differences. `checksums` has each table's definition checksum by OID, read after the comparison; a table
+    /// that has changed keeps its marks.
+    pub(crate) fn apply_comparison(
+        &mut self,
+        comparison: &ComparisonResult,
+        checksums: &BTreeMap<u32, u32>,
+    ) {
+        for result in &comparison.tables {
+            let version = result.version;
+            let oid = version.oid;
+            let Some(checksum) = checksums.get(&oid) else {
+                continue;
+            };
+            let mark = self.mark(oid);
+            if *checksum == version.checksum && mark.is_some_and(|it| it.lsn <= version.lsn) {
+                self.clear(oid, |kind| result.evidence(kind) == Evidence::Absent);
+            }
+            // A table must have a mark while it is known to differ.
+            for cause in [MarkCause::RowsDiffer, MarkCause::OrphansFound] {
+                let is_found = result.evidence(cause.kind()) == Evidence::Found;
+                if is_found && (comparison.is_repair || !self.has_mark(oid, cause.kind())) {
+                    self.raise(oid, cause, version.lsn);
+                }
+            }
+        }
+        self.last_comparison = Some(comparison.summary.clone());
+    }
+}

@@ -1,0 +1,205 @@
+//! What the records of a table's existing rows depend on. A migration changes it without change events.
+//!
+//! For `ADD COLUMN … DEFAULT`, Postgres keeps a constant for the existing rows in the catalog, and rewrites the
+//! table for any other default. A default that is set after the column was added does neither.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use serde::Deserialize;
+
+use crate::common::error::Failure;
+use crate::config::internal::SourceConnector;
+use crate::source::catalog::{Catalog, Publication, Table, Types, oid_array};
+use crate::source::resolved::{ColumnRule, ResolvedTable, RuleNames, expected_relation};
+use crate::source::row::{PgType, PgTypeKind, Relation, TableFacts};
+use crate::source::tables::restrictions::Restrictions;
+
+#[derive(Debug)]
+pub(crate) struct TableDefinition {
+    /// As the stream would describe the table.
+    pub(crate) relation: Relation,
+    pub(crate) facts: TableFacts,
+    pub(crate) shape: RecordShape,
+    /// For each column of `relation`.
+    pub(crate) columns: Vec<ColumnState>,
+    /// The highest column number, also of columns that are not sent.
+    pub(crate) last_number: i16,
+    /// The file of its rows.
+    pub(crate) file: u32,
+    /// That is not the file with which it was created.
+    pub(crate) was_rewritten: bool,
+    pub(crate) hides_columns: bool,
+    /// From the cumulative statistics, which need no `ANALYZE`.
+    pub(crate) live_rows: u64,
+}
+
+/// Which columns a table's change events have before the transforms.
+#[derive(Debug, Default)]
+pub(crate) struct RecordShape {
+    /// The positions in the relation of the value's columns.
+    pub(crate) value: Vec<usize>,
+    /// The same for the key, in its order.
+    pub(crate) key: Vec<usize>,
+    /// The schemas of the key's fields, as `JsonConverter` writes them.
+    pub(crate) key_schemas: String,
+    /// A NULL in one of the columns is published as its default.
+    pub(crate) replaces_null: bool,
+}
+
+/// Finds the shape of a table's records. The caller provides it, because `source` knows no records.
+pub(crate) type ShapeOf =
+    fn(&SourceConnector, &Relation, &TableFacts, &[ColumnRule]) -> RecordShape;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ColumnState {
+    pub(crate) number: i16,
+    /// The catalog has its value for older rows.
+    pub(crate) has_missing: bool,
+    /// It has a default, or is `NOT NULL`: the default may have been dropped since.
+    pub(crate) has_default: bool,
+    pub(crate) is_hidden_by_transform: bool,
+    /// The enum that it has values of, also in an array or under a domain.
+    pub(crate) enum_oid: Option<u32>,
+}
+
+#[derive(Deserialize)]
+struct Storage {
+    oid: u32,
+    file: u32,
+    live_rows: u64,
+    columns: Vec<StoredColumn>,
+}
+
+#[derive(Deserialize)]
+struct StoredColumn {
+    name: String,
+    has_missing: bool,
+    has_default: bool,
+}
+
+#[derive(Deserialize)]
+struct EnumLabels {
+    oid: u32,
+    labels: Vec<String>,
+}
+
+/// The tables `$1`, with the columns of those that are also in `$2`.
+const STORAGE: &str = "SELECT to_json(t) FROM (SELECT c.oid::bigint, relfilenode::bigint AS file, \
+    greatest(pg_stat_get_live_tuples(c.oid), 0) AS live_rows, CASE WHEN c.oid = ANY ($2) THEN \
+    ARRAY(SELECT to_json(a) FROM (SELECT attname AS name, atthasmissing AS has_missing, \
+    atthasdef OR attnotnull OR typdefaultbin IS NOT NULL AS has_default \
+    FROM pg_attribute JOIN pg_type y ON y.oid = atttypid \
+    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) a) ELSE '{}' END AS columns \
+    FROM pg_class c WHERE c.oid = ANY ($1)) t";
+
+const LABELS: &str = "SELECT to_json(t) FROM (SELECT enumtypid::bigint AS oid, \
+    array_agg(enumlabel ORDER BY e.oid) AS labels FROM pg_enum e WHERE enumtypid = ANY ($1) GROUP BY enumtypid) t";
+
+/// What a [`TableDefinition`] needs from the catalog, besides its table and the publication.
+pub(super) struct DefinitionRows {
+    storage: HashMap<u32, Storage>,
+    types: Types,
+    enums: Vec<EnumLabels>,
+}
+
+impl DefinitionRows {
+    pub(super) async fn read(catalog: Catalog<'_>, senders: &[Table]) -> Result<Self, Failure> {
+        let parts = senders.iter().flat_map(Table::with_partitions);
+        let sql = STORAGE.replace("$1", &oid_array(parts.map(|it| it.oid)));
+        let sql = sql.replace("$2", &oid_array(senders.iter().map(oldest_part)));
+        let storage: Vec<Storage> = catalog.json("look for added columns", &sql).await?;
+        let types = catalog.types_of(senders).await?;
+        let enum_oids = types.enum_oids();
+        let enums = if enum_oids.is_empty() {
+            Vec::new()
+        } else {
+            let sql = LABELS.replace("$1", &oid_array(enum_oids));
+            catalog.json("read the labels of enums", &sql).await?
+        };
+        Ok(Self {
+            storage: storage.into_iter().map(|it| (it.oid, it)).collect(),
+            types,
+            enums,
+        })
+    }
+
+    /// Returns the definitions of the `senders`, in their order.
+    pub(super) fn definitions(
+        &self,
+        connector: &SourceConnector,
+        shape_of: ShapeOf,
+        publication: &Publication,
+        restrictions: &Restrictions,
+        senders: &[Table],
+    ) -> Result<Vec<TableDefinition>, Failure> {
+        let hidden_by_transforms = restrictions.hidden_by_transforms();
+        let hiding = restrictions.with_hidden_columns(&connector.routing.columns);
+        let mut definitions = Vec::new();
+        for sender in senders {
+            let name = sender.configured_name(&connector.tables);
+            let mut relation = expected_relation(sender, &name, publication);
+            let sent = publication.columns(sender);
+            for (column, sent) in relation.columns.iter_mut().zip(&sent) {
+                column.type_modifier = sent.type_modifier;
+            }
+            let description =
+                self.types
+                    .description(&relation, sender, connector.change_events.as_ref())?;
+            let names = RuleNames::of(sender, &connector.tables);
+            let resolved = ResolvedTable::described(connector, &relation, description, &names);
+            let storage = self.storage.get(&oldest_part(sender));
+            let stored = storage.map_or(&[][..], |it| &it.columns[..]);
+            let hidden = hidden_by_transforms.get(&sender.oid);
+            let mut columns = Vec::new();
+            for (column, facts) in sent.iter().zip(&resolved.facts.columns) {
+                let stored = stored.iter().find(|it| it.name == column.name);
+                columns.push(ColumnState {
+                    number: column.number,
+                    has_missing: stored.is_some_and(|it| it.has_missing),
+                    has_default: stored.is_some_and(|it| it.has_default),
+                    is_hidden_by_transform: hidden
+                        .is_some_and(|it| it.contains(&column.name.as_str())),
+                    enum_oid: enum_of(&facts.pg_type),
+                });
+            }
+            let parts = sender.published_as(false).into_iter();
+            let definition = TableDefinition {
+                shape: shape_of(connector, &relation, &resolved.facts, &resolved.rules),
+                relation,
+                facts: resolved.facts,
+                columns,
+                last_number: sender.columns.last().map_or(0, |it| it.number),
+                file: storage.map_or(0, |it| it.file),
+                was_rewritten: storage.is_some_and(|it| it.file != it.oid),
+                hides_columns: hiding.contains(&sender.oid),
+                live_rows: parts
+                    .filter_map(|it| Some(self.storage.get(&it.oid)?.live_rows))
+                    .sum(),
+            };
+            definitions.push(definition);
+        }
+        Ok(definitions)
+    }
+
+    /// Returns, by OID, the labels of each enum that the sent columns of the `tables` use, oldest first.
+    pub(super) fn enum_labels(&self, tables: &[TableDefinition]) -> BTreeMap<u32, Vec<String>> {
+        let columns = tables.iter().flat_map(|it| &it.columns);
+        let used = BTreeSet::from_iter(columns.filter_map(|it| it.enum_oid));
+        let enums = self.enums.iter().filter(|it| used.contains(&it.oid));
+        enums.map(|it| (it.oid, it.labels.clone())).collect()
+    }
+}
+
+fn enum_of(pg_type: &PgType) -> Option<u32> {
+    match &pg_type.kind {
+        PgTypeKind::Enum(_) => Some(pg_type.oid),
+        PgTypeKind::Domain(inner, _) | PgTypeKind::Array(inner) => enum_of(inner),
+        _ => None,
+    }
+}
+
+/// The OID of the table itself, or of the partition that is the most likely to be older than a column.
+fn oldest_part(table: &Table) -> u32 {
+    let leaves = table.leaves().filter(|leaf| !leaf.is_foreign);
+    leaves.map(|leaf| leaf.oid).min().unwrap_or(table.oid)
+}

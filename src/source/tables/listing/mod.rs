@@ -1,0 +1,101 @@
+//! The tables whose changes the stream has, as one snapshot of the catalog shows them.
+
+mod attached;
+mod definition;
+mod key;
+mod origin;
+mod partitioned;
+mod read;
+mod version;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::restrictions::Restrictions;
+use crate::source::catalog::{Publication, Table, TableName};
+use attached::AttachedPartitions;
+pub(super) use definition::{ColumnState, TableDefinition};
+pub(crate) use definition::{RecordShape, ShapeOf};
+pub(in crate::source) use key::usable_key;
+pub(super) use origin::Origin;
+pub(crate) use partitioned::PartitionedTable;
+pub(crate) use read::captured_tables;
+
+/// A selected table, or a partition of one, under whose name the publication sends rows.
+#[derive(Debug, Clone)]
+pub(crate) struct CapturedTable {
+    /// Its present `schema.table`.
+    pub(crate) label: String,
+    /// The name in its records.
+    pub(crate) name: TableName,
+    /// The `schema.table` by which the connector selects it, which may be that of its root.
+    pub(crate) selected_as: String,
+    /// The Event Router takes its rows. Key order is not the order of their events.
+    pub(crate) is_outbox: bool,
+    /// Its rows become change events: it is no outbox, and no transform filters it out.
+    pub(super) has_change_events: bool,
+    pub(crate) origin: Origin,
+    /// The partitions whose rows are sent under its name.
+    pub(crate) partitions: Vec<Origin>,
+    pub(crate) definition: Arc<TableDefinition>,
+    pub(crate) estimated_rows: Option<u64>,
+    /// Why it has no usable key.
+    pub(crate) refusal: Option<String>,
+    /// Whether the table has no rows. This is checked only for a new table without a usable key.
+    pub(crate) is_known_empty: bool,
+    pub(in crate::source) exposure: Exposure,
+}
+
+impl CapturedTable {
+    /// The partitions whose rows are sent under its name, and then the table itself.
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Origin> {
+        self.partitions.iter().chain([&self.origin])
+    }
+
+    /// The `schema.table` of each table that it is a partition of, nearest first.
+    pub(crate) fn ancestor_labels(&self) -> Vec<String> {
+        let roots = self.exposure.roots.iter();
+        roots
+            .map(|(schema, table)| format!("{schema}.{table}"))
+            .collect()
+    }
+}
+
+/// What decides which values of a table are hidden. Only a listing finds out whether a change is a loss.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::source) struct Exposure {
+    columns: Vec<(i16, String)>,
+    roots: Vec<TableName>,
+    has_column_list: bool,
+    has_row_filter: bool,
+}
+
+impl Exposure {
+    pub(in crate::source) fn of(table: &Table, publication: &Publication) -> Self {
+        let columns = table.columns.iter();
+        Self {
+            columns: columns.map(|it| (it.number, it.name.clone())).collect(),
+            roots: table.ancestor_names.clone(),
+            has_column_list: publication.has_column_list(table),
+            has_row_filter: publication.has_row_filter(table),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CapturedTables {
+    pub(crate) tables: Vec<CapturedTable>,
+    /// The highest OID of all tables, also of those that are not captured.
+    pub(crate) newest_oid: u32,
+    pub(crate) restrictions: Restrictions,
+    /// By OID, the labels of their enums, oldest first.
+    pub(crate) enum_labels: BTreeMap<u32, Vec<String>>,
+    pub(crate) attached: AttachedPartitions,
+    pub(crate) partitioned: Vec<PartitionedTable>,
+    /// The `schema.table` of the selected tables that the publication lacks.
+    pub(crate) unpublished: Vec<String>,
+    /// The connector has no lists, and extends its own publication by every table.
+    pub(crate) takes_every_table: bool,
+    /// The publication has inserts, updates and deletes.
+    pub(crate) has_all_changes: bool,
+}

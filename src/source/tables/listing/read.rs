@@ -1,0 +1,219 @@
+//! Reads a listing in one transaction, and interprets its rows after that transaction has ended.
+//!
+//! The transaction locks no table of the application: it would keep each lock until its end, which could deadlock a
+//! migration and fill the server's lock table. It also runs nothing but the queries, because `CREATE INDEX
+//! CONCURRENTLY` waits for its snapshot.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use super::attached::AttachedPartitions;
+use super::definition::{DefinitionRows, ShapeOf, TableDefinition};
+use super::key::usable_key;
+use super::origin::{Origin, read_origins};
+use super::partitioned::PartitionedTable;
+use super::{CapturedTable, CapturedTables, Exposure};
+use crate::common::error::Failure;
+use crate::config::internal::SourceConnector;
+use crate::postgres::{ReadTransaction, Session, sqlstate};
+use crate::source::catalog::{Catalog, Publication, Selection, Table, TableName};
+use crate::source::change_events::publication::takes_every_table;
+use crate::source::tables::restrictions::{RestrictionRows, Restrictions};
+use crate::source::{RouteTable, TableRouting, is_change_table};
+
+const ATTEMPT: &str = "look for new tables";
+
+/// How often a listing starts over because an object was dropped while it was read.
+const MAX_RESTARTS: usize = 3;
+
+const NEWEST_OID: &str =
+    "SELECT max(oid)::bigint FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't'";
+
+/// Lists the captured tables, without the signal table, whose rows are no data. No other task may use `session`
+/// meanwhile.
+pub(crate) async fn captured_tables(
+    session: &Session,
+    connector: &SourceConnector,
+    routing: RouteTable,
+    shape_of: ShapeOf,
+) -> Result<CapturedTables, Failure> {
+    let mut restarts = 0;
+    let mut rows = loop {
+        match Box::pin(CatalogRows::read(session, connector)).await {
+            Err(failure) if is_dropped_object(&failure) && restarts < MAX_RESTARTS => restarts += 1,
+            result => break result?,
+        }
+    };
+    rows.attached.complete(session).await?;
+    rows.into_listing(connector, routing, shape_of)
+}
+
+/// `pg_get_expr` bypasses the snapshot. It fails with these codes if a column's default names a function, a type or an
+/// enum label that was dropped since.
+fn is_dropped_object(failure: &Failure) -> bool {
+    matches!(sqlstate(failure), Some("XX000" | "22P03"))
+}
+
+/// The results of all queries of a listing.
+struct CatalogRows {
+    newest_oid: u32,
+    publication: Publication,
+    selection: Selection,
+    selected: Vec<Table>,
+    senders: Senders,
+    partitioned: Vec<PartitionedTable>,
+    restrictions: RestrictionRows,
+    origins: HashMap<u32, Origin>,
+    definitions: DefinitionRows,
+    attached: AttachedPartitions,
+}
+
+impl CatalogRows {
+    async fn read(session: &Session, connector: &SourceConnector) -> Result<Self, Failure> {
+        let transaction = ReadTransaction::begin(session, ATTEMPT).await?;
+        let catalog = Catalog::new(session);
+        let newest_oid = session.number(ATTEMPT, NEWEST_OID).await?;
+        let publication = catalog.publication_of(connector).await?;
+        let (selection, selected) = catalog.own_tables(&connector.tables).await?;
+        let senders = Senders::read(catalog, connector, &publication, &selected).await?;
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("listing_has_read_names").await;
+        let rows = Self {
+            partitioned: PartitionedTable::read(catalog, &publication, &selected).await?,
+            restrictions: RestrictionRows::read(catalog, connector, &selected, &publication)
+                .await?,
+            origins: read_origins(catalog, &publication, &senders.tables).await?,
+            definitions: DefinitionRows::read(catalog, &senders.tables).await?,
+            attached: AttachedPartitions::read(session, &publication, &senders.tables).await?,
+            newest_oid,
+            publication,
+            selection,
+            selected,
+            senders,
+        };
+        transaction.end(ATTEMPT).await?;
+        Ok(rows)
+    }
+
+    fn into_listing(
+        self,
+        connector: &SourceConnector,
+        routing: RouteTable,
+        shape_of: ShapeOf,
+    ) -> Result<CapturedTables, Failure> {
+        let publication = &self.publication;
+        let senders = &self.senders.tables;
+        let selected = (&self.selection, &self.selected[..]);
+        let restrictions = Restrictions::new(
+            &self.restrictions,
+            connector,
+            routing,
+            selected,
+            publication,
+        )?;
+        let definitions = self.definitions.definitions(
+            connector,
+            shape_of,
+            publication,
+            &restrictions,
+            senders,
+        )?;
+        let enum_labels = self.definitions.enum_labels(&definitions);
+        let tables = senders.iter().zip(definitions);
+        let tables = tables
+            .filter_map(|(table, definition)| self.table(connector, routing, table, definition));
+        Ok(CapturedTables {
+            tables: tables.collect(),
+            newest_oid: self.newest_oid,
+            restrictions,
+            enum_labels,
+            partitioned: self.partitioned,
+            attached: self.attached,
+            unpublished: self.senders.unpublished,
+            takes_every_table: takes_every_table(connector, publication),
+            has_all_changes: publication.inserts && publication.updates && publication.deletes,
+        })
+    }
+
+    fn table(
+        &self,
+        connector: &SourceConnector,
+        routing: RouteTable,
+        table: &Table,
+        definition: TableDefinition,
+    ) -> Option<CapturedTable> {
+        let origin = |table: &Table| self.origins.get(&table.oid).cloned();
+        let name = table.configured_name(&connector.tables);
+        let (schema, selected) = self.senders.roots.get(&table.oid).unwrap_or(&name);
+        let rows = table.published_as(false).into_iter().map(|leaf| leaf.rows);
+        // Before Postgres 14, a table that was never analyzed has 0 rows instead of -1.
+        let fewest = if table.server_major < 14 { 1.0 } else { 0.0 };
+        Some(CapturedTable {
+            label: table.label(),
+            selected_as: format!("{schema}.{selected}"),
+            is_outbox: !is_change_table(connector, routing, &name),
+            has_change_events: matches!(
+                routing(connector, &name.0, &name.1),
+                TableRouting::ChangeEvents(_)
+            ),
+            origin: origin(table)?,
+            partitions: table
+                .leaves()
+                .filter(|it| !it.is_unpublishable)
+                .filter_map(origin)
+                .collect(),
+            definition: Arc::new(definition),
+            estimated_rows: rows.map(|it| (it >= fewest).then_some(it as u64)).sum(),
+            refusal: usable_key(table, &self.publication).err(),
+            is_known_empty: false,
+            exposure: Exposure::of(table, &self.publication),
+            name,
+        })
+    }
+}
+
+/// The selected tables and partitions under whose names the publication sends rows.
+struct Senders {
+    tables: Vec<Table>,
+    /// For the OID of each partition that is selected through its root, the name of that root.
+    roots: BTreeMap<u32, TableName>,
+    /// The `schema.table` of the selected tables that the publication lacks.
+    unpublished: Vec<String>,
+}
+
+impl Senders {
+    async fn read(
+        catalog: Catalog<'_>,
+        connector: &SourceConnector,
+        publication: &Publication,
+        selected: &[Table],
+    ) -> Result<Self, Failure> {
+        let filter = &connector.tables;
+        let mut tables = Vec::new();
+        let mut roots = BTreeMap::new();
+        for table in selected {
+            if !table.partitioned || publication.via_root {
+                tables.push(table.clone());
+                continue;
+            }
+            let leaves = table
+                .leaves()
+                .filter(|leaf| filter.takes_leaf(&leaf.name.0, &leaf.name.1));
+            roots.extend(leaves.map(|leaf| (leaf.oid, table.configured_name(filter))));
+        }
+        let leaves = Vec::from_iter(roots.keys().copied());
+        tables.extend(catalog.tables(&leaves).await?);
+        let options = connector.change_events.as_ref();
+        let signals = options.and_then(|it| it.signals.as_ref());
+        tables.retain(|it| !signals.is_some_and(|s| s.is(&it.name.0, &it.name.1)));
+        // A child by `INHERITS` must not write to the topic of its parent.
+        tables.retain(|table| table.listed_parent.is_none());
+        let unpublished = tables.extract_if(.., |table| !publication.sends(table));
+        let unpublished = unpublished.map(|table| table.label()).collect();
+        Ok(Self {
+            tables,
+            roots,
+            unpublished,
+        })
+    }
+}

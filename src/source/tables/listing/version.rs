@@ -1,0 +1,37 @@
+//! Checksums by which the connector recognizes that a table is as a comparison has found it. They are not stored.
+
+use serde_json::json;
+
+use super::{CapturedTable, CapturedTables, PartitionedTable};
+use crate::common::hash::fnv1a;
+
+impl CapturedTables {
+    /// Changes with each migration that marks the table.
+    pub(crate) fn version_of(&self, table: &CapturedTable) -> u32 {
+        let definition = &table.definition;
+        let mut facts = vec![json!(table.name)];
+        for part in table.parts() {
+            facts.push(json!([part.oid, part.entry, part.renamed]));
+        }
+        for (at, column) in definition.relation.columns.iter().enumerate() {
+            let state = &definition.columns[at];
+            let described = &definition.facts.columns[at];
+            let labels = state.enum_oid.and_then(|oid| self.enum_labels.get(&oid));
+            facts.push(json!([
+                state.number,
+                column.name,
+                column.type_oid,
+                column.type_modifier
+            ]));
+            facts.push(json!([described.key, described.default, labels]));
+        }
+        fnv1a(json!(facts).to_string().as_bytes())
+    }
+}
+
+impl PartitionedTable {
+    /// Changes with its partitions.
+    pub(crate) fn version(&self) -> u32 {
+        fnv1a(json!(self.leaves).to_string().as_bytes())
+    }
+}

@@ -1,0 +1,30 @@
+//! What a connector with change events knows about its tables.
+//!
+//! | Part | Job |
+//! |---|---|
+//! | `listing` | Reads the [`CapturedTables`] from one snapshot of the catalog |
+//! | `known` | [`KnownTables`], the state that the offset keeps, with one entry for each table |
+//! | `comparison` | Compares the two, without I/O. It returns the next state, and what the caller must do or log |
+//! | `codec` | Converts that state to and from the text in the offset |
+//!
+//! `restrictions` has the rules for masks, filters and exclusions, which the checks of the publication use too.
+
+mod codec;
+mod comparison;
+mod known;
+mod listing;
+mod restrictions;
+
+pub(crate) use comparison::{
+    Finding, Findings, MissingRows, UnsentRows, changed_keys, compare_at_start,
+    compare_while_streaming, snapshot_exclusion,
+};
+pub(crate) use known::KnownTables;
+pub(crate) use known::published::{PublishedTable, PublishedTables};
+pub(crate) use known::verification::{ComparisonResult, Evidence, TableResult, TableVersion};
+pub(crate) use listing::{
+    CapturedTable, CapturedTables, PartitionedTable, RecordShape, ShapeOf, captured_tables,
+};
+pub(super) use listing::{Exposure, usable_key};
+pub(crate) use restrictions::{Hiding, LastListing, LostRestriction};
+pub(super) use restrictions::{ProbeChain, Restrictions};

@@ -1,0 +1,201 @@
+//! Decides whether an earlier mask, filter or exclusion no longer applies to a table, and words the warning.
+
+use std::collections::HashMap;
+
+use super::exclusions::Exclusions;
+use super::hiding::Hiding;
+use super::part::Part;
+use super::stored::{Restriction, TableRestriction};
+use crate::config::{ColumnRules, TableFilter};
+use crate::source::catalog::Table;
+use crate::source::resolved::RuleNames;
+
+/// The stored masks and filters of another partition of the same partitioned table.
+pub(super) type Sibling<'e> = Vec<&'e TableRestriction>;
+
+/// A mask, filter or exclusion that applied to a table, or to an earlier table of its name, and no longer applies.
+#[derive(Debug)]
+pub(crate) struct LostRestriction {
+    /// The OID of the table under whose name the exposed rows are published.
+    pub(crate) sender: u32,
+    /// The `schema.table` whose addition to the publication would publish the exposed rows.
+    selected: String,
+    /// The earlier mask or filter, which stays in the offset until it is restored or an operator accepts its loss.
+    pub(super) restriction: Restriction,
+    /// The part of the warning that says which mask or filter no longer applies to which table.
+    cause: String,
+    remedy: &'static str,
+}
+
+/// A column that is masked less, or is no longer excluded, since the column or its table got another name.
+struct UnhiddenColumn {
+    /// The column's name for the warning, followed by its earlier name if it was renamed.
+    label: String,
+    by_transform: bool,
+}
+
+impl LostRestriction {
+    /// Whether adding `table` to the publication would publish the values that are no longer hidden.
+    pub(in crate::source) fn withholds(&self, table: &Table) -> bool {
+        self.sender == table.oid || self.selected == table.label()
+    }
+
+    /// Returns the warning that a table is not added to the publication, because a mask or filter no longer
+    /// applies.
+    pub(in crate::source) fn without_publication(&self) -> String {
+        format!(
+            "{}, so walpost does not add it to the publication; {}, or leave it out of the table lists, or \
+             add it to the publication yourself",
+            self.cause, self.remedy
+        )
+    }
+
+    /// Returns the warning that a published table gets no snapshot, because a mask or filter no longer applies.
+    pub(crate) fn without_snapshot(&self) -> String {
+        format!(
+            "{}, so walpost takes no snapshot of it, although its new changes are published; {}, or leave it \
+             out of the table lists, or publish all its rows with \"walpost snapshot\" and its exact name",
+            self.cause, self.remedy
+        )
+    }
+}
+
+impl Part {
+    /// Returns a lost restriction if the transforms hide less of this new partition than of each of its `siblings`.
+    /// A predicate sees only a partition's own topic, so only the siblings show that a transform is meant for the
+    /// whole table.
+    pub(super) fn loss_beside(
+        &self,
+        rules: &ColumnRules,
+        siblings: &[Sibling<'_>],
+    ) -> Option<LostRestriction> {
+        let compare = |sibling: &&TableRestriction| {
+            let before = TableRestriction {
+                transformed_as: Some(sibling.transformed_as.clone()?),
+                named_columns: sibling.named_columns.clone(),
+                ..self.restriction.clone()
+            };
+            self.loss(rules, &before)
+        };
+        let mut losses = siblings.iter().map(|it| it.iter().find_map(compare));
+        let first = losses.next()??;
+        losses.all(|loss| loss.is_some()).then_some(first)
+    }
+
+    pub(super) fn loss(
+        &self,
+        rules: &ColumnRules,
+        before: &TableRestriction,
+    ) -> Option<LostRestriction> {
+        const RESTORE: &str = "give it one with ALTER PUBLICATION";
+        let now = &self.restriction;
+        let mut names = before.rule_names.join(" of ");
+        let (what, remedy) = if before.row_filter && !now.row_filter {
+            ("the row filter".to_owned(), RESTORE)
+        } else if before.column_list && !now.column_list {
+            ("the column list".to_owned(), RESTORE)
+        } else if before.had_unknown_name {
+            let remedy =
+                "check the predicates against its present name and then request a snapshot";
+            ("a transform with a predicate".to_owned(), remedy)
+        } else {
+            let column = self.unhidden_column(rules, before)?;
+            let remedy = match &before.transformed_as {
+                Some((schema, table)) if column.by_transform => {
+                    names = format!("{schema}.{table}");
+                    "extend the transforms and their predicates to its present name"
+                }
+                _ => "extend the column rules to its present name",
+            };
+            (format!("the rule for column {}", column.label), remedy)
+        };
+        let (sender, label) = &self.sender;
+        let cause = if before.is_guess {
+            format!(
+                "{label} may be a detached partition, and then has lost {what} that it had as {names}"
+            )
+        } else if before.had_unknown_name {
+            format!("{label} may have lost {what} by a rename during the upgrade of walpost")
+        } else {
+            format!("{label} has lost {what} that it or its predecessor had as {names}")
+        };
+        Some(LostRestriction {
+            sender: *sender,
+            selected: self.selected.clone(),
+            restriction: Restriction::Table(TableRestriction {
+                oid: now.oid,
+                name: now.name.clone(),
+                ..before.clone()
+            }),
+            cause,
+            remedy,
+        })
+    }
+
+    pub(super) fn lost_exclusion(
+        &self,
+        filter: &TableFilter,
+        earlier: &Exclusions,
+    ) -> Option<LostRestriction> {
+        let now = &self.restriction;
+        let is_partition = now.oid != self.selected_oid;
+        let (name, kept) = earlier.lost_by(filter, now.oid, &now.name, is_partition)?;
+        Some(LostRestriction {
+            sender: self.sender.0,
+            selected: self.selected.clone(),
+            restriction: Restriction::Exclusions(kept),
+            cause: format!("{} has lost the exclusion that it had as {name}", now.name),
+            remedy: "give it its earlier name again",
+        })
+    }
+
+    fn unhidden_column(
+        &self,
+        rules: &ColumnRules,
+        before: &TableRestriction,
+    ) -> Option<UnhiddenColumn> {
+        let now = &self.restriction;
+        if before.rule_names == now.rule_names
+            && before.named_columns == now.named_columns
+            && before.transformed_as == now.transformed_as
+        {
+            return None;
+        }
+        let earlier = RuleNames::from_names(before.rule_names.clone());
+        let present = RuleNames::from_names(now.rule_names.clone());
+        let named = before.named_columns.iter();
+        let named = named.filter(|it| it.of == self.selected_oid);
+        let earlier_names: HashMap<i16, &String> = named
+            .flat_map(|it| &it.columns)
+            .map(|(number, name)| (*number, name))
+            .collect();
+        // Another column may have taken an earlier name, and a row cannot have a name twice.
+        let restored = self.columns.iter().map(|(number, name)| {
+            let is_free = earlier_names.values().all(|it| *it != name);
+            let earlier_name = earlier_names.get(number).copied();
+            earlier_name.or(is_free.then_some(name)).map(String::as_str)
+        });
+        let with_earlier_names = self.probe_as(rules, before, restored);
+        let with_present_names = self.probe_as(rules, before, self.column_names());
+        for (at, (number, name)) in self.columns.iter().enumerate() {
+            let (earlier_name, transformed) = match earlier_names.get(number) {
+                Some(earlier_name) => (*earlier_name, with_earlier_names[at]),
+                None => (name, with_present_names[at]),
+            };
+            let hiding = Hiding::of(&present.rule(rules, name)).max(self.transformed[at]);
+            let by_transform = hiding < transformed;
+            if by_transform || hiding < Hiding::of(&earlier.rule(rules, earlier_name)) {
+                let label = if earlier_name == name {
+                    name.clone()
+                } else {
+                    format!("{name} (formerly {earlier_name})")
+                };
+                return Some(UnhiddenColumn {
+                    label,
+                    by_transform,
+                });
+            }
+        }
+        None
+    }
+}
