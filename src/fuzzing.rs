@@ -4,6 +4,7 @@ use crate::avro::{Digits, TimeUnit, number};
 use crate::config::key_list::{self, KeyColumn};
 use crate::config::{DatePattern, SnapshotRequest};
 pub use crate::drift::check_change_keys;
+pub use crate::offset::check_tables_record;
 pub use crate::sink::check_commit_metadata;
 use crate::source::pgoutput::streamed::{self, StreamMessage};
 

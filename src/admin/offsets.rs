@@ -172,7 +172,7 @@ pub(crate) async fn delete_lsn(
     source: &SourceConnector,
 ) -> Result<StoredLsn, Failure> {
     let (mut store, check) = free_store(worker, source, "reset").await?;
-    let previous = store.load_in_any_mode().await?;
+    let previous = store.load_to_replace().await?;
     store.reset(false).await?;
     check.warn(source, &mut store).await;
     Ok(StoredLsn::new(&store, previous))
@@ -186,7 +186,7 @@ pub(crate) async fn adopt_slot(
     from: &str,
 ) -> Result<Vec<String>, Failure> {
     let (mut store, _) = free_store(worker, source, "adopt").await?;
-    store.load_in_any_mode().await?;
+    store.load_others().await?;
     let mut owners = store.others_of_slot();
     if owners.iter().all(|owner| owner.connector != from) {
         return Err(Failure::config(format!(
@@ -221,7 +221,8 @@ async fn store_to_overwrite(
     source: &SourceConnector,
 ) -> Result<(OffsetStore, SkipCheck, Option<StoredOffset>), Failure> {
     let (mut store, check) = free_store(worker, source, "set").await?;
-    let previous = store.load().await?;
+    let previous = store.load_to_replace().await?;
+    store.verify_loaded_mode()?;
     // Once the connector has an offset, no start looks for the slot's owner.
     if previous.is_none() && !store.others_of_slot().is_empty() {
         let session = Session::open(&source.database, "offsets").await?;

@@ -32,7 +32,7 @@ impl SkipCheck {
         slot: Option<SlotState>,
         server: ServerIdentity,
     ) -> Self {
-        Self(match store.load_in_any_mode().await {
+        Self(match store.load_to_replace().await {
             Ok(stored) => {
                 StartupFacts::new(connector, stored, store.loaded_horizon(), slot, server).await
             }

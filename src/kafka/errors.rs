@@ -221,7 +221,8 @@ pub(crate) fn code_of(error: &KafkaError) -> Code {
 pub(crate) fn offset_write_failure(attempt: &str, code: Code) -> Failure {
     match classify(code) {
         (Class::Poison, _) => Failure::config(format!(
-            "{attempt}: {}; the topic needs cleanup.policy=compact and room for small records",
+            "{attempt}: {}; the topic needs cleanup.policy=compact and room for the record, which grows with the \
+             tables; raise its max.message.bytes, and any producer.override.max.request.size",
             describe(code)
         ))
         .coded(LogCode::OffsetStoreFailed),

@@ -38,8 +38,8 @@ pub(crate) use compacted_topic::{
     CompactedTopic, Materialized, Record, SharedCredentials, TopicContent,
 };
 pub(crate) use consumer::{
-    Consumer, EndOffsets, Follower, IfMissing, ReadEnd, ScanStart, ScannedPartition, Tailer,
-    TopicReader, ignore_if_retried, read_topic, read_topic_to, scan_ranges,
+    Consumer, EndOffsets, Follower, IfMissing, ReadEnd, ScanStart, ScannedPartition, StateReader,
+    Tailer, TopicReader, ignore_if_retried, read_topic, scan_ranges,
 };
 use consumer::{READ_UNCOMMITTED, read_failure};
 pub(crate) use context::{

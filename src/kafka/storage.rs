@@ -7,8 +7,8 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::errors::GRANT_WRITE;
 use super::{
-    ClientErrors, Creation, Inspector, LoggingContext, PolledProducer, RequestError, Role,
-    Settings, TopicSpec, describe,
+    ClientErrors, Creation, Inspector, LoggingContext, PolledProducer, RECORD_BYTES, RequestError,
+    Role, Settings, TopicSettings, TopicSpec, describe,
 };
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -38,21 +38,23 @@ impl StorageKind {
         }
     }
 
-    /// Creates the topic as compacted if it is missing; otherwise checks its cleanup policy.
+    /// Creates the topic as compacted if it is missing; otherwise checks its cleanup policy. Returns
+    /// its `max.message.bytes`, if that is known.
     pub(crate) async fn ensure(
         &self,
         admin: &Inspector,
         plan: &StorageTopic,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<usize>, Failure> {
         let what = self.what;
         let topic = &plan.name;
         if Self::exists(admin, topic).await? {
-            return self.check_compacted(admin, topic).await;
+            return Ok(self.check_compacted(admin, topic).await?.max_message_bytes);
         }
         self.create(admin, plan, Creation::Create).await?;
         tracing::info!(topic, "created the {what}");
+        let limit = plan.settings.get("max.message.bytes");
         match admin.partition_count(topic, CREATION_TIMEOUT).await? {
-            Some(_) => Ok(()),
+            Some(_) => Ok(limit.and_then(|limit| limit.parse().ok())),
             None => Err(Failure::retriable(format!(
                 "create {what} {topic:?}: it has not appeared yet"
             ))
@@ -84,7 +86,7 @@ impl StorageKind {
         &self,
         admin: &Inspector,
         topic: &str,
-    ) -> Result<(), Failure> {
+    ) -> Result<TopicSettings, Failure> {
         let Self {
             what,
             content,
@@ -99,13 +101,13 @@ impl StorageKind {
                  set cleanup.policy=compact on it, or choose another {stem}.storage.topic"
             ))
             .coded(LogCode::TopicMisconfigured)),
-            Some(_) => Ok(()),
+            Some(_) => Ok(settings),
             None => {
                 tracing::info!(
                     topic,
                     "cannot check that the {what} has cleanup.policy=compact; grant DESCRIBE_CONFIGS on it"
                 );
-                Ok(())
+                Ok(settings)
             }
         }
     }
@@ -147,5 +149,6 @@ pub(crate) fn storage_producer(
     ] {
         settings.force(name, value);
     }
+    settings.default("message.max.bytes", &RECORD_BYTES.to_string());
     PolledProducer::start(&settings, LoggingContext::with_errors(errors))
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::others::StoreContents;
+use super::others::{FoundOffset, StoreContents};
 use super::value;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -78,14 +78,17 @@ impl FileStore {
         format!("file {}", self.path.display())
     }
 
-    pub(super) async fn read(&self) -> Result<Option<Map<String, Value>>, Failure> {
-        Ok(self.read_all().await?.own)
+    #[cfg(test)]
+    async fn read(&self) -> Result<Option<Map<String, Value>>, Failure> {
+        Ok(self.read_all().await?.own.map(|own| own.members))
     }
 
     pub(super) async fn read_all(&self) -> Result<StoreContents, Failure> {
-        let mut others = self
+        let entries = self
             .with_lock(|store| store.read_entries(Phase::Running))
             .await?;
+        let whole = |(key, members)| (key, FoundOffset::whole(members));
+        let mut others: BTreeMap<_, _> = entries.into_iter().map(whole).collect();
         let own = others.remove(&self.key);
         Ok(StoreContents { own, others })
     }

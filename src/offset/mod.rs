@@ -3,19 +3,23 @@
 //! This module owns the offset stores and the startup decision. It never touches Kafka's data
 //! topics or the slot.
 
+mod draft;
 mod drift;
 mod file;
 mod gap;
 mod horizon;
 mod kafka;
 mod mode;
+mod operator;
 mod others;
 mod ownership;
 mod publication_names;
 mod snapshots;
+mod split;
 mod startup;
 mod table_wait;
 mod takeover;
+mod transaction;
 mod value;
 
 use std::path::Path;
@@ -23,6 +27,7 @@ use std::sync::OnceLock;
 
 use serde_json::{Map, Value};
 
+use draft::Draft;
 pub(crate) use drift::{Drift, DriftCause, DriftMark};
 use file::FileStore;
 pub(crate) use gap::{Gap, MUST_VERIFY, invalidating_setting};
@@ -36,10 +41,14 @@ pub(crate) use horizon::{
 use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
 pub(crate) use others::OtherOffset;
+use others::ReadScope;
 pub(crate) use ownership::is_complete;
 pub use ownership::{Own, OwnTables, Ownership};
 pub(crate) use publication_names::PublicationNames;
 pub(crate) use snapshots::{SnapshotLog, SnapshotMembers};
+pub(crate) use split::TablesReceipt;
+#[cfg(feature = "fuzzing")]
+pub use split::check_tables_record;
 pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
 pub(crate) use startup::{decide_in_mode, decide_without_publication, find_gap};
 pub(crate) use table_wait::TableWait;
@@ -54,7 +63,7 @@ use crate::common::losses::REPLACE_OFFSET;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::config::{OffsetStorage, Worker};
-use crate::producer::{Committed, Delivered, PositionRecord};
+use crate::producer::{Committed, Delivered};
 
 /// Proof that an offset is durable. Only this module creates one: after writing a
 /// [`crate::producer::Delivered`], or from the [`crate::producer::Committed`] transaction that
@@ -83,6 +92,8 @@ pub struct OffsetStore {
     metadata: OffsetMetadata,
     /// The offset that [`OffsetStore::load`] has read.
     loaded: Option<Map<String, Value>>,
+    /// The loaded offset lacks its tables record; see [`OffsetStore::load_to_replace`].
+    lacks_tables: bool,
     /// What is stored instead of the mark of an unfinished snapshot, once a recovery has begun.
     recovery_offset: OnceLock<Map<String, Value>>,
     /// The offsets that were loaded for other connector names or values of `topic.prefix`.
@@ -138,6 +149,7 @@ impl OffsetStore {
                 ..OffsetMetadata::default()
             },
             loaded: None,
+            lacks_tables: false,
             recovery_offset: OnceLock::new(),
             others: Vec::new(),
             backend,
@@ -207,16 +219,6 @@ impl OffsetStore {
         Drift::recalled(self.loaded.as_ref()).mark()
     }
 
-    /// An operator replaces the loaded offset with one at `to`, which may skip changes.
-    fn note_move(&self, to: Option<ResumePoint>) {
-        let Some(Ok(loaded)) = self.loaded.as_ref().map(StoredOffset::decode) else {
-            return;
-        };
-        if to.map(ResumePoint::lsn) > loaded.position.map(ResumePoint::lsn) {
-            self.metadata.drift.raise(DriftCause::Gap);
-        }
-    }
-
     /// The state of incremental snapshots, from [`OffsetStore::recall`] on.
     pub(crate) fn snapshots(&self) -> &SnapshotLog {
         &self.metadata.snapshots
@@ -273,6 +275,7 @@ impl OffsetStore {
     pub(crate) fn prepare_recovery(&self, horizon: &Horizon) {
         let mut members = self.loaded.clone().unwrap_or_else(|| {
             value::encode(ResumePoint::restored(Lsn::MIN, None), None, &self.metadata)
+                .into_members()
         });
         members.insert(value::HORIZON.to_owned(), horizon.encode().into());
         self.recovery_offset.get_or_init(|| members);
@@ -280,17 +283,17 @@ impl OffsetStore {
 
     /// Stores the loaded offset again, for a recovery that has published nothing.
     pub(crate) async fn cancel_recovery(&self) -> Result<(), Failure> {
-        self.write(self.loaded.clone()).await
+        self.write(self.loaded.clone().map(Draft::from)).await
     }
 
-    fn unfinished_offset(&self) -> Map<String, Value> {
-        let recovery = self.recovery_offset.get().cloned();
-        let mut members =
+    fn unfinished_offset(&self) -> Draft {
+        let recovery = self.recovery_offset.get().cloned().map(Draft::from);
+        let mut draft =
             recovery.unwrap_or_else(|| value::encode_unfinished_snapshot(&self.metadata));
         if let Some(wait) = self.loaded_table_wait() {
-            wait.add_to_offset(&mut members);
+            wait.add_to_offset(&mut draft.members);
         }
-        members
+        draft
     }
 
     /// Reads the offset that an earlier run stored.
@@ -299,13 +302,20 @@ impl OffsetStore {
     /// `Gap` if the stored offset is invalid, `Config` if it was stored with another `change.events`.
     pub async fn load(&mut self) -> Result<Option<StoredOffset>, Failure> {
         let mut stored = self.load_in_any_mode().await?;
+        self.verify_loaded_mode()?;
         let mode = self.metadata.mode;
-        mode.verify(self.loaded_mode(), &self.connector)?;
         if let (Mode::ChangeEvents, Some(stored), Some(members)) = (mode, &mut stored, &self.loaded)
         {
             stored.partial = stored.partial.and_then(|it| value::whole_rows(it, members));
         }
         Ok(stored)
+    }
+
+    /// Fails if the loaded offset was stored with another `change.events`.
+    pub(crate) fn verify_loaded_mode(&self) -> Result<(), Failure> {
+        self.metadata
+            .mode
+            .verify(self.loaded_mode(), &self.connector)
     }
 
     /// Whether the loaded offset is for an outbox or for change events; `None` unless walpost has
@@ -314,10 +324,21 @@ impl OffsetStore {
         self.loaded.as_ref().and_then(Mode::of_offset)
     }
 
-    /// Reads the stored offset without checking it against `change.events`, in order to show or
-    /// delete it.
+    /// Reads the stored offset without checking it against `change.events`, in order to show it.
     pub(crate) async fn load_in_any_mode(&mut self) -> Result<Option<StoredOffset>, Failure> {
-        self.loaded = self.read_with_others().await?;
+        let stored = self.load_to_replace().await?;
+        if self.lacks_tables {
+            return Err(self.missing_tables_failure(stored.as_ref()));
+        }
+        Ok(stored)
+    }
+
+    /// Reads the stored offset in either mode, even if its tables record is missing. Nothing may
+    /// resume from the result.
+    pub(crate) async fn load_to_replace(&mut self) -> Result<Option<StoredOffset>, Failure> {
+        let found = self.read_with_others(ReadScope::Start).await?;
+        self.lacks_tables = found.as_ref().is_some_and(|found| found.lacks_tables);
+        self.loaded = found.map(|found| found.members);
         self.loaded
             .as_ref()
             .filter(|members| !TableWait::is_all_of(members))
@@ -380,57 +401,6 @@ impl OffsetStore {
             .await
     }
 
-    /// Builds the offset record to commit in one Kafka transaction with the events up to `at` and
-    /// the `partial` part of the next Postgres transaction.
-    ///
-    /// # Errors
-    /// `Config` if offsets are stored in a file.
-    pub fn record(
-        &self,
-        at: ResumePoint,
-        partial: Option<Partial>,
-    ) -> Result<PositionRecord, Failure> {
-        self.transactional_record(value::encode(at, partial, &self.metadata), Some(at))
-    }
-
-    /// Like [`OffsetStore::record`], for a poison event that stops the connector. `behind` is the
-    /// part of its transaction that precedes the event.
-    ///
-    /// # Errors
-    /// As [`OffsetStore::record`].
-    pub fn stop_record(
-        &self,
-        at: ResumePoint,
-        partial: Option<Partial>,
-        behind: Partial,
-    ) -> Result<PositionRecord, Failure> {
-        let mut members = value::encode(at, partial, &self.metadata);
-        value::add_poison_position(&mut members, behind);
-        self.transactional_record(members, Some(at))
-    }
-
-    /// Builds the offset record that marks a snapshot as in progress.
-    ///
-    /// # Errors
-    /// As [`OffsetStore::record`].
-    pub fn snapshot_record(&self) -> Result<PositionRecord, Failure> {
-        self.transactional_record(self.unfinished_offset(), None)
-    }
-
-    fn transactional_record(
-        &self,
-        members: Map<String, Value>,
-        at: Option<ResumePoint>,
-    ) -> Result<PositionRecord, Failure> {
-        match &self.backend {
-            Backend::Kafka(store) => Ok(store.record(members, at)),
-            Backend::File(_) => Err(Failure::config(
-                "exactly-once delivery needs an offsets topic, because a file cannot join a \
-                 Kafka transaction; set offset.storage.topic",
-            )),
-        }
-    }
-
     /// Marks a snapshot as in progress, so that a crash during it is detected. Call this before
     /// creating the slot. The next [`OffsetStore::store`] clears the mark.
     ///
@@ -438,80 +408,6 @@ impl OffsetStore {
     /// The snapshot must not begin.
     pub async fn begin_snapshot(&self) -> Result<(), Failure> {
         self.write(Some(self.unfinished_offset())).await
-    }
-
-    /// Deletes the offset. `of_all` also deletes offsets under other values of `topic.prefix`.
-    ///
-    /// # Errors
-    /// The offset may still exist.
-    pub async fn reset(&mut self, of_all: bool) -> Result<(), Failure> {
-        match &self.backend {
-            Backend::Kafka(store) => store.delete(of_all).await,
-            Backend::File(store) => store.write(None).await,
-        }
-    }
-
-    /// Overwrites the offset with an LSN that the operator chose.
-    ///
-    /// # Errors
-    /// The offset may not be stored.
-    pub async fn set(&mut self, at: Lsn) -> Result<(), Failure> {
-        let at = ResumePoint::restored(at, None);
-        self.note_move(Some(at));
-        // What is kept lets a verification find the events that the new offset skips.
-        let loaded = self
-            .loaded
-            .as_ref()
-            .and_then(|members| StoredOffset::decode(members).ok());
-        if loaded.is_some_and(|loaded| loaded.identity == self.metadata.identity) {
-            let loaded = self.loaded_horizon();
-            let horizon = Horizon {
-                checkpoints: loaded.checkpoints,
-                verified: loaded.verified,
-                uncompared: loaded.uncompared,
-                open_cause: loaded.open_cause,
-                routing: loaded.routing,
-                ..Horizon::default()
-            };
-            self.metadata.horizon.reset(horizon, None);
-            self.metadata.snapshots = SnapshotLog::recalled(self.loaded.as_ref());
-        }
-        self.write(Some(value::encode(at, None, &self.metadata)))
-            .await
-    }
-
-    /// Reads the stored offset without decoding it, in Debezium's format.
-    ///
-    /// # Errors
-    /// The store cannot be read.
-    pub async fn written(&self) -> Result<Option<Map<String, Value>>, Failure> {
-        match &self.backend {
-            Backend::Kafka(store) => store.read().await,
-            Backend::File(store) => store.read().await,
-        }
-    }
-
-    /// Overwrites the offset with a value in Debezium's format that the operator supplied.
-    ///
-    /// # Errors
-    /// `Config` if the value is not a valid offset. After other errors it may not be stored.
-    pub async fn put(&mut self, mut members: Map<String, Value>) -> Result<(), Failure> {
-        let offset = StoredOffset::decode(&members).map_err(|problem| {
-            Failure::config(format!("invalid offset: {problem}")).coded(LogCode::OffsetInvalid)
-        })?;
-        self.metadata
-            .mode
-            .verify(Mode::of_offset(&members), &self.connector)?;
-        self.note_move(offset.position);
-        // An offset that was read from this server and edited keeps the part of its horizon that holds.
-        if offset.identity == self.metadata.identity {
-            let at = offset.position.map(ResumePoint::lsn);
-            self.metadata
-                .horizon
-                .reset(value::decode_horizon(&members, at), at);
-        }
-        value::add_metadata(&mut members, &self.metadata, offset.position);
-        self.write(Some(members)).await
     }
 
     /// Names the topic or file, for messages.
@@ -522,10 +418,10 @@ impl OffsetStore {
         }
     }
 
-    async fn write(&self, members: Option<Map<String, Value>>) -> Result<(), Failure> {
+    async fn write(&self, draft: Option<Draft>) -> Result<(), Failure> {
         match &self.backend {
-            Backend::Kafka(store) => store.write(members).await,
-            Backend::File(store) => store.write(members).await,
+            Backend::Kafka(store) => store.write(draft).await,
+            Backend::File(store) => store.write(draft.map(Draft::into_members)).await,
         }
     }
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use serde_json::{Map, Value};
 
 use super::OffsetStore;
+use super::others::ReadScope;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::Worker;
@@ -109,5 +110,6 @@ pub(crate) async fn stored_mode(
         return Ok(None);
     };
     store.read_to(ReadEnd::LastStableOffset);
-    Ok(store.written().await?.as_ref().and_then(Mode::of_offset))
+    let own = store.read(ReadScope::Own).await?.own;
+    Ok(own.and_then(|own| Mode::of_offset(&own.members)))
 }

@@ -2,18 +2,43 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{Backend, Mode, OffsetIdentity, OffsetStore, OwnTables, StoredOffset};
+use super::{Backend, Mode, OffsetIdentity, OffsetStore, OwnTables, StoredOffset, value};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 
+/// Which offsets a read must find. Only those of other connectors need all of a topic.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ReadScope {
+    Own,
+    /// Also the other offsets, if the connector has none.
+    Start,
+    All,
+}
+
+/// An offset as a store has it.
+pub(super) struct FoundOffset {
+    pub(super) members: Map<String, Value>,
+    /// Its [tables record](super::split) is missing or damaged.
+    pub(super) lacks_tables: bool,
+}
+
+impl FoundOffset {
+    pub(super) fn whole(members: Map<String, Value>) -> Self {
+        Self {
+            members,
+            lacks_tables: false,
+        }
+    }
+}
+
 /// The result of one read of a store.
+#[derive(Default)]
 pub(super) struct StoreContents {
-    pub(super) own: Option<Map<String, Value>>,
+    pub(super) own: Option<FoundOffset>,
     /// The offsets of other connectors or values of `topic.prefix`, by key.
-    pub(super) others: BTreeMap<String, Map<String, Value>>,
+    pub(super) others: BTreeMap<String, FoundOffset>,
 }
 
 /// An offset that walpost has stored under another name or `topic.prefix`.
@@ -26,26 +51,25 @@ pub(crate) struct OtherOffset {
     /// The LSN of the other connector's offset; `None` during a snapshot.
     pub(crate) lsn: Option<Lsn>,
     pub(crate) tables: OwnTables,
-}
-
-#[derive(Deserialize)]
-struct SourcePartition {
-    server: String,
+    /// The record with its tables is missing or damaged, so it may have any table.
+    pub(crate) lacks_tables: bool,
 }
 
 impl OtherOffset {
     /// Decodes another connector's offset; `None` for one that is invalid or names no slot, such as
     /// Debezium's.
-    fn decode(key: &str, members: &Map<String, Value>) -> Option<Self> {
-        let (connector, partition): (String, SourcePartition) = serde_json::from_str(key).ok()?;
+    fn decode(key: &str, offset: &FoundOffset) -> Option<Self> {
+        let (connector, topic_prefix) = value::decode_key(key.as_bytes())?;
+        let members = &offset.members;
         let stored = StoredOffset::decode(members).ok()?;
         Some(Self {
             connector,
-            topic_prefix: partition.server,
+            topic_prefix,
             mode: Mode::of_offset(members)?,
             identity: stored.identity?,
             lsn: stored.position.map(ResumePoint::lsn),
             tables: stored.tables,
+            lacks_tables: offset.lacks_tables,
         })
     }
 
@@ -61,20 +85,33 @@ impl OtherOffset {
 }
 
 impl OffsetStore {
+    pub(super) async fn read(&self, scope: ReadScope) -> Result<StoreContents, Failure> {
+        match &self.backend {
+            Backend::Kafka(store) => store.read(scope).await,
+            Backend::File(store) => store.read_all().await,
+        }
+    }
+
     /// Reads the connector's offset without decoding it, and keeps the other offsets.
-    pub(super) async fn read_with_others(&mut self) -> Result<Option<Map<String, Value>>, Failure> {
-        let contents = match &self.backend {
-            Backend::Kafka(store) => store.read_all().await?,
-            Backend::File(store) => store.read_all().await?,
-        };
+    pub(super) async fn read_with_others(
+        &mut self,
+        scope: ReadScope,
+    ) -> Result<Option<FoundOffset>, Failure> {
+        let contents = self.read(scope).await?;
         let others = contents.others.iter();
         self.others = others
-            .filter_map(|(key, members)| OtherOffset::decode(key, members))
+            .filter_map(|(key, offset)| OtherOffset::decode(key, offset))
             .collect();
         Ok(contents.own)
     }
 
-    /// The other offsets that [`OffsetStore::load`] has read.
+    /// Reads the other offsets, also if the connector has one of its own.
+    pub(crate) async fn load_others(&mut self) -> Result<(), Failure> {
+        self.read_with_others(ReadScope::All).await.map(drop)
+    }
+
+    /// The other offsets that were loaded. [`OffsetStore::load`] is only sure to read them if the
+    /// connector has no offset.
     pub(crate) fn loaded_others(&self) -> &[OtherOffset] {
         &self.others
     }
@@ -98,8 +135,9 @@ mod tests {
 
     #[test]
     fn only_a_valid_offset_of_walpost_names_a_slot() {
-        let decode =
-            |key: &str, value: &Value| OtherOffset::decode(key, value.as_object().unwrap());
+        let decode = |key: &str, value: &Value| {
+            OtherOffset::decode(key, &FoundOffset::whole(value.as_object().unwrap().clone()))
+        };
         let key = r#"["a",{"server":"p"}]"#;
         let mut value = json!({
             "lsn": 7,

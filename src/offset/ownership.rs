@@ -34,7 +34,7 @@ pub(super) type Roots = BTreeMap<u32, BTreeSet<(String, String)>>;
 pub type OwnTables = BTreeMap<u32, Own>;
 
 /// Maximum number of partitions stored; the newest are kept, because they receive the rows. With
-/// [`TABLES_MAX`] it limits the offset, which is written many times a second, to a few kilobytes.
+/// [`TABLES_MAX`] it limits the list to a few kilobytes.
 const PARTITIONS_MAX: usize = 1_000;
 
 /// Maximum number of tables stored. Renamed tables come first, because nothing else identifies
@@ -70,7 +70,7 @@ struct OwnershipState {
     /// Renamed tables that were warned about.
     renamed: BTreeSet<u32>,
     /// The cached encoding; `None` after a change.
-    encoded: Option<String>,
+    encoded: Option<Arc<str>>,
 }
 
 impl Ownership {
@@ -225,7 +225,7 @@ impl Ownership {
 
     /// Encodes the tables to store with the offset `at`; `None` if there are none. Marks them as
     /// stored: if the write fails, the next attempt starts from the stored tables anyway.
-    pub(super) fn encode_for_offset(&self, at: Option<Lsn>) -> Option<String> {
+    pub(super) fn encode_for_offset(&self, at: Option<Lsn>) -> Option<Arc<str>> {
         let mut state = self.state();
         if at >= state.until && !state.former.is_empty() {
             let former = std::mem::take(&mut state.former);
@@ -234,9 +234,9 @@ impl Ownership {
         }
         state.dirty = false;
         if state.encoded.is_none() {
-            state.encoded = Some(encode(&state.all(), &state.renamed));
+            state.encoded = Some(encode(&state.all(), &state.renamed).into());
         }
-        state.encoded.clone().filter(|text| text != NO_TABLES)
+        state.encoded.clone().filter(|text| &**text != NO_TABLES)
     }
 
     /// Encodes the former partition roots that changes after the offset `at` may still need; `None`

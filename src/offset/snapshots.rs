@@ -11,10 +11,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Map, Value};
 
+use super::draft::Draft;
 use crate::common::lsn::Lsn;
 
-const WORK: &str = "walpost_snapshots";
-const KNOWN: &str = "walpost_snapshot_tables";
+pub(super) const WORK: &str = "walpost_snapshots";
+pub(super) const KNOWN: &str = "walpost_snapshot_tables";
 
 /// The state of incremental snapshots in an offset, as texts that the offset store does not
 /// interpret.
@@ -140,7 +141,7 @@ impl SnapshotLog {
         next.is_some_and(|next| next.lsn <= lsn && !next.awaits_rows)
     }
 
-    pub(super) fn add_to_offset(&self, members: &mut Map<String, Value>, at: Option<Lsn>) {
+    pub(super) fn add_to_offset(&self, draft: &mut Draft, at: Option<Lsn>) {
         let mut state = self.state();
         state.at = at;
         while state.is_next_due()
@@ -150,7 +151,9 @@ impl SnapshotLog {
             state.encoded += 1;
         }
         for (name, text) in [(WORK, &state.current.work), (KNOWN, &state.current.known)] {
-            members.extend(text.as_deref().map(|text| (name.to_owned(), text.into())));
+            if let Some(text) = text {
+                draft.share(name, Arc::clone(text));
+            }
         }
     }
 
@@ -168,9 +171,9 @@ mod tests {
         let log = SnapshotLog::default();
         let lsn = |raw| Lsn::new(raw).unwrap();
         let stored_at = |raw| {
-            let mut members = Map::new();
-            log.add_to_offset(&mut members, Lsn::new(raw));
-            SnapshotLog::recalled(Some(&members))
+            let mut draft = Draft::default();
+            log.add_to_offset(&mut draft, Lsn::new(raw));
+            SnapshotLog::recalled(Some(&draft.into_members()))
                 .current()
                 .work
                 .unwrap()

@@ -81,9 +81,9 @@ impl OffsetStore {
             wait.newest_oid = earlier.newest_oid;
         }
         // Debezium and earlier releases read this as an unfinished snapshot.
-        let mut members = encode_unfinished_snapshot(&OffsetMetadata::default());
+        let mut members = encode_unfinished_snapshot(&OffsetMetadata::default()).into_members();
         wait.add_to_offset(&mut members);
-        self.write(Some(members.clone())).await?;
+        self.write(Some(members.clone().into())).await?;
         self.loaded = Some(members);
         Ok(())
     }

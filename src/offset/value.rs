@@ -4,8 +4,10 @@
 //! walpost adds members with the prefix `walpost_` for the server, the slot and the outbox tables.
 //! Debezium ignores them.
 
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::draft::Draft;
 use super::drift::Drift;
 use super::horizon::{Horizon, HorizonTracker};
 use super::mode::Mode;
@@ -71,9 +73,15 @@ pub struct StoredOffset {
 /// The member for the part of a transaction that precedes the poison event that stopped the
 /// connector.
 const STOPPED_BEHIND: &str = "walpost_stopped_behind";
-const TABLES: &str = "walpost_tables";
-const LOST_ROOTS: &str = "walpost_lost_roots";
+pub(super) const TABLES: &str = "walpost_tables";
+pub(super) const LOST_ROOTS: &str = "walpost_lost_roots";
 pub(super) const HORIZON: &str = "walpost_horizon";
+
+/// The text between the connector's name and `topic.prefix` in the key of an offset record.
+const OFFSET_PARTITION: &str = r#",{"server":"#;
+/// The same for a tables record. Connect may reorder the members of a key that it deletes, so there
+/// is only one. It is not `server`, which earlier releases would take for another connector's offset.
+const TABLES_PARTITION: &str = r#",{"walpost_tables_of":"#;
 
 /// What walpost stores with each offset in addition to Debezium's members.
 #[derive(Debug, Default)]
@@ -90,9 +98,33 @@ pub(super) struct OffsetMetadata {
 /// The connector's record key. It must match Connect's byte for byte, because the bytes decide the
 /// partition and Connect compares them directly.
 pub(super) fn key(connector: &str, topic_prefix: &str) -> Vec<u8> {
+    encode_key(connector, OFFSET_PARTITION, topic_prefix)
+}
+
+/// The key of the connector's [tables record](super::split).
+pub(super) fn tables_key(connector: &str, topic_prefix: &str) -> Vec<u8> {
+    encode_key(connector, TABLES_PARTITION, topic_prefix)
+}
+
+/// The connector's name and `topic.prefix` in the key of an offset record.
+pub(super) fn decode_key(key: &[u8]) -> Option<(String, String)> {
+    #[derive(Deserialize)]
+    struct SourcePartition {
+        server: String,
+    }
+    let (connector, partition): (String, SourcePartition) = serde_json::from_slice(key).ok()?;
+    Some((connector, partition.server))
+}
+
+pub(super) fn may_be_key_of_walpost(key: &[u8]) -> bool {
+    let key = String::from_utf8_lossy(key);
+    key.contains(OFFSET_PARTITION) || key.contains(TABLES_PARTITION)
+}
+
+fn encode_key(connector: &str, partition: &str, topic_prefix: &str) -> Vec<u8> {
     let mut text = String::from("[");
     push_json_string(&mut text, connector);
-    text.push_str(",{\"server\":");
+    text.push_str(partition);
     push_json_string(&mut text, topic_prefix);
     text.push_str("}]");
     text.into_bytes()
@@ -126,7 +158,7 @@ fn push_json_string(out: &mut String, text: &str) {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum KeyMatch {
     Ours,
-    /// The same connector with another `topic.prefix`.
+    /// The same connector with another `topic.prefix`, or one of its tables records.
     OtherPrefix,
     Other,
     /// Not a key that Connect could have written.
@@ -164,7 +196,7 @@ pub(super) fn encode(
     at: ResumePoint,
     partial: Option<Partial>,
     metadata: &OffsetMetadata,
-) -> Map<String, Value> {
+) -> Draft {
     let commit = at.commit();
     let (lsn, message, xid) = match partial {
         Some(partial) => (partial.lsn, "INSERT", partial.xid),
@@ -181,9 +213,8 @@ pub(super) fn encode(
         ("ts_usec", commit.map(|commit| json!(commit.time_us))),
     ];
     let known = |(name, value): (&str, Option<Value>)| Some((name.to_owned(), value?));
-    let mut members = members.into_iter().filter_map(known).collect();
-    add_metadata(&mut members, metadata, Some(at));
-    members
+    let members = members.into_iter().filter_map(known).collect();
+    with_metadata(members, metadata, Some(at))
 }
 
 /// Adds the position of the poison event that stopped the connector. `behind` is the part of its
@@ -207,21 +238,20 @@ pub(super) fn decode_poison_position(members: &Map<String, Value>) -> Option<Par
 }
 
 /// Encodes the offset that marks a snapshot as in progress.
-pub(super) fn encode_unfinished_snapshot(metadata: &OffsetMetadata) -> Map<String, Value> {
+pub(super) fn encode_unfinished_snapshot(metadata: &OffsetMetadata) -> Draft {
     let mut members = Map::new();
     members.insert("last_snapshot_record".to_owned(), json!(false));
     members.insert("snapshot".to_owned(), json!("INITIAL"));
     members.insert("snapshot_completed".to_owned(), json!(false));
-    add_metadata(&mut members, metadata, None);
-    members
+    with_metadata(members, metadata, None)
 }
 
 /// Adds the `walpost_` members for the server, the slot and the outbox tables.
-pub(super) fn add_metadata(
-    members: &mut Map<String, Value>,
+pub(super) fn with_metadata(
+    mut members: Map<String, Value>,
     metadata: &OffsetMetadata,
     at: Option<ResumePoint>,
-) {
+) -> Draft {
     if let Some(identity) = &metadata.identity {
         let [system_id, timeline, slot, database] = metadata.mode.identity_members();
         members.insert(system_id.to_owned(), json!(identity.system_id));
@@ -229,29 +259,31 @@ pub(super) fn add_metadata(
         members.insert(slot.to_owned(), json!(identity.slot));
         members.insert(database.to_owned(), json!(identity.database));
     }
-    metadata.publications.add_to_offset(members);
+    metadata.publications.add_to_offset(&mut members);
+    let mut draft = Draft::from(members);
     if let Some(tables) = metadata
         .ownership
         .encode_for_offset(at.map(ResumePoint::lsn))
     {
-        members.insert(TABLES.to_owned(), json!(tables));
+        draft.share(TABLES, tables);
     }
     let ownership = &metadata.ownership;
     if let Some(roots) = ownership.encode_roots_for_offset(at.map(ResumePoint::lsn)) {
-        members.insert(LOST_ROOTS.to_owned(), json!(roots));
+        draft.share(LOST_ROOTS, roots.into());
     }
     if metadata.mode == Mode::ChangeEvents {
         metadata
             .snapshots
-            .add_to_offset(members, at.map(ResumePoint::lsn));
-        metadata.drift.add_to_offset(members);
+            .add_to_offset(&mut draft, at.map(ResumePoint::lsn));
+        metadata.drift.add_to_offset(&mut draft.members);
     }
     let horizon = at.and_then(|at| metadata.horizon.encode_for_offset(at.lsn()));
     match horizon.filter(|_| metadata.mode == Mode::Outbox) {
-        Some(horizon) => members.insert(HORIZON.to_owned(), json!(horizon)),
+        Some(horizon) => draft.members.insert(HORIZON.to_owned(), json!(horizon)),
         // An operator's offset may have been copied from another one, with its horizon.
-        None => members.shift_remove(HORIZON),
+        None => draft.members.shift_remove(HORIZON),
     };
+    draft
 }
 
 /// The roots that partitions had when the changes after the offset were written, and no longer have.

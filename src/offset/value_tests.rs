@@ -65,7 +65,7 @@ fn a_stop_is_read_back_and_changes_nothing_else() {
         lsn: lsn(0x1_0000_0520),
         events: Some(3),
     };
-    let mut members = encode(at, None, &OffsetMetadata::default());
+    let mut members = encode(at, None, &OffsetMetadata::default()).into_members();
     let before = StoredOffset::decode(&members).unwrap();
     assert_eq!(decode_poison_position(&members), None);
     add_poison_position(&mut members, behind);
@@ -82,7 +82,8 @@ fn the_value_is_what_debezium_stores_at_a_commit() {
             time_us: 1_700_000_000_123_456,
         },
     );
-    let text = Value::Object(encode(at, None, &OffsetMetadata::default())).to_string();
+    let text =
+        Value::Object(encode(at, None, &OffsetMetadata::default()).into_members()).to_string();
     assert_eq!(
         text,
         r#"{"lsn_proc":22275400,"messageType":"COMMIT","lsn_commit":22275400,"lsn":22275400,"txId":727,"ts_usec":1700000000123456}"#
@@ -141,8 +142,10 @@ fn snapshots_in_each_state() {
     ] {
         assert_eq!(read(text).snapshot, SnapshotState::Unfinished, "{text}");
     }
-    let ours =
-        StoredOffset::decode(&encode_unfinished_snapshot(&OffsetMetadata::default())).unwrap();
+    let ours = StoredOffset::decode(
+        &encode_unfinished_snapshot(&OffsetMetadata::default()).into_members(),
+    )
+    .unwrap();
     assert_eq!(ours.snapshot, SnapshotState::Unfinished);
     assert_eq!(ours.position, None);
 }
@@ -182,7 +185,7 @@ proptest! {
                 ..OffsetMetadata::default()
             };
             metadata.ownership.learn(16_403, Own::Table("größe".to_owned(), "\"a.b".to_owned()));
-            let text = Value::Object(encode(at, None, &metadata)).to_string();
+            let text = Value::Object(encode(at, None, &metadata).into_members()).to_string();
             let offset = read(&text);
             prop_assert_eq!(offset.position, Some(at));
             prop_assert_eq!(offset.partial, None);

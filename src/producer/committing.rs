@@ -1,5 +1,7 @@
 //! The producer's methods for Kafka transactions.
 
+use std::slice;
+
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::transaction::{Committed, PositionRecord, Transactions};
@@ -7,7 +9,7 @@ use super::{Moved, Producer};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::{Origin, TableIndex};
-use crate::kafka::failed_with;
+use crate::kafka::offset_write_failure;
 
 impl Producer {
     /// Fences every earlier producer with the same transactional id, and ends its open transaction.
@@ -69,6 +71,11 @@ impl Producer {
     /// # Errors
     /// The producer has failed and cannot be used again.
     pub fn commit(&mut self, position: &PositionRecord) -> Result<(), Failure> {
+        self.commit_records(slice::from_ref(position))
+    }
+
+    /// As [`Producer::commit`], for an offset that consists of several records.
+    pub(crate) fn commit_records(&mut self, records: &[PositionRecord]) -> Result<(), Failure> {
         let Some(transactions) = &mut self.transactions else {
             return Err(Failure::internal("commit without transactions"));
         };
@@ -80,22 +87,25 @@ impl Producer {
         transactions.begin(&self.client)?;
         #[cfg(feature = "sabotage")]
         crate::common::sabotage::apart(self.client.client());
+        let at = records.last().and_then(|record| record.at);
         let origin = Origin {
-            lsn: position.at.map_or(Lsn::MIN, ResumePoint::lsn),
+            lsn: at.map_or(Lsn::MIN, ResumePoint::lsn),
             table: TableIndex::POSITION,
             committed_us: None,
         };
-        let opaque = self.tracker.assign_opaque(origin);
-        if let Err(code) = self.client.send_position(position, opaque) {
-            let text = format!("store the offset in topic {:?}", position.topic);
-            return Err(self
-                .transaction_failure(code)
-                .unwrap_or_else(|| failed_with(&text, code)));
+        for position in records {
+            let opaque = self.tracker.assign_opaque(origin);
+            if let Err(code) = self.client.send_position(position, opaque) {
+                let text = format!("store the offset in topic {:?}", position.topic);
+                return Err(self
+                    .transaction_failure(code)
+                    .unwrap_or_else(|| offset_write_failure(&text, code)));
+            }
+            self.tracker
+                .count_enqueued(position.key.len() + position.value.len());
         }
-        self.tracker
-            .count_enqueued(position.key.len() + position.value.len());
         self.tracker.seal(None);
-        transactions.commit(position.at);
+        transactions.commit(at);
         self.dispatch();
         Ok(())
     }
@@ -105,7 +115,15 @@ impl Producer {
     /// # Errors
     /// The producer has failed and cannot be used again.
     pub async fn commit_now(&mut self, position: &PositionRecord) -> Result<Committed, Failure> {
-        self.commit(position)?;
+        self.commit_records_now(slice::from_ref(position)).await
+    }
+
+    /// As [`Producer::commit_now`], for an offset that consists of several records.
+    pub(crate) async fn commit_records_now(
+        &mut self,
+        records: &[PositionRecord],
+    ) -> Result<Committed, Failure> {
+        self.commit_records(records)?;
         loop {
             if let Moved::Committed(committed) = self.progressed().await? {
                 return Ok(committed);

@@ -186,6 +186,8 @@ fn judge(
     let mode = Mode::of(connector);
     let difference = if owner.mode != mode {
         format!("publishes {mode} instead of {}", owner.mode)
+    } else if owner.lacks_tables {
+        "may leave out tables of the owner, whose tables record is missing".to_owned()
     } else if !overlap.left_out.is_empty() {
         format!("leaves out {}", list(&overlap.left_out))
     } else {
@@ -201,7 +203,7 @@ fn judge(
         connector.file_arguments
     );
     // Without a shared table the slot would mainly prevent the initial snapshot.
-    if overlap.shared.is_empty() {
+    if overlap.shared.is_empty() && !owner.lacks_tables {
         takeover = format!(
             "{takeover}; for an initial snapshot, which lacks the rows that were deleted before it, also \
              run `{}`",
@@ -276,6 +278,7 @@ mod tests {
             },
             lsn: Lsn::new(lsn),
             tables: OwnTables::new(),
+            lacks_tables: false,
         }
     }
 

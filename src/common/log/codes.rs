@@ -154,6 +154,8 @@ log_codes! {
     OffsetForeign = "offset_foreign", "troubleshooting.md#gaps-exit-code-3";
     /// The stored offset is damaged, or has an unknown format.
     OffsetInvalid = "offset_invalid", "troubleshooting.md#configuration-errors";
+    /// The record with the offset's tables is approaching Kafka's size limit.
+    OffsetLarge = "offset_large", "known-limits.md#number-of-tables";
     /// The stored offset has disappeared while the connector was running.
     OffsetLost = "offset_lost", "known-limits.md#kafka-loses-acknowledged-records";
     /// The offsets file cannot be used, or the offsets topic rejects the record.

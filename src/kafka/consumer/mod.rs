@@ -14,7 +14,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 pub(crate) use follower::{Follower, Tailer};
 pub(crate) use reader::{ScanStart, ScannedPartition, TopicReader, scan_ranges};
-pub(crate) use single_topic::{EndOffsets, IfMissing, ReadEnd, read_topic, read_topic_to};
+pub(crate) use single_topic::{EndOffsets, IfMissing, ReadEnd, StateReader, read_topic};
 
 use super::{LoggingContext, Settings, classify, describe, failed, failed_with};
 use crate::common::error::{Class, Failure};

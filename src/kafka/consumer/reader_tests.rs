@@ -11,7 +11,7 @@ use rdkafka::{ClientConfig, Message as _};
 use tokio_util::sync::CancellationToken;
 
 use super::scan::{Scan, ranges};
-use super::{ScanStart, ScannedPartition, TopicReader};
+use super::{IfMissing, ReadEnd, ScanStart, ScannedPartition, StateReader, TopicReader};
 use crate::common::error::{Class, Failure};
 use crate::common::record::wall_clock_ms;
 use crate::config::KafkaProperties;
@@ -326,4 +326,58 @@ fn rejected_credentials_are_a_configuration_error() {
         failure.is_about_access() && failure.class() == Class::Config,
         "{failure}"
     );
+}
+
+#[test]
+fn a_search_reads_back_only_as_far_as_its_match_and_skips_aborted_records() {
+    let topics = create_topics(1, 25);
+    let mut java = KafkaProperties::default();
+    java.0.insert("bootstrap.servers".into(), KAFKA.bootstrap());
+    let open = || {
+        let label = ("topic", topics[0].as_str());
+        StateReader::open(
+            ReadEnd::HighWatermark,
+            &java,
+            "test",
+            label,
+            IfMissing::Fail,
+        )
+        .unwrap()
+    };
+    let partition = open().partition_of(b"key");
+    let producer = transaction();
+    produce(&producer, &topics, 0..25, 0..1);
+    produce(&producer, &topics, partition..partition + 1, 1..3_000);
+    producer.commit_transaction(TIMEOUT).unwrap();
+    // The first window begins inside this transaction, and has no other record.
+    producer.begin_transaction().unwrap();
+    produce(&producer, &topics, partition..partition + 1, 3_000..3_100);
+    producer.abort_transaction(TIMEOUT).unwrap();
+
+    let search = |wanted: i64, since: Option<i64>| {
+        let mut numbers = Vec::new();
+        let mut is_match = |record: &rdkafka::message::BorrowedMessage<'_>| {
+            let n = record.timestamp().to_millis().unwrap() - *EPOCH;
+            numbers.push(n);
+            n == wanted
+        };
+        match since {
+            Some(n) => assert!(
+                open()
+                    .search_since(b"key", *EPOCH + n, &mut is_match)
+                    .unwrap()
+            ),
+            None => open().search(b"key", &mut is_match).unwrap(),
+        }
+        numbers.sort_unstable();
+        numbers
+    };
+    let recent = search(2_999, None);
+    assert!(
+        recent.len() < 300 && recent.last() == Some(&2_999),
+        "{recent:?}"
+    );
+    assert_eq!(search(1, None), Vec::from_iter(0..3_000));
+    assert_eq!(search(3_099, None).len(), 3_000 + 24);
+    assert_eq!(search(12, Some(10)), [10, 11, 12]);
 }

@@ -45,7 +45,7 @@ const PREFETCH: [(&str, &str); 5] = [
 ];
 
 /// A trait object, because a generic callback would compile the whole scan again for each of dozens of callers.
-type OnRecord<'a> = dyn FnMut(&BorrowedMessage<'_>) -> ControlFlow<()> + 'a;
+pub(super) type OnRecord<'a> = dyn FnMut(&BorrowedMessage<'_>) -> ControlFlow<()> + 'a;
 
 /// The offsets of a partition that remain to be read.
 pub(super) struct Range {

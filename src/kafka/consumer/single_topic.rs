@@ -1,16 +1,25 @@
-//! Reads one topic that holds state, such as offsets or dead letters, from its start to its end.
+//! Reads one topic that holds state, such as offsets or dead letters: all of it, or back from its end.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use rdkafka::Offset;
 use rdkafka::message::BorrowedMessage;
 use tokio_util::sync::CancellationToken;
 
-use super::scan::{Scan, ranges};
+use super::scan::{OnRecord, Scan, ranges};
 use crate::common::error::Failure;
 use crate::config::KafkaProperties;
-use crate::kafka::{Inspector, Role, Settings};
+use crate::kafka::{Inspector, KeyPartitioner, Offsets, Role, Settings, TopicPartition};
+
+/// How many offsets a search reads first. Each may be a record of a megabyte.
+const FIRST_WINDOW: i64 = 32;
+/// Each window needs a new client, so the windows grow quickly.
+const WINDOW_GROWTH: i64 = 8;
+
+/// Receives a record, and returns whether it is one that the search is for.
+type IsMatch<'a> = dyn FnMut(&BorrowedMessage<'_>) -> bool + 'a;
 
 /// The next offset of each partition.
 pub(crate) type EndOffsets = BTreeMap<i32, i64>;
@@ -44,50 +53,145 @@ pub(crate) fn read_topic(
     if_missing: IfMissing,
     mut on_record: impl FnMut(&BorrowedMessage<'_>),
 ) -> Result<EndOffsets, Failure> {
-    read_topic_to(
-        ReadEnd::HighWatermark,
-        java,
-        group,
-        label_and_topic,
-        if_missing,
-        &mut on_record,
-    )
+    let end = ReadEnd::HighWatermark;
+    let mut reader = StateReader::open(end, java, group, label_and_topic, if_missing)?;
+    let ends = reader
+        .ends
+        .iter()
+        .map(|((_, id), end)| (*id, *end))
+        .collect();
+    reader.read_rest(&mut on_record)?;
+    Ok(ends)
 }
 
-/// As [`read_topic`], up to `end`.
-pub(crate) fn read_topic_to(
-    end: ReadEnd,
-    java: &KafkaProperties,
-    group: &str,
-    (what, topic): (&str, &str),
-    if_missing: IfMissing,
-    on_record: &mut dyn FnMut(&BorrowedMessage<'_>),
-) -> Result<EndOffsets, Failure> {
-    let attempt = format!("read {what} {topic:?}");
-    let inspector = match end {
-        ReadEnd::HighWatermark => Inspector::open(java)?,
-        ReadEnd::LastStableOffset => {
-            Inspector::open_with(java, &[("isolation.level", "read_committed")])?
-        }
-    };
-    let missing_timeout = match if_missing {
-        IfMissing::Empty => Duration::ZERO,
-        IfMissing::Fail => Duration::MAX,
-    };
-    let partitions = inspector.partitions(topic, missing_timeout);
-    let partitions = partitions.map_err(|error| error.read_failure(&attempt))?;
-    let list = |at| {
-        let offsets = inspector.list_offsets(&partitions, at);
-        offsets.map_err(|error| error.read_failure(&attempt))
-    };
-    let starts = list(Offset::Beginning)?;
-    let ends = list(Offset::End)?;
-    let ranges = ranges(&starts, &ends);
-    if !ranges.is_empty() {
-        let settings = Settings::translate(java, Role::Consumer, group)?;
-        let never = CancellationToken::new();
-        Scan::new(&settings, &[("group.id", group)], &attempt, &never)?
-            .read_all(ranges, on_record)?;
+/// Reads the committed records that a topic had when the reader was opened. Its methods block.
+pub(crate) struct StateReader {
+    topic: String,
+    group: String,
+    attempt: String,
+    settings: Settings,
+    inspector: Inspector,
+    starts: Offsets,
+    /// Where the unread part of each partition ends.
+    ends: Offsets,
+}
+
+impl StateReader {
+    /// Lists the topic's offsets. The arguments are those of [`read_topic`].
+    pub(crate) fn open(
+        end: ReadEnd,
+        java: &KafkaProperties,
+        group: &str,
+        (what, topic): (&str, &str),
+        if_missing: IfMissing,
+    ) -> Result<Self, Failure> {
+        let attempt = format!("read {what} {topic:?}");
+        let inspector = match end {
+            ReadEnd::HighWatermark => Inspector::open(java)?,
+            ReadEnd::LastStableOffset => {
+                Inspector::open_with(java, &[("isolation.level", "read_committed")])?
+            }
+        };
+        let missing_timeout = match if_missing {
+            IfMissing::Empty => Duration::ZERO,
+            IfMissing::Fail => Duration::MAX,
+        };
+        let partitions = inspector.partitions(topic, missing_timeout);
+        let partitions = partitions.map_err(|error| error.read_failure(&attempt))?;
+        let list = |at| {
+            let offsets = inspector.list_offsets(&partitions, at);
+            offsets.map_err(|error| error.read_failure(&attempt))
+        };
+        Ok(Self {
+            starts: list(Offset::Beginning)?,
+            ends: list(Offset::End)?,
+            topic: topic.to_owned(),
+            group: group.to_owned(),
+            settings: Settings::translate(java, Role::Consumer, group)?,
+            attempt,
+            inspector,
+        })
     }
-    Ok(ends.into_iter().map(|((_, id), end)| (id, end)).collect())
+
+    /// The partition to which Java's producer sends `key`.
+    pub(crate) fn partition_of(&self, key: &[u8]) -> i32 {
+        let hash = KeyPartitioner::Murmur2.hash(key).unwrap_or_default();
+        (hash as usize % self.ends.len().max(1)) as i32
+    }
+
+    fn topic_partition_of(&self, key: &[u8]) -> TopicPartition {
+        (self.topic.clone(), self.partition_of(key))
+    }
+
+    /// Reads the partition of `key` from its end in growing windows, until a window has a match.
+    /// Without any, reads the other partitions too. Only the records of one window are in order.
+    pub(crate) fn search(&mut self, key: &[u8], is_match: &mut IsMatch<'_>) -> Result<(), Failure> {
+        let partition = self.topic_partition_of(key);
+        let mut window = FIRST_WINDOW;
+        while self.starts.get(&partition) < self.ends.get(&partition) {
+            let from = self.starts[&partition].max(self.ends[&partition] - window);
+            let starts = Offsets::from([(partition.clone(), from)]);
+            let mut is_found = false;
+            self.read_from(&starts, &mut |record| {
+                is_found |= is_match(record);
+                ControlFlow::Continue(())
+            })?;
+            self.ends.extend(starts);
+            if is_found {
+                return Ok(());
+            }
+            window = window.saturating_mul(WINDOW_GROWTH);
+        }
+        self.read_rest(&mut |record| {
+            is_match(record);
+        })
+    }
+
+    /// Reads the partition of `key` from a timestamp up to the first match, and returns whether there
+    /// is one. Those records still count as unread.
+    pub(crate) fn search_since(
+        &self,
+        key: &[u8],
+        timestamp_ms: i64,
+        is_match: &mut IsMatch<'_>,
+    ) -> Result<bool, Failure> {
+        let partition = self.topic_partition_of(key);
+        // Negative timestamps have special meanings in ListOffsets.
+        let time = Offset::Offset(timestamp_ms.max(0));
+        let starts = self.inspector.list_offsets([&partition], time);
+        let starts = starts.map_err(|error| error.read_failure(&self.attempt))?;
+        let mut is_found = false;
+        self.read_from(&starts, &mut |record| {
+            is_found = is_match(record);
+            if is_found {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+        Ok(is_found)
+    }
+
+    /// Reads all unread records, in order per partition.
+    pub(crate) fn read_rest(
+        &mut self,
+        on_record: &mut dyn FnMut(&BorrowedMessage<'_>),
+    ) -> Result<(), Failure> {
+        self.read_from(&self.starts, &mut |record| {
+            on_record(record);
+            ControlFlow::Continue(())
+        })?;
+        self.ends.clone_from(&self.starts);
+        Ok(())
+    }
+
+    fn read_from(&self, starts: &Offsets, on_record: &mut OnRecord<'_>) -> Result<(), Failure> {
+        let ranges = ranges(starts, &self.ends);
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        let never = CancellationToken::new();
+        let overrides = [("group.id", self.group.as_str())];
+        Scan::new(&self.settings, &overrides, &self.attempt, &never)?.read(ranges, on_record)
+    }
 }

@@ -11,7 +11,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config;
-use crate::offset::{OffsetStore, Partial, Stored};
+use crate::offset::{OffsetStore, Partial, Stored, TablesReceipt};
 use crate::producer::{Moved, PositionRecord, Producer};
 use crate::publish::forced_commits::{Aborted, ForcedCommits};
 
@@ -23,6 +23,8 @@ pub(super) struct ExactlyOnce {
     last_complete: Option<Lsn>,
     /// The delivered part of a transaction that the current commit stores.
     committing: Option<Partial>,
+    /// The tables record that the current commit stores.
+    tables: Option<TablesReceipt>,
     /// The offset that the last commit stored, until it is taken.
     stored: Option<Stored>,
 }
@@ -39,6 +41,7 @@ impl ExactlyOnce {
             forced_commits,
             last_complete: None,
             committing: None,
+            tables: None,
             stored: None,
         }
     }
@@ -58,8 +61,8 @@ fn is_mid_transaction(position: &Position, producer: &Producer) -> bool {
 impl Committer for ExactlyOnce {
     fn begin_snapshot<'a>(&'a self, producer: &'a mut Producer) -> Write<'a, ()> {
         Box::pin(async move {
-            let record = self.store.snapshot_record()?;
-            producer.commit_now(&record).await.map(drop)
+            let offset = self.store.snapshot_records()?;
+            producer.commit_records_now(&offset.records).await.map(drop)
         })
     }
 
@@ -73,6 +76,9 @@ impl Committer for ExactlyOnce {
             return None;
         };
         self.schedule.on_commit_finished();
+        if let Some(tables) = self.tables.take() {
+            self.store.on_tables_committed(tables);
+        }
         if let Some(snapshots) = self.store.snapshots_if_any() {
             snapshots.on_stored();
         }
@@ -143,8 +149,8 @@ impl Committer for ExactlyOnce {
         } else {
             position.unfinished.read
         };
-        let record = match position.reached {
-            Some(at) => self.store.record(at, self.committing)?,
+        let offset = match position.reached {
+            Some(at) => self.store.records(at, self.committing)?,
             None => {
                 if self.schedule.is_first() {
                     warn!(
@@ -155,11 +161,12 @@ impl Committer for ExactlyOnce {
                          avoid that"
                     );
                 }
-                self.store.snapshot_record()?
+                self.store.snapshot_records()?
             }
         };
         self.schedule.on_commit_started();
-        producer.commit(&record)
+        self.tables = offset.tables;
+        producer.commit_records(&offset.records)
     }
 
     /// `None` if there are complete transactions to commit.
@@ -167,7 +174,7 @@ impl Committer for ExactlyOnce {
         &self,
         position: &Position,
         producer: &Producer,
-    ) -> Result<Option<PositionRecord>, Failure> {
+    ) -> Result<Option<Vec<PositionRecord>>, Failure> {
         match (position.reached, position.unfinished.read_but_last) {
             (Some(at), Some(behind))
                 if position.unfinished.is_open
@@ -176,7 +183,7 @@ impl Committer for ExactlyOnce {
             {
                 let committed = position.stored.filter(|(stored, _)| *stored == at);
                 let partial = committed.and_then(|(_, partial)| partial);
-                self.store.stop_record(at, partial, behind).map(Some)
+                Ok(Some(self.store.stop_records(at, partial, behind)?.records))
             }
             _ => Ok(None),
         }

@@ -111,13 +111,13 @@ pub(super) trait Committer {
         Ok(())
     }
 
-    /// The offset record that locates a poison event inside its transaction. The next start can then
+    /// The offset records that locate a poison event inside its transaction. The next start can then
     /// recheck the event before it produces the preceding events in vain.
     fn poison_position(
         &self,
         _position: &Position,
         _producer: &Producer,
-    ) -> Result<Option<PositionRecord>, Failure> {
+    ) -> Result<Option<Vec<PositionRecord>>, Failure> {
         Ok(None)
     }
 

@@ -271,8 +271,9 @@ impl Pipeline {
     /// With exactly-once delivery, stores the position of the poison event within its transaction.
     pub(in crate::publish) async fn store_poison_position(&mut self) -> Result<(), Failure> {
         let producer = &mut self.sender.producer;
-        if let Some(record) = self.committer.poison_position(&self.position, producer)? {
-            producer.replace(&record).await?;
+        if let Some(records) = self.committer.poison_position(&self.position, producer)? {
+            producer.abort_when_acknowledged().await?;
+            producer.commit_records_now(&records).await?;
         }
         Ok(())
     }

@@ -28,6 +28,9 @@ use crate::worker::herder::{Herder, Info, Refusal, Restart, Status, Target, Task
 /// The size limit of a request body, which exceeds any realistic connector configuration.
 const BODY_BYTES_MAX: usize = 1024 * 1024;
 
+/// The limit for offsets, which grow with the tables and are sent back as they were read.
+const OFFSETS_BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// The time limit of a request handler. It is shorter than the connection timeout, so that the
 /// client receives an error response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(9);
@@ -59,7 +62,10 @@ pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
         .route("/connectors/{name}/topics/reset", put(forget_topics))
         .route(
             "/connectors/{name}/offsets",
-            get(offsets).patch(alter_offsets).delete(reset_offsets),
+            get(offsets)
+                .patch(alter_offsets)
+                .delete(reset_offsets)
+                .layer(DefaultBodyLimit::max(OFFSETS_BODY_BYTES_MAX)),
         )
         .merge(letters::routes())
         .merge(missing::routes())

@@ -1,4 +1,5 @@
 //! Stored offsets, and the commands that change them.
 
+mod large;
 mod stores;
 mod warnings;

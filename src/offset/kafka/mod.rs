@@ -3,26 +3,28 @@
 //! With exactly-once delivery, the lookup of renamed tables precedes fencing. It therefore tries the last
 //! stable offset first, instead of waiting for an open transaction.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+mod search;
 
-use rdkafka::Message as _;
-use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
 
-use super::others::StoreContents;
+use search::Search;
+
+use super::draft::Draft;
+use super::others::{ReadScope, StoreContents};
+use super::split::{RecordValues, Splitter};
 use super::table_wait::TableWait;
+use super::transaction::OffsetRecords;
 use super::value;
-use super::value::KeyMatch;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::common::losses::REPLACE_OFFSET;
 use crate::common::lsn::ResumePoint;
 use crate::config::internal::SourceConnector;
 use crate::config::{KafkaProperties, OffsetStorage, StorageTopic, Worker};
 use crate::kafka::{
-    ClientErrors, Creation, IfMissing, Inspector, LoggingContext, PolledProducer, ReadEnd,
-    StorageKind, offset_write_failure, read_topic_to, storage_producer,
+    BATCH_BYTES, ClientErrors, Creation, Inspector, LoggingContext, PolledProducer, ReadEnd,
+    StorageKind, offset_write_failure, storage_producer,
 };
 use crate::producer::PositionRecord;
 
@@ -31,6 +33,12 @@ const OFFSETS_TOPIC: StorageKind = StorageKind {
     content: "positions",
     stem: "offset",
 };
+
+/// The room that a record needs beside its key and value.
+const BATCH_OVERHEAD: usize = 256;
+
+/// A tables record that takes this share of its limit is worth a warning.
+const WARNING_PERCENT: usize = 70;
 
 /// A topic and the client properties for its cluster.
 struct TopicLocation {
@@ -42,6 +50,11 @@ pub(super) struct KafkaStore {
     connector: String,
     topic_prefix: String,
     key: Vec<u8>,
+    tables_key: Vec<u8>,
+    splitter: Mutex<Splitter>,
+    /// The size of the largest record that can be written, as far as it is known.
+    record_limit: usize,
+    size_warning: Once,
     primary: TopicLocation,
     /// The primary topic has not been created; only the fallback exists.
     primary_is_missing: bool,
@@ -63,8 +76,9 @@ impl KafkaStore {
     ) -> Result<Self, Failure> {
         let (primary, plan, fallback) = topic_locations(worker, connector)?;
         let admin = Inspector::open(&primary.properties)?;
-        OFFSETS_TOPIC.ensure(&admin, &plan).await?;
-        let store = Self::new(primary, fallback, &connector.name, &connector.topic_prefix);
+        let topic_limit = OFFSETS_TOPIC.ensure(&admin, &plan).await?;
+        let mut store = Self::new(primary, fallback, &connector.name, &connector.topic_prefix);
+        store.record_limit = record_limit(topic_limit, connector);
         // Connects now, so that the first write does not wait.
         store.producer()?;
         Ok(store)
@@ -119,6 +133,10 @@ impl KafkaStore {
             connector: connector.to_owned(),
             topic_prefix: topic_prefix.to_owned(),
             key: value::key(connector, topic_prefix),
+            tables_key: value::tables_key(connector, topic_prefix),
+            splitter: Mutex::new(Splitter::new()),
+            record_limit: BATCH_BYTES,
+            size_warning: Once::new(),
             producer: OnceLock::new(),
             trouble: Arc::default(),
             primary,
@@ -142,17 +160,13 @@ impl KafkaStore {
 
     /// Reads the newest offset from the primary topic, or from the fallback if the primary has
     /// none.
-    pub(super) async fn read(&self) -> Result<Option<Map<String, Value>>, Failure> {
-        Ok(self.read_all().await?.own)
-    }
-
-    /// Reads the connector's newest offset, and the offsets of the other connectors in the store.
-    pub(super) async fn read_all(&self) -> Result<StoreContents, Failure> {
-        let primary = self.read_from(&self.primary).await?;
+    pub(super) async fn read(&self, scope: ReadScope) -> Result<StoreContents, Failure> {
+        let read = move |search: Search| search.read(scope);
+        let primary = self.search(&self.primary, read).await?;
         let has_offset = primary
             .own
             .as_ref()
-            .is_some_and(|own| !TableWait::is_all_of(own));
+            .is_some_and(|own| !TableWait::is_all_of(&own.members));
         let Some(fallback) = self.fallback.as_ref().filter(|_| !has_offset) else {
             return Ok(primary);
         };
@@ -160,7 +174,7 @@ impl KafkaStore {
         if !StorageKind::exists(&admin, &fallback.topic).await? {
             return Ok(primary);
         }
-        let StoreContents { own, mut others } = self.read_from(fallback).await?;
+        let StoreContents { own, mut others } = self.search(fallback, read).await?;
         others.extend(primary.others);
         Ok(StoreContents {
             own: primary.own.or(own),
@@ -172,53 +186,79 @@ impl KafkaStore {
         format!("walpost-offsets-{}", self.connector)
     }
 
-    /// Reads the newest offsets from one topic.
-    async fn read_from(&self, location: &TopicLocation) -> Result<StoreContents, Failure> {
-        let entries = self.read_entries(location).await?;
-        let others = entries
-            .others
-            .into_iter()
-            .filter_map(|(key, value)| Some((key, serde_json::from_str(&value).ok()?)))
-            .collect();
-        let Some(bytes) = entries.newest else {
-            return Ok(StoreContents { own: None, others });
-        };
-        match serde_json::from_slice(&bytes) {
-            Ok(Value::Object(members)) => Ok(StoreContents {
-                own: Some(members),
-                others,
-            }),
-            _ => Err(Failure::gap(format!(
-                "the offset of {:?} in topic {:?} is not a JSON object; {REPLACE_OFFSET}",
-                self.connector, location.topic
-            ))
-            .coded(LogCode::OffsetInvalid)),
-        }
-    }
-
-    async fn read_entries(&self, location: &TopicLocation) -> Result<ConnectorEntries, Failure> {
+    /// Runs a search of one topic on a blocking thread.
+    async fn search<T: Default + Send + 'static>(
+        &self,
+        location: &TopicLocation,
+        run: impl FnOnce(Search) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
         if self.primary_is_missing && std::ptr::eq(location, &self.primary) {
-            return Ok(ConnectorEntries::default());
+            return Ok(T::default());
         }
-        let java = location.properties.clone();
-        let topic = location.topic.clone();
-        let end = self.read_end;
-        let connector = self.connector.clone();
-        let prefix = self.topic_prefix.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            scan_topic(end, &java, &topic, &connector, &prefix)
-        });
+        let search = Search {
+            properties: location.properties.clone(),
+            topic: location.topic.clone(),
+            connector: self.connector.clone(),
+            topic_prefix: self.topic_prefix.clone(),
+            end: self.read_end,
+        };
+        let read = tokio::task::spawn_blocking(move || run(search));
         read.await.map_err(|error| {
             Failure::internal(format!("read offsets topic {:?}", location.topic)).caused_by(error)
         })?
     }
 
+    pub(super) fn splitter(&self) -> MutexGuard<'_, Splitter> {
+        self.splitter.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn split(&self, draft: Draft) -> Result<RecordValues, Failure> {
+        let values = self.splitter().split(draft)?;
+        if let Some((tables, _)) = &values.tables
+            && tables.len() > self.record_limit / 100 * WARNING_PERCENT
+        {
+            self.size_warning.call_once(|| {
+                warn!(
+                    LogCode::OffsetLarge,
+                    topic = self.primary.topic.as_str(),
+                    bytes = tables.len(),
+                    limit = self.record_limit,
+                    "the offset's tables record is approaching the size limit, at which the connector stops; \
+                     raise the topic's max.message.bytes, and any producer.override.max.request.size"
+                );
+            });
+        }
+        Ok(values)
+    }
+
     /// Writes the offset, or a tombstone for `None`. Cancel-safe: a write that continues after its
-    /// future was dropped is still ordered before every later write.
-    pub(super) async fn write(&self, members: Option<Map<String, Value>>) -> Result<(), Failure> {
+    /// future was dropped is still ordered before every later write of its key.
+    pub(super) async fn write(&self, draft: Option<Draft>) -> Result<(), Failure> {
+        let Some(draft) = draft else {
+            return self.produce(&self.key, None).await;
+        };
+        let values = self.split(draft)?;
+        if let Some((tables, receipt)) = values.tables {
+            self.produce(&self.tables_key, Some(&tables)).await?;
+            self.splitter().on_stored(receipt);
+            #[cfg(debug_assertions)]
+            crate::common::pause::at("tables_record_stored").await;
+        }
+        self.produce(&self.key, Some(&values.offset)).await
+    }
+
+    /// Writes the offset as one record if it fits, which allows a rollback to 0.6.0 or earlier.
+    pub(super) async fn write_unsplit(&self, draft: Draft) -> Result<(), Failure> {
+        let value = draft.clone().into_bytes();
+        if self.key.len() + value.len() + BATCH_OVERHEAD > self.record_limit {
+            return self.write(Some(draft)).await;
+        }
+        self.produce(&self.key, Some(&value)).await
+    }
+
+    async fn produce(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), Failure> {
         let topic = &self.primary.topic;
-        let value = members.map(to_bytes);
-        let sent = self.producer()?.produce(topic, &self.key, value.as_deref());
+        let sent = self.producer()?.produce(topic, key, value);
         if let Err(code) = sent.await {
             let aside = self.trouble.message_suffix();
             let attempt = format!("store the offset in topic {topic:?}{aside}");
@@ -229,33 +269,44 @@ impl KafkaStore {
     }
 
     /// Builds the offset record that the connector's producer sends in its transaction.
-    pub(super) fn record(
-        &self,
-        members: Map<String, Value>,
-        at: Option<ResumePoint>,
-    ) -> PositionRecord {
+    pub(super) fn record(&self, value: Vec<u8>, at: Option<ResumePoint>) -> PositionRecord {
         PositionRecord {
             topic: self.primary.topic.clone(),
             key: self.key.clone(),
-            value: to_bytes(members),
+            value,
             at,
         }
+    }
+
+    /// Builds the offset record, and a tables record if one is due.
+    pub(super) fn records(
+        &self,
+        draft: Draft,
+        at: Option<ResumePoint>,
+    ) -> Result<OffsetRecords, Failure> {
+        let values = self.split(draft)?;
+        let (value, tables) = values.tables.unzip();
+        let mut records = Vec::from_iter(value.map(|value| PositionRecord {
+            key: self.tables_key.clone(),
+            ..self.record(value, at)
+        }));
+        records.push(self.record(values.offset, at));
+        Ok(OffsetRecords { records, tables })
     }
 
     /// Deletes the offset with tombstones. The fallback comes first; otherwise a crash in between
     /// could revive its older offset. `all_prefixes` also deletes the connector's offsets under
     /// other values of `topic.prefix`.
     pub(super) async fn delete(&self, all_prefixes: bool) -> Result<(), Failure> {
+        *self.splitter() = Splitter::new();
         if let Some(fallback) = &self.fallback {
             let admin = Inspector::open(&fallback.properties)?;
             if StorageKind::exists(&admin, &fallback.topic).await? {
                 self.delete_from(fallback, all_prefixes).await?;
             }
         }
-        if all_prefixes {
-            self.delete_from(&self.primary, all_prefixes).await?;
-        }
-        self.write(None).await
+        self.write(None).await?;
+        self.delete_from(&self.primary, all_prefixes).await
     }
 
     /// Writes a tombstone for each of the connector's keys that has a value in one topic.
@@ -264,12 +315,10 @@ impl KafkaStore {
         location: &TopicLocation,
         all_prefixes: bool,
     ) -> Result<(), Failure> {
-        let ConnectorEntries {
-            newest, other_keys, ..
-        } = self.read_entries(location).await?;
-        let own = newest.map(|_| self.key.clone());
-        let other_keys = other_keys.into_iter().filter(|_| all_prefixes);
-        let keys: Vec<_> = other_keys.chain(own).collect();
+        let mut keys = self.search(location, |it| it.keys_of_connector()).await?;
+        keys.retain(|key| all_prefixes || *key == self.key || *key == self.tables_key);
+        // Offset records go first, so that a crash leaves none without its tables record.
+        keys.sort_by_key(|key| value::decode_key(key).is_none());
         if keys.is_empty() {
             return Ok(());
         }
@@ -285,72 +334,14 @@ impl KafkaStore {
     }
 }
 
-fn to_bytes(members: Map<String, Value>) -> Vec<u8> {
-    Value::Object(members).to_string().into_bytes()
-}
-
-/// One connector's entries in an offsets topic.
-#[derive(Default)]
-struct ConnectorEntries {
-    /// The newest value under the connector's key; `None` if there is none or it is a tombstone.
-    newest: Option<Vec<u8>>,
-    /// Keys of the connector's other source partitions (other `topic.prefix`) that have a value.
-    other_keys: BTreeSet<Vec<u8>>,
-    /// The newest value under each other key, if walpost may have written it.
-    others: BTreeMap<String, String>,
-}
-
-impl ConnectorEntries {
-    /// Remembers another connector's offset if walpost may have written it. Connect's other
-    /// connectors can have very many keys.
-    fn note_other(&mut self, message: &impl rdkafka::Message) {
-        let key = String::from_utf8_lossy(message.key().unwrap_or_default()).into_owned();
-        let value = String::from_utf8_lossy(message.payload().unwrap_or_default());
-        if value.contains("\"walpost_") {
-            self.others.insert(key, value.into_owned());
-        } else {
-            self.others.remove(&key);
-        }
+/// The topic's limit on a record, or the producer's if that is lower and the producer sends the offsets.
+fn record_limit(topic_limit: Option<usize>, connector: &SourceConnector) -> usize {
+    let limit = topic_limit.unwrap_or(BATCH_BYTES);
+    let delivery = &connector.delivery;
+    match delivery.producer.get("max.request.size").map(str::parse) {
+        Some(Ok(of_producer)) if delivery.exactly_once.is_some() => limit.min(of_producer),
+        _ => limit,
     }
-}
-
-/// Reads an offsets topic up to `end` and collects the connector's entries. Blocks.
-fn scan_topic(
-    end: ReadEnd,
-    java: &KafkaProperties,
-    topic: &str,
-    connector: &str,
-    prefix: &str,
-) -> Result<ConnectorEntries, Failure> {
-    let mut found = ConnectorEntries::default();
-    let label = ("offsets topic", topic);
-    read_topic_to(
-        end,
-        java,
-        "walpost-offsets",
-        label,
-        IfMissing::Fail,
-        &mut |message| match value::match_key(message.key(), connector, prefix) {
-            KeyMatch::Ours => found.newest = message.payload().map(<[u8]>::to_vec),
-            KeyMatch::OtherPrefix => {
-                found.note_other(message);
-                let key = message.key().unwrap_or_default();
-                match message.payload() {
-                    Some(_) => found.other_keys.insert(key.to_vec()),
-                    None => found.other_keys.remove(key),
-                };
-            }
-            KeyMatch::Other => found.note_other(message),
-            KeyMatch::Malformed => warn!(
-                LogCode::StorageRecordInvalid,
-                topic,
-                partition = message.partition(),
-                kafka_offset = message.offset(),
-                "skipped a record of the offsets topic whose key is not Connect's"
-            ),
-        },
-    )?;
-    Ok(found)
 }
 
 /// Returns the connector's primary offsets topic, the settings to create it with, and the fallback
@@ -406,5 +397,4 @@ fn can_use_worker_topic(worker: &Worker, connector: &SourceConnector) -> bool {
 }
 
 #[cfg(test)]
-#[path = "kafka_tests.rs"]
 mod tests;

@@ -1,0 +1,224 @@
+//! Finds the newest offsets in an offsets topic, from its end. Everything here blocks.
+//!
+//! The search begins in the partition that Connect chooses for a key. The other partitions count only
+//! if that one lacks the key, as after the topic has gained partitions.
+
+use std::collections::BTreeMap;
+
+use rdkafka::Message as _;
+use rdkafka::message::BorrowedMessage;
+use serde_json::{Map, Value};
+
+use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
+use crate::common::losses::REPLACE_OFFSET;
+use crate::config::KafkaProperties;
+use crate::kafka::{IfMissing, ReadEnd, StateReader};
+use crate::offset::others::{FoundOffset, ReadScope, StoreContents};
+use crate::offset::split::{self, Reference};
+use crate::offset::table_wait::TableWait;
+use crate::offset::value::{self, KeyMatch};
+
+pub(super) struct Search {
+    pub(super) properties: KafkaProperties,
+    pub(super) topic: String,
+    pub(super) connector: String,
+    pub(super) topic_prefix: String,
+    pub(super) end: ReadEnd,
+}
+
+impl Search {
+    pub(super) fn read(&self, scope: ReadScope) -> Result<StoreContents, Failure> {
+        let key = value::key(&self.connector, &self.topic_prefix);
+        let mut reader = self.open(self.end)?;
+        let mut seen = NewestRecords::default();
+        reader.search(&key, &mut |record| self.note(record, &mut seen))?;
+        let own = seen.value(&key, &reader).map(|value| self.parse(value));
+        let own = match own.transpose()? {
+            Some(members) => Some(self.complete(members, &seen, &reader)?),
+            None => None,
+        };
+        let needs_others = match scope {
+            ReadScope::Own => false,
+            ReadScope::Start => own
+                .as_ref()
+                .is_none_or(|own| TableWait::is_all_of(&own.members)),
+            ReadScope::All => true,
+        };
+        let mut others = BTreeMap::new();
+        if needs_others {
+            self.read_rest(&mut reader, &mut seen)?;
+            let keys = seen.0.keys().filter(|other| **other != key);
+            others.extend(keys.filter_map(|other| other_offset(other, &seen, &reader)));
+        }
+        Ok(StoreContents { own, others })
+    }
+
+    /// The keys with a value that have the connector's name, under any `topic.prefix`.
+    pub(super) fn keys_of_connector(&self) -> Result<Vec<Vec<u8>>, Failure> {
+        let mut reader = self.open(self.end)?;
+        let mut seen = NewestRecords::default();
+        self.read_rest(&mut reader, &mut seen)?;
+        let is_wanted = |key: &&Vec<u8>| {
+            self.match_key(key) != KeyMatch::Other && seen.value(key, &reader).is_some()
+        };
+        Ok(seen.0.keys().filter(is_wanted).cloned().collect())
+    }
+
+    fn open(&self, end: ReadEnd) -> Result<StateReader, Failure> {
+        let label = ("offsets topic", self.topic.as_str());
+        StateReader::open(
+            end,
+            &self.properties,
+            "walpost-offsets",
+            label,
+            IfMissing::Fail,
+        )
+    }
+
+    fn read_rest(&self, reader: &mut StateReader, seen: &mut NewestRecords) -> Result<(), Failure> {
+        reader.read_rest(&mut |record| {
+            self.note(record, seen);
+        })
+    }
+
+    fn match_key(&self, key: &[u8]) -> KeyMatch {
+        value::match_key(Some(key), &self.connector, &self.topic_prefix)
+    }
+
+    /// Remembers a record if walpost may need it. Returns whether it has the connector's own key.
+    fn note(&self, record: &BorrowedMessage<'_>, seen: &mut NewestRecords) -> bool {
+        let key = record.key().unwrap_or_default();
+        let matched = self.match_key(key);
+        match matched {
+            // A key that was written by hand may have other whitespace.
+            KeyMatch::Ours => seen.add(value::key(&self.connector, &self.topic_prefix), record),
+            // Connect's other connectors can have very many keys.
+            KeyMatch::Other if !value::may_be_key_of_walpost(key) => {}
+            KeyMatch::Other | KeyMatch::OtherPrefix => seen.add(key.to_vec(), record),
+            KeyMatch::Malformed => warn!(
+                LogCode::StorageRecordInvalid,
+                topic = self.topic.as_str(),
+                partition = record.partition(),
+                kafka_offset = record.offset(),
+                "skipped a record of the offsets topic whose key is not Connect's"
+            ),
+        }
+        matched == KeyMatch::Ours
+    }
+
+    fn parse(&self, value: &[u8]) -> Result<Map<String, Value>, Failure> {
+        serde_json::from_slice(value).map_err(|_| {
+            Failure::gap(format!(
+                "the offset of {:?} in topic {:?} is not a JSON object; {REPLACE_OFFSET}",
+                self.connector, self.topic
+            ))
+            .coded(LogCode::OffsetInvalid)
+        })
+    }
+
+    /// Adds the table state to the connector's offset record, if it is in a record of its own.
+    fn complete(
+        &self,
+        members: Map<String, Value>,
+        seen: &NewestRecords,
+        reader: &StateReader,
+    ) -> Result<FoundOffset, Failure> {
+        let Some(reference) = Reference::of(&members) else {
+            return Ok(FoundOffset::whole(members));
+        };
+        let key = value::tables_key(&self.connector, &self.topic_prefix);
+        let tables = match seen.value(&key, reader) {
+            Some(value) if reference.matches(value) => Some(value.to_vec()),
+            _ => self.find_tables(&key, &reference)?,
+        };
+        Ok(join(members, tables.as_deref()))
+    }
+
+    /// The tables record with the hash of `reference`, or else the newest one.
+    ///
+    /// A newer record has another hash after a crash between the two writes, or if a frozen former
+    /// process wrote it. Compaction may then remove the matching one.
+    fn find_tables(&self, key: &[u8], reference: &Reference) -> Result<Option<Vec<u8>>, Failure> {
+        // Only the ends that are listed after reading the offset record are sure to include it.
+        let mut reader = self.open(self.end)?;
+        let mut seen = NewestRecords::default();
+        let mut matching = None;
+        let mut is_match = |record: &BorrowedMessage<'_>| {
+            if record.key() == Some(key) && matching.is_none() {
+                seen.add(key.to_vec(), record);
+                let value = record.payload().filter(|value| reference.matches(value));
+                matching = value.map(<[u8]>::to_vec);
+            }
+            matching.is_some()
+        };
+        if !reader.search_since(key, reference.written_ms, &mut is_match)? {
+            // An open transaction may hide the record, which must not count as missing.
+            reader = self.open(ReadEnd::HighWatermark)?;
+            reader.search(key, &mut is_match)?;
+        }
+        Ok(matching.or_else(|| seen.value(key, &reader).map(<[u8]>::to_vec)))
+    }
+}
+
+/// Another connector's offset, with its newest tables record; `None` for any other record.
+fn other_offset(
+    key: &[u8],
+    seen: &NewestRecords,
+    reader: &StateReader,
+) -> Option<(String, FoundOffset)> {
+    let (connector, topic_prefix) = value::decode_key(key)?;
+    let members = serde_json::from_slice(seen.value(key, reader)?).ok()?;
+    let offset = if Reference::of(&members).is_some() {
+        let tables_key = value::tables_key(&connector, &topic_prefix);
+        join(members, seen.value(&tables_key, reader))
+    } else {
+        FoundOffset::whole(members)
+    };
+    Some((String::from_utf8_lossy(key).into_owned(), offset))
+}
+
+fn join(offset_record: Map<String, Value>, tables_record: Option<&[u8]>) -> FoundOffset {
+    match tables_record.and_then(|tables| split::join(&offset_record, tables)) {
+        Some(members) => FoundOffset::whole(members),
+        None => FoundOffset {
+            members: split::without_reference(offset_record),
+            lacks_tables: true,
+        },
+    }
+}
+
+/// The newest record of each key in each partition, whatever the order of reading.
+#[derive(Default)]
+struct NewestRecords(BTreeMap<Vec<u8>, BTreeMap<i32, SeenRecord>>);
+
+struct SeenRecord {
+    offset: i64,
+    timestamp_ms: Option<i64>,
+    value: Option<Vec<u8>>,
+}
+
+impl NewestRecords {
+    fn add(&mut self, key: Vec<u8>, record: &BorrowedMessage<'_>) {
+        let partitions = self.0.entry(key).or_default();
+        let known = partitions.get(&record.partition());
+        if known.is_none_or(|known| known.offset < record.offset()) {
+            let newest = SeenRecord {
+                offset: record.offset(),
+                timestamp_ms: record.timestamp().to_millis(),
+                value: record.payload().map(<[u8]>::to_vec),
+            };
+            partitions.insert(record.partition(), newest);
+        }
+    }
+
+    /// `None` without a record, and after a tombstone.
+    fn value(&self, key: &[u8], reader: &StateReader) -> Option<&[u8]> {
+        let partitions = self.0.get(key)?;
+        let elsewhere = || partitions.values().max_by_key(|it| it.timestamp_ms);
+        let newest = partitions
+            .get(&reader.partition_of(key))
+            .or_else(elsewhere)?;
+        newest.value.as_deref()
+    }
+}

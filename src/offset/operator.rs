@@ -1,0 +1,143 @@
+//! Shows, replaces and deletes an offset at an operator's request.
+
+use serde_json::{Map, Value};
+
+use super::draft::Draft;
+use super::others::ReadScope;
+use super::{
+    Backend, DriftCause, Horizon, Mode, OffsetStore, SnapshotLog, SnapshotState, StoredOffset,
+    value,
+};
+use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
+use crate::common::lsn::{Lsn, ResumePoint};
+
+/// What an operator gives up with the tables record.
+const WITHOUT_TABLES: &str = "walpost then forgets renamed and marked tables, unfinished incremental snapshots \
+    and lost masks or filters; before any snapshot or repair, check that the table lists and column rules \
+    match the current names";
+
+impl OffsetStore {
+    /// Deletes the offset. `of_all` also deletes offsets under other values of `topic.prefix`.
+    ///
+    /// # Errors
+    /// The offset may still exist.
+    pub async fn reset(&mut self, of_all: bool) -> Result<(), Failure> {
+        match &self.backend {
+            Backend::Kafka(store) => store.delete(of_all).await,
+            Backend::File(store) => store.write(None).await,
+        }
+    }
+
+    /// Overwrites the offset with an LSN that the operator chose.
+    ///
+    /// # Errors
+    /// The offset may not be stored.
+    pub async fn set(&mut self, at: Lsn) -> Result<(), Failure> {
+        let at = ResumePoint::restored(at, None);
+        self.note_move(Some(at));
+        // What is kept lets a verification find the events that the new offset skips.
+        let loaded = self
+            .loaded
+            .as_ref()
+            .and_then(|members| StoredOffset::decode(members).ok());
+        if loaded.is_some_and(|loaded| loaded.identity == self.metadata.identity) {
+            let loaded = self.loaded_horizon();
+            let horizon = Horizon {
+                checkpoints: loaded.checkpoints,
+                verified: loaded.verified,
+                uncompared: loaded.uncompared,
+                open_cause: loaded.open_cause,
+                routing: loaded.routing,
+                ..Horizon::default()
+            };
+            self.metadata.horizon.reset(horizon, None);
+            self.metadata.snapshots = SnapshotLog::recalled(self.loaded.as_ref());
+        }
+        self.replace(value::encode(at, None, &self.metadata)).await
+    }
+
+    /// Reads the stored offset without decoding it, in Debezium's format.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub async fn written(&self) -> Result<Option<Map<String, Value>>, Failure> {
+        match self.read(ReadScope::Own).await?.own {
+            Some(own) if own.lacks_tables => {
+                let stored = StoredOffset::decode(&own.members).ok();
+                Err(self.missing_tables_failure(stored.as_ref()))
+            }
+            own => Ok(own.map(|own| own.members)),
+        }
+    }
+
+    /// Overwrites the offset with a value in Debezium's format that the operator supplied.
+    ///
+    /// # Errors
+    /// `Config` if the value is not a valid offset. After other errors it may not be stored.
+    pub async fn put(&mut self, members: Map<String, Value>) -> Result<(), Failure> {
+        let offset = StoredOffset::decode(&members).map_err(|problem| {
+            Failure::config(format!("invalid offset: {problem}")).coded(LogCode::OffsetInvalid)
+        })?;
+        self.metadata
+            .mode
+            .verify(Mode::of_offset(&members), &self.connector)?;
+        self.note_move(offset.position);
+        // An offset that was read from this server and edited keeps the part of its horizon that holds.
+        if offset.identity == self.metadata.identity {
+            let at = offset.position.map(ResumePoint::lsn);
+            self.metadata
+                .horizon
+                .reset(value::decode_horizon(&members, at), at);
+        }
+        let draft = value::with_metadata(members, &self.metadata, offset.position);
+        self.replace(draft).await
+    }
+
+    /// An operator replaces the loaded offset with one at `to`, which may skip changes.
+    fn note_move(&self, to: Option<ResumePoint>) {
+        let Some(Ok(loaded)) = self.loaded.as_ref().map(StoredOffset::decode) else {
+            return;
+        };
+        let skips = to.map(ResumePoint::lsn) > loaded.position.map(ResumePoint::lsn);
+        // Only the table state knew which topics are outdated.
+        if skips || self.lacks_tables {
+            self.metadata.drift.raise(DriftCause::Gap);
+        }
+    }
+
+    async fn replace(&self, draft: Draft) -> Result<(), Failure> {
+        match &self.backend {
+            Backend::Kafka(store) => store.write_unsplit(draft).await?,
+            Backend::File(store) => store.write(Some(draft.into_members())).await?,
+        }
+        if self.lacks_tables {
+            warn!(
+                LogCode::OffsetInvalid,
+                connector = self.connector.as_str(),
+                "replaced an offset without its tables record; {WITHOUT_TABLES}"
+            );
+        }
+        Ok(())
+    }
+
+    /// The error for an offset whose tables record is missing or damaged.
+    pub(super) fn missing_tables_failure(&self, stored: Option<&StoredOffset>) -> Failure {
+        let streaming = stored.filter(|stored| stored.snapshot != SnapshotState::Unfinished);
+        let remedy = match streaming.and_then(|stored| stored.position) {
+            Some(at) => format!(
+                "run \"walpost offsets set FILE {}\", which keeps the position",
+                at.lsn()
+            ),
+            None => "run \"walpost offsets reset FILE\" and start once with snapshot.mode=always"
+                .to_owned(),
+        };
+        Failure::gap(format!(
+            "the tables record of the offset of {:?} in {} is missing or damaged; restore that record, whose \
+             key has \"walpost_tables_of\", or {remedy}; {WITHOUT_TABLES}",
+            self.connector,
+            self.describe()
+        ))
+        .coded(LogCode::OffsetInvalid)
+    }
+}
