@@ -29,6 +29,7 @@ mod guards;
 mod latency;
 mod marking;
 mod memory;
+mod offsets;
 mod options;
 mod read_back;
 mod reconcile;
@@ -68,6 +69,7 @@ fn main() {
         "drift",
         "tables",
         "catalog",
+        "offsets",
         "changes",
         "incremental",
     ]) && !cluster::has_own_brokers(&options)
@@ -116,6 +118,9 @@ fn main() {
     }
     if options.part("catalog") {
         catalog::measure(&stage, &options);
+    }
+    if options.part("offsets") {
+        offsets::measure(&stage, &options);
     }
     if options.part("recovery") {
         recovery::compare(&stage, &options);

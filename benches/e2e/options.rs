@@ -21,6 +21,7 @@ const PARTS: &[&str] = &[
     "drift",
     "tables",
     "catalog",
+    "offsets",
     "recovery",
     "read-back",
     "reconcile",
@@ -90,7 +91,7 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn from_environment() -> Self {
         let parts = text("BENCH_PARTS").unwrap_or_else(|| {
-            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory,drift,tables,catalog"
+            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory,drift,tables,catalog,offsets"
                 .to_owned()
         });
         let parts: Vec<String> = parts
