@@ -27,6 +27,8 @@ const PROPERTIES: &[(&str, &str)] = &[
     // Partitions of a process that was killed are soon given to another.
     ("group.min.session.timeout.ms", "500"),
     ("producer.id.expiration.check.interval.ms", "100"),
+    // Offsets topics are compacted during a round.
+    ("log.cleaner.backoff.ms", "500"),
     // A quota applies after one second, instead of ten.
     ("quota.window.num", "2"),
     // A reassignment is not delayed by a first fetch that comes too early.

@@ -25,6 +25,7 @@ mod group;
 mod layout;
 mod load;
 mod marking;
+mod offsets_topic;
 mod plan;
 mod pool;
 mod records;
@@ -194,6 +195,10 @@ fn play(
             println!("torture: stopped after round {number}");
             break;
         }
+    }
+    let stage = act.stage();
+    if let Some(mut topic) = stage.offsets_topic.take() {
+        topic.assert_exercised(&stage.scene);
     }
     opened.close();
     Ok(())

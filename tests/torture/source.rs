@@ -10,6 +10,7 @@ use crate::broker_faults::{self, BrokerFault};
 use crate::layout::{Layout, TopicKind};
 use crate::load::{self, Committed};
 use crate::marking;
+use crate::offsets_topic::OffsetsTopic;
 use crate::plan::{Fault, Link, Plan, Side, Store, generator};
 use crate::pool::{self, PoolLoad};
 use crate::recovery::{self, Recoveries, Recovering};
@@ -522,6 +523,7 @@ fn files(
 }
 
 /// What the files of all sources have. Waits are short, so that what takes long is walpost.
+/// The first call also creates the offsets topic.
 pub(crate) fn common_files(
     servers: &Servers,
     stage: &Stage,
@@ -534,6 +536,9 @@ pub(crate) fn common_files(
         .set("offset.storage.replication.factor", &replicas);
     if store == Store::File {
         worker = worker.positions_in(offset_file);
+    } else {
+        let create = || OffsetsTopic::create(&stage.scene);
+        stage.offsets_topic.get_or_init(create);
     }
     let postgres = servers.relay(Link::Postgres).port().to_string();
     let mut connector = stage

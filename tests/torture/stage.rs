@@ -1,6 +1,7 @@
 //! The servers, the ways to them, and a stage on them: a database of its own with the walposts that
 //! work for it.
 
+use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,6 +10,7 @@ use postgres::Client;
 
 use crate::brokers::{self, Gateways};
 use crate::changes::marker;
+use crate::offsets_topic::{ALWAYS_SPLIT, OffsetsTopic};
 use crate::plan::Link;
 use crate::recovery::Recoveries;
 use crate::settings::{Mode, Settings};
@@ -78,6 +80,8 @@ pub(crate) struct Stage {
     pub(crate) scene: Scene,
     pub(crate) walposts: Vec<Walpost>,
     pub(crate) transports: Transports,
+    /// Empty for a sink, and with an offset file.
+    pub(crate) offsets_topic: OnceCell<OffsetsTopic>,
     /// Which of walpost's sessions a fault ends.
     sessions: &'static str,
     /// Neither can be asked while it is away.
@@ -115,6 +119,7 @@ impl Stage {
             scene,
             walposts: Vec::new(),
             transports: Transports::new(&servers.settings),
+            offsets_topic: OnceCell::new(),
             sessions,
             kafka_away: false,
             postgres_away: false,
@@ -173,6 +178,7 @@ impl Stage {
         for _ in 0..count {
             self.write_files_for(self.walposts.len());
             let mut environment = environment.to_vec();
+            environment.push(ALWAYS_SPLIT);
             environment.extend(self.clock.iter().flat_map(Clock::environment));
             let walpost =
                 Walpost::start_files(self.files.clone(), &environment).allowing_any_warning();
@@ -193,10 +199,11 @@ impl Stage {
         self.files = connector::write_files(&worker, &[connector]);
     }
 
-    /// Runs a command with the files of the stage's walposts, but not their environment.
+    /// Runs a command with the files of the stage's walposts, but without their clock or injected bug.
     pub(crate) fn run(&self, words: &[&str]) -> Finished {
         let files = self.files.iter().map(String::as_str);
-        command::run(&words.iter().copied().chain(files).collect::<Vec<_>>())
+        let arguments = Vec::from_iter(words.iter().copied().chain(files));
+        command::run_with(&arguments, &[ALWAYS_SPLIT])
     }
 
     /// The arguments that name walpost's files.

@@ -10,6 +10,7 @@ use std::path::Path;
 use super::hiding::{Hiding, LAST_HIDDEN_ID};
 use super::load::{self, NEW_VERSION, Statement, Transaction};
 use super::tables::{EXCLUDED, HOT_ROWS, MASKED, TABLES};
+use crate::offsets_topic;
 use crate::stage::Stage;
 use crate::support::checker::{Breach, Findings};
 use crate::support::consumer::{self, Isolation};
@@ -145,6 +146,9 @@ fn topic_texts(stage: &Stage, topics: &[String]) -> BTreeMap<String, String> {
     for record in consumer::read_as(&bootstrap, &topics, Isolation::Uncommitted) {
         let text = texts.entry(format!("topic {}", record.topic)).or_default();
         text.extend(parts(&record).map(|bytes| String::from_utf8_lossy(bytes)));
+        if record.topic == stage.scene.offset_topic() {
+            text.extend(offsets_topic::table_state(&record));
+        }
     }
     texts
 }

@@ -422,7 +422,7 @@ impl Act for Changes<'_> {
             self.stage
                 .ask_surely(&snapshots::unrecorded_signal("absent"));
         }
-        // This ends with a change, whose offset is stored at once. That of an idle stream waits for an interval.
+        // This ends with a change, whose offset can be stored sooner than that of an idle stream.
         marker::plant(&mut self.stage, self.setup.hiding);
         let position = "select '', (pg_current_wal_lsn() - '0/0')::bigint";
         self.goal = self.stage.ask_surely(position)[0].1;
