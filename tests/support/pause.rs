@@ -1,6 +1,6 @@
 //! Holds walpost at the named points of `src/common/pause.rs`, so that a test need not guess its phase.
 //!
-//! A release build has no such points. A quick test that uses them therefore has the attribute
+//! A release build has no such points. A test that uses them therefore needs the attribute
 //! `#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]`.
 
 use std::fs;

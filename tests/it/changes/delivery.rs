@@ -108,6 +108,10 @@ fn large_transactions_have_the_same_source_block_as_small_ones() {
     walpost.wait_streaming();
     let bulk = "insert into other select repeat('x', 200) from generate_series(1, 1500)";
     scene.sql(&format!(
+        "begin; insert into orders values (8); rollback;
+         begin; insert into orders values (9); {bulk}; rollback"
+    ));
+    scene.sql(&format!(
         "insert into orders values (1); {bulk}; update orders set id = 2"
     ));
     scene.sql(&format!(

@@ -35,7 +35,7 @@ fn each_test_is_in_one_tier() {
         ("extended", "", "a::one_more\nbc::three\n"),
         ("weekly", "", "b::c::two\n"),
         ("all", "", "a::one\na::one_more\nb::c::two\nbc::three\n"),
-        ("extended", "two three", "bc::three\n"),
+        ("extended", "bc three", "bc::three\n"),
     ] {
         assert_eq!(select(TIERS, tier, words).unwrap(), expected);
         assert_eq!(select(&from_windows, tier, words).unwrap(), expected);
@@ -50,9 +50,12 @@ fn a_wrong_entry_or_an_empty_selection_is_an_error() {
         ("[quick]\na::one\n[weekly]\na", "a::one is listed twice"),
         ("a\n[quick]\nb", "line 1 must be one name"),
         ("[quick]\na b", "line 2 must be one name"),
+        ("[quick] a\nb", "line 1 must be one name"),
         ("[weekly]\na", "no test is selected"),
     ] {
         let error = select(tiers, "quick", "").unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+    let error = select(TIERS, "quick", "one two").unwrap_err();
+    assert!(error.contains("two in TESTS matches no test"), "{error}");
 }
