@@ -337,7 +337,7 @@ fn a_table_or_partition_that_is_dropped_during_a_listing_gets_no_snapshot() {
     let mut walpost = start(&scene, &connector);
     settle(&scene, &mut walpost);
     // The query for the history of the tables that the listing has found.
-    relay.stall_at("tree (lineage)");
+    relay.stall_at("AS is_as_created");
     walpost.check_catalog();
     wait::until("a listing is under way", wait::SOON, || relay.is_stalled());
     walpost.allow_codes(&["rows_changed_without_events"]);
