@@ -60,10 +60,11 @@ impl Reference {
         })
     }
 
-    /// Whether the value of a tables record has this hash.
+    /// Whether the value of a tables record has this hash, and is intact.
     pub(super) fn matches(&self, tables_record: &[u8]) -> bool {
         let members = serde_json::from_slice(tables_record).unwrap_or_default();
         Self::of(&members).is_some_and(|other| other.hash == self.hash)
+            && table_state(&members).is_some_and(|json| hash(&json) == self.hash)
     }
 
     fn add_to(&self, draft: &mut Draft) {
@@ -195,7 +196,7 @@ pub(super) fn join(
     tables_record: &[u8],
 ) -> Option<Map<String, Value>> {
     let tables_record: Map<String, Value> = serde_json::from_slice(tables_record).ok()?;
-    let json = decompress(tables_record.get(COMPRESSED)?.as_str()?)?;
+    let json = table_state(&tables_record)?;
     let hash = hash(&json);
     let has_hash = |record: &&Map<String, Value>| {
         Reference::of(record).is_some_and(|reference| reference.hash == hash)
@@ -212,6 +213,10 @@ pub(super) fn without_reference(mut members: Map<String, Value>) -> Map<String, 
         members.shift_remove(name);
     }
     members
+}
+
+fn table_state(tables_record: &Map<String, Value>) -> Option<Vec<u8>> {
+    decompress(tables_record.get(COMPRESSED)?.as_str()?)
 }
 
 fn hash(json: &[u8]) -> String {

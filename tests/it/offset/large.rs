@@ -216,6 +216,21 @@ fn a_missing_tables_record_stops_until_the_offset_is_replaced() {
 }
 
 #[test]
+fn a_damaged_tables_record_hides_no_intact_one() {
+    let mut large = Large::new(false, 1);
+    large.run_and_deliver(1);
+    let (offset, intact) = large.newest();
+    let mut value = intact.json();
+    value["walpost_tables_zstd"] = "AAAA".into();
+    let damaged = Record {
+        value: Some(value.to_string().into_bytes()),
+        ..intact.clone()
+    };
+    large.keep_only(&[damaged.clone(), intact, damaged, offset]);
+    large.start_and_expect_lost_rule();
+}
+
+#[test]
 fn the_commands_and_the_rest_api_see_one_whole_offset() {
     let mut large = Large::new(false, 1);
     let mut walpost = large.start();
