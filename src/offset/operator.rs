@@ -126,7 +126,7 @@ impl OffsetStore {
         let streaming = stored.filter(|stored| stored.snapshot != SnapshotState::Unfinished);
         let remedy = match streaming.and_then(|stored| stored.position) {
             Some(at) => format!(
-                "run \"walpost offsets set FILE {}\", which keeps the position",
+                "run \"walpost offsets set FILE {}\", which skips nothing but repeats a partly delivered transaction",
                 at.lsn()
             ),
             None => "run \"walpost offsets reset FILE\" and start once with snapshot.mode=always"

@@ -251,7 +251,15 @@ impl KafkaStore {
     pub(super) async fn write_unsplit(&self, draft: Draft) -> Result<(), Failure> {
         let value = draft.clone().into_bytes();
         if self.key.len() + value.len() + BATCH_OVERHEAD > self.record_limit {
-            return self.write(Some(draft)).await;
+            self.write(Some(draft)).await?;
+            warn!(
+                LogCode::OffsetLarge,
+                topic = self.primary.topic.as_str(),
+                bytes = value.len(),
+                limit = self.record_limit,
+                "the offset does not fit into one record, so walpost 0.6.0 and earlier cannot read it"
+            );
+            return Ok(());
         }
         self.produce(&self.key, Some(&value)).await
     }

@@ -309,6 +309,8 @@ fn a_warning_precedes_the_size_limit() {
         let is_repeated = !exactly_once && delivered == "c1 c2 c2";
         assert!(delivered == "c1 c2" || is_repeated, "{delivered}");
         walpost.stop();
+        let set = large.offsets("set", &[&lsn_of(&large.newest().0)]);
+        set.expect(0).says(&["does not fit into one record"]);
     }
 }
 
