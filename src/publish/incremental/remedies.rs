@@ -152,7 +152,7 @@ impl IncrementalSnapshots {
     }
 
     pub(super) fn queue_automatic(&mut self, captured: &CapturedTables) {
-        if self.remedies.burst.is_some() {
+        if self.remedies.burst.is_some() || self.remedies.eligible.is_empty() {
             return;
         }
         for table in &captured.tables {
