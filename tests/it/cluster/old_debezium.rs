@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::support::connect::{self, Connect};
 use crate::support::connector::write_files;
-use crate::support::postgres::{PASSWORD, USER};
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup, wait};
 
 const LONG: Duration = Duration::from_secs(180);
@@ -12,8 +11,8 @@ const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 
 /// The JDBC drivers of these versions reject the few SCRAM iterations of the kit's superuser.
 fn private_scene(stem: &str) -> Scene {
-    let mut scene = Scene::on(stem, Postgres::private(&[]), Kafka::shared());
-    scene.sql(&format!("alter role {USER} password '{PASSWORD}'"));
+    let scene = Scene::on(stem, Postgres::private(&[]), Kafka::shared());
+    scene.postgres.use_default_scram_iterations();
     scene
 }
 

@@ -65,6 +65,7 @@ impl Watermill {
 #[test]
 fn its_consumer_receives_each_message_once_across_a_cut_over_and_a_rollback() {
     let mut scene = fresh();
+    scene.postgres.use_default_scram_iterations();
     let (topic, kafka) = (scene.name.clone(), scene.kafka.bootstrap());
     let login = format!("{}:{}", server::USER, server::PASSWORD);
     let database = url(&scene, &login) + "?sslmode=disable";

@@ -300,6 +300,12 @@ impl Postgres {
         server
     }
 
+    /// Gives [`USER`] Postgres's default number of SCRAM iterations, for drivers that reject [`CHEAP_SECRET`].
+    pub(crate) fn use_default_scram_iterations(&self) {
+        let alter = format!("alter role {USER} password '{PASSWORD}'");
+        self.connect("postgres").batch_execute(&alter).unwrap();
+    }
+
     pub(crate) fn create_database(&self, name: &str) {
         let create = self.create_database_sql(name);
         self.connect("postgres").batch_execute(&create).unwrap();
