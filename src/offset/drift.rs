@@ -18,6 +18,9 @@ pub(crate) enum DriftCause {
     Gap,
     /// A row that could not be published was skipped under `errors.tolerance=all`.
     SkippedRow,
+    /// An operator has replaced an offset without its tables record, which listed the outdated topics and the
+    /// lost masks.
+    LostTables,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -28,6 +31,8 @@ pub(crate) struct DriftMark {
     pub(crate) since_ms: i64,
     pub(crate) has_gap: bool,
     pub(crate) has_skipped_row: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_lost_tables: bool,
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +67,11 @@ impl Drift {
         match cause {
             DriftCause::Gap => mark.has_gap = true,
             DriftCause::SkippedRow => mark.has_skipped_row = true,
+            DriftCause::LostTables => {
+                // After a rollback, 0.6.0 warns only of a cause that it knows.
+                mark.has_gap = true;
+                mark.has_lost_tables = true;
+            }
         }
     }
 

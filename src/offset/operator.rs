@@ -100,8 +100,9 @@ impl OffsetStore {
             return;
         };
         let skips = to.map(ResumePoint::lsn) > loaded.position.map(ResumePoint::lsn);
-        // Only the table state knew which topics are outdated.
-        if skips || self.lacks_tables {
+        if self.lacks_tables {
+            self.metadata.drift.raise(DriftCause::LostTables);
+        } else if skips {
             self.metadata.drift.raise(DriftCause::Gap);
         }
     }

@@ -202,7 +202,7 @@ fn a_missing_tables_record_stops_until_the_offset_is_replaced() {
     large.assert_delivered("c1 c2");
     wait::until("the status asks for a comparison", wait::SOON, || {
         let verdict = walpost.get("/status").json()["verdict"].to_string();
-        verdict.contains("deletes may be missing")
+        verdict.contains("deletes may be missing") && verdict.contains("can publish hidden values")
     });
     walpost.stop();
 
