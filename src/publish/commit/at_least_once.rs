@@ -1,7 +1,7 @@
 //! Writes the newest delivered offset, at a bounded rate and without blocking the stream.
 //!
 //! A frozen process that resumes after a takeover may store one outdated offset. The active process corrects
-//! the offset with its next commit.
+//! the offset with its next commit, and a tables record when it next repeats that record.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
