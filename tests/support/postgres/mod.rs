@@ -543,7 +543,13 @@ fn initialise(bin: &Path) -> PathBuf {
     let data = folder.join("data");
     std::fs::create_dir(&data).unwrap();
     let password = folder.join("password");
-    std::fs::write(&password, CHEAP_SECRET).unwrap();
+    // Postgres 13's initdb reads only 99 characters.
+    let secret = if version(bin) >= 14 {
+        CHEAP_SECRET
+    } else {
+        PASSWORD
+    };
+    std::fs::write(&password, secret).unwrap();
     if let Some(user) = other_user() {
         run(plain("chown").arg(user).args([&data, &password]));
     }
