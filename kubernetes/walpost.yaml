@@ -83,7 +83,7 @@ spec:
         app.kubernetes.io/instance: walpost
       annotations:
         # Connector and worker files are read at the start.
-        checksum/config: 155f5e6642821e2a07df7aac6440a0e8b2c5678d28f3e1a8e601c69678c20798
+        checksum/config: eafdfc2c88816619c5121c98f0ed115c0fa8fe4fe75d490160a831ecbbaea36b
     spec:
       automountServiceAccountToken: false
       # Else a Service called "connect" would set CONNECT_… variables, which are worker properties.
