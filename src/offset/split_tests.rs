@@ -10,7 +10,7 @@ type Members = Map<String, Value>;
 
 /// The table state of [`RELEASED`], which is a tables record that another encoder has produced.
 const STATE: &str = r#"{"walpost_tables":"[[1,\"s\",\"t\"]]"}"#;
-const RELEASED: &[u8] = include_bytes!("../../fuzz/corpus/tables_record/one_table");
+const RELEASED: &[u8] = br#"{"lsn":7,"walpost_tables":"sha256:6d67290feed15ff2a3a3024858cc7dad989cb14610c806612c57401fe3184250","walpost_tables_ms":1,"walpost_tables_zstd":"KLUv/SAmMQEAeyJ3YWxwb3N0X3RhYmxlcyI6IltbMSxcInNcIixcInRcIl1dIn0="}"#;
 
 fn splitter(threshold: usize) -> Splitter {
     Splitter {
