@@ -8,6 +8,11 @@ pub(crate) fn counted(number: impl Display, one: &str, many: &str) -> String {
     format!("{number} {}", if number == "1" { one } else { many })
 }
 
+/// Two lower-case hexadecimal digits for each byte.
+pub(crate) fn hex_digits(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// One line of output, with control characters and bidirectional overrides as `\uXXXX`. Compact
 /// JSON keeps its meaning.
 pub(crate) fn line(text: &str) -> String {

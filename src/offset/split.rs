@@ -26,6 +26,7 @@ use super::snapshots::WORK;
 use super::value::TABLES;
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
+use crate::common::text::hex_digits;
 
 const WRITTEN_MS: &str = "walpost_tables_ms";
 const COMPRESSED: &str = "walpost_tables_zstd";
@@ -220,8 +221,7 @@ fn table_state(tables_record: &Map<String, Value>) -> Option<Vec<u8>> {
 }
 
 fn hash(json: &[u8]) -> String {
-    let digest = Sha256::digest(json);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex_digits(&Sha256::digest(json))
 }
 
 fn compress(json: &[u8]) -> Result<String, Failure> {

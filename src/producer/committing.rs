@@ -136,8 +136,16 @@ impl Producer {
     /// # Errors
     /// The producer has failed and cannot be used again.
     pub async fn replace(&mut self, position: &PositionRecord) -> Result<Committed, Failure> {
+        self.replace_with_records(slice::from_ref(position)).await
+    }
+
+    /// As [`Producer::replace`], for an offset that consists of several records.
+    pub(crate) async fn replace_with_records(
+        &mut self,
+        records: &[PositionRecord],
+    ) -> Result<Committed, Failure> {
         self.abort_when_acknowledged().await?;
-        self.commit_now(position).await
+        self.commit_records_now(records).await
     }
 
     /// Waits until Kafka has accepted or rejected the records of the open transaction, and aborts it.

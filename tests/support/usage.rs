@@ -16,10 +16,17 @@ pub(crate) fn cpu_with_children(pid: u32) -> Duration {
 /// As [`cpu_with_children`], and with the running children, such as the backends of Postgres.
 pub(super) fn cpu_of_server(pid: u32) -> Duration {
     let own = cpu_with_children(pid);
-    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-    let children = children.unwrap_or_default();
-    let running = children.split_whitespace().map(|it| ticks(it, 14..=17));
-    own + running.sum()
+    let running = children(pid).into_iter();
+    own + running.map(|it| ticks(&it.to_string(), 14..=17)).sum()
+}
+
+/// The running processes that the main thread of `pid` has started.
+pub(super) fn children(pid: u32) -> Vec<u32> {
+    let list = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+    let list = list.unwrap_or_default();
+    list.split_whitespace()
+        .map(|it| it.parse().unwrap())
+        .collect()
 }
 
 /// CPU time of the running threads whose name meets `condition`.

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use num_bigint::BigInt;
 
 use super::{Codec, Precision};
+use crate::common::text::hex_digits;
 use crate::config::{BinaryMode, DecimalMode, TimeMode};
 use crate::records::changes::KeyPart;
 
@@ -57,8 +58,7 @@ fn unit(mode: TimeMode, is_millis: bool) -> i128 {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().map(|byte| format!("{byte:02x}"));
-    format!("\\x{}", String::from_iter(digits))
+    format!("\\x{}", hex_digits(bytes))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use super::cleanup::{self, Service, Signal};
 use super::plain::plain;
 use super::services::cache;
 use super::tls::{Authority, Identity};
-use super::{logs, ports, random, wait, weight};
+use super::{logs, ports, random, usage, wait, weight};
 pub(crate) use external::{DEBIAN_BIN, upgrade_bin};
 
 /// The superuser.
@@ -394,10 +394,7 @@ impl Postgres {
     /// Each backend leads a group of its own, so they are found by their parent.
     fn signal_all(&self, signal: Signal) {
         let server = self.pid();
-        let backends = format!("/proc/{server}/task/{server}/children");
-        let backends = std::fs::read_to_string(backends).unwrap_or_default();
-        let backends = backends.split_whitespace().map(|pid| pid.parse().unwrap());
-        for pid in std::iter::once(server).chain(backends) {
+        for pid in std::iter::once(server).chain(usage::children(server)) {
             cleanup::signal(pid, signal);
         }
     }
