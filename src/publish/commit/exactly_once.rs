@@ -62,7 +62,11 @@ impl Committer for ExactlyOnce {
     fn begin_snapshot<'a>(&'a self, producer: &'a mut Producer) -> Write<'a, ()> {
         Box::pin(async move {
             let offset = self.store.snapshot_records()?;
-            producer.commit_records_now(&offset.records).await.map(drop)
+            producer.commit_records_now(&offset.records).await?;
+            if let Some(tables) = offset.tables {
+                self.store.on_tables_committed(tables);
+            }
+            Ok(())
         })
     }
 
