@@ -103,7 +103,8 @@ pub(crate) struct VerifyChanges {
     #[arg(long, requires = "repair")]
     pub(crate) delete_old_keys: bool,
     /// Compare nothing, and clear the warning that topics may differ from their tables, and the marks that
-    /// migrations have left. With --table, clear only the marks of those tables.
+    /// migrations have left. With --table, clear only the marks of those tables. The pattern `.*` also
+    /// confirms the masks and filters after the offset has lost its tables record.
     #[arg(long, conflicts_with = "repair")]
     pub(crate) dismiss: bool,
     /// The listener of the running walpost, for a repair and to clear its warning [default: `WALPOST_URL`,

@@ -68,7 +68,7 @@ impl Drift {
             DriftCause::Gap => mark.has_gap = true,
             DriftCause::SkippedRow => mark.has_skipped_row = true,
             DriftCause::LostTables => {
-                // After a rollback, 0.6.0 warns only of a cause that it knows.
+                // The marks of outdated topics are gone, so only a comparison can find them.
                 mark.has_gap = true;
                 mark.has_lost_tables = true;
             }

@@ -10,8 +10,6 @@ use crate::publish::requests::SnapshotReceipt;
 
 const GAP: &str =
     "deletes may be missing, because the connector has continued after a gap in its changes";
-const LOST_TABLES: &str = "the offset has lost its tables, so a repair can publish hidden values of a renamed \
-    table or column: first check that the table lists and column rules match the current names";
 const SKIPPED_ROW: &str = "a row was skipped (errors.tolerance=all)";
 
 /// Reports the stored mark, and raises it if the attempt begins by passing a gap.
@@ -70,11 +68,7 @@ fn report(store: &OffsetStore, telemetry: &Telemetry) {
     let age_ms = u64::try_from(wall_clock_ms() - mark.since_ms).unwrap_or(0);
     let now = Instant::now();
     let noticed = now.checked_sub(Duration::from_millis(age_ms));
-    let causes = [
-        (mark.has_lost_tables, LOST_TABLES),
-        (mark.has_gap, GAP),
-        (mark.has_skipped_row, SKIPPED_ROW),
-    ];
+    let causes = [(mark.has_gap, GAP), (mark.has_skipped_row, SKIPPED_ROW)];
     let causes = causes.iter().filter(|(applies, _)| *applies);
     let causes = causes.map(|(_, text)| LossCause {
         text: (*text).to_owned(),

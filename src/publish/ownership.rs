@@ -127,7 +127,10 @@ pub(super) async fn preflight(
             Err(failure) if failure.is_caused_by::<ModeMismatch>() => return Err(vec![failure]),
             Err(_) => break,
         };
-        if !following.tables.renamed.is_empty() || !earlier.restrictions.is_empty() {
+        if !following.tables.renamed.is_empty()
+            || !earlier.restrictions.is_empty()
+            || earlier.is_lost
+        {
             found = Preflight::for_run(session, &following, route_table, &earlier).await;
         }
     }

@@ -15,6 +15,7 @@ use crate::common::losses::REPLACE_OFFSET;
 use crate::config::KafkaProperties;
 use crate::kafka::{IfMissing, ReadEnd, StateReader};
 use crate::offset::others::{FoundOffset, ReadScope, StoreContents};
+use crate::offset::snapshots::WORK;
 use crate::offset::split::{self, Reference};
 use crate::offset::table_wait::TableWait;
 use crate::offset::value::{self, KeyMatch};
@@ -181,10 +182,15 @@ fn other_offset(
 fn join(offset_record: Map<String, Value>, tables_record: Option<&[u8]>) -> FoundOffset {
     match tables_record.and_then(|tables| split::join(&offset_record, tables)) {
         Some(members) => FoundOffset::whole(members),
-        None => FoundOffset {
-            members: split::without_reference(offset_record),
-            lacks_tables: true,
-        },
+        None => {
+            let mut members = split::without_reference(offset_record);
+            // A queued snapshot must not resume without the restrictions that guard it.
+            members.shift_remove(WORK);
+            FoundOffset {
+                members,
+                lacks_tables: true,
+            }
+        }
     }
 }
 

@@ -250,6 +250,11 @@ impl IncrementalSnapshots {
         self.queue
             .known
             .dismiss(|oid| labels.contains_key(&oid) || partitions.contains(&oid));
+        // Other advice dismisses a table's mark to keep its topic as it is, which must not allow a snapshot.
+        if request.tables == [".*"] {
+            self.queue.known.dismiss_unknown_restrictions();
+            self.cycle.must_list = true;
+        }
         self.store_marks();
         receipt.tables.extend(labels.into_values());
         receipt

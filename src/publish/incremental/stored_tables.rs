@@ -42,7 +42,7 @@ pub(in crate::publish) async fn adopt_tables(
     }
     let tables = list_tables(connector).await?;
     let comparison = compare_at_start(connector, load(&ready.store), &tables);
-    if replaces || !tables.tables.is_empty() {
+    if replaces || !tables.tables.is_empty() || !comparison.losses.is_empty() {
         log_findings(&comparison.findings);
         let mut known = comparison.known;
         // An initial snapshot is repeated until it is complete.
@@ -123,6 +123,7 @@ pub(in crate::publish) fn stored_listing(store: &OffsetStore) -> LastListing {
 /// Returns the known tables of the stored offset in `facts`.
 pub(crate) fn known_in(facts: &StartupFacts) -> KnownTables {
     let mut known = decode_tables(facts.known_tables());
+    known.note_loss(facts.drift.as_ref());
     known.upgrade(&facts.stored_tables().all());
     known
 }
@@ -140,7 +141,9 @@ async fn list_tables(connector: &SourceConnector) -> Result<CapturedTables, Fail
 }
 
 fn load(store: &OffsetStore) -> KnownTables {
-    decode_tables(store.snapshots().current().known.as_deref())
+    let mut known = decode_tables(store.snapshots().current().known.as_deref());
+    known.note_loss(store.drift().mark().as_ref());
+    known
 }
 
 /// Sets the known tables of the next offset, unless the catalog has never been listed.

@@ -63,8 +63,12 @@ impl Large {
     }
 
     fn offsets(&self, verb: &str, arguments: &[&str]) -> Finished {
+        self.command(&["offsets", verb], arguments)
+    }
+
+    fn command(&self, command: &[&str], arguments: &[&str]) -> Finished {
         let files = write_files(&self.worker, &[&self.connector]);
-        let mut words = vec!["offsets", verb];
+        let mut words = command.to_vec();
         words.extend(files.iter().map(String::as_str));
         words.extend(arguments);
         run(&words)
@@ -202,7 +206,7 @@ fn a_missing_tables_record_stops_until_the_offset_is_replaced() {
     large.assert_delivered("c1 c2");
     wait::until("the status asks for a comparison", wait::SOON, || {
         let verdict = walpost.get("/status").json()["verdict"].to_string();
-        verdict.contains("deletes may be missing") && verdict.contains("can publish hidden values")
+        verdict.contains("deletes may be missing") && verdict.contains("--dismiss --table '.*'")
     });
     walpost.stop();
 
@@ -213,6 +217,46 @@ fn a_missing_tables_record_stops_until_the_offset_is_replaced() {
     large.spawn().expect_exit(3, &["offsets reset FILE"]);
     large.offsets("reset", &[]).expect(0);
     assert_eq!(large.records().0.pop().unwrap().value, None);
+}
+
+#[test]
+fn without_the_former_rules_no_rows_are_read_until_the_present_ones_are_confirmed() {
+    let mut large = Large::new(false, 1);
+    large.scene.sql("insert into table_1 values (1, 42)");
+    large.run_and_deliver(1);
+    let (offset, _) = large.newest();
+    large.keep_only(std::slice::from_ref(&offset));
+    large.scene.sql("alter table table_1 rename to renamed");
+    large.offsets("set", &[&lsn_of(&offset)]).expect(0);
+    large.connector = large.connector.set("snapshot.mode", "initial");
+    let verify = |large: &Large, walpost: &mut Walpost, arguments: &[&str]| {
+        let url = format!("--url=http://127.0.0.1:{}", walpost.port());
+        large.command(&["verify", &url], arguments)
+    };
+    let repair = ["--repair", "--table", "public.renamed"];
+    let mut walpost = large.start().allowing_any_warning();
+    large.deliver(2);
+    verify(&large, &mut walpost, &["--dismiss"]).expect(0);
+    verify(
+        &large,
+        &mut walpost,
+        &["--dismiss", "--table", "public.renamed"],
+    )
+    .expect(0);
+    verify(&large, &mut walpost, &repair)
+        .expect(2)
+        .says(&["a mask or filter no longer applies"]);
+    walpost.stop();
+
+    large.connector = large
+        .connector
+        .set("column.exclude.list", "public.renamed.secret");
+    let mut walpost = large.start().allowing_any_warning();
+    walpost.wait_complaint(&["walpost verify FILE --dismiss --table '.*'"]);
+    verify(&large, &mut walpost, &["--dismiss", "--table", ".*"]).expect(0);
+    let mut renamed = tail(&large.scene, "renamed");
+    assert!(!renamed.at_least(1)[0].value_text().contains("secret"));
+    verify(&large, &mut walpost, &repair).expect(0);
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub(super) struct EncodedTable {
     transformed_as: Option<(String, String)>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     had_unknown_name: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unknown: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -93,6 +95,7 @@ impl From<TableRestriction> for EncodedTable {
             is_guess: table.is_guess,
             transformed_as: table.transformed_as,
             had_unknown_name: table.had_unknown_name,
+            is_unknown: table.is_unknown,
         }
     }
 }
@@ -112,6 +115,7 @@ impl From<EncodedTable> for TableRestriction {
             is_guess: table.is_guess,
             transformed_as: table.transformed_as,
             had_unknown_name: table.had_unknown_name,
+            is_unknown: table.is_unknown,
         }
     }
 }

@@ -14,7 +14,7 @@ use super::listing::CapturedTable;
 use super::restrictions::{LastListing, Restriction};
 use crate::config::internal::SourceConnector;
 use crate::observability::LastComparison;
-use crate::offset::{Own, OwnTables, TableWait};
+use crate::offset::{DriftMark, Own, OwnTables, TableWait};
 use entry::{Membership, TableEntry, Unprobed, hash_of_lists};
 use facts::{EnumFact, Layout, StoredTable};
 use published::{Parent, PublishedTables};
@@ -27,6 +27,8 @@ pub(super) const MAX_LAYOUTS: usize = 50;
 pub(crate) struct KnownTables {
     /// `None` before the first listing, as with Debezium's offset.
     pub(super) scope: Option<ListingScope>,
+    /// There was a listing, but the offset has lost it. The next listing records that for each table.
+    is_lost: bool,
     /// The name of the publication at the last listing.
     pub(super) publication: String,
     /// The entry of each table, by OID.
@@ -137,6 +139,19 @@ impl KnownTables {
             restrictions: self.restrictions().cloned().collect(),
             tables: self.oids(),
             unprobed: self.parts(|it| Some(it.unprobed.clone()?.name)).collect(),
+            is_lost: self.is_lost,
+        }
+    }
+
+    /// Takes from the offset's `mark` whether a missing listing was lost, or has never existed.
+    pub(crate) fn note_loss(&mut self, mark: Option<&DriftMark>) {
+        self.is_lost = !self.is_listed() && mark.is_some_and(|it| it.has_lost_tables);
+    }
+
+    /// Accepts the present restrictions in place of those of a lost listing.
+    pub(crate) fn dismiss_unknown_restrictions(&mut self) {
+        for entry in self.entries.values_mut() {
+            entry.restrictions.retain(|it| !it.is_unknown());
         }
     }
 

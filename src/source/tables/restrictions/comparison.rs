@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use super::current::Restrictions;
 use super::exclusions::Exclusions;
 use super::loss::{LostRestriction, Sibling};
+use super::part::Part;
 use super::possible_roots::PossibleRoot;
 use super::stored::{LastListing, Restriction, TableRestriction, UnprobedTables};
 use crate::common::error::Failure;
@@ -41,6 +42,9 @@ impl Restrictions {
         rules: &ColumnRules,
         earlier: &LastListing,
     ) -> Vec<LostRestriction> {
+        if earlier.is_lost {
+            return self.parts.iter().map(Part::unknown_loss).collect();
+        }
         let mut by_oid: HashMap<u32, Vec<&TableRestriction>> = HashMap::new();
         let mut by_name: HashMap<&String, Vec<&TableRestriction>> = HashMap::new();
         let mut roots = HashMap::new();

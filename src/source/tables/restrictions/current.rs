@@ -106,6 +106,7 @@ impl Restrictions {
                         transformed_as: None,
                         is_guess: false,
                         had_unknown_name: false,
+                        is_unknown: false,
                     },
                     selected_oid: table.oid,
                     columns: Arc::clone(&columns),

@@ -10,6 +10,11 @@ use crate::config::{ColumnRules, TableFilter};
 use crate::source::catalog::Table;
 use crate::source::resolved::RuleNames;
 
+/// The way on after a lost listing.
+const CONFIRM_RULES: &str = "check that the table lists, column rules, transforms and publication still hide \
+    what they should, and confirm that with \"walpost verify FILE --dismiss --table '.*'\", after which these \
+    tables get automatic snapshots like newly selected ones";
+
 /// The stored masks and filters of another partition of the same partitioned table.
 pub(super) type Sibling<'e> = Vec<&'e TableRestriction>;
 
@@ -52,6 +57,13 @@ impl LostRestriction {
 
     /// Returns the warning that a published table gets no snapshot, because a mask or filter no longer applies.
     pub(crate) fn without_snapshot(&self) -> String {
+        if self.restriction.is_unknown() {
+            // The text names no table, so that thousands of them share one warning.
+            return format!(
+                "the offset has lost its record of earlier masks and filters, so walpost takes no snapshot of \
+                 the tables of that time and repairs none, although their new changes are published; {CONFIRM_RULES}"
+            );
+        }
         format!(
             "{}, so walpost takes no snapshot of it, although its new changes are published; {}, or leave it \
              out of the table lists, or publish all its rows with \"walpost snapshot\" and its exact name",
@@ -61,6 +73,29 @@ impl LostRestriction {
 }
 
 impl Part {
+    /// Returns the loss that is assumed while the table's earlier restrictions are unknown.
+    pub(super) fn unknown_loss(&self) -> LostRestriction {
+        let now = &self.restriction;
+        let (sender, label) = &self.sender;
+        LostRestriction {
+            sender: *sender,
+            selected: self.selected.clone(),
+            restriction: Restriction::Table(TableRestriction {
+                oid: now.oid,
+                name: now.name.clone(),
+                rule_names: now.rule_names.clone(),
+                is_unknown: true,
+                // This makes 0.6.0 withhold the table too, after a rollback.
+                had_unknown_name: true,
+                ..TableRestriction::default()
+            }),
+            cause: format!(
+                "{label} may have lost a mask or filter that the offset no longer records"
+            ),
+            remedy: CONFIRM_RULES,
+        }
+    }
+
     /// Returns a lost restriction if the transforms hide less of this new partition than of each of its `siblings`.
     /// A predicate sees only a partition's own topic, so only the siblings show that a transform is meant for the
     /// whole table.
@@ -88,6 +123,9 @@ impl Part {
         before: &TableRestriction,
     ) -> Option<LostRestriction> {
         const RESTORE: &str = "give it one with ALTER PUBLICATION";
+        if before.is_unknown {
+            return Some(self.unknown_loss());
+        }
         let now = &self.restriction;
         let mut names = before.rule_names.join(" of ");
         let (what, remedy) = if before.row_filter && !now.row_filter {

@@ -16,11 +16,13 @@ pub(crate) struct LastListing {
     /// The OIDs of the published tables and partitions; `None` if the catalog has never been listed.
     pub(crate) tables: Option<BTreeSet<u32>>,
     pub(crate) unprobed: UnprobedTables,
+    /// The offset has lost the listing, so any table may have had any restriction.
+    pub(crate) is_lost: bool,
 }
 
 impl LastListing {
     pub(crate) fn exists(&self) -> bool {
-        self.tables.is_some()
+        self.tables.is_some() || self.is_lost
     }
 
     /// Records that a table may have been renamed from an unknown name, which a transform's predicate may have
@@ -52,6 +54,12 @@ pub(crate) enum Restriction {
     Exclusions(Exclusions),
 }
 
+impl Restriction {
+    pub(in crate::source::tables) fn is_unknown(&self) -> bool {
+        matches!(self, Self::Table(table) if table.is_unknown)
+    }
+}
+
 /// The masks and filters of one table or partition, with the names by which they matched it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TableRestriction {
@@ -71,6 +79,8 @@ pub(crate) struct TableRestriction {
     pub(in crate::source::tables) transformed_as: Option<TableName>,
     /// Whether the table may have had an unrecorded earlier name, which a transform's predicate may have matched.
     pub(in crate::source::tables) had_unknown_name: bool,
+    /// Whether this stands for whatever restrictions the table had in a listing that was lost.
+    pub(in crate::source::tables) is_unknown: bool,
 }
 
 /// The columns that a rule or a transform hides by their names, so that a rename would show them.

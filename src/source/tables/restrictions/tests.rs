@@ -21,6 +21,7 @@ fn part(oid: u32, name: &str, row_filter: bool) -> Part {
             named_columns: None,
             is_guess: false,
             had_unknown_name: false,
+            is_unknown: false,
         },
         selected_oid: oid,
         columns: Arc::from([(1, "id".to_owned()), (2, "ssn".to_owned())]),
