@@ -5,12 +5,15 @@
 //! | Record | Key | Value |
 //! |---|---|---|
 //! | Offset record | Connect's | The other members; `walpost_tables`, as `sha256:` and the hexadecimal hash of the table state; `walpost_tables_ms`, when the tables record was written |
-//! | Tables record | `[name,{"walpost_tables_of":prefix}]` | The same, and `walpost_tables_zstd`: the table state as the base64 of one Zstandard frame |
+//! | Tables record | `[name,{"server":prefix,"walpost_tables_of":prefix}]` | The same, but with the hash in `walpost_tables_sha256` and only OIDs in `walpost_tables`; `walpost_tables_zstd`, the table state as the base64 of one Zstandard frame |
 //!
 //! A tables record is thus a whole offset by itself. All values are primitive, as Connect requires.
 //!
 //! The hash is in `walpost_tables` because earlier releases stop unless that member is a list. They
 //! would read an absent table state as empty, and forget which tables have lost a mask.
+//!
+//! For that reason, 0.6.0 also ignores the offset record when it looks for the owner of a slot. It finds
+//! the owner in the tables record instead, whose key has `server`, and whose `walpost_tables` is a list.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +25,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use super::draft::{Draft, SharedMember};
+use super::ownership;
 use super::snapshots::WORK;
 use super::value::TABLES;
 use crate::common::error::Failure;
@@ -30,6 +34,7 @@ use crate::common::text::hex_digits;
 
 const WRITTEN_MS: &str = "walpost_tables_ms";
 const COMPRESSED: &str = "walpost_tables_zstd";
+const HASH: &str = "walpost_tables_sha256";
 const HASH_PREFIX: &str = "sha256:";
 
 /// An offset whose table state has at most this many bytes is one record.
@@ -61,11 +66,13 @@ impl Reference {
         })
     }
 
-    /// Whether the value of a tables record has this hash, and is intact.
-    pub(super) fn matches(&self, tables_record: &[u8]) -> bool {
-        let members = serde_json::from_slice(tables_record).unwrap_or_default();
-        Self::of(&members).is_some_and(|other| other.hash == self.hash)
-            && table_state(&members).is_some_and(|json| hash(&json) == self.hash)
+    /// Decodes the value of a tables record if it has this hash, and is intact.
+    pub(super) fn resolve(&self, value: &[u8]) -> Option<TablesRecord> {
+        let members: Map<String, Value> = serde_json::from_slice(value).ok()?;
+        if members.get(HASH)?.as_str()? != self.hash {
+            return None;
+        }
+        TablesRecord::from_members(members)
     }
 
     fn add_to(&self, draft: &mut Draft) {
@@ -175,10 +182,11 @@ fn tables_record(
         hash: hash(json.as_bytes()),
         written_ms: wall_clock_ms(),
     };
-    reference.add_to(&mut draft);
-    draft
-        .members
-        .insert(COMPRESSED.to_owned(), compressed.into());
+    let members = &mut draft.members;
+    members.insert(TABLES.to_owned(), oid_list(&state).into());
+    members.insert(HASH.to_owned(), reference.hash.as_str().into());
+    members.insert(WRITTEN_MS.to_owned(), reference.written_ms.into());
+    members.insert(COMPRESSED.to_owned(), compressed.into());
     let receipt = TablesReceipt {
         state,
         reference,
@@ -187,37 +195,66 @@ fn tables_record(
     Ok((draft.into_bytes(), receipt))
 }
 
-/// The whole offset; `None` if the tables record is damaged.
-///
-/// A table state holds only for the positions that were stored with it. If the hashes differ, the
-/// result is therefore the offset in the tables record. Like any offset, it is then checked against
-/// the slot.
-pub(super) fn join(
-    offset_record: &Map<String, Value>,
-    tables_record: &[u8],
-) -> Option<Map<String, Value>> {
-    let tables_record: Map<String, Value> = serde_json::from_slice(tables_record).ok()?;
-    let json = table_state(&tables_record)?;
-    let hash = hash(&json);
-    let has_hash = |record: &&Map<String, Value>| {
-        Reference::of(record).is_some_and(|reference| reference.hash == hash)
-    };
-    let record = [offset_record, &tables_record].into_iter().find(has_hash)?;
-    let mut members = without_reference(record.clone());
-    members.extend(serde_json::from_slice::<Map<String, Value>>(&json).ok()?);
-    Some(members)
+/// Lists the connector's tables as the partitions of one nameless table, each by its distance from the
+/// previous OID. That takes a few bytes per table, and 0.6.0 recognizes an owner's table by its OID.
+fn oid_list(state: &[SharedMember]) -> String {
+    let list = state.iter().find(|(name, _)| *name == TABLES);
+    let tables = list.and_then(|(_, text)| ownership::decode(text));
+    let mut entry = vec![Value::from(0), "".into(), "".into()];
+    let mut previous = 0;
+    for oid in tables.unwrap_or_default().into_keys().map(i64::from) {
+        entry.push((oid - previous).into());
+        previous = oid;
+    }
+    Value::from(vec![entry]).to_string()
+}
+
+/// An intact tables record.
+pub(super) struct TablesRecord {
+    members: Map<String, Value>,
+    hash: String,
+    state: Map<String, Value>,
+}
+
+impl TablesRecord {
+    /// `None` if the record is damaged.
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        Self::from_members(serde_json::from_slice(value).ok()?)
+    }
+
+    fn from_members(members: Map<String, Value>) -> Option<Self> {
+        let json = decompress(members.get(COMPRESSED)?.as_str()?)?;
+        let hash = hash(&json);
+        if members.get(HASH)?.as_str()? != hash {
+            return None;
+        }
+        let state = serde_json::from_slice(&json).ok()?;
+        Some(Self {
+            members,
+            hash,
+            state,
+        })
+    }
+
+    /// The whole offset.
+    ///
+    /// A table state holds only for the positions that were stored with it. If the hashes differ, the
+    /// result is therefore the offset in the tables record. Like any offset, it is then checked against
+    /// the slot.
+    pub(super) fn join(self, offset_record: Map<String, Value>) -> Map<String, Value> {
+        let is_pair = Reference::of(&offset_record).is_some_and(|it| it.hash == self.hash);
+        let mut members = without_reference(if is_pair { offset_record } else { self.members });
+        members.extend(self.state);
+        members
+    }
 }
 
 /// The members of either record, without those that stand for the table state.
 pub(super) fn without_reference(mut members: Map<String, Value>) -> Map<String, Value> {
-    for name in [TABLES, WRITTEN_MS, COMPRESSED] {
+    for name in [TABLES, HASH, WRITTEN_MS, COMPRESSED] {
         members.shift_remove(name);
     }
     members
-}
-
-fn table_state(tables_record: &Map<String, Value>) -> Option<Vec<u8>> {
-    decompress(tables_record.get(COMPRESSED)?.as_str()?)
 }
 
 fn hash(json: &[u8]) -> String {
@@ -240,12 +277,15 @@ fn decompress(text: &str) -> Option<Vec<u8>> {
     Some(json)
 }
 
-/// Panics if `value` reads as a tables record although it names no hash.
+/// Panics if `value` reads as a tables record that its own hash does not find.
 #[cfg(feature = "fuzzing")]
 pub fn check_tables_record(value: &[u8]) {
-    if join(&Map::new(), value).is_some() {
-        let members = serde_json::from_slice(value).expect("a tables record is an object");
-        assert!(Reference::of(&members).is_some_and(|it| it.matches(value)));
+    if let Some(TablesRecord { hash, .. }) = TablesRecord::decode(value) {
+        let reference = Reference {
+            hash,
+            written_ms: 0,
+        };
+        assert!(reference.resolve(value).is_some());
     }
 }
 

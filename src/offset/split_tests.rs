@@ -10,7 +10,7 @@ type Members = Map<String, Value>;
 
 /// The table state of [`RELEASED`], which is a tables record that another encoder has produced.
 const STATE: &str = r#"{"walpost_tables":"[[1,\"s\",\"t\"]]"}"#;
-const RELEASED: &[u8] = br#"{"lsn":7,"walpost_tables":"sha256:6d67290feed15ff2a3a3024858cc7dad989cb14610c806612c57401fe3184250","walpost_tables_ms":1,"walpost_tables_zstd":"KLUv/SAmMQEAeyJ3YWxwb3N0X3RhYmxlcyI6IltbMSxcInNcIixcInRcIl1dIn0="}"#;
+const RELEASED: &[u8] = br#"{"lsn":7,"walpost_tables":"[[0,\"\",\"\",1]]","walpost_tables_sha256":"6d67290feed15ff2a3a3024858cc7dad989cb14610c806612c57401fe3184250","walpost_tables_ms":1,"walpost_tables_zstd":"KLUv/SAmMQEAeyJ3YWxwb3N0X3RhYmxlcyI6IltbMSxcInNcIixcInRcIl1dIn0="}"#;
 
 fn splitter(threshold: usize) -> Splitter {
     Splitter {
@@ -21,6 +21,10 @@ fn splitter(threshold: usize) -> Splitter {
 
 fn parse(bytes: &[u8]) -> Members {
     serde_json::from_slice(bytes).unwrap()
+}
+
+fn join(offset_record: &Members, tables_record: &[u8]) -> Option<Members> {
+    Some(TablesRecord::decode(tables_record)?.join(offset_record.clone()))
 }
 
 fn offset(lsn: u64, known: &str, work: Option<&str>) -> Members {
@@ -52,22 +56,38 @@ fn a_small_offset_keeps_its_bytes() {
 
 #[test]
 fn the_tables_record_has_its_released_value() {
-    assert_eq!(tables_key("c", "p"), br#"["c",{"walpost_tables_of":"p"}]"#);
+    assert_eq!(
+        tables_key("c", "p"),
+        br#"["c",{"server":"p","walpost_tables_of":"p"}]"#
+    );
     let mut whole = parse(STATE.as_bytes());
     whole.insert("lsn".to_owned(), 7.into());
     assert_eq!(join(&Members::new(), RELEASED).unwrap(), whole);
-    let (record, _) = store(&mut splitter(0), &whole);
-    assert_eq!(record[TABLES], parse(RELEASED)[TABLES]);
+    let (record, tables) = store(&mut splitter(0), &whole);
+    let released = parse(RELEASED);
+    assert_eq!(
+        record[TABLES],
+        format!("sha256:{}", released[HASH].as_str().unwrap())
+    );
+    assert_eq!(parse(&tables.unwrap())[TABLES], released[TABLES]);
 }
 
 #[test]
-fn both_records_are_valid_for_connect_and_neither_decodes_without_a_join() {
-    let (record, tables) = store(&mut splitter(0), &offset(1, "k", Some("w")));
-    for members in [record, parse(&tables.unwrap())] {
+fn both_records_are_valid_for_connect_and_only_the_tables_record_decodes_without_a_join() {
+    let mut whole = offset(1, "k", Some("w"));
+    whole.insert(
+        TABLES.to_owned(),
+        r#"[[20,"s","a",-5],[30,"s","b"]]"#.into(),
+    );
+    let (record, tables) = store(&mut splitter(0), &whole);
+    let tables = parse(&tables.unwrap());
+    for members in [&record, &tables] {
         assert!(members.values().all(|it| it.is_string() || it.is_i64()));
-        let problem = StoredOffset::decode(&members).unwrap_err();
-        assert_eq!(problem, "walpost_tables is not a list of tables");
     }
+    let problem = StoredOffset::decode(&record).unwrap_err();
+    assert_eq!(problem, "walpost_tables is not a list of tables");
+    let oids = StoredOffset::decode(&tables).unwrap().tables.into_keys();
+    assert_eq!(Vec::from_iter(oids), [0, 15, 20, 30]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -134,7 +154,7 @@ proptest! {
         }
         for (record, of_record) in &offset_records {
             for (tables, of_tables) in &tables_records {
-                let is_pair = Reference::of(record).unwrap().matches(tables);
+                let is_pair = Reference::of(record).unwrap().resolve(tables).is_some();
                 let expected = if is_pair { of_record } else { of_tables };
                 prop_assert_eq!(&join(record, tables).unwrap(), expected);
             }
@@ -143,7 +163,7 @@ proptest! {
 
     #[test]
     fn a_changed_byte_never_alters_the_tables(at in 0..RELEASED.len(), byte: u8) {
-        let record = parse(RELEASED);
+        let (record, _) = store(&mut splitter(0), &parse(STATE.as_bytes()));
         let mut changed = RELEASED.to_vec();
         changed[at] = byte;
         let joined = join(&record, &changed);

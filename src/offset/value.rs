@@ -81,7 +81,7 @@ pub(super) const HORIZON: &str = "walpost_horizon";
 const OFFSET_PARTITION: &str = r#",{"server":"#;
 /// The same for a tables record. Connect may reorder the members of a key that it deletes, so there
 /// is only one. It is not `server`, which earlier releases would take for another connector's offset.
-const TABLES_PARTITION: &str = r#",{"walpost_tables_of":"#;
+const TABLES_PARTITION: &str = r#","walpost_tables_of":"#;
 
 /// What walpost stores with each offset in addition to Debezium's members.
 #[derive(Debug, Default)]
@@ -98,17 +98,22 @@ pub(super) struct OffsetMetadata {
 /// The connector's record key. It must match Connect's byte for byte, because the bytes decide the
 /// partition and Connect compares them directly.
 pub(super) fn key(connector: &str, topic_prefix: &str) -> Vec<u8> {
-    encode_key(connector, OFFSET_PARTITION, topic_prefix)
+    encode_key(connector, &[OFFSET_PARTITION], topic_prefix)
 }
 
 /// The key of the connector's [tables record](super::split).
 pub(super) fn tables_key(connector: &str, topic_prefix: &str) -> Vec<u8> {
-    encode_key(connector, TABLES_PARTITION, topic_prefix)
+    encode_key(
+        connector,
+        &[OFFSET_PARTITION, TABLES_PARTITION],
+        topic_prefix,
+    )
 }
 
 /// The connector's name and `topic.prefix` in the key of an offset record.
 pub(super) fn decode_key(key: &[u8]) -> Option<(String, String)> {
     #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
     struct SourcePartition {
         server: String,
     }
@@ -118,14 +123,16 @@ pub(super) fn decode_key(key: &[u8]) -> Option<(String, String)> {
 
 pub(super) fn may_be_key_of_walpost(key: &[u8]) -> bool {
     let key = String::from_utf8_lossy(key);
-    key.contains(OFFSET_PARTITION) || key.contains(TABLES_PARTITION)
+    key.contains(OFFSET_PARTITION)
 }
 
-fn encode_key(connector: &str, partition: &str, topic_prefix: &str) -> Vec<u8> {
+fn encode_key(connector: &str, partition: &[&str], topic_prefix: &str) -> Vec<u8> {
     let mut text = String::from("[");
     push_json_string(&mut text, connector);
-    text.push_str(partition);
-    push_json_string(&mut text, topic_prefix);
+    for member in partition {
+        text.push_str(member);
+        push_json_string(&mut text, topic_prefix);
+    }
     text.push_str("}]");
     text.into_bytes()
 }

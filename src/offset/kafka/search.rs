@@ -16,7 +16,7 @@ use crate::config::KafkaProperties;
 use crate::kafka::{IfMissing, ReadEnd, StateReader};
 use crate::offset::others::{FoundOffset, ReadScope, StoreContents};
 use crate::offset::snapshots::WORK;
-use crate::offset::split::{self, Reference};
+use crate::offset::split::{self, Reference, TablesRecord};
 use crate::offset::table_wait::TableWait;
 use crate::offset::value::{self, KeyMatch};
 
@@ -129,18 +129,25 @@ impl Search {
             return Ok(FoundOffset::whole(members));
         };
         let key = value::tables_key(&self.connector, &self.topic_prefix);
-        let tables = match seen.value(&key, reader) {
-            Some(value) if reference.matches(value) => Some(value.to_vec()),
-            _ => self.find_tables(&key, &reference)?,
+        let tables = match seen
+            .value(&key, reader)
+            .and_then(|it| reference.resolve(it))
+        {
+            Some(tables) => Some(tables),
+            None => self.find_tables(&key, &reference)?,
         };
-        Ok(join(members, tables.as_deref()))
+        Ok(join(members, tables))
     }
 
     /// The tables record with the hash of `reference`, or else the newest one.
     ///
     /// A newer record has another hash after a crash between the two writes, or if a frozen former
     /// process wrote it. Compaction may then remove the matching one.
-    fn find_tables(&self, key: &[u8], reference: &Reference) -> Result<Option<Vec<u8>>, Failure> {
+    fn find_tables(
+        &self,
+        key: &[u8],
+        reference: &Reference,
+    ) -> Result<Option<TablesRecord>, Failure> {
         // Only the ends that are listed after reading the offset record are sure to include it.
         let mut reader = self.open(self.end)?;
         let mut seen = NewestRecords::default();
@@ -148,8 +155,7 @@ impl Search {
         let mut is_match = |record: &BorrowedMessage<'_>| {
             if record.key() == Some(key) && matching.is_none() {
                 seen.add(key.to_vec(), record);
-                let value = record.payload().filter(|value| reference.matches(value));
-                matching = value.map(<[u8]>::to_vec);
+                matching = record.payload().and_then(|value| reference.resolve(value));
             }
             matching.is_some()
         };
@@ -158,7 +164,7 @@ impl Search {
             reader = self.open(ReadEnd::HighWatermark)?;
             reader.search(key, &mut is_match)?;
         }
-        Ok(matching.or_else(|| seen.value(key, &reader).map(<[u8]>::to_vec)))
+        Ok(matching.or_else(|| seen.value(key, &reader).and_then(TablesRecord::decode)))
     }
 }
 
@@ -172,16 +178,17 @@ fn other_offset(
     let members = serde_json::from_slice(seen.value(key, reader)?).ok()?;
     let offset = if Reference::of(&members).is_some() {
         let tables_key = value::tables_key(&connector, &topic_prefix);
-        join(members, seen.value(&tables_key, reader))
+        let tables = seen.value(&tables_key, reader);
+        join(members, tables.and_then(TablesRecord::decode))
     } else {
         FoundOffset::whole(members)
     };
     Some((String::from_utf8_lossy(key).into_owned(), offset))
 }
 
-fn join(offset_record: Map<String, Value>, tables_record: Option<&[u8]>) -> FoundOffset {
-    match tables_record.and_then(|tables| split::join(&offset_record, tables)) {
-        Some(members) => FoundOffset::whole(members),
+fn join(offset_record: Map<String, Value>, tables_record: Option<TablesRecord>) -> FoundOffset {
+    match tables_record {
+        Some(tables) => FoundOffset::whole(tables.join(offset_record)),
         None => {
             let mut members = split::without_reference(offset_record);
             // A queued snapshot must not resume without the restrictions that guard it.

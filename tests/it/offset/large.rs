@@ -80,7 +80,7 @@ impl Large {
         let records = consumer::read(&self.scene.kafka.bootstrap(), &[topic]);
         records
             .into_iter()
-            .partition(|it| it.key_text().contains("\"server\""))
+            .partition(|it| !it.key_text().contains("walpost_tables_of"))
     }
 
     fn newest(&self) -> (Record, Record) {
@@ -150,7 +150,7 @@ fn a_crash_between_the_writes_survives_compaction_and_an_outdated_record_skips_n
     let mut walpost = pauses
         .start(&large.worker, &[&large.connector])
         .allowing_any_warning();
-    let hash = |record: &Record| record.json()["walpost_tables"].take();
+    let hash = |record: &Record| record.json()["walpost_tables_sha256"].take();
     pause.wait();
     while hash(&large.newest().1) == hash(&outdated) {
         pause.step();
@@ -158,7 +158,11 @@ fn a_crash_between_the_writes_survives_compaction_and_an_outdated_record_skips_n
     }
     walpost.kill();
     let (offset, tables) = large.newest();
-    assert_ne!(hash(&offset), hash(&tables));
+    assert!(
+        !offset
+            .value_text()
+            .contains(hash(&tables).as_str().unwrap())
+    );
     large.keep_only(&[offset, tables]);
     let mut walpost = large.start_and_expect_lost_rule();
     large.deliver(3);
