@@ -5,7 +5,7 @@ use crate::common::shell;
 
 /// The `walpost` subcommands that the status recommends, and that need only the worker file and the
 /// connector as further arguments.
-const COMMANDS: [&str; 8] = [
+const COMMANDS: [&str; 9] = [
     "check",
     "dlq list",
     "reconcile",
@@ -13,6 +13,7 @@ const COMMANDS: [&str; 8] = [
     "verify --all",
     "verify --all --repair",
     "verify --dismiss",
+    "verify --dismiss --table '.*'",
     "verify --repair",
 ];
 
@@ -63,7 +64,7 @@ impl ConfigFiles {
                 None => command.to_owned(),
             };
         }
-        let words = Vec::from_iter(command.split(' '));
+        let words = Vec::from_iter(command.split(' ').map(|word| word.trim_matches('\'')));
         shell::arguments(&words, worker, self.connector.as_deref().unwrap_or(name))
     }
 }

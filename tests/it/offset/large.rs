@@ -210,7 +210,7 @@ fn a_missing_tables_record_stops_until_the_offset_is_replaced() {
     large.assert_delivered("c1 c2");
     wait::until("the status asks for a comparison", wait::SOON, || {
         let verdict = walpost.get("/status").json()["verdict"].to_string();
-        verdict.contains("deletes may be missing") && verdict.contains("--dismiss --table '.*'")
+        verdict.contains("deletes may be missing") && verdict.contains("--dismiss --table '.*' ")
     });
     walpost.stop();
 
@@ -256,7 +256,7 @@ fn without_the_former_rules_no_rows_are_read_until_the_present_ones_are_confirme
         .connector
         .set("column.exclude.list", "public.renamed.secret");
     let mut walpost = large.start().allowing_any_warning();
-    walpost.wait_complaint(&["walpost verify FILE --dismiss --table '.*'"]);
+    walpost.wait_complaint(&["walpost verify --dismiss --table '.*'"]);
     verify(&large, &mut walpost, &["--dismiss", "--table", ".*"]).expect(0);
     let mut renamed = tail(&large.scene, "renamed");
     assert!(!renamed.at_least(1)[0].value_text().contains("secret"));

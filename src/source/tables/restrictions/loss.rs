@@ -12,7 +12,7 @@ use crate::source::resolved::RuleNames;
 
 /// The way on after a lost listing.
 const CONFIRM_RULES: &str = "check that the table lists, column rules, transforms and publication still hide \
-    what they should, and confirm that with \"walpost verify FILE --dismiss --table '.*'\", after which these \
+    what they should, and confirm that with \"walpost verify --dismiss --table '.*'\", after which these \
     tables get automatic snapshots like newly selected ones";
 
 /// The stored masks and filters of another partition of the same partitioned table.
