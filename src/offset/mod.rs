@@ -410,6 +410,14 @@ impl OffsetStore {
         self.write(Some(self.unfinished_offset())).await
     }
 
+    /// Writes the last tables record again, if there is one, so that compaction keeps it.
+    pub(crate) async fn repeat_tables_record(&self) -> Result<(), Failure> {
+        match &self.backend {
+            Backend::Kafka(store) => store.repeat_tables_record().await,
+            Backend::File(_) => Ok(()),
+        }
+    }
+
     /// Names the topic or file, for messages.
     pub fn describe(&self) -> String {
         match &self.backend {

@@ -89,6 +89,7 @@ pub(crate) struct TablesReceipt {
     state: Vec<SharedMember>,
     reference: Reference,
     written_at: Instant,
+    value: Vec<u8>,
 }
 
 impl TablesReceipt {
@@ -154,6 +155,11 @@ impl Splitter {
         })
     }
 
+    /// The value of the tables record that later offsets refer to.
+    pub(super) fn stored_value(&self) -> Option<&[u8]> {
+        self.stored.as_ref().map(|stored| &stored.value[..])
+    }
+
     /// Lets later offsets refer to a tables record. Until then each offset gets its own, because a
     /// write can be cancelled, and a transaction aborted.
     pub(super) fn on_stored(&mut self, receipt: TablesReceipt) {
@@ -187,12 +193,14 @@ fn tables_record(
     members.insert(HASH.to_owned(), reference.hash.as_str().into());
     members.insert(WRITTEN_MS.to_owned(), reference.written_ms.into());
     members.insert(COMPRESSED.to_owned(), compressed.into());
+    let value = draft.into_bytes();
     let receipt = TablesReceipt {
         state,
         reference,
         written_at: Instant::now(),
+        value: value.clone(),
     };
-    Ok((draft.into_bytes(), receipt))
+    Ok((value, receipt))
 }
 
 /// Lists the connector's tables as the partitions of one nameless table, each by its distance from the

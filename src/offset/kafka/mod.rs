@@ -247,6 +247,13 @@ impl KafkaStore {
         self.produce(&self.key, Some(&values.offset)).await
     }
 
+    pub(super) async fn repeat_tables_record(&self) -> Result<(), Failure> {
+        let Some(value) = self.splitter().stored_value().map(<[u8]>::to_vec) else {
+            return Ok(());
+        };
+        self.produce(&self.tables_key, Some(&value)).await
+    }
+
     /// Writes the offset as one record if it fits, which allows a rollback to 0.6.0 or earlier.
     pub(super) async fn write_unsplit(&self, draft: Draft) -> Result<(), Failure> {
         let value = draft.clone().into_bytes();

@@ -268,6 +268,10 @@ impl Pipeline {
         self.committer.is_flushed(&self.position, producer)
     }
 
+    pub(in crate::publish) async fn repeat_tables_record(&self) -> Result<(), Failure> {
+        self.store.repeat_tables_record().await
+    }
+
     /// With exactly-once delivery, stores the position of the poison event within its transaction.
     pub(in crate::publish) async fn store_poison_position(&mut self) -> Result<(), Failure> {
         let producer = &mut self.sender.producer;

@@ -55,10 +55,17 @@ impl RunningStream<'_> {
         if crate::common::sabotage::is("hasty") {
             return self.reader.source.stop().await;
         }
-        let flushed = self.flush(self.context.shutdown_deadline()).await;
+        let deadline = self.context.shutdown_deadline();
+        let flushed = self.flush(deadline).await;
         let left = self.pipeline.sender.undelivered();
         self.pipeline.sender.abort().await;
         flushed?;
+        // Without fencing, a frozen former process may have replaced the record. The offset is stored
+        // either way, so a failure does not make the shutdown unclean.
+        if self.context.connector.delivery.exactly_once.is_none() {
+            let repeating = self.pipeline.repeat_tables_record();
+            drop(timeout_at(deadline, repeating).await);
+        }
         if self.reader.source.in_transaction() {
             warn!(
                 LogCode::ShutdownIncomplete,

@@ -125,8 +125,8 @@ fn a_commit_is_small_and_a_restart_knows_the_tables() {
         large.connector = large.connector.transport(transport);
         let mut walpost = large.start();
         (1..=5).for_each(|id| large.deliver(id));
-        walpost.stop();
         let (offsets, tables) = large.records();
+        walpost.stop();
         assert!(offsets.len() >= 5);
         assert!(offsets.iter().all(|it| it.value_text().len() < 1_000));
         assert!((1..=3).contains(&tables.len()), "{}", tables.len());
@@ -171,7 +171,16 @@ fn a_crash_between_the_writes_survives_compaction_and_an_outdated_record_skips_n
         ["c1 c2 c3", "c1 c2 c2 c3"].contains(&&*delivered),
         "{delivered}"
     );
+    large.scene.kafka.copy_records(
+        large.worker.get("offset.storage.topic"),
+        std::slice::from_ref(&outdated),
+    );
     walpost.stop();
+    assert_ne!(
+        hash(&large.newest().1),
+        hash(&outdated),
+        "a clean stop repeats the record"
+    );
 
     // A frozen process writes its tables record, and compaction then removes the right one.
     let (offset, tables) = large.newest();
