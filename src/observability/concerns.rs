@@ -29,6 +29,8 @@ pub(crate) enum ConcernKind {
     /// A published table gets no snapshot, because a mask, column list or row filter no longer
     /// applies to it.
     WithheldSnapshot,
+    /// The record with the tables is close to the size limit of the offsets topic.
+    LargeOffset,
     /// Postgres 14 may not send the changes of an attached partition.
     UnsentPartition,
     /// Postgres rejects the updates and deletes of a published table, which has no replica identity.
@@ -48,6 +50,7 @@ impl ConcernKind {
             Self::ExposedColumn => LogCode::ColumnExposed,
             Self::UnknownTable => LogCode::TablePartitionUnknown,
             Self::WithheldTable | Self::WithheldSnapshot => LogCode::TableWithheld,
+            Self::LargeOffset => LogCode::OffsetLarge,
             Self::UnsentPartition => LogCode::TablePartitionUnsent,
             Self::RejectedWrites => LogCode::PublicationMismatch,
             Self::AwaitedTable => LogCode::TableMissing,

@@ -418,6 +418,14 @@ impl OffsetStore {
         }
     }
 
+    /// The warning that the last tables record is close to the size limit, if it is.
+    pub(crate) fn size_warning(&self) -> Option<String> {
+        match &self.backend {
+            Backend::Kafka(store) => store.size_warning(),
+            Backend::File(_) => None,
+        }
+    }
+
     /// Names the topic or file, for messages.
     pub fn describe(&self) -> String {
         match &self.backend {

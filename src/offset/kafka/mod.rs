@@ -6,13 +6,13 @@
 mod search;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use search::Search;
 
 use super::draft::Draft;
 use super::others::{ReadScope, StoreContents};
-use super::split::{RecordValues, Splitter};
+use super::split::Splitter;
 use super::table_wait::TableWait;
 use super::transaction::OffsetRecords;
 use super::value;
@@ -54,7 +54,6 @@ pub(super) struct KafkaStore {
     splitter: Mutex<Splitter>,
     /// The size of the largest record that can be written, as far as it is known.
     record_limit: usize,
-    size_warning: Once,
     primary: TopicLocation,
     /// The primary topic has not been created; only the fallback exists.
     primary_is_missing: bool,
@@ -136,7 +135,6 @@ impl KafkaStore {
             tables_key: value::tables_key(connector, topic_prefix),
             splitter: Mutex::new(Splitter::new()),
             record_limit: BATCH_BYTES,
-            size_warning: Once::new(),
             producer: OnceLock::new(),
             trouble: Arc::default(),
             primary,
@@ -212,23 +210,17 @@ impl KafkaStore {
         self.splitter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn split(&self, draft: Draft) -> Result<RecordValues, Failure> {
-        let values = self.splitter().split(draft)?;
-        if let Some((tables, _)) = &values.tables
-            && tables.len() > self.record_limit / 100 * WARNING_PERCENT
-        {
-            self.size_warning.call_once(|| {
-                warn!(
-                    LogCode::OffsetLarge,
-                    topic = self.primary.topic.as_str(),
-                    bytes = tables.len(),
-                    limit = self.record_limit,
-                    "the offset's tables record is approaching the size limit, at which the connector stops; \
-                     raise the topic's max.message.bytes, and any producer.override.max.request.size"
-                );
-            });
-        }
-        Ok(values)
+    pub(super) fn size_warning(&self) -> Option<String> {
+        let bytes = self.splitter().stored_value()?.len();
+        let limit = self.record_limit;
+        (bytes > limit / 100 * WARNING_PERCENT).then(|| {
+            format!(
+                "the offset's tables record in {} has more than {WARNING_PERCENT}% of the {limit} bytes at \
+                 which the connector stops; raise the topic's max.message.bytes, and any \
+                 producer.override.max.request.size",
+                self.describe()
+            )
+        })
     }
 
     /// Writes the offset, or a tombstone for `None`. Cancel-safe: a write that continues after its
@@ -237,7 +229,7 @@ impl KafkaStore {
         let Some(draft) = draft else {
             return self.produce(&self.key, None).await;
         };
-        let values = self.split(draft)?;
+        let values = self.splitter().split(draft)?;
         if let Some((tables, receipt)) = values.tables {
             self.produce(&self.tables_key, Some(&tables)).await?;
             self.splitter().on_stored(receipt);
@@ -299,7 +291,7 @@ impl KafkaStore {
         draft: Draft,
         at: Option<ResumePoint>,
     ) -> Result<OffsetRecords, Failure> {
-        let values = self.split(draft)?;
+        let values = self.splitter().split(draft)?;
         let (value, tables) = values.tables.unzip();
         let mut records = Vec::from_iter(value.map(|value| PositionRecord {
             key: self.tables_key.clone(),

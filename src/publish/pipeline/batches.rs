@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::{BatchEnd, EventSource, Lookup, Pipeline};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::observability::ConcernKind;
 use crate::offset::{Partial, Stored};
 use crate::postgres::{ReadHints, Session};
 use crate::publish::commit::Position;
@@ -30,7 +31,16 @@ impl Pipeline {
         self.position.unfinished.is_open = true;
         self.committer
             .begin_snapshot(&mut self.sender.producer)
-            .await
+            .await?;
+        self.report_offset_size();
+        Ok(())
+    }
+
+    fn report_offset_size(&self) {
+        let warnings = self.store.size_warning().into_iter().collect();
+        self.sender
+            .telemetry
+            .set_concerns(ConcernKind::LargeOffset, warnings);
     }
 
     /// Seals the snapshot's last batch with the offset `end`, at which the stream will start.
@@ -237,7 +247,9 @@ impl Pipeline {
                 Ok(delivered.map(OffsetProgress::Delivered))
             }
             stored = poll_fn(|cx| self.committer.poll_stored(&mut self.position, cx)) => {
-                Ok(stored?.map(OffsetProgress::Stored))
+                let stored = stored?;
+                self.report_offset_size();
+                Ok(stored.map(OffsetProgress::Stored))
             }
             audit = next_audit(&mut self.poison.dead_letters), if listens => {
                 self.apply_audit(&audit?)?;

@@ -149,6 +149,14 @@ fn concern(concern: &Concern) -> ProblemNote {
             "A table gets no snapshot, because hidden values would be exposed",
             "Hide the values again, or leave the table out. To publish them, request a snapshot with its exact name.",
         ),
+        ConcernKind::LargeOffset => {
+            return ProblemNote::new(
+                "The connector is close to its limit on tables",
+                "Raise the limit and restart the connector, or divide the tables among connectors.",
+                "known-limits.md#number-of-tables",
+            )
+            .caused_by(Some(&concern.cause));
+        }
         ConcernKind::UnsentPartition => {
             return ProblemNote::new(
                 "Changes of an attached partition may be missing",

@@ -362,6 +362,11 @@ fn a_warning_precedes_the_size_limit() {
         set_limit(&large, bytes * 4 / 3);
         let mut walpost = large.start().allowing_codes(&["offset_large"]);
         walpost.wait_code("offset_large");
+        let verdict = walpost.get("/status").json()["verdict"].to_string();
+        assert!(
+            verdict.contains("close to its limit on tables"),
+            "{verdict}"
+        );
         let delivered = summary(tail(&large.scene, "orders").complete());
         let is_repeated = !exactly_once && delivered == "c1 c2 c2";
         assert!(delivered == "c1 c2" || is_repeated, "{delivered}");
