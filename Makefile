@@ -109,6 +109,7 @@ test-long: ## hours: test-batching, 200 torture rounds per mode, the injected bu
 	$(MAKE) torture ROUNDS=200 MODE=sink
 	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=at-least-once
 	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=exactly-once
+	$(MAKE) torture ROUNDS=200 MODE=operator
 	$(MAKE) torture MODE=reconcile
 	$(MAKE) torture-check
 	$(MAKE) torture-check MODE=sink
@@ -119,12 +120,12 @@ test-batching: ## the producer, security, poison and exactly-once tests on the b
 	$(INSTALL) $(FOR_TESTS)
 	@WALPOST_TEST_TRANSPORT=batching $(TEST) --test it -- $(TRANSPORT_TESTS)
 
-torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, changes or reconcile
+torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, changes, operator or reconcile
 	$(INSTALL) torture_kafka faketime debezium pgbouncer $(WALPOST_TEST_KAFKA:%=kafka-%)
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    reconcile::read_model::what_only_moves,$(TORTURE))
 	@# The takeovers from Debezium concern only a full run of a source.
-	@$(if $(FROM)$(filter sink changes reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
+	@$(if $(FROM)$(filter sink changes operator reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
 	    --nocapture takeover::a_cluster takeover::a_killed)
 
 torture-check: ## verify that the tests detect injected bugs (ROUNDS for longer)

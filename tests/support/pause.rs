@@ -74,6 +74,11 @@ impl Pause {
         self.arrival();
     }
 
+    /// Whether [`Pause::wait`] would return at once.
+    pub(crate) fn is_reached(&self) -> bool {
+        fs::read_dir(&self.directory).unwrap().next().is_some()
+    }
+
     /// Waits for an arrival, and releases it. The point stays armed.
     pub(crate) fn step(&self) {
         fs::remove_file(self.arrival()).unwrap();

@@ -116,6 +116,7 @@ pub(crate) fn open<'a>(
             }
             return Box::new(Changes::open(servers, (seed, number), promise, &[]));
         }
+        Mode::Operator => panic!("MODE=operator has no acts"),
         Mode::Source(promise) => promise,
         Mode::Both => source::in_turn(number),
     };

@@ -15,7 +15,7 @@ use crate::support::{Kafka, Relay, ports};
 pub(crate) const EXPIRATION: &str = "producer.id.expiration.ms";
 
 /// Later brokers can lose a committed transaction in a restart: see `docs/known-limits.md`.
-const KAFKA_VERSION: &str = "4.2.2";
+pub(crate) const KAFKA_VERSION: &str = "4.2.2";
 
 const PROPERTIES: &[(&str, &str)] = &[
     // A broker that was frozen for long is not admitted at first.
@@ -90,7 +90,7 @@ pub(crate) fn start(settings: &Settings) -> (Arc<Kafka>, Relay, Gateways) {
         _ if settings.is_replicated => REPLICAS,
         // These modes move topics.
         Mode::Both | Mode::Source(_) => 2,
-        Mode::Sink | Mode::Changes => 1,
+        Mode::Sink | Mode::Changes | Mode::Operator => 1,
     };
     VERSION_OVERRIDE.get_or_init(|| KAFKA_VERSION);
     let ports: Vec<u16> = (0..count).map(|_| ports::free()).collect();

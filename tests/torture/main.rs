@@ -1,6 +1,6 @@
 //! `make torture`: random faults under a random load, and after each round the comparison of what
 //! Kafka holds with what was committed, or of a read model with what Kafka holds (`MODE=sink`), or of
-//! change events with their tables (`MODE=changes`). With `check` or `soak`, see these modules.
+//! change events with their tables (`MODE=changes`). With `MODE=operator`, `check` or `soak`, see these modules.
 //!
 //! The seed fixes load and faults of every round. A round that fails is printed, with the command
 //! that runs it again.
@@ -26,6 +26,7 @@ mod layout;
 mod load;
 mod marking;
 mod offsets_topic;
+mod operator;
 mod plan;
 mod pool;
 mod records;
@@ -96,6 +97,7 @@ fn main() -> ExitCode {
     let code = match command.as_deref() {
         Some("check") => check::every_breach_is_found(&settings),
         Some("soak") => soak::stays_flat(&settings),
+        _ if settings.mode == Mode::Operator => operator::run(&settings),
         _ => tortured(&settings),
     };
     cleanup::finish();

@@ -26,21 +26,24 @@ pub(crate) enum Mode {
     Sink,
     /// A source with `change.events=true`.
     Changes,
+    /// An operator's steps between the starts of a source.
+    Operator,
 }
 
 impl Mode {
-    const NAMES: [(Self, &str); 5] = [
+    const NAMES: [(Self, &str); 6] = [
         (Self::Both, "both"),
         (Self::Source(Promise::AtLeastOnce), "at-least-once"),
         (Self::Source(Promise::ExactlyOnce), "exactly-once"),
         (Self::Sink, "sink"),
         (Self::Changes, "changes"),
+        (Self::Operator, "operator"),
     ];
 
     fn named(name: &str) -> Self {
         let known = Self::NAMES.into_iter().find(|(_, known)| *known == name);
         known.map_or_else(
-            || panic!("MODE is at-least-once, exactly-once, both, sink or changes, not {name}"),
+            || panic!("MODE is at-least-once, exactly-once, both, sink, changes or operator, not {name}"),
             |(mode, _)| mode,
         )
     }
@@ -52,6 +55,7 @@ impl Mode {
             Self::Sink => 50,
             // Only the first round of an act can have an initial snapshot.
             Self::Changes => 4,
+            Self::Operator => 1,
         }
     }
 
@@ -81,9 +85,9 @@ pub(crate) struct Settings {
     pub(crate) rounds: u64,
     /// `MODE`: the source with both promises in turn, unless it says otherwise.
     pub(crate) mode: Mode,
-    /// `DELIVERY`: the promise of `MODE=changes`; otherwise both in turn.
+    /// `DELIVERY`: the promise of `MODE=changes` and `MODE=operator`; otherwise both in turn.
     pub(crate) delivery: Option<Promise>,
-    /// `JOBS`: how many acts run at a time, each on servers of its own. 1, or 4 with `MODE=changes`.
+    /// `JOBS`: how many acts run at a time. 1, or 4 with `MODE=changes` and `MODE=operator`.
     pub(crate) jobs: u64,
     /// `BROKER_FAULTS`: multiplies the frequency of a source's broker faults, 1.
     pub(crate) broker_faults: u64,
@@ -114,12 +118,15 @@ impl Settings {
                 "exactly-once" => Promise::ExactlyOnce,
                 _ => panic!("DELIVERY is at-least-once or exactly-once, not {name}"),
             }),
-            jobs: number("JOBS").unwrap_or(if mode == Mode::Changes { 4 } else { 1 }),
+            jobs: number("JOBS").unwrap_or(match mode {
+                Mode::Changes | Mode::Operator => 4,
+                _ => 1,
+            }),
             broker_faults: number("BROKER_FAULTS").unwrap_or(1),
             is_replicated: match number("BROKERS") {
                 None => false,
-                Some(3) if mode != Mode::Sink => true,
-                Some(_) => panic!("BROKERS can only be 3, and only for a source"),
+                Some(3) if !matches!(mode, Mode::Sink | Mode::Operator) => true,
+                Some(_) => panic!("BROKERS can only be 3, and not with MODE=sink or operator"),
             },
             transport: Transport::from_variable("TRANSPORT"),
             recovery: match text("RECOVERY").as_deref() {
@@ -135,7 +142,9 @@ impl Settings {
         let hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             hook(panic);
-            STOP.store(true, Ordering::Relaxed);
+            if mode != Mode::Operator {
+                STOP.store(true, Ordering::Relaxed);
+            }
             match ROUND.get() {
                 Some(round) => eprintln!("{}", again.again(round)),
                 None => eprintln!("torture: seed {}", again.seed),
@@ -181,14 +190,19 @@ impl Settings {
             Recovery::Never => " RECOVERY=never",
         };
         let from = self.from.max(round - round % self.mode.act_length());
-        format!(
+        let seed = self.seed;
+        let mut text = format!(
             "torture: seed {seed}, round {round}; the same load and faults again:\n    \
-             make torture SEED={seed} FROM={round} ROUNDS=1{mode}\n\
-             or with the earlier rounds on the same database:\n    \
-             make torture SEED={seed} FROM={from} ROUNDS={rounds}{mode}",
-            seed = self.seed,
-            rounds = round + 1 - from.min(round)
-        )
+             make torture SEED={seed} FROM={round} ROUNDS=1{mode}"
+        );
+        if from < round {
+            text += &format!(
+                "\nor with the earlier rounds on the same database:\n    \
+                 make torture SEED={seed} FROM={from} ROUNDS={}{mode}",
+                round + 1 - from
+            );
+        }
+        text
     }
 }
 

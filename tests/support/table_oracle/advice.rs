@@ -18,14 +18,14 @@ pub(super) fn commands(problem: &Value) -> Vec<String> {
 }
 
 /// `text`, if it is a command other than a dismissal, which clears the status and repairs nothing.
-fn command(text: &str) -> Option<String> {
+pub(crate) fn command(text: &str) -> Option<String> {
     let (program, arguments) = text.trim().split_once(' ')?;
     let is_walpost = program == "walpost" || Some(program) == binary().to_str();
     (is_walpost && !arguments.contains("--dismiss")).then(|| format!("walpost {arguments}"))
 }
 
 #[derive(Default)]
-pub(super) struct Shell {
+pub(crate) struct Shell {
     transcript: String,
 }
 
@@ -53,7 +53,7 @@ impl Shell {
     }
 
     /// Returns the standard output.
-    fn paste(&mut self, line: &str, port: u16) -> Result<String, String> {
+    pub(crate) fn paste(&mut self, line: &str, port: u16) -> Result<String, String> {
         let output = plain("sh")
             .args(["-c", &format!("{PRELUDE}\n{line}")])
             .env("BINARY", binary())
@@ -75,7 +75,7 @@ impl Shell {
         }
     }
 
-    pub(super) fn with_transcript(&self, failure: &str) -> String {
+    pub(crate) fn with_transcript(&self, failure: &str) -> String {
         format!("{failure}\n{}", self.transcript)
     }
 }

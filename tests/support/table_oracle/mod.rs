@@ -1,7 +1,7 @@
 //! Checks that the status of a connector with change events is true: if it is `well`, the folded topics equal
 //! their tables, and otherwise its commands make them so.
 
-mod advice;
+pub(crate) mod advice;
 mod fold;
 
 use std::time::Instant;
@@ -144,10 +144,10 @@ fn is_settled(status: &Value) -> bool {
             .all(|it| !advice::commands(it).is_empty())
 }
 
-fn problems(status: &Value) -> &[Value] {
+pub(crate) fn problems(status: &Value) -> &[Value] {
     list(&status["verdict"]["connectors"][0]["problems"])
 }
 
-fn list(value: &Value) -> &[Value] {
+pub(crate) fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
