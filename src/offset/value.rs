@@ -79,8 +79,8 @@ pub(super) const HORIZON: &str = "walpost_horizon";
 
 /// The text between the connector's name and `topic.prefix` in the key of an offset record.
 const OFFSET_PARTITION: &str = r#",{"server":"#;
-/// The same for a tables record. Connect may reorder the members of a key that it deletes, so there
-/// is only one. It is not `server`, which earlier releases would take for another connector's offset.
+/// The further member in the key of a tables record. Connect may serialize a key that it deletes from a
+/// Java `HashMap`, which also puts this name after `server`.
 const TABLES_PARTITION: &str = r#","walpost_tables_of":"#;
 
 /// What walpost stores with each offset in addition to Debezium's members.
