@@ -16,7 +16,7 @@ pub enum ConnectorState {
     Stopped,
     /// Ended by an error that needs an operator.
     Failed,
-    /// No worker runs it.
+    /// No worker runs it, or it is the task of a source whose slot is not consistent yet.
     Unassigned,
     /// A restart is in progress.
     Restarting,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use super::clock::Now;
-use super::reports::About;
+use super::reports::{About, Direction};
 use super::role::SlotRole;
 use super::telemetry::{Reporter, Telemetry};
 
@@ -94,6 +94,22 @@ impl Observability {
             SlotRole::of(own.board().current_state())
         } else {
             SlotRole::None
+        })
+    }
+
+    /// Whether connector `name` could miss an event that is committed now. A wait for a table does
+    /// not count, because a client may run its migrations only once the task is running.
+    pub(crate) fn awaits_slot(&self, name: &str) -> bool {
+        let reporters = self.connectors();
+        let own = reporters
+            .iter()
+            .find(|reporter| reporter.about.name == name);
+        // A connector is briefly unknown while its configuration is replaced.
+        own.is_none_or(|own| {
+            let source = &own.board().source;
+            own.about.direction == Direction::Source
+                && !source.is_capturing
+                && !source.waits_for_table()
         })
     }
 

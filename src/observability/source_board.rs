@@ -86,6 +86,9 @@ pub(super) struct WalSample {
 #[derive(Debug)]
 pub(super) struct SourceBoard {
     awaited: Awaited,
+    /// The connector's slot is consistent, and so captures every further commit. An outage does not
+    /// change that.
+    pub(super) is_capturing: bool,
     progress: Progress,
     pub(super) sample: Option<ServerHealth>,
     /// The time on the Postgres server minus the local time.
@@ -117,6 +120,7 @@ impl SourceBoard {
     pub(super) fn new(now: Now) -> Self {
         Self {
             awaited: Awaited::Postgres,
+            is_capturing: false,
             progress: Progress::default(),
             sample: None,
             skew_us: 0,
@@ -174,6 +178,7 @@ impl SourceBoard {
                 self.waits_for_registry = false;
                 self.awaited = Awaited::Postgres;
             }
+            State::Snapshotting | State::Streaming | State::Paused => self.is_capturing = true,
             _ => {}
         }
         self.storing.pause(now);

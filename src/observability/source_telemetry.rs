@@ -25,6 +25,12 @@ impl Telemetry {
         self.reporter.board().source.awaits(awaited);
     }
 
+    /// Reports whether the slot is known to capture every further commit. A snapshot or a stream
+    /// implies that it does.
+    pub(crate) fn set_capturing(&self, is_capturing: bool) {
+        self.reporter.board().source.is_capturing = is_capturing;
+    }
+
     /// Reports the LSNs that a source has received, delivered, stored and confirmed.
     pub fn progress(&self, progress: &Progress) {
         let delivered = self.reporter.delivered.load(Ordering::Relaxed);

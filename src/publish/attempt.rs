@@ -376,6 +376,7 @@ impl<'c> Attempt<'c> {
                 true
             }
             SlotFate::Create | SlotFate::Replace => {
+                self.context.telemetry.set_capturing(false);
                 connector.snapshot.mode == SnapshotMode::InitialOnly
             }
         };

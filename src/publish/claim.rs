@@ -15,7 +15,7 @@ use crate::common::log::{LogCode, warn};
 use crate::observability::{Awaited, State, Trouble};
 use crate::postgres::Session;
 use crate::producer::Producer;
-use crate::source::{SetupLock, SlotHolder, UNIDENTIFIED_HOLDER};
+use crate::source::{SetupLock, SlotHolder, SlotState, UNIDENTIFIED_HOLDER};
 
 /// How often a waiting instance checks whether the slot is free.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,6 +35,8 @@ pub(super) struct SlotWait<'c> {
     slot_active_at: Option<Instant>,
     /// When the wait began.
     began: Instant,
+    /// The slot was consistent and valid when it was last queried.
+    is_slot_usable: bool,
 }
 
 impl<'c> SlotWait<'c> {
@@ -44,6 +46,17 @@ impl<'c> SlotWait<'c> {
             logged_reason: None,
             slot_active_at: None,
             began: Instant::now(),
+            is_slot_usable: false,
+        }
+    }
+
+    /// Takes note of the slot's current state. A slot that is being created is already active, but
+    /// has no confirmed LSN until it is consistent.
+    pub(super) fn observe(&mut self, slot: Option<&SlotState>) {
+        self.is_slot_usable = slot.is_some_and(|it| it.confirmed.is_some() && !it.is_lost());
+        if !self.is_slot_usable {
+            self.slot_active_at = None;
+            self.context.telemetry.set_capturing(false);
         }
     }
 
@@ -55,6 +68,10 @@ impl<'c> SlotWait<'c> {
         holder: String,
         holder_pid: Option<i32>,
     ) -> Result<(), Failure> {
+        if !self.is_slot_usable {
+            self.report_setup_lock_wait();
+            return Ok(());
+        }
         self.slot_active_at = Some(Instant::now());
         // After a broken connection, the holder can be this process's own walsender.
         if holder_pid != Some(self.context.walsender.load(Ordering::Relaxed)) {
@@ -83,6 +100,7 @@ impl<'c> SlotWait<'c> {
         }
         info!(slot, %holder, "waiting as standby while the slot is in use");
         self.context.monitor.set_standby(true);
+        self.context.telemetry.set_capturing(true);
         self.context.telemetry.state(State::Standby {
             holder: holder.clone(),
         });
@@ -111,6 +129,8 @@ impl<'c> SlotWait<'c> {
     /// there is no stream to take over yet.
     pub(super) fn report_setup_lock_wait(&mut self) {
         const BEHIND: &str = "another instance is setting up the slot";
+        // The other instance keeps the lock throughout its snapshot.
+        self.context.telemetry.set_capturing(self.is_slot_usable);
         let may_be_reconnect = self
             .slot_active_at
             .is_some_and(|at| at.elapsed() < RECONNECT_GRACE);

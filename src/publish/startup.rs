@@ -105,6 +105,7 @@ pub(super) async fn prepare(
     let mut claim = Claim::default();
     let (start, observed) = loop {
         let slot = ReplicationSlot::of(&session, connector).state().await?;
+        slot_wait.observe(slot.as_ref());
         let active_pid = slot.as_ref().and_then(|slot| slot.active_pid);
         let held = active_pid.is_some();
         let absent = slot.is_none();

@@ -121,6 +121,13 @@ impl Fleet {
         Some(member.state.borrow().clone())
     }
 
+    /// Whether connector `name` is a source that runs, but has yet to see a consistent slot. Its task
+    /// is reported as `UNASSIGNED`, because clients begin to write once it is `RUNNING`.
+    pub(crate) fn is_starting(&self, name: &str) -> bool {
+        let has_thread = matches!(self.state(name), Some(RunState::Running | RunState::Paused));
+        has_thread && self.observability.awaits_slot(name)
+    }
+
     /// The topics to which connector `name` has written since it was added or last reconfigured.
     pub fn topics(&self, name: &str) -> Vec<String> {
         self.observability.topics(name)
@@ -377,6 +384,8 @@ impl Supervisor {
     }
 
     fn start(&mut self) {
+        // The slot may have been dropped since the last run.
+        self.telemetry.set_capturing(false);
         let stop = self.stop.child_token();
         let control = Control::new(
             stop.clone(),

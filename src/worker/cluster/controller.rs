@@ -98,6 +98,8 @@ impl ConnectorController {
                     Verdict::Invalid(text)
                 });
                 self.cluster.set_verdict(&name, Some(verdict));
+                let properties = now.properties.clone();
+                self.cluster.applied().insert(name.clone(), properties);
                 if is_waiting {
                     self.remove(&name).await;
                     before = None;
@@ -110,6 +112,7 @@ impl ConnectorController {
                 return name;
             }
         }
+        self.cluster.applied().remove(&name);
         self.remove(&name).await;
         self.cluster.set_verdict(&name, None);
         name

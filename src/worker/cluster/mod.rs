@@ -71,6 +71,8 @@ pub struct Shared {
     configs: CompactedTopic<Configs>,
     states: CompactedTopic<States>,
     verdicts: Mutex<BTreeMap<String, Verdict>>,
+    /// The configuration of each connector that the controller has last applied to the fleet.
+    applied: Mutex<BTreeMap<String, Properties>>,
     admin: Inspector,
     /// The worker's `group.id`, which names the group that Java Connect workers join.
     group: String,
@@ -178,6 +180,7 @@ impl Cluster {
             configs,
             states,
             verdicts: Mutex::default(),
+            applied: Mutex::default(),
             admin,
             group: worker.group_id.clone(),
         })))
@@ -212,6 +215,16 @@ impl Cluster {
         configs
             .get(name)
             .is_some_and(|entry| taken::is_shared(&entry.properties))
+    }
+
+    /// Whether this process has yet to see a consistent slot for the current configuration of source
+    /// `name`.
+    pub(crate) fn is_starting(&self, name: &str, fleet: &Fleet) -> bool {
+        let Some(entry) = self.entry(name) else {
+            return false;
+        };
+        let is_applied = self.applied().get(name) == Some(&entry.properties);
+        !self.is_shared(name) && (!is_applied || fleet.is_starting(name))
     }
 
     /// Returns the states and used topics that workers have published for a connector in the status
@@ -341,6 +354,11 @@ impl Cluster {
     fn verdicts(&self) -> MutexGuard<'_, BTreeMap<String, Verdict>> {
         let verdicts = self.0.verdicts.lock();
         verdicts.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn applied(&self) -> MutexGuard<'_, BTreeMap<String, Properties>> {
+        let applied = self.0.applied.lock();
+        applied.unwrap_or_else(PoisonError::into_inner)
     }
 
     fn set_verdict(&self, name: &str, verdict: Option<Verdict>) {

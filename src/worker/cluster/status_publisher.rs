@@ -193,6 +193,8 @@ impl StatusPublisher {
     /// Returns a connector's state in this worker, or `None` if there is nothing to publish because
     /// the connector is unsupported, or has yet to start or stop.
     fn status(&self, name: &str) -> Option<LocalStatus> {
+        // Read first, so that a start that fails in between is not published as running.
+        let is_starting = self.cluster.is_starting(name, &self.fleet);
         let state = self.fleet.state(name);
         let Some(target) = self.cluster.target(name) else {
             // A deleted connector keeps its status until it has stopped here.
@@ -218,6 +220,9 @@ impl StatusPublisher {
             (Verdict::Taken, None) => {}
             (Verdict::Taken, Some(RunState::Failed { error, .. })) => {
                 status.task = Some((ConnectorState::Failed, Some(error)));
+            }
+            (Verdict::Taken, Some(_)) if target == Target::Running && is_starting => {
+                status.task = Some((ConnectorState::Unassigned, None));
             }
             (Verdict::Taken, Some(_)) => {
                 let role = self.fleet.role(name);

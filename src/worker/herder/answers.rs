@@ -170,6 +170,15 @@ impl Status {
         }
     }
 
+    /// Replaces the `RUNNING` of each task with `UNASSIGNED`.
+    pub(super) fn mark_starting(&mut self) {
+        for task in &mut self.tasks {
+            if task.standing.state == State::Running {
+                task.standing.state = State::Unassigned;
+            }
+        }
+    }
+
     /// Returns the states of the connector and tasks that are assigned to `worker_id`, for that
     /// worker's metrics.
     pub(super) fn seen_by(&self, worker_id: &str) -> observability::ConnectStates {

@@ -32,7 +32,7 @@ use crate::config::{Endpoints, KafkaProperties, Properties};
 use crate::kafka::Inspector;
 use crate::observability::{MetricsFormat, Observability, render};
 use crate::worker::cluster::{self, Cluster};
-use crate::worker::fleet::{ConnectorAssignment, Fleet};
+use crate::worker::fleet::{ConnectorAssignment, Fleet, RunState};
 
 pub use crate::admin::offsets::PartitionOffset;
 pub use crate::common::state::{ConnectorState as State, Target};
@@ -252,7 +252,28 @@ impl Herder {
             }),
             ConfigStore::Topics(topics) => topics.status(name)?,
         };
-        found.ok_or_else(|| Refusal::Unknown(format!("No status found for connector {name}")))
+        let mut status = found
+            .ok_or_else(|| Refusal::Unknown(format!("No status found for connector {name}")))?;
+        let is_starting = match &self.store {
+            ConfigStore::Files(_) => self.fleet.is_starting(name),
+            // The record may be that of a killed worker, or of the previous configuration.
+            ConfigStore::Topics(topics) => topics.cluster()?.is_starting(name, &self.fleet),
+        };
+        if is_starting {
+            status.mark_starting();
+        }
+        Ok(status)
+    }
+
+    /// As [`Herder::status`], but a connector without a record in the status topic counts as starting.
+    pub(crate) fn status_or_starting(&self, name: &str) -> Result<Status, Refusal> {
+        self.status(name).or_else(|_| {
+            let kind = self.info(name)?.kind;
+            let mut status =
+                Status::of_local_connector(name, kind, &RunState::Running, &self.worker_id);
+            status.mark_starting();
+            Ok(status)
+        })
     }
 
     /// Validates `config`, and creates a connector whose initial state is `target`.

@@ -13,8 +13,10 @@ use crate::worker::verdict::{ConfigFiles, ObservedConnector, figures};
 
 pub(super) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
     let names = herder.names()?.into_iter();
-    // A connector that is being created or deleted may have no status, and is omitted.
-    Ok(names.filter_map(|name| herder.status(&name).ok()).collect())
+    // A connector that is deleted concurrently is omitted.
+    Ok(names
+        .filter_map(|name| herder.status_or_starting(&name).ok())
+        .collect())
 }
 
 /// Pairs each of `statuses` with the connector's statistics, which are fetched from the worker that

@@ -108,7 +108,8 @@ pub(super) fn notes(seen: &ObservedConnector) -> Vec<ProblemNote> {
         Ok(figures) => figures,
         Err(why) => {
             let unknown = || ProblemNote::new("Status unavailable", why, TROUBLESHOOTING);
-            return vec![failure(seen).or(paused).unwrap_or_else(unknown)];
+            let known = failure(seen).or(paused).or_else(|| starting_task(seen));
+            return vec![known.unwrap_or_else(unknown)];
         }
     };
     let obstacles = figures.obstacles.iter();
@@ -131,7 +132,20 @@ pub(super) fn notes(seen: &ObservedConnector) -> Vec<ProblemNote> {
     notes.extend(marks::notes(seen, &changes.marks.marked_tables));
     notes.extend(delays(figures));
     notes.extend(paused);
+    if notes.is_empty() {
+        notes.extend(starting_task(seen));
+    }
     notes
+}
+
+/// Returns a problem while the task is not `RUNNING` yet, because the connector's statistics may
+/// still be those of its previous run.
+fn starting_task(seen: &ObservedConnector) -> Option<ProblemNote> {
+    let mut tasks = seen.status.tasks.iter();
+    let is_starting = seen.status.connector.state == State::Running
+        && tasks.any(|task| task.standing.state == State::Unassigned);
+    let note = ProblemNote::new("Starting", "Wait a moment.", TROUBLESHOOTING);
+    is_starting.then(|| note.at(Severity::Waiting))
 }
 
 fn concern(concern: &Concern) -> ProblemNote {

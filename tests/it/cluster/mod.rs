@@ -3,4 +3,5 @@
 mod fleet;
 pub(crate) mod handover;
 mod old_debezium;
+mod readiness;
 pub(crate) mod takeover;
