@@ -43,7 +43,7 @@ ENV HOME=/kafka
 WORKDIR /kafka
 EXPOSE 8083
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
+HEALTHCHECK --interval=10s --timeout=5s --start-period=90s --retries=3 \
     CMD ["/docker-entrypoint.sh", "healthcheck"]
 ENTRYPOINT ["/docker-entrypoint.sh"]
 CMD ["start"]
@@ -64,7 +64,7 @@ EXPOSE 8083
 VOLUME /var/lib/walpost
 STOPSIGNAL SIGTERM
 # The image has no shell or curl, so the binary queries the health endpoint.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
-    CMD ["/usr/local/bin/walpost", "probe", "http://127.0.0.1:8083/health/live"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=90s --retries=3 \
+    CMD ["/usr/local/bin/walpost", "probe", "http://127.0.0.1:8083/health"]
 ENTRYPOINT ["/usr/local/bin/walpost"]
 CMD ["run", "/etc/walpost/connector.json"]

@@ -2,7 +2,7 @@
 # Reads the environment as the Kafka Connect images of Debezium and Confluent do; see docs/connect-image.md.
 #
 #   start [OPTION...]    run the worker (the default)
-#   healthcheck          succeed if the worker is alive
+#   healthcheck          succeed if the worker has read its topics and is alive
 #   COMMAND...           execute it, with the worker's settings
 #
 # The script may run again in the environment that it has made. It needs bash: dash drops variables with a
@@ -84,6 +84,6 @@ case ${1:-start} in
         exec walpost run "${@:2}"
         ;;
     # The worker's certificate need not name localhost.
-    healthcheck) exec curl --fail --silent --show-error --insecure --noproxy '*' "$(local_url)/health/live" ;;
+    healthcheck) exec curl --fail --silent --show-error --insecure --noproxy '*' "$(local_url)/health" ;;
     *) exec "$@" ;;
 esac

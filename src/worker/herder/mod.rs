@@ -149,6 +149,13 @@ impl Herder {
         }
     }
 
+    /// Waits until the worker knows its connectors, which a distributed worker reads from Kafka.
+    pub(crate) async fn wait_until_started(&self) {
+        if let ConfigStore::Topics(topics) = &self.store {
+            topics.wait_until_open().await;
+        }
+    }
+
     /// The registry to which this process's connectors report their status and metrics.
     pub fn observability(&self) -> &Observability {
         self.fleet.observability()

@@ -1,9 +1,9 @@
 //! Manages connectors that are stored in the topics of a Connect cluster, where any worker can
 //! change them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, SetOnce};
 
 use super::{Herder, Info, InstanceStatus, Kind, Refusal, State, Status, Target, TaskStatus};
 use crate::config::Properties;
@@ -12,7 +12,7 @@ use crate::worker::cluster::{Cluster, Entry, PublishedStatus, StatusRecord, Verd
 /// The herder's access to the config and status topics, which is unavailable until they have been
 /// read at startup.
 pub(super) struct ClusterTopics {
-    opened: OnceLock<Cluster>,
+    opened: SetOnce<Cluster>,
     worker_id: Arc<str>,
     /// Serializes this worker's configuration writes, so that the second of two requests to create
     /// the same connector is rejected.
@@ -22,7 +22,7 @@ pub(super) struct ClusterTopics {
 impl ClusterTopics {
     pub(super) fn new(worker_id: Arc<str>) -> Self {
         Self {
-            opened: OnceLock::new(),
+            opened: SetOnce::new(),
             worker_id,
             configuring: Mutex::default(),
         }
@@ -31,6 +31,10 @@ impl ClusterTopics {
     pub(super) fn open(&self, cluster: Cluster) {
         // A process opens its cluster only once.
         let _ = self.opened.set(cluster);
+    }
+
+    pub(super) async fn wait_until_open(&self) {
+        self.opened.wait().await;
     }
 
     pub(super) fn cluster(&self) -> Result<&Cluster, Refusal> {

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::access::{self, MayWrite};
 use super::listeners::ListenerInfo;
-use super::{bodies, error, letters, missing, not_found, page, snapshots, worker};
+use super::{bodies, error, letters, missing, not_found, page, snapshots, startup, worker};
 use crate::config::{Properties, Writers};
 use crate::worker::herder::{Herder, Info, Refusal, Restart, Status, Target, TaskId, TaskStatus};
 
@@ -72,6 +72,10 @@ pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
         .merge(snapshots::routes())
         .merge(page::routes())
         .route_layer(middleware::from_fn(limit_response_time))
+        .route_layer(middleware::from_fn_with_state(
+            herder.clone(),
+            startup::hold_request,
+        ))
         .route_layer(middleware::from_fn_with_state(writers, access::guard))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(herder)

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Router};
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -18,13 +21,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::peers::Peers;
 use super::router;
+use super::startup::ConnectionDeadline;
 use super::tls::{self, ListenerTls};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::{Listener, Login, Worker, Writers};
 use crate::worker::herder::Herder;
 
-/// The maximum lifetime of an HTTP connection, which serves one request.
+/// The maximum lifetime of an HTTP connection, which serves one request. A request that waits for
+/// the worker's startup extends it.
 pub(super) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The size limit for the request line and the headers together.
@@ -310,32 +315,39 @@ async fn accept(listener: TcpListener, https: Option<Arc<ListenerTls>>, router: 
     }
 }
 
-/// Serves one connection, including its TLS handshake, within [`CONNECTION_TIMEOUT`]. Disconnects
+/// Serves one connection, including its TLS handshake, until its deadline. Disconnects
 /// and timeouts are logged only at debug level.
 async fn handle_connection(stream: TcpStream, https: Option<Arc<ListenerTls>>, router: Router) {
+    let deadline = ConnectionDeadline::new();
     let serving = async {
         let Some(https) = https else {
-            return serve_request(stream, router).await;
+            return serve_request(stream, router, deadline.clone()).await;
         };
         match https.server_config() {
             Ok(config) => match tls::accept(&config, stream).await {
-                Ok(stream) => serve_request(stream, router).await,
+                Ok(stream) => serve_request(stream, router, deadline.clone()).await,
                 Err(error) => tracing::debug!(%error, "TLS handshake with an HTTP client"),
             },
             Err(failure) => warn!(LogCode::ListenerFailed, "{failure}"),
         }
     };
-    if tokio::time::timeout(CONNECTION_TIMEOUT, serving)
-        .await
-        .is_err()
-    {
-        tracing::debug!("an HTTP client timed out");
+    tokio::select! {
+        () = serving => {}
+        () = deadline.expired() => tracing::debug!("an HTTP client timed out"),
     }
 }
 
 /// Serves a single HTTP/1 request on `stream`, without keep-alive.
-async fn serve_request(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
-    let service = TowerToHyperService::new(router);
+async fn serve_request(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    router: Router,
+    deadline: ConnectionDeadline,
+) {
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(deadline.clone());
+        router.call(request)
+    });
     let connection = hyper::server::conn::http1::Builder::new()
         .keep_alive(false)
         .max_buf_size(REQUEST_BYTES_MAX)

@@ -13,6 +13,7 @@ mod page;
 mod peers;
 mod probe;
 mod snapshots;
+mod startup;
 mod tls;
 mod users;
 mod worker;
