@@ -141,6 +141,16 @@ impl<C: TopicContent> CompactedTopic<C> {
         StateRef(self.state.borrow())
     }
 
+    pub(crate) fn name(&self) -> &str {
+        &self.topic
+    }
+
+    /// The offset up to which `partition` has been read.
+    pub(crate) fn next_offset(&self, partition: i32) -> i64 {
+        let state = self.state.borrow();
+        state.next.get(&partition).copied().unwrap_or(0)
+    }
+
     /// Writes `records` in order, and waits until they have been read back into the state.
     pub(crate) async fn write(&self, records: &[Record]) -> Result<(), Failure> {
         let attempt = format!("write to {} {:?}", self.what, self.topic);

@@ -60,6 +60,8 @@ log_codes! {
     TraceExportFailed = "trace_export_failed", "metrics.md#tracing";
     /// Kafka Connect workers run in the same cluster.
     ConnectWorkersPresent = "connect_workers_present", "migrating-from-debezium.md#the-whole-cluster";
+    /// Kafka has lost the config topic of a running worker.
+    ConfigLost = "config_lost", "high-availability.md#cluster-mode";
     /// A record of the offsets, config or status topic cannot be read, and is skipped.
     StorageRecordInvalid = "storage_record_invalid", "high-availability.md#cluster-mode";
 

@@ -74,6 +74,22 @@ impl Inspector {
         })
     }
 
+    /// The end offset of a topic's first partition; `None` if the topic is still missing after
+    /// `missing_timeout`.
+    pub(crate) async fn end_of_first_partition(
+        &self,
+        topic: &str,
+        missing_timeout: Duration,
+    ) -> Result<Option<i64>, RequestError> {
+        let topic = topic.to_owned();
+        let asking = self.detached(move |it| {
+            let partitions = it.partitions(&topic, missing_timeout)?;
+            let ends = it.list_offsets(partitions.first(), Offset::End)?;
+            Ok(ends.into_values().next())
+        });
+        asking.await
+    }
+
     fn try_list_offsets(
         &self,
         targets: TopicPartitionList,

@@ -8,6 +8,7 @@
 //! There is no leader or group protocol. To spread load, a process that already holds slots waits briefly
 //! before taking another. Running connectors never move, because the interruption costs more than uneven load.
 
+mod config_loss;
 mod configs;
 mod controller;
 mod states;
@@ -16,6 +17,7 @@ pub(crate) mod survey;
 mod taken;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use crate::common::state::Target;
 pub use crate::compat::functions::{check_cluster as check, definition, run_cluster as run};
+pub(crate) use config_loss::CONFIG_LOSS_REMEDY;
 pub use configs::{Configs, Entry, Restart, task};
 pub(crate) use states::PublishedStatus;
 pub use states::{PublishedStatus as Known, States, StatusRecord, StatusRecord as Said};
@@ -73,6 +76,7 @@ pub struct Shared {
     verdicts: Mutex<BTreeMap<String, Verdict>>,
     /// The configuration of each connector that the controller has last applied to the fleet.
     applied: Mutex<BTreeMap<String, Properties>>,
+    is_config_lost: AtomicBool,
     admin: Inspector,
     /// The worker's `group.id`, which names the group that Java Connect workers join.
     group: String,
@@ -110,12 +114,14 @@ pub(crate) async fn serve(
     opened(cluster.clone());
     let patience = config.worker.shutdown_timeout;
     let controller = ConnectorController::new(config.definition, cluster.clone(), fleet.clone());
-    let mut status_publisher = StatusPublisher::new(cluster, fleet.clone(), worker_id, patience);
+    let mut status_publisher =
+        StatusPublisher::new(cluster.clone(), fleet.clone(), worker_id, patience);
     tokio::select! {
         () = controller.run() => {
             return Err(Failure::internal("the thread that follows the cluster's topic has ended"));
         }
         () = status_publisher.run() => {}
+        () = cluster.watch_config_topic() => {}
         () = stop.cancelled() => {}
     }
     // A connector's failure is reported in its status, and does not affect the exit code.
@@ -181,6 +187,7 @@ impl Cluster {
             states,
             verdicts: Mutex::default(),
             applied: Mutex::default(),
+            is_config_lost: AtomicBool::new(false),
             admin,
             group: worker.group_id.clone(),
         })))
@@ -251,7 +258,7 @@ impl Cluster {
         initial: Option<Target>,
     ) -> Result<(), Failure> {
         let records = self.0.configs.borrow().configure(name, properties, initial);
-        self.0.configs.write(&records).await
+        self.write_configs(&records).await
     }
 
     /// Resumes, pauses or stops a connector by writing its target state to the config topic.
@@ -261,25 +268,23 @@ impl Cluster {
         } else {
             Configs::aim_without_tasks(name, target)
         };
-        self.0.configs.write(&records).await
+        self.write_configs(&records).await
     }
 
     /// Restarts a connector on the workers that run it, by writing a request to the config topic.
     pub async fn restart(&self, name: &str, only_failed: bool) -> Result<(), Failure> {
-        self.0
-            .configs
-            .write(&Configs::restart(name, only_failed))
+        self.write_configs(&Configs::restart(name, only_failed))
             .await
     }
 
     /// Sets a logger's level on every worker of the cluster.
     pub async fn log_at(&self, logger: &str, level: &str) -> Result<(), Failure> {
-        self.0.configs.write(&Configs::log_at(logger, level)).await
+        self.write_configs(&Configs::log_at(logger, level)).await
     }
 
     /// Deletes a connector from the config topic. Its stored offsets are retained.
     pub async fn delete(&self, name: &str) -> Result<(), Failure> {
-        self.0.configs.write(&Configs::delete(name)).await
+        self.write_configs(&Configs::delete(name)).await
     }
 
     /// Deletes the status records that list a connector's topics. A topic that is still in use is
@@ -340,6 +345,11 @@ impl Cluster {
         } else {
             Vec::new()
         }
+    }
+
+    async fn write_configs(&self, records: &[Record]) -> Result<(), Failure> {
+        self.require_config_topic()?;
+        self.0.configs.write(records).await
     }
 
     async fn write_statuses(&self, records: &[Record]) -> Result<(), Failure> {

@@ -156,6 +156,14 @@ impl Herder {
         }
     }
 
+    /// See [`Cluster::config_loss`].
+    pub(crate) fn config_loss(&self) -> Option<String> {
+        match &self.store {
+            ConfigStore::Files(_) => None,
+            ConfigStore::Topics(topics) => topics.cluster().ok()?.config_loss(),
+        }
+    }
+
     /// The registry to which this process's connectors report their status and metrics.
     pub fn observability(&self) -> &Observability {
         self.fleet.observability()

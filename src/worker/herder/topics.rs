@@ -94,6 +94,8 @@ impl ClusterTopics {
         initial: Option<Target>,
     ) -> Result<(Info, bool), Refusal> {
         let cluster = self.cluster()?.clone();
+        // Otherwise a client that registers a lost connector again would learn that it exists.
+        cluster.require_config_topic()?;
         let name = config.name().to_owned();
         let _alone = self.configuring.lock().await;
         let before = cluster.entry(&name);

@@ -126,7 +126,7 @@ async fn status(
             };
             let login = headers.get(header::AUTHORIZATION).cloned();
             let seen = gather::see(&herder, statuses, &peers, login).await;
-            Some(Verdict::new(Ok(&seen), outage))
+            Some(Verdict::new(Ok(&seen), outage).with_config_loss(herder.config_loss()))
         }
         Err(refusal) => Some(Verdict::new(Err(&refusal), None)),
     };

@@ -15,6 +15,7 @@ pub(super) mod words;
 use serde::Serialize;
 
 use crate::observability::{ConnectorStatus, Direction};
+use crate::worker::cluster::CONFIG_LOSS_REMEDY;
 use crate::worker::herder::{KafkaOutage, Refusal, State, Status};
 pub(crate) use commands::ConfigFiles;
 use notes::{ProblemNote, STALL_SECONDS, Severity, notes};
@@ -65,7 +66,7 @@ pub(super) struct Verdict {
     /// delivery.
     pub(super) summary: String,
     pub(super) tally: String,
-    /// The Kafka outage, if no broker responds. It then explains the connectors' other problems.
+    /// A Kafka outage, or the loss of the config topic. It explains the connectors' other problems.
     pub(super) kafka: Option<ProblemNote>,
     /// The verdict on each connector, the most severe first.
     connectors: Vec<ConnectorVerdict>,
@@ -164,6 +165,28 @@ impl Verdict {
             tally: tally(&connectors, known),
             kafka,
             connectors,
+        }
+    }
+
+    /// Puts the loss of the config topic first, if there is a `cause`. The remedies of other problems
+    /// may include a restart, which would discard the last copy of the configuration.
+    pub(super) fn with_config_loss(self, cause: Option<String>) -> Self {
+        if cause.is_none() {
+            return self;
+        }
+        Self {
+            level: self.level.min(Severity::Attention),
+            headline: "The worker's configuration is lost".to_owned(),
+            summary: sentence(CONFIG_LOSS_REMEDY),
+            kafka: Some(ProblemNote {
+                level: Severity::Attention,
+                title: "Config topic lost".to_owned(),
+                lasting: None,
+                cause,
+                remedy: String::new(),
+                runbook: "docs/high-availability.md#cluster-mode".to_owned(),
+            }),
+            ..self
         }
     }
 }

@@ -4,8 +4,9 @@ use serde_json::Value;
 
 use crate::changes;
 use crate::http::rest::send;
+use crate::support::command::run;
 use crate::support::consumer::numbers;
-use crate::support::{Kafka, Postgres, Scene, Walpost, connect, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, connect, http, kafka, wait};
 
 const BLOCKED: &str = "is not created yet";
 
@@ -120,4 +121,46 @@ fn a_cluster_reports_running_only_for_the_slot_of_the_current_configuration() {
     assert_eq!(send(&mut workers[0], "PATCH", &path, &moved).status, 200);
     assert_starting(&mut workers[0], &name);
     workers.iter_mut().for_each(Walpost::stop);
+}
+
+#[test]
+fn a_worker_holds_a_registration_until_kafka_starts_and_reports_a_wipe() {
+    let kafka = Kafka::start(&kafka::Options::default());
+    let scene = Scene::on("early", Postgres::shared(), kafka);
+    scene.kafka.kill_node(0);
+    let mut walpost = Walpost::start(&connect::worker_topics(&scene), &[]).allowing_any_warning();
+    let url = format!("http://127.0.0.1:{}", walpost.port());
+    let body = scene.connector().json();
+    let request = http::agent(std::time::Duration::from_secs(100))
+        .post(format!("{url}/connectors"))
+        .content_type("application/json");
+    std::thread::scope(|scope| {
+        let registration = scope.spawn(|| request.send(&body).unwrap().status().as_u16());
+        for (path, status) in [("/", 200), ("/health/live", 200), ("/health", 503)] {
+            assert_eq!(walpost.get(path).status, status, "{path}");
+        }
+        scene.kafka.start_node(0);
+        assert_eq!(registration.join().unwrap(), 201);
+    });
+    assert_eq!(walpost.get("/health").status, 200);
+    wait_task(&mut walpost, &scene.name, "RUNNING");
+    assert!(!walpost.log().contains("config_lost"));
+
+    scene.kafka.wipe();
+    walpost.wait_code("config_lost");
+    let lost = "configuration is lost";
+    run(&["status", &url])
+        .expect(3)
+        .says(&[lost, "register the connectors again"]);
+    let pause = format!("/connectors/{}/pause", scene.name);
+    for (method, path, body) in [("POST", "/connectors", &*body), ("PUT", &pause, "")] {
+        let answer = send(&mut walpost, method, path, body);
+        assert!(
+            answer.status == 500 && answer.body.contains(lost),
+            "{answer:?}"
+        );
+    }
+    let saved = send(&mut walpost, "GET", "/connectors?expand=info", "").json();
+    assert_eq!(saved[&scene.name]["info"]["config"]["name"], scene.name);
+    walpost.kill();
 }

@@ -202,7 +202,10 @@ impl Fleet {
             Ok(statuses) => {
                 let (seen, outage) =
                     tokio::join!(see(herder, statuses, &peers, login), herder.kafka_away());
-                (Verdict::new(Ok(&seen), outage), seen)
+                (
+                    Verdict::new(Ok(&seen), outage).with_config_loss(herder.config_loss()),
+                    seen,
+                )
             }
             Err(refusal) => (Verdict::new(Err(&refusal), None), Vec::new()),
         };
