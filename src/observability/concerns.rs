@@ -35,7 +35,7 @@ pub(crate) enum ConcernKind {
     UnsentPartition,
     /// Postgres rejects the updates and deletes of a published table, which has no replica identity.
     RejectedWrites,
-    /// A connector that starts for the first time is waiting for a table that it can publish.
+    /// A starting connector is waiting for a table that it can publish.
     AwaitedTable,
     /// Rows may have been deleted from a new outbox table before the waiting connector created its
     /// slot.

@@ -132,7 +132,7 @@ impl<'c> Attempt<'c> {
             Some((until, _)) if start.streams() => info!(
                 %until,
                 "the database no longer matches the configuration; delivering the earlier rows, then \
-                 stopping"
+                 stopping the stream"
             ),
             Some((_, failure)) => return Err(failure),
             None => {}

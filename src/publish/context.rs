@@ -12,6 +12,7 @@ use super::publication::TableLog;
 use super::requests::SourceRequests;
 use super::retry::RetryPlan;
 use super::slot_monitor::{MonitorHandle, SlotMonitor};
+use super::table_wait::DroppedTables;
 use crate::common::control::Control;
 use crate::common::lsn::Lsn;
 use crate::comparison::recovery::RecoverOptions;
@@ -68,6 +69,7 @@ pub(super) struct Learned {
     pub(super) lacked_publication: bool,
     /// An attempt has found no table, and could not store that yet. The table may exist by now.
     pub(super) unstored_wait: Option<TableWait>,
+    pub(super) dropped_tables: DroppedTables,
     /// An attempt has found an offset in the store.
     pub(super) has_loaded_offset: bool,
     /// The newest stored offset.
@@ -93,6 +95,7 @@ impl Context {
             kafka_authenticated: false,
             lacked_publication: false,
             unstored_wait: None,
+            dropped_tables: DroppedTables::None,
             has_loaded_offset: false,
             stored: None,
             batch_size: BatchSize::default(),

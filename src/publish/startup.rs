@@ -101,6 +101,7 @@ pub(super) async fn prepare(
     Box::pin(table_wait::wait_if_needed(context, learned, &session)).await?;
     context.monitor.set_server(connector);
     let (preflight, mut store) = preflight_and_open_store(context, learned, &session).await?;
+    learned.dropped_tables = table_wait::DroppedTables::find(context, &preflight);
     let mut slot_wait = SlotWait::new(context);
     let mut claim = Claim::default();
     let (start, observed) = loop {

@@ -19,6 +19,7 @@ use super::requests::SourceRequests;
 use super::retry::{Next, Reason, Remedy, Situation, decide};
 use super::slot_monitor::{DropOutcome, SlotMonitor};
 use super::slot_owner;
+use super::table_wait::DroppedTables;
 use crate::common::control::{Control, SlotPermits};
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::log::{LogCode, error, warn};
@@ -226,6 +227,10 @@ async fn run_attempts(
                 );
                 report_stopped(context).await;
                 return Ok(None);
+            }
+            Next::Fail if learned.dropped_tables.waits_after(&failure) => {
+                info!(%failure, "keeping the slot until a table can be published");
+                learned.dropped_tables = DroppedTables::Awaited;
             }
             Next::Fail => return Err(give_up(context, failure)),
         }

@@ -28,7 +28,7 @@ pub(in super::super) static WORKER: Family = Family {
         works("task.shutdown.graceful.timeout.ms", Kind::Millis(0), "10000", "Graceful shutdown timeout. Connect's default is 5000."),
         works("listeners", Kind::Listeners, "http://127.0.0.1:8083", "Addresses for metrics, probes, web UI and REST API. Port 0 picks a free port. In cluster mode the default is `http://:8083`, all interfaces."),
         works("topic.creation.enable", Kind::Flag, "true", "Whether connectors may create topics."),
-        works("table.wait.enabled", Kind::Flag, "false", "Whether a source's first start waits if no table matches its lists. It then publishes all rows of the new table, in every `snapshot.mode`."),
+        works("table.wait.enabled", Kind::Flag, "false", "Whether a source waits at startup if no table matches its lists. A first start then publishes all rows of the new table, in every `snapshot.mode`."),
         works("exactly.once.source.support", Kind::Choice(&["disabled", "preparing", "enabled"]), "disabled", "`enabled`: commit events and offset in one Kafka transaction. Needs an offsets topic. `preparing` behaves as `disabled`."),
         works("key.converter", Kind::Class, "org.apache.kafka.connect.storage.StringConverter", "Key converter of connectors that set none; its options have the prefix `key.converter.`."),
         works("value.converter", Kind::Class, "org.apache.kafka.connect.storage.StringConverter", "Value converter of connectors that set none."),

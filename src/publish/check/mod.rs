@@ -5,6 +5,7 @@ pub(crate) mod broker;
 use std::sync::Arc;
 
 use super::incremental::listing_in;
+use super::ownership;
 use super::producer_options;
 use super::slot_owner;
 use super::table_findings::TableFindings;
@@ -80,7 +81,10 @@ pub(crate) async fn check_startup(
                 return None;
             }
         }
-        if let Some(outcome) = table_wait(&session, &connector, facts).await.transpose() {
+        if let Some(outcome) = table_wait(worker, &session, &connector, facts)
+            .await
+            .transpose()
+        {
             checks.add(Subject::Startup, outcome);
             return None;
         }
@@ -138,15 +142,22 @@ pub(crate) async fn check_startup(
 
 /// A warning if `run` would wait for a table.
 async fn table_wait(
+    worker: &Worker,
     session: &Session,
     connector: &SourceConnector,
     facts: &StartupFacts,
 ) -> Result<Option<Outcome>, Failure> {
-    if !connector.waits_for_table || facts.is_slot_active() || facts.stored.is_some() {
+    if !connector.waits_for_table || facts.is_slot_active() {
         return Ok(None);
     }
-    let new_wait = find_table_wait(session, connector, &facts.server).await?;
-    if new_wait.is_none() && (facts.slot.is_some() || !facts.has_waited) {
+    let would_wait = if facts.stored.is_some() {
+        let preflight = Box::pin(ownership::preflight(session, worker, connector)).await;
+        preflight.is_ok_and(|it| it.has_lost_all_tables())
+    } else {
+        let new_wait = find_table_wait(session, connector, &facts.server).await?;
+        new_wait.is_some() || (facts.slot.is_none() && facts.has_waited)
+    };
+    if !would_wait {
         return Ok(None);
     }
     Ok(table_problem(session, connector).await?.map(|problem| {

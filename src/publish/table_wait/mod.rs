@@ -5,6 +5,7 @@
 //! also has its columns, key, privileges and publication.
 
 pub(super) mod deleted_rows;
+mod dropped;
 
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use crate::source::{
     Catalog, Preflight, ReplicationSlot, Server, SetupLock, find_table_wait, has_waited_for_tables,
     state_at_registration,
 };
+pub(super) use dropped::DroppedTables;
 
 /// How often to look for changes in the catalog. Rows that are deleted before the slot exists are lost, so
 /// it is short.
@@ -88,6 +90,10 @@ pub(super) async fn wait_if_needed(
     learned: &mut Learned,
     session: &Session,
 ) -> Result<(), Failure> {
+    if learned.dropped_tables == DroppedTables::Awaited {
+        return dropped::wait(context, session).await;
+    }
+    learned.dropped_tables = DroppedTables::None;
     let connector = &context.connector;
     let may_wait =
         connector.waits_for_table && !learned.has_streamed && context.recover_once.is_none();
@@ -129,26 +135,52 @@ pub(super) async fn wait_if_needed(
 /// Reports the problem of the tables until it is solved, or another instance streams from the slot.
 async fn poll_tables(context: &Context, session: &Session) -> Result<(), Failure> {
     let connector = &context.connector;
-    let catalog = Catalog::new(session);
     while !is_slot_active(session, connector).await? {
-        let tables = catalog.selected_tables(&connector.tables).await?;
-        let oids = Vec::from_iter(tables.iter().map(|table| table.oid));
-        // Read first, so that a change during the check leads to another check.
-        let version = catalog.version(oids.iter().copied()).await?;
+        let version = CatalogVersion::read(session, connector).await?;
         let Some(problem) = table_problem(session, connector).await? else {
             break;
         };
-        context.telemetry.waits_for_table(format!(
-            "waiting for a table that can be published (table.wait.enabled): {problem}"
-        ));
-        let due = Instant::now() + CHECK_INTERVAL;
-        while Instant::now() < due && catalog.version(oids.iter().copied()).await? == version {
-            sleep(POLL_INTERVAL).await;
-        }
+        report_wait(context, &problem);
+        version.wait_for_change(session).await?;
     }
     context.telemetry.has_table();
     info!("the wait for a table has ended");
     Ok(())
+}
+
+fn report_wait(context: &Context, problem: &str) {
+    context.telemetry.waits_for_table(format!(
+        "waiting for a table that can be published (table.wait.enabled): {problem}"
+    ));
+}
+
+/// The catalog's version for the selected tables. It is read before they are checked, so that a change
+/// during the check leads to another check.
+struct CatalogVersion {
+    oids: Vec<u32>,
+    version: String,
+}
+
+impl CatalogVersion {
+    async fn read(session: &Session, connector: &SourceConnector) -> Result<Self, Failure> {
+        let catalog = Catalog::new(session);
+        let tables = catalog.selected_tables(&connector.tables).await?;
+        let oids = Vec::from_iter(tables.iter().map(|table| table.oid));
+        let version = catalog.version(oids.iter().copied()).await?;
+        Ok(Self { oids, version })
+    }
+
+    /// Returns once the version has changed, or after [`CHECK_INTERVAL`].
+    async fn wait_for_change(&self, session: &Session) -> Result<(), Failure> {
+        let catalog = Catalog::new(session);
+        let due = Instant::now() + CHECK_INTERVAL;
+        while Instant::now() < due
+            && catalog.version(self.oids.iter().copied()).await? == self.version
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
 }
 
 async fn is_slot_active(session: &Session, connector: &SourceConnector) -> Result<bool, Failure> {

@@ -127,9 +127,14 @@ impl Preflight {
         Ok(problems.chain(check.unreadable(&tables)).collect())
     }
 
+    /// Whether the slot exists, but none of the tables that the connector needs.
+    pub(crate) fn has_lost_all_tables(&self) -> bool {
+        self.tables.is_empty() && !self.outdated.is_empty()
+    }
+
     /// What rows of tables mean that are not ours.
     pub fn foreign(&self) -> Foreign {
-        if self.tables.is_empty() && !self.outdated.is_empty() {
+        if self.has_lost_all_tables() {
             Foreign::Stop
         } else {
             Foreign::PassOver

@@ -191,7 +191,7 @@ fn concern(concern: &Concern) -> ProblemNote {
             return ProblemNote::new(
                 "Waiting for a table",
                 "Run the application's migrations, or fix the reported problem. The connector then starts by \
-                 itself. It creates no slot until then.",
+                 itself.",
                 LATER_TABLE,
             )
             .caused_by(Some(&concern.cause));

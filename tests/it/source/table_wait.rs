@@ -81,7 +81,7 @@ fn the_wait_outlasts_a_restart_and_an_interrupted_snapshot() {
     wait_verdict(&mut walpost, "well", "All is well");
     walpost.stop();
 
-    // A connector with an offset does not wait, because its table has been lost.
+    // A connector that has lost its slot too does not wait.
     scene.drop_slot();
     scene.sql("drop table outbox");
     Walpost::start(&worker, &[&connector]).expect_exit(2, &["matches table.include.list"]);
@@ -320,5 +320,36 @@ fn a_slot_that_was_created_in_advance_does_not_end_the_wait() {
     walpost.wait_streaming();
     scene.event("a", 1);
     assert_eq!(numbers(scene.tail("order").exactly(1)), [1]);
+    walpost.stop();
+}
+
+#[test]
+fn a_restart_delivers_the_backlog_of_a_dropped_table_and_waits_for_the_new_one() {
+    let mut scene = Scene::new("wait_dropped");
+    let (worker, connector) = (waiting_worker(&scene), scene.connector());
+    let mut tail = scene.tail("order");
+    let mut walpost = start(&worker, &connector);
+    walpost.wait_streaming();
+    walpost.stop();
+    scene.event("a", 1);
+    scene.sql("drop table outbox, other");
+    run_files(&["check"], &worker, &[&connector])
+        .expect(0)
+        .says(&["would wait for a table"]);
+
+    let mut walpost = start(&worker, &connector).allowing_codes(&["table_published_late"]);
+    wait_verdict(&mut walpost, "attention", "the slot is kept");
+    assert_eq!(numbers(tail.at_least(1)), [1]);
+    let status = walpost.get(&format!("/connectors/{}/status", scene.name));
+    assert_eq!(status.json()["tasks"][0]["state"], "RUNNING");
+    assert_eq!(walpost.get("/health/ready").status, 503);
+
+    scene.sql("create table outbox (id uuid primary key)");
+    wait_verdict(&mut walpost, "attention", "aggregatetype");
+    scene.sql(&format!("drop table outbox; {OUTBOX}"));
+    walpost.wait_ready();
+    scene.event("a", 2);
+    assert_eq!(numbers(tail.exactly(2)), [1, 2]);
+    assert!(!walpost.log().contains("created the slot"));
     walpost.stop();
 }
