@@ -405,13 +405,18 @@ fn next(
             script = shown(&place.beside(sample::SCRIPT)),
         );
     }
-    let stop = if polled.is_some() {
-        "Stop the polling relay, then:\n"
-    } else {
-        ""
+    let (before, after) = match polled {
+        Some(polled) if polled.privilege.is_some() => ("Stop the polling relay, then:\n", ""),
+        // Without a marker, nothing shows which rows were written while neither was running.
+        Some(_) => (
+            "Keep the polling relay running, and start walpost:\n",
+            "Stop the relay only once walpost is streaming, and the relay has sent every row from before \
+             that.\nBoth publish the rows of this overlap, so consumers get duplicates.\n",
+        ),
+        None => ("", ""),
     };
     format!(
-        "wrote {file} for {}\n{assumption}\n{verification}\n\nNext:\n  {program} check {worker}{file}\n{stop}  {program} run {worker}{file}\n",
+        "wrote {file} for {}\n{assumption}\n{verification}\n\nNext:\n  {program} check {worker}{file}\n{before}  {program} run {worker}{file}\n{after}",
         table.label()
     )
 }

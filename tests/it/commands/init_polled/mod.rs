@@ -247,6 +247,21 @@ fn a_terminal_answers_what_options_would() {
 }
 
 #[test]
+fn only_a_relay_with_a_marker_is_stopped_before_walpost_starts() {
+    const STOP_FIRST: &str = "Stop the polling relay, then";
+    let mut scene = fresh();
+    scene.sql(
+        "create table outbox (id bigserial primary key, topic text, message_key text, payload jsonb)",
+    );
+    let unmarked = install(&scene, "--no-marker").expect(0);
+    assert!(!unmarked.stdout.contains(STOP_FIRST));
+    unmarked.says(&["Keep the polling relay running", "duplicates"]);
+    install(&scene, "--delete-sent")
+        .expect(0)
+        .says(&[STOP_FIRST]);
+}
+
+#[test]
 fn a_marker_is_left_alone_where_debezium_reads_the_table() {
     let mut scene = Scene::new("init");
     scene.sql("alter table outbox add sent_at timestamptz, add topic text; create publication theirs for table outbox");

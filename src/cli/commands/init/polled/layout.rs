@@ -214,8 +214,9 @@ impl<'t> Layout<'t> {
         let id = &self.id.name;
         if matches!(self.marker, Marker::None) {
             return questions.warn(
-                "without a marker the snapshot publishes every existing row; set \
-                 snapshot.mode=no_data to publish only new ones",
+                "without a marker the snapshot publishes every existing row; \
+                 snapshot.mode=no_data publishes only new ones, and loses rows unless the relay \
+                 overlaps with walpost",
             );
         }
         if !self.id.identifies_row {
