@@ -206,6 +206,8 @@ async fn check_server(
     let replication = Replication::open(&connector.database).await;
     let opened = replication.map(|_| "opened a replication connection".to_owned());
     checks.add(Subject::Replication, opened);
+    let risk = Server::new(session).standby_feedback_risk().await;
+    checks.warn_if_found(Subject::Replication, risk);
     let is_synchronous = Server::new(session).would_be_synchronous_standby().await;
     let warning = is_synchronous.map(|it| it.then_some(SYNCHRONOUS_STANDBY));
     checks.warn_if_found(Subject::SynchronousReplication, warning);

@@ -13,6 +13,10 @@ pub(super) use service::UNMANAGED;
 const STANDBY_CANNOT_DECODE: &str = "effective_wal_level is replica on this standby, but logical \
     decoding needs logical; connect to the primary, or set wal_level = logical there and restart it";
 
+const NO_STANDBY_FEEDBACK: &str = "hot_standby_feedback is off on this replica, so a vacuum on the \
+    primary can invalidate the slot, which loses its undelivered events; set hot_standby_feedback = on \
+    on the replica, and reload its configuration";
+
 /// Queries the server that a session is connected to.
 #[derive(Clone, Copy)]
 pub(crate) struct Server<'a> {
@@ -55,6 +59,14 @@ impl<'a> Server<'a> {
             ))
             .coded(LogCode::WalLevelInsufficient),
         ))
+    }
+
+    /// A warning if the server is a standby whose primary may remove catalog rows that a slot needs.
+    pub(crate) async fn standby_feedback_risk(self) -> Result<Option<&'static str>, Failure> {
+        let sql =
+            "SELECT pg_is_in_recovery() AND NOT current_setting('hot_standby_feedback')::boolean";
+        let row = self.session.row("read hot_standby_feedback", sql).await?;
+        Ok((row.get(0) == Some("t")).then_some(NO_STANDBY_FEEDBACK))
     }
 
     /// No slot has been sent anything beyond this position.

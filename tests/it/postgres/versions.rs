@@ -6,6 +6,7 @@ use std::thread;
 
 use crate::support::command::run_files;
 use crate::support::outbox::Outbox;
+use crate::support::postgres::Shutdown::Fast;
 use crate::support::{Kafka, Postgres, Scene, wait};
 
 #[test]
@@ -60,6 +61,25 @@ fn a_standby_of_postgres_19_decodes_only_if_its_primary_does() {
     wait::until("the standby can decode", wait::SOON, || {
         check().code == Some(0)
     });
+}
+
+#[test]
+fn check_warns_of_a_replica_without_feedback() {
+    let primary = Postgres::primary(17, &[]);
+    let standby = primary.standby(&[]);
+    let scene = Scene::on("versions", primary, Kafka::shared());
+    let is_warned = |server: &Postgres| {
+        let connector = (scene.connector()).set("database.port", &server.port().to_string());
+        let checked = run_files(&["check"], &scene.worker(), &[&connector]);
+        checked.stdout.contains("hot_standby_feedback is off")
+    };
+    assert!(!is_warned(&scene.postgres));
+    standby.set("hot_standby_feedback", "off");
+    standby.restart(Fast);
+    wait::until("check warns", wait::SOON, || is_warned(&standby));
+    standby.set("hot_standby_feedback", "on");
+    standby.restart(Fast);
+    wait::until("the warning ends", wait::SOON, || !is_warned(&standby));
 }
 
 #[test]
