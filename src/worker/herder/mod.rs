@@ -254,6 +254,12 @@ impl Herder {
     /// Returns the states of a connector and its tasks. A distributed worker takes them from the
     /// status topic.
     pub fn status(&self, name: &str) -> Result<Status, Refusal> {
+        // Read first, so that a start that fails in between is not reported as running.
+        let is_starting = match &self.store {
+            ConfigStore::Files(_) => self.fleet.is_starting(name),
+            // The record may be that of a killed worker, or of the previous configuration.
+            ConfigStore::Topics(topics) => topics.cluster()?.is_starting(name, &self.fleet),
+        };
         let found = match &self.store {
             ConfigStore::Files(files) => find(files, name).and_then(|one| {
                 let state = self.fleet.state(name)?;
@@ -269,15 +275,17 @@ impl Herder {
         };
         let mut status = found
             .ok_or_else(|| Refusal::Unknown(format!("No status found for connector {name}")))?;
-        let is_starting = match &self.store {
-            ConfigStore::Files(_) => self.fleet.is_starting(name),
-            // The record may be that of a killed worker, or of the previous configuration.
-            ConfigStore::Topics(topics) => topics.cluster()?.is_starting(name, &self.fleet),
-        };
-        if is_starting {
+        if is_starting || self.has_outdated_claim(&status) {
             status.mark_starting();
         }
         Ok(status)
+    }
+
+    /// Whether `status` names this worker for a connector that has failed here or is not in the fleet.
+    fn has_outdated_claim(&self, status: &Status) -> bool {
+        let is_own = |task: &TaskStatus| task.standing.worker_id == *self.worker_id;
+        let state = self.fleet.state(&status.name);
+        status.tasks.iter().all(is_own) && matches!(state, None | Some(RunState::Failed { .. }))
     }
 
     /// As [`Herder::status`], but a connector without a record in the status topic counts as starting.

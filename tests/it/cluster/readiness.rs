@@ -6,6 +6,7 @@ use crate::changes;
 use crate::http::rest::send;
 use crate::support::command::run;
 use crate::support::consumer::numbers;
+use crate::support::postgres::Shutdown;
 use crate::support::{Kafka, Postgres, Scene, Walpost, connect, http, kafka, wait};
 
 const BLOCKED: &str = "is not created yet";
@@ -27,7 +28,7 @@ fn assert_starting(walpost: &mut Walpost, name: &str) {
 
 /// An open transaction blocks the slots of a whole server, so these tests do not share one.
 fn private_scene() -> Scene {
-    Scene::on("running", Postgres::start(&[]), Kafka::shared())
+    Scene::on("running", Postgres::private(&[]), Kafka::shared())
 }
 
 #[test]
@@ -63,7 +64,7 @@ fn neither_a_task_nor_its_standby_runs_before_the_slot_is_consistent() {
 
     // The slot keeps capturing while the connector cannot reach it.
     first.allow_any_warning();
-    scene.postgres.stop();
+    scene.postgres.stop(Shutdown::Fast);
     first.wait_log("interrupted");
     assert_eq!(task_state(&mut first, &name), "RUNNING");
     send(
