@@ -1,5 +1,6 @@
 //! A Postgres of our own.
 
+mod disk;
 mod dump;
 mod external;
 
