@@ -256,7 +256,7 @@ async fn free_store(
         let options = producer_options(worker, connector, BatchSize::default());
         Producer::open(&options)?.fence().await?;
     }
-    let check = SkipCheck::before(connector, &mut store, slot, server).await;
+    let check = SkipCheck::before(&session, connector, &mut store, slot, server).await;
     Ok((store, check))
 }
 

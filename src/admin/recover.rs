@@ -32,6 +32,9 @@ pub(crate) async fn dry_run(
     let mut facts = StartupFacts::read(&config.worker, &connector, &session).await?;
     publish::slot_owner::verify(&session, &connector, &facts).await?;
     facts
+        .check_wal_preferring_copy(&connector, &session)
+        .await?;
+    facts
         .verify_publication_switch(&connector, &session, SwitchCheck::Recovery(options))
         .await?;
     facts.verify(&connector)?;

@@ -9,7 +9,7 @@ use crate::config::internal::SourceConnector;
 use crate::offset::{
     Decision, Gap, MUST_VERIFY, Mode, OffsetStore, Policy, SlotFate, SnapshotState,
 };
-use crate::postgres::ServerIdentity;
+use crate::postgres::{ServerIdentity, Session};
 use crate::source::SlotState;
 
 /// The facts from before a change. The change does not depend on them, since it is also the remedy for
@@ -27,17 +27,22 @@ enum Delivered {
 
 impl SkipCheck {
     pub(super) async fn before(
+        session: &Session,
         connector: &SourceConnector,
         store: &mut OffsetStore,
         slot: Option<SlotState>,
         server: ServerIdentity,
     ) -> Self {
-        Self(match store.load_to_replace().await {
-            Ok(stored) => {
-                StartupFacts::new(connector, stored, store.loaded_horizon(), slot, server).await
-            }
-            Err(failure) => Err(failure),
-        })
+        let reading = async {
+            let stored = store.load_to_replace().await?;
+            let mut facts =
+                StartupFacts::new(connector, stored, store.loaded_horizon(), slot, server).await?;
+            facts.wal_evidence = store.loaded_wal_evidence();
+            let pinned = connector.at(session.host());
+            facts.check_wal_preferring_copy(&pinned, session).await?;
+            Ok(facts)
+        };
+        Self(reading.await)
     }
 
     /// Call it once `store` has the new offset.
@@ -76,6 +81,7 @@ impl SkipCheck {
         let policy = Policy::for_source(connector);
         let delivered = delivered(&facts, &policy)?;
         facts.stored = store.load().await?;
+        facts.wal_differs = false;
         // An outbox has no deletes to miss.
         let replaces_slot = Mode::of(connector) == Mode::ChangeEvents
             && !matches!(facts.gap(&policy)?, (_, SlotFate::Keep(_)));
@@ -108,7 +114,7 @@ fn delivered(facts: &StartupFacts, policy: &Policy) -> Result<Delivered, Failure
         (None, (_, SlotFate::Keep(confirmed))) => Delivered::UpTo(confirmed),
         (None, _) => Delivered::NotStarted,
         (_, (Some(Gap::TimelineForked(fork)), _)) => Delivered::UpTo(fork),
-        (_, (Some(Gap::OffsetPastWalEnd), _)) => {
+        (_, (Some(Gap::OffsetPastWalEnd | Gap::WalDiffers), _)) => {
             Delivered::Unknown("the server was restored to before the previous offset")
         }
         // Another slot of the same database has the same WAL.

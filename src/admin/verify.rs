@@ -130,6 +130,7 @@ pub(super) async fn await_snapshot(
     drop(progress);
     let mut facts = StartupFacts::read(worker, connector, session).await?;
     if slot_use == SlotUse::IfIdle {
+        facts.check_wal_preferring_copy(connector, session).await?;
         facts.probe_publication(connector, session).await?;
     }
     let (gap, fate) = facts.gap(&Policy::for_source(connector))?;

@@ -99,7 +99,10 @@ impl<'w> Comparison<'w> {
     ) -> Result<Self, Failure> {
         let session = Session::open(&configured.database, "verify").await?;
         let connector = configured.at(session.host());
-        let facts = StartupFacts::read(worker, &connector, &session).await?;
+        let mut facts = StartupFacts::read(worker, &connector, &session).await?;
+        facts
+            .check_wal_preferring_copy(&connector, &session)
+            .await?;
         verify_streaming(&connector, &facts)?;
         let known = known_in(&facts);
         let has_same_tables = known.has_lists_of(&connector);

@@ -32,6 +32,8 @@ pub(crate) enum Gap {
     SlotAhead(Lsn),
     /// The stored offset is past the end of the server's WAL.
     OffsetPastWalEnd,
+    /// The server's WAL reaches the stored offset, but has other commits than were streamed.
+    WalDiffers,
     /// The server's timeline forked at this LSN, before the stored offset.
     TimelineForked(Lsn),
     /// The stored offset belongs to another cluster, database or slot, or to a later timeline.
@@ -49,7 +51,9 @@ impl Gap {
             Gap::Invalidated(_) => LogCode::SlotInvalidated,
             Gap::NoPublication => LogCode::PublicationMissing,
             Gap::SlotAhead(_) => LogCode::SlotAhead,
-            Gap::OffsetPastWalEnd | Gap::TimelineForked(_) => LogCode::OffsetAheadOfServer,
+            Gap::OffsetPastWalEnd | Gap::WalDiffers | Gap::TimelineForked(_) => {
+                LogCode::OffsetAheadOfServer
+            }
             Gap::Foreign { .. } => LogCode::OffsetForeign,
         }
     }
@@ -67,7 +71,7 @@ impl Gap {
             Gap::NoSlot | Gap::Invalidated(_) | Gap::NoPublication => {
                 "publish the current rows with snapshot.mode=when_needed"
             }
-            Gap::OffsetPastWalEnd | Gap::TimelineForked(_) => {
+            Gap::OffsetPastWalEnd | Gap::WalDiffers | Gap::TimelineForked(_) => {
                 "connect to the server that has the newest data, or publish the current rows with \
                  snapshot.mode=when_needed"
             }
@@ -95,7 +99,7 @@ impl Gap {
                  drop the slot if it exists, then use \
                  \"walpost offsets reset\" and snapshot.mode=no_data"
             }
-            Gap::OffsetPastWalEnd | Gap::TimelineForked(_) => {
+            Gap::OffsetPastWalEnd | Gap::WalDiffers | Gap::TimelineForked(_) => {
                 "connect to the server that has the newest data, or publish the rows that Kafka lacks \
                  with \"walpost recover\" or offset.gap.strategy=recover; otherwise publish every row \
                  again with snapshot.mode=when_needed, or accept the gap with \"walpost offsets set\", \
@@ -151,6 +155,11 @@ impl Gap {
                 "{stored}, but the server is only at {server}: it was restored from a backup, or \
                  a lagging standby was promoted, {}",
                 differing(server)
+            ),
+            Gap::WalDiffers => format!(
+                "{stored}, but slot {slot:?} has other commits than those that were streamed up to \
+                 there: the server was restored from a backup, or a database and its clone share \
+                 this offset"
             ),
             Gap::Foreign { what, stored, here } => {
                 format!("the stored offset belongs to {what} {stored}, but this is {here}")

@@ -21,6 +21,7 @@ mod table_wait;
 mod takeover;
 mod transaction;
 mod value;
+mod wal_evidence;
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -50,11 +51,16 @@ pub(crate) use split::TablesReceipt;
 #[cfg(feature = "fuzzing")]
 pub use split::check_tables_record;
 pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
-pub(crate) use startup::{decide_in_mode, decide_without_publication, find_gap};
+pub(crate) use startup::{
+    decide_in_mode, decide_with_other_wal, decide_without_publication, find_gap,
+};
 pub(crate) use table_wait::TableWait;
 pub(crate) use takeover::verify_takeover;
 use value::OffsetMetadata;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
+pub(crate) use wal_evidence::{
+    CommitStamp, DecodingOptions, EvidenceLog, SeenCommits, WalEvidence,
+};
 
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
@@ -206,6 +212,18 @@ impl OffsetStore {
     /// The publications in the offset that [`OffsetStore::load`] has read.
     pub(crate) fn loaded_publications(&self) -> PublicationNames {
         PublicationNames::recalled(self.loaded.as_ref())
+    }
+
+    /// What the offset that [`OffsetStore::load`] has read records about the WAL before it.
+    pub(crate) fn loaded_wal_evidence(&self) -> Option<WalEvidence> {
+        let members = self.loaded.as_ref()?;
+        let at = StoredOffset::decode(members).ok()?.position?;
+        WalEvidence::recalled(members, at.lsn())
+    }
+
+    /// What later offsets record about the WAL before them.
+    pub(crate) fn wal_evidence(&self) -> &EvidenceLog {
+        &self.metadata.wal_evidence
     }
 
     /// Whether topics may differ from their tables, from [`OffsetStore::recall`] on.

@@ -6,7 +6,7 @@ use super::draft::Draft;
 use super::others::ReadScope;
 use super::{
     Backend, DriftCause, Horizon, Mode, OffsetStore, SnapshotLog, SnapshotState, StoredOffset,
-    value,
+    value, wal_evidence,
 };
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -75,7 +75,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// `Config` if the value is not a valid offset. After other errors it may not be stored.
-    pub async fn put(&mut self, members: Map<String, Value>) -> Result<(), Failure> {
+    pub async fn put(&mut self, mut members: Map<String, Value>) -> Result<(), Failure> {
         let offset = StoredOffset::decode(&members).map_err(|problem| {
             Failure::config(format!("invalid offset: {problem}")).coded(LogCode::OffsetInvalid)
         })?;
@@ -83,6 +83,8 @@ impl OffsetStore {
             .mode
             .verify(Mode::of_offset(&members), &self.connector)?;
         self.note_move(offset.position);
+        // The operator vouches for this offset, even if it is a copy of one that the WAL contradicts.
+        members.shift_remove(wal_evidence::MEMBER);
         // An offset that was read from this server and edited keeps the part of its horizon that holds.
         if offset.identity == self.metadata.identity {
             let at = offset.position.map(ResumePoint::lsn);

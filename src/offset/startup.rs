@@ -250,6 +250,26 @@ pub(crate) fn decide_without_publication(
     }
 }
 
+/// The decision for [`Gap::WalDiffers`], which is that for any restore.
+pub(crate) fn decide_with_other_wal(
+    stored: Option<&StoredOffset>,
+    slot: Option<&SlotFacts>,
+    server: &ServerFacts,
+    policy: &Policy,
+    mode: Mode,
+) -> Decision {
+    let case = StartupState {
+        stored,
+        slot,
+        server,
+        policy,
+        mode,
+    };
+    let at = stored.and_then(|stored| stored.position);
+    case.snapshot_or_fail(Gap::WalDiffers, at)
+        .unwrap_or_else(Decision::Stop)
+}
+
 struct StartupState<'a> {
     stored: Option<&'a StoredOffset>,
     slot: Option<&'a SlotFacts>,

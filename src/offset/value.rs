@@ -15,6 +15,7 @@ use super::ownership;
 use super::ownership::{OwnTables, Ownership, Roots};
 use super::publication_names::PublicationNames;
 use super::snapshots::SnapshotLog;
+use super::wal_evidence::EvidenceLog;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 
 /// The server, database and slot that an offset belongs to.
@@ -90,6 +91,7 @@ pub(super) struct OffsetMetadata {
     pub(super) identity: Option<OffsetIdentity>,
     pub(super) ownership: Ownership,
     pub(super) horizon: HorizonTracker,
+    pub(super) wal_evidence: EvidenceLog,
     pub(super) snapshots: SnapshotLog,
     pub(super) drift: Drift,
     pub(super) publications: PublicationNames,
@@ -220,7 +222,11 @@ pub(super) fn encode(
         ("ts_usec", commit.map(|commit| json!(commit.time_us))),
     ];
     let known = |(name, value): (&str, Option<Value>)| Some((name.to_owned(), value?));
-    let members = members.into_iter().filter_map(known).collect();
+    let mut members = members.into_iter().filter_map(known).collect();
+    let partial_xid = partial.and_then(|partial| partial.xid);
+    metadata
+        .wal_evidence
+        .add_to_offset(&mut members, at.lsn(), partial_xid);
     with_metadata(members, metadata, Some(at))
 }
 

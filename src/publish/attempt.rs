@@ -16,7 +16,7 @@ use super::slot_reader::SlotReader;
 use super::startup::{Prepared, Start, prepare};
 use super::stream::RunningStream;
 use super::table_wait::{self, deleted_rows};
-use super::{Recovered, catch_up, drift, publication, slot_creation, snapshot};
+use super::{Recovered, catch_up, drift, publication, slot_creation, snapshot, wal_check};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::losses;
@@ -27,7 +27,8 @@ use crate::comparison::{
 use crate::config::internal::SourceConnector;
 use crate::config::{Slot, SnapshotMode, Worker};
 use crate::offset::{
-    Decision, DriftCause, Horizon, MUST_VERIFY, Mode, Partial, RowScope, SlotFate, Stored,
+    Decision, DecodingOptions, DriftCause, Horizon, MUST_VERIFY, Mode, Partial, RowScope, SlotFate,
+    Stored,
 };
 use crate::postgres::{ServerIdentity, is_missing_publication};
 use crate::producer::{BatchSize, Producer, ProducerOptions};
@@ -351,6 +352,7 @@ impl<'c> Attempt<'c> {
 
     /// See [`catch_up::publish`].
     async fn catch_up(&self, ready: &mut Prepared, from: Lsn, end: Lsn) -> Result<bool, Failure> {
+        wal_check::before_jump(&self.context.connector, ready, from, end).await;
         let replication = self.connect_replication(&ready.server).await?;
         let options = self.start_options(ResumePoint::slot_start(from), None, ready.foreign);
         let mut source = replication.start(options).await?;
@@ -500,6 +502,10 @@ impl<'c> Attempt<'c> {
         let slot = ReplicationSlot::new(&ready.session, name)
             .verify_has_not_moved(expected)
             .await?;
+        // The server starts at the slot's confirmed LSN if that is later.
+        let evidence = ready.store.wal_evidence().clone();
+        let seen = evidence.begin_stream(expected, DecodingOptions::of(&connector));
+        source.continue_after(expected, seen);
         // Before the connector is ready, or `verify` could not vouch for its first events.
         ready.sampler.start_scope(&ready.session).await?;
         let horizon = &self.context.observers.horizon;
@@ -529,7 +535,13 @@ impl<'c> Attempt<'c> {
             self.context.telemetry.reconnected();
         }
         let context = &*self.context;
-        let mut reader = SlotReader::new(context, source, at.lsn(), &mut self.learned.stored);
+        let mut reader = SlotReader::new(
+            context,
+            source,
+            at.lsn(),
+            evidence,
+            &mut self.learned.stored,
+        );
         if let Some(stored) = stored {
             reader.confirm(stored).await?;
         }

@@ -37,6 +37,7 @@ mod supervisor;
 mod table_findings;
 mod table_wait;
 mod timer;
+mod wal_check;
 
 pub(crate) use attempt::producer_options;
 pub(crate) use counters::announce_change_events;

@@ -20,7 +20,7 @@ use tracing::info;
 use super::attempt::{Attempt, Started};
 use super::dead_letters::ReadFrom;
 use super::startup::Prepared;
-use super::{publication, snapshot};
+use super::{publication, snapshot, wal_check};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -75,6 +75,9 @@ impl<'c> Attempt<'c> {
             Err(failure) => return Err(self.undo(&ready, &recovery, failure).await),
         };
         let (at, partial) = recovery.resume.unwrap_or((consistent_point, None));
+        if let (SlotFate::Keep(from), None) = (recovery.slot, recovery.resume) {
+            wal_check::before_jump(&context.connector, &ready, from, at.lsn()).await;
+        }
         let horizon = recovery.next_horizon(consistent_point.lsn(), witnesses);
         context
             .observers

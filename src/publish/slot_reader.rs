@@ -11,7 +11,7 @@ use super::progress::StageProgress;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::observability::{self, Stage};
-use crate::offset::Stored;
+use crate::offset::{EvidenceLog, Stored};
 use crate::postgres::Session;
 use crate::source::row::{Details, Event};
 use crate::source::{Source, Unfinished};
@@ -21,6 +21,7 @@ pub(super) struct SlotReader<'c> {
     context: &'c Context,
     pub(super) source: Source,
     progress: StageProgress,
+    evidence: EvidenceLog,
     /// The connector's newest stored offset.
     stored: &'c mut Option<Lsn>,
 }
@@ -30,6 +31,7 @@ impl<'c> SlotReader<'c> {
         context: &'c Context,
         mut source: Source,
         at: Lsn,
+        evidence: EvidenceLog,
         stored: &'c mut Option<Lsn>,
     ) -> Self {
         source.provide_transaction_metadata(context.connector.routing.transaction_topic.is_some());
@@ -43,6 +45,7 @@ impl<'c> SlotReader<'c> {
             context,
             source,
             progress: StageProgress::starting_at(at),
+            evidence,
             stored,
         }
     }
@@ -133,6 +136,12 @@ impl EventSource for SlotReader<'_> {
         self.progress.received(self.source.received());
         if let Some(end) = batch.last {
             self.progress.add_batch(end.lsn(), batch.commits);
+            if let Some(seen) = self.source.commits_before(end.lsn()) {
+                self.evidence.add(end.lsn(), seen);
+            }
+        }
+        if let Some((xid, commit)) = self.source.open_commit() {
+            self.evidence.set_open_transaction(xid, commit);
         }
     }
 

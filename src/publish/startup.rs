@@ -14,6 +14,7 @@ use super::pipeline::Pipeline;
 use super::slot_owner::{self, OwnerWarning};
 use super::table_findings::verify_keys;
 use super::table_wait;
+use super::wal_check;
 use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
@@ -121,6 +122,7 @@ pub(super) async fn prepare(
                     &mut store,
                     slot,
                     &preflight.identity,
+                    &mut claim.lock,
                 )
                 .await?
                 {
@@ -319,6 +321,7 @@ async fn load_and_decide(
     store: &mut OffsetStore,
     slot: Option<SlotState>,
     known: &ServerIdentity,
+    lock: &mut Option<SetupLock>,
 ) -> Result<(Start, Observed), Failure> {
     let connector = &context.connector;
     let held = slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
@@ -362,6 +365,7 @@ async fn load_and_decide(
         StartupFacts::new(connector, stored, horizon.unwrap_or_default(), slot, server).await?;
     facts.other_offsets = store.loaded_others().to_vec();
     let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
+    wal_check::on_start(context, session, store, &mut facts, lock, &mut replication).await?;
     store.set_publication(&connector.publication.name);
     facts.publications = store.loaded_publications();
     if let Some(options) = context.recover_once {

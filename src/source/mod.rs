@@ -90,6 +90,7 @@ pub use slot::{Holder, ServerSample, SlotState};
 pub(crate) use snapshot::check_snapshot;
 pub use snapshot::{SnapshotProgress, SnapshotReader};
 pub use stream::Source;
+pub(crate) use stream::WalReplay;
 pub(crate) use stream_facts::StreamFacts;
 pub(crate) use streaming::{ProtocolSwitch, Streaming};
 pub(crate) use tables::{Hiding, LastListing, LostRestriction};

@@ -22,6 +22,23 @@ pub(crate) enum ProbedSlot {
     TemporaryCopy,
 }
 
+impl ProbedSlot {
+    /// Returns a connection, and the name of the slot to stream from.
+    pub(super) async fn open(
+        self,
+        session: &Session,
+        connector: &SourceConnector,
+    ) -> Result<(Replication, String), Failure> {
+        match self {
+            Self::Own => {
+                let replication = Replication::connect_for(connector).await?;
+                Ok((replication, connector.slot.name.clone()))
+            }
+            Self::TemporaryCopy => copy_slot(session, connector).await,
+        }
+    }
+}
+
 /// Whether a commit in `range` has a change from a time without the publication. Reads the slot
 /// without confirming anything, unless the publication is older than all that the slot retains.
 pub(crate) async fn slot_lacks_publication(
@@ -45,10 +62,7 @@ pub(crate) async fn slot_lacks_publication(
     {
         return Ok(false);
     }
-    let (replication, slot) = match probed {
-        ProbedSlot::Own => (Replication::connect_for(connector).await?, slot.clone()),
-        ProbedSlot::TemporaryCopy => copy_slot(session, connector).await?,
-    };
+    let (replication, slot) = probed.open(session, connector).await?;
     let options = StartOptions {
         slot,
         publication: publication.clone(),

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use serde_json::Value;
+use tokio::time::{Instant, sleep};
 use tokio_postgres::SimpleQueryRow;
 
 use super::SetupLock;
@@ -13,6 +14,10 @@ use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Doing, Session, literal, number};
+
+/// How often, and for how long, to check whether a walsender has released the slot.
+const RELEASE_POLL: Duration = Duration::from_millis(10);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A slot as the server describes it. What this server's version does not tell is `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -140,6 +145,20 @@ impl<'a> ReplicationSlot<'a> {
             ))),
             _ => Ok(slot),
         }
+    }
+
+    /// Waits for the walsender `pid` of a closed connection to release the slot. After the timeout,
+    /// START_REPLICATION reports that the slot is in use.
+    pub(super) async fn wait_for_release(self, pid: i32) -> Result<(), Failure> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        while Instant::now() < deadline {
+            let slot = self.state().await?;
+            if slot.is_none_or(|slot| slot.active_pid != Some(pid)) {
+                break;
+            }
+            sleep(RELEASE_POLL).await;
+        }
+        Ok(())
     }
 
     /// The slot's state, or `None` when there is no such slot.

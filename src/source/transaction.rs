@@ -5,7 +5,7 @@ use super::row::Boundary;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::common::xid::Xid;
-use crate::offset::Partial;
+use crate::offset::{CommitStamp, Partial};
 
 /// What is read of a transaction, or of the existing rows, that has not come to its end.
 #[derive(Debug, Clone, Copy, Default)]
@@ -77,6 +77,16 @@ impl TransactionState {
             Lsn::new(open.final_lsn)?,
             Lsn::new(behind)?,
         ))
+    }
+
+    /// The open transaction's id, and the LSN and time of its commit.
+    pub(super) fn open_commit(&self) -> Option<(u32, CommitStamp)> {
+        let open = self.open.as_ref()?;
+        let commit = CommitStamp {
+            lsn: open.final_lsn,
+            stamp: open.commit.time_us,
+        };
+        Some((open.commit.xid, commit))
     }
 
     /// How far the open transaction has come, or one that an earlier stream did not finish.

@@ -14,7 +14,8 @@ use crate::config::internal::SourceConnector;
 use crate::offset::{
     Decision, DriftMark, Gap, Horizon, Mode, OffsetStore, OtherOffset, Ownership, Policy,
     PublicationNames, ServerFacts, SlotFacts, SlotFate, SnapshotMembers, SnapshotState,
-    StoredOffset, decide_in_mode, decide_without_publication, find_gap, verify_takeover,
+    StoredOffset, WalEvidence, decide_in_mode, decide_with_other_wal, decide_without_publication,
+    find_gap, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{
@@ -32,7 +33,11 @@ pub(crate) struct StartupFacts {
     pub(crate) slot: Option<SlotState>,
     pub(crate) server: ServerIdentity,
     /// Each earlier timeline and its end, if the server was promoted since the offset was stored.
-    past_timelines: Vec<(u32, Lsn)>,
+    pub(super) past_timelines: Vec<(u32, Lsn)>,
+    /// What the stored offset records about the WAL before it. [`StartupFacts::new`] leaves it empty.
+    pub(crate) wal_evidence: Option<WalEvidence>,
+    /// [`StartupFacts::check_wal`] has found that the server's WAL contradicts the stored offset.
+    pub(crate) wal_differs: bool,
     /// A probe has found that the slot has changes from a time when the publication did not exist.
     lacks_publication: bool,
     /// The connector had to wait for its configured tables to be created, and has not delivered
@@ -82,6 +87,8 @@ impl StartupFacts {
             slot,
             server,
             past_timelines,
+            wal_evidence: None,
+            wal_differs: false,
             lacks_publication: false,
             has_waited: false,
             mode: Mode::of(connector),
@@ -124,6 +131,7 @@ impl StartupFacts {
         };
         #[cfg(debug_assertions)]
         crate::common::pause::at("command_has_read_offset").await;
+        let wal_evidence = store.as_ref().and_then(OffsetStore::loaded_wal_evidence);
         let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
         let wait = store.as_ref().and_then(OffsetStore::loaded_table_wait);
         let other_offsets = store.as_ref().map(|it| it.loaded_others().to_vec());
@@ -137,6 +145,7 @@ impl StartupFacts {
             other_offsets: other_offsets.unwrap_or_default(),
             snapshots,
             drift,
+            wal_evidence,
             publications: publications.unwrap_or_default(),
             ..facts
         })
@@ -198,7 +207,7 @@ impl StartupFacts {
 
     /// The LSN from which streaming would resume; `None` if the slot is unusable, resuming would
     /// skip changes, or a snapshot or recovery is unfinished.
-    fn resumes_from(&self, connector: &SourceConnector) -> Option<Lsn> {
+    pub(super) fn resumes_from(&self, connector: &SourceConnector) -> Option<Lsn> {
         let slot = slot_facts(self.slot.clone()?);
         if self.server.in_recovery {
             self.verify_standby_usable().ok()?;
@@ -237,6 +246,9 @@ impl StartupFacts {
             return decide_without_publication(stored, &server, policy, self.mode);
         }
         let slot = self.slot.clone().map(slot_facts);
+        if self.wal_differs {
+            return decide_with_other_wal(stored, slot.as_ref(), &server, policy, self.mode);
+        }
         let decision = decide_in_mode(stored, slot.as_ref(), &server, policy, self.mode);
         if self.has_waited {
             decision.with_existing_rows()
@@ -258,7 +270,8 @@ impl StartupFacts {
         // A running connector has confirmed the slot since its offset was read.
         let is_real = |gap: &Gap| !(matches!(gap, Gap::SlotAhead(_)) && self.is_slot_active());
         let undecodable = self.lacks_publication.then_some(Gap::NoPublication);
-        Ok((gap.filter(is_real).or(undecodable), fate))
+        let restored = self.wal_differs.then_some(Gap::WalDiffers);
+        Ok((gap.filter(is_real).or(restored).or(undecodable), fate))
     }
 
     pub(crate) fn offset(&self) -> Option<Lsn> {

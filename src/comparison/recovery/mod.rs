@@ -15,6 +15,7 @@ mod facts;
 mod gap;
 pub(crate) mod horizon;
 mod plan;
+mod wal_check;
 
 pub(crate) use facts::{StartupFacts, SwitchCheck, server_facts, slot_facts};
 pub(crate) use gap::{GapRequest, GapSearch, WalHistory};

@@ -107,7 +107,12 @@ impl Recovery {
         }
         let may_hide_restore = !matches!(
             gap,
-            Some(Gap::Foreign { .. } | Gap::TimelineForked(_) | Gap::OffsetPastWalEnd)
+            Some(
+                Gap::Foreign { .. }
+                    | Gap::TimelineForked(_)
+                    | Gap::OffsetPastWalEnd
+                    | Gap::WalDiffers
+            )
         );
         if may_hide_restore && was_restored(session, facts, late_tables, gap.is_none()).await? {
             recovery.reason =
@@ -201,11 +206,13 @@ impl Recovery {
             Gap::SlotAhead(_) if mark.slot_lost => (RecoveryCause::SlotMissing, WalHistory::Same),
             Gap::SlotAhead(_) => (RecoveryCause::SlotAhead, WalHistory::Same),
             Gap::TimelineForked(fork) => (RecoveryCause::TimelineFork, WalHistory::Forked(*fork)),
-            Gap::OffsetPastWalEnd => (RecoveryCause::Restore, WalHistory::Restored),
+            Gap::OffsetPastWalEnd | Gap::WalDiffers => {
+                (RecoveryCause::Restore, WalHistory::Restored)
+            }
             Gap::Foreign { .. } => (RecoveryCause::OtherCluster, WalHistory::OtherCluster),
         };
         mark.slot_lost |= matches!(gap, Gap::NoSlot | Gap::Invalidated(_));
-        if *gap == Gap::OffsetPastWalEnd {
+        if self.cause == RecoveryCause::Restore {
             let before_offset = facts.offset().map_or(0, |at| at.as_u64() - 1);
             mark.wal_end = mark
                 .wal_end

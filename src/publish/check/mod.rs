@@ -25,7 +25,7 @@ use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits, probe_transport};
 use crate::records::route_table;
 use crate::source::{
-    Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
+    Deselected, Inventory, LastListing, Preflight, ProbedSlot, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot, find_table_wait,
     follow_outboxes,
 };
@@ -107,6 +107,11 @@ pub(crate) async fn check_startup(
         }
     }
     if let Some(Ok(read)) = &mut facts {
+        let checked = read.check_wal(&connector, &session, ProbedSlot::TemporaryCopy);
+        if let Err(failure) = checked.await {
+            let text = format!("whether the server was restored: {failure}");
+            checks.add(Subject::Startup, Outcome::NotChecked(text));
+        }
         let verified = read
             .verify_publication_switch(&connector, &session, SwitchCheck::Diagnosis)
             .await;

@@ -11,6 +11,7 @@ use crate::common::log::LogCode;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::common::xid::Xid;
 use crate::observability::ConcernKind;
+use crate::offset::CommitStamp;
 use crate::postgres::protocol::{ReplicationFrame, parse_frame, unix_time_us};
 use crate::postgres::{Doing, Frame, to_utf8, unexpected_tag};
 use crate::source::MARKER_PREFIX;
@@ -92,7 +93,7 @@ impl Source {
         }
     }
 
-    fn handle_frame(&mut self, frame: &Frame) -> Result<Handled, Failure> {
+    pub(super) fn handle_frame(&mut self, frame: &Frame) -> Result<Handled, Failure> {
         match frame.tag {
             b'd' => self.handle_copy_data(frame.body.clone()),
             b'E' => self.handle_error(frame),
@@ -181,6 +182,7 @@ impl Source {
         match Lsn::new(wal_end) {
             Some(wal_end) if !self.in_transaction() && wal_end > self.position.resumable => {
                 self.position.resumable = wal_end;
+                self.last_commit.on_resume_point(wal_end);
                 Handled::Event(EventParts::Idle(ResumePoint::idle(wal_end)))
             }
             _ => Handled::Nothing,
@@ -312,6 +314,9 @@ impl Source {
         commit: CommitInfo,
     ) -> Result<Handled, Failure> {
         self.transactions.begin(final_lsn, commit)?;
+        if self.replay.as_ref().is_some_and(|it| it.other_rows > 0) {
+            self.last_commit.on_change();
+        }
         self.premature.extend(self.facts.take_premature());
         #[cfg(feature = "sabotage")]
         if let Some(end) = crate::common::sabotage::part(final_lsn, commit) {
@@ -332,7 +337,11 @@ impl Source {
         {
             return Ok(Handled::EventBeforeMessage(EventParts::Boundary(boundary)));
         }
+        let open = self.transactions.open_commit();
         let point = self.transactions.commit(commit_lsn, end_lsn)?;
+        if let Some((_, commit)) = open {
+            self.last_commit.on_commit(commit, point.lsn());
+        }
         self.advance_received(end_lsn);
         self.position.resumable = point.lsn();
         self.position.previous_commit = point.lsn();
@@ -397,6 +406,7 @@ impl Source {
         row: Range<usize>,
         parts: impl FnOnce(ChangeParts) -> EventParts,
     ) -> Result<Handled, Failure> {
+        self.last_commit.on_change();
         if self.relations.ours(relation)?.is_none() {
             self.foreign_changes += 1;
             if let Some(cause) = self.relations.take_doubt(relation)
@@ -477,7 +487,11 @@ impl Source {
         content: Range<usize>,
     ) -> Result<Handled, Failure> {
         let lsn = self.change_lsn(lsn)?;
-        if !transactional {
+        if transactional {
+            self.last_commit.on_change();
+        } else {
+            let message = CommitStamp::of_message(lsn.as_u64(), self.bytes(content.clone()));
+            self.last_commit.set(message);
             self.position.after_message = ResumePoint::after_message(lsn).lsn();
         }
         let skip = transactional && self.transactions.change(lsn)? == ChangeAction::Skip;

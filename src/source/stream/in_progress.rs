@@ -154,6 +154,9 @@ impl Source {
             }
             StreamMessage::Abort { xid, subxid } => buffer.abort(xid, subxid),
             StreamMessage::Commit(commit) => {
+                if buffer.has_only_messages(commit.xid) {
+                    self.last_commit.restart_at(commit.end_lsn);
+                }
                 // The connection is not read during the check and the replay, so neither a later
                 // commit nor a keepalive can overtake them.
                 let (check, replay) = buffer.commit(commit)?;

@@ -6,7 +6,9 @@
 
 mod events;
 mod in_progress;
+mod last_commit;
 mod parts;
+mod wal_replay;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -18,7 +20,9 @@ use postgres_protocol::message::frontend;
 use tokio::time::Instant;
 
 use self::in_progress::StreamingState;
+use self::last_commit::LastCommit;
 use self::parts::EventParts;
+pub(crate) use self::wal_replay::WalReplay;
 use super::RouteTable;
 use super::partitions::Partitions;
 use super::relation::Relations;
@@ -32,7 +36,7 @@ use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::{Database, SourceConnector};
 use crate::observability::Telemetry;
-use crate::offset::Stored;
+use crate::offset::{CommitStamp, SeenCommits, Stored};
 use crate::postgres::protocol::status_update;
 use crate::postgres::row::Span;
 use crate::postgres::{Connection, ReadHints};
@@ -67,6 +71,7 @@ pub struct Source {
     /// Changes of other tables since [`Source::take_foreign_changes`].
     foreign_changes: u64,
     transactions: TransactionState,
+    last_commit: LastCommit,
     /// Where the open transaction was replicated from.
     origin: Option<ReplicationOrigin>,
     /// See [`Source::provide_transaction_metadata`].
@@ -141,6 +146,7 @@ impl Source {
             telemetry: None,
             foreign_changes: 0,
             transactions: TransactionState::new(options.skip),
+            last_commit: LastCommit::new(options.at, SeenCommits::none_since(options.at.as_u64())),
             publication: options.publication,
             origin: None,
             metadata: false,
@@ -209,6 +215,21 @@ impl Source {
     /// Skips the changes of these outbox tables that were committed before the given LSNs.
     pub(crate) fn skip_recovered(&mut self, tables: Vec<(String, u64)>) {
         self.recovered = tables;
+    }
+
+    /// Continues what earlier streams have seen up to `at`. Call this before the first event.
+    pub(crate) fn continue_after(&mut self, at: Lsn, seen: SeenCommits) {
+        self.last_commit = LastCommit::new(at, seen);
+    }
+
+    /// The commits before the last resume point of a batch that has just been read.
+    pub(crate) fn commits_before(&self, at: Lsn) -> Option<SeenCommits> {
+        self.last_commit.before(at)
+    }
+
+    /// The id and the commit of the transaction that is partly read.
+    pub(crate) fn open_commit(&self) -> Option<(u32, CommitStamp)> {
+        self.transactions.open_commit()
     }
 
     pub(crate) fn set_read_hints(&mut self, hints: ReadHints) {

@@ -38,7 +38,7 @@ struct Transaction {
     messages: Messages,
     /// The OIDs of the tables that they describe.
     tables: BTreeSet<u32>,
-    /// The transaction ids that wrote them.
+    /// The transaction ids that wrote them, or the first row of another table.
     writers: HashSet<Xid, RandomState>,
     /// The last Relation message of each other table. Their rows are only counted.
     other_tables: BTreeMap<u32, Vec<u8>>,
@@ -154,6 +154,10 @@ impl InProgress {
         let transaction = self.current()?;
         transaction.first_lsn.get_or_insert(lsn);
         if relation.is_some_and(|oid| transaction.other_tables.contains_key(&oid)) {
+            // The offset records that the transaction has rows, so one of them must be confirmed.
+            if transaction.other_rows == 0 {
+                transaction.writers.insert(message.xid);
+            }
             transaction.other_rows += 1;
             return Ok(());
         }
@@ -176,6 +180,14 @@ impl InProgress {
         } else {
             Ok(())
         }
+    }
+
+    /// Whether the transaction has logical messages and no other change. Protocol version 1 may then
+    /// send nothing of it, because a rollback of those messages cannot be ruled out.
+    pub(crate) fn has_only_messages(&self, xid: Xid) -> bool {
+        self.transactions
+            .get(&xid)
+            .is_some_and(|it| it.discarded_message_lsn.is_some() && it.first_lsn.is_none())
     }
 
     /// Discards a transaction, or notes the abort of its subtransaction. That needs no fallback yet,

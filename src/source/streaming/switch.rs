@@ -33,10 +33,9 @@ const RESTART_LSN_POLL: Duration = Duration::from_secs(1);
 /// A fallback may end once a new walsender would decode at most this many bytes of WAL again.
 const CHEAP_RESTART_BYTES: u64 = 16 << 20;
 
-/// How often, and for how long, a reconnect checks for the setup lock and for the slot's release.
+/// How often, and for how long, a reconnect checks for the setup lock.
 const RELEASE_POLL: Duration = Duration::from_millis(10);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-const SLOT_RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The version of the pgoutput protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,7 +188,9 @@ impl ProtocolSwitch {
         let session = Session::open(&connector.database, "protocol switch").await?;
         let lock = self.lock_out_standbys(&session).await?;
         old.terminate().await;
-        self.wait_for_slot_release(&session, old_pid).await?;
+        ReplicationSlot::new(&session, &self.options.slot)
+            .wait_for_release(old_pid)
+            .await?;
 
         let mut replication = Replication::connect_for(&connector).await?;
         replication.expect(&self.server).await?;
@@ -218,21 +219,6 @@ impl ProtocolSwitch {
             "change the pgoutput protocol version: another session holds the slot setup lock",
         )
         .coded(LogCode::SlotInUse))
-    }
-
-    /// After the timeout, START_REPLICATION reports that the slot is in use.
-    async fn wait_for_slot_release(&self, session: &Session, pid: i32) -> Result<(), Failure> {
-        let deadline = Instant::now() + SLOT_RELEASE_TIMEOUT;
-        while Instant::now() < deadline {
-            let slot = ReplicationSlot::new(session, &self.options.slot)
-                .state()
-                .await?;
-            if slot.is_none_or(|slot| slot.active_pid != Some(pid)) {
-                break;
-            }
-            sleep(RELEASE_POLL).await;
-        }
-        Ok(())
     }
 
     async fn session(&self) -> Result<Session, Failure> {

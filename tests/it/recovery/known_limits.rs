@@ -195,6 +195,8 @@ fn a_restore_from_a_disk_snapshot() {
     outbox.insert([4]);
     (0..2).for_each(|_| outbox.scene.sql(write_much));
     (outbox.scene).sql("create table filler as select generate_series(1, 20000)");
+    outbox.spawn().expect_exit(3, &["restored from a backup"]);
+    outbox.skip_backlog();
     let mut walpost = outbox.start();
     assert_named(&outbox, &mut walpost, 1);
 }

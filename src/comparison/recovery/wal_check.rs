@@ -1,0 +1,90 @@
+//! Gathers one fact for the startup decision: whether the server has the WAL that the stored offset
+//! was read from.
+
+use tracing::debug;
+
+use super::StartupFacts;
+use crate::common::error::Failure;
+use crate::common::lsn::Lsn;
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
+use crate::offset::WalEvidence;
+use crate::postgres::Session;
+use crate::source::{ProbedSlot, WalReplay};
+
+impl StartupFacts {
+    /// Whether [`StartupFacts::check_wal`] has anything to compare.
+    pub(crate) fn needs_wal_check(&self, connector: &SourceConnector) -> bool {
+        self.comparable_evidence(connector).is_some()
+    }
+
+    /// Compares the stored offset with the WAL that its slot has not confirmed. A difference is a gap
+    /// from then on.
+    pub(crate) async fn check_wal(
+        &mut self,
+        connector: &SourceConnector,
+        session: &Session,
+        probed: ProbedSlot,
+    ) -> Result<(), Failure> {
+        let Some((evidence, confirmed)) = self.comparable_evidence(connector) else {
+            return Ok(());
+        };
+        if evidence.end() > self.server.wal_position.as_u64() {
+            self.wal_differs = true;
+            return Ok(());
+        }
+        let replay = WalReplay {
+            options: &evidence.options,
+            range: evidence.range(confirmed),
+            offset: evidence.at,
+        };
+        let replayed = Box::pin(replay.run(session, connector, &self.server, probed))
+            .await
+            .map_err(|failure| failure.within("compare the stored offset with the server's WAL"))?;
+        // A missing publication is a difference too, because the stream has decoded this range with it.
+        self.wal_differs = replayed.is_none_or(|replayed| evidence.is_contradicted_by(&replayed));
+        Ok(())
+    }
+
+    /// [`StartupFacts::check_wal`] for a command that may occupy the idle slot if the server refuses a
+    /// copy. A copy does not wait for `synchronized_standby_slots`, whose replicas a restored server
+    /// may lack.
+    pub(crate) async fn check_wal_preferring_copy(
+        &mut self,
+        connector: &SourceConnector,
+        session: &Session,
+    ) -> Result<(), Failure> {
+        let copy = ProbedSlot::TemporaryCopy;
+        if let Err(error) = self.check_wal(connector, session, copy).await {
+            debug!(%error, "cannot decode a copy of the slot");
+            self.check_wal(connector, session, ProbedSlot::Own).await?;
+        }
+        Ok(())
+    }
+
+    /// The evidence and the slot's confirmed LSN, if a start would resume and the slot can still decode
+    /// some of that WAL.
+    fn comparable_evidence(&self, connector: &SourceConnector) -> Option<(WalEvidence, Lsn)> {
+        if self.is_slot_active() || connector.snapshot.mode == SnapshotMode::InitialOnly {
+            return None;
+        }
+        self.resumes_from(connector)?;
+        let confirmed = self.slot.as_ref()?.confirmed?;
+        let evidence = self.applicable_wal_evidence()?;
+        (!evidence.range(confirmed).is_empty()).then_some((evidence, confirmed))
+    }
+
+    /// The stored evidence, without a partly delivered transaction whose commit a standby has yet to
+    /// replay, or that a promotion has lost. The timeline decides about that transaction.
+    pub(crate) fn applicable_wal_evidence(&self) -> Option<WalEvidence> {
+        let mut evidence = self.wal_evidence.clone()?;
+        let timeline = self.stored.as_ref()?.identity.as_ref()?.timeline;
+        let end = evidence.end();
+        let is_lost = |(past, fork): &(u32, Lsn)| *past >= timeline && fork.as_u64() < end;
+        let is_awaited = self.server.in_recovery && self.server.wal_position.as_u64() < end;
+        if is_awaited || self.past_timelines.iter().any(is_lost) {
+            evidence.seen.partial = None;
+        }
+        Some(evidence)
+    }
+}

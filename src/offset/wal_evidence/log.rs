@@ -1,0 +1,100 @@
+//! Keeps the evidence for each resume point from when it is read until it is stored.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde_json::{Map, Value};
+
+use super::{CommitStamp, DecodingOptions, MEMBER, SeenCommits, WalEvidence};
+use crate::common::lsn::Lsn;
+
+/// Bounds the memory while Kafka is unavailable, because batches without records cause no
+/// backpressure.
+pub(super) const MAX_POINTS: usize = 16_384;
+
+/// Shared by the reader of the slot and the offset store. An offset at an LSN that is not listed here
+/// gets no evidence, so nothing that moves the offset without reading can cause a false alarm.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct EvidenceLog(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    options: DecodingOptions,
+    /// In the order of their LSNs.
+    points: VecDeque<(u64, SeenCommits)>,
+}
+
+impl EvidenceLog {
+    /// Forgets all but `evidence`, which must hold for this server.
+    pub(crate) fn reset(&self, evidence: Option<WalEvidence>) {
+        *self.lock() = evidence.map_or_else(State::default, |evidence| State {
+            options: evidence.options,
+            points: [(evidence.at, evidence.seen)].into(),
+        });
+    }
+
+    /// Returns what a stream from `at` continues with. After a jump or a change of the options, that is
+    /// nothing.
+    pub(crate) fn begin_stream(&self, at: Lsn, options: DecodingOptions) -> SeenCommits {
+        let at = at.as_u64();
+        let mut state = self.lock();
+        let seen = match state.points.back() {
+            Some((lsn, seen)) if *lsn == at && state.options == options => *seen,
+            _ => SeenCommits::none_since(at),
+        };
+        state.options = options;
+        state.points = [(at, seen)].into();
+        seen
+    }
+
+    /// Adds a resume point that may be stored.
+    pub(crate) fn add(&self, at: Lsn, mut seen: SeenCommits) {
+        let at = at.as_u64();
+        let points = &mut self.lock().points;
+        if let Some((newest, earlier)) = points.back() {
+            if *newest >= at {
+                return;
+            }
+            // After a restart, idle offsets can precede the rest of a partly delivered transaction.
+            seen.partial = earlier.partial.filter(|(_, commit)| commit.lsn >= at);
+        }
+        if points.len() == MAX_POINTS {
+            // The oldest points are the next ones to be stored.
+            points.pop_back();
+        }
+        points.push_back((at, seen));
+    }
+
+    /// Notes the transaction that is being read after the newest resume point.
+    pub(crate) fn set_open_transaction(&self, xid: u32, commit: CommitStamp) {
+        if let Some((_, seen)) = self.lock().points.back_mut() {
+            seen.partial = Some((xid, commit));
+        }
+    }
+
+    /// Adds the evidence to the offset at `at`, which includes a part of the transaction
+    /// `partial_xid`. Forgets earlier points.
+    pub(in crate::offset) fn add_to_offset(
+        &self,
+        members: &mut Map<String, Value>,
+        at: Lsn,
+        partial_xid: Option<u32>,
+    ) {
+        let at = at.as_u64();
+        let mut state = self.lock();
+        let earlier = state.points.partition_point(|(lsn, _)| *lsn < at);
+        state.points.drain(..earlier);
+        let Some(&(_, mut seen)) = state.points.front().filter(|(lsn, _)| *lsn == at) else {
+            return;
+        };
+        seen.partial = seen.partial.filter(|(xid, _)| Some(*xid) == partial_xid);
+        let options = state.options.clone();
+        if let Ok(text) = serde_json::to_string(&WalEvidence { at, seen, options }) {
+            members.insert(MEMBER.to_owned(), text.into());
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,130 @@
+//! What an offset records about the WAL before it, and the judgement whether a server has that WAL.
+//! No I/O.
+//!
+//! A server that is restored or cloned from its files keeps its system identifier and timeline, and
+//! reuses LSNs and transaction ids. Only the times of its commits differ. Its slot is behind the
+//! offset, so the WAL in between can be decoded again and compared.
+//!
+//! Only commits for which `pgoutput` sends a row, a truncate or a logical message count. Whether it
+//! sends an empty transaction depends on the server's version and on the protocol.
+
+mod log;
+#[cfg(test)]
+mod tests;
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+pub(crate) use self::log::EvidenceLog;
+use crate::common::lsn::Lsn;
+use crate::config::internal::SourceConnector;
+
+/// Its value is a [`WalEvidence`] as JSON text, since Connect allows only primitive values.
+pub(super) const MEMBER: &str = "walpost_wal";
+
+/// Identifies a commit, or a non-transactional logical message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CommitStamp {
+    /// A stream that starts at or before this LSN receives it.
+    pub(crate) lsn: u64,
+    /// The commit time in microseconds since the Unix epoch. A message has no time, so this is the
+    /// CRC-32C of its content.
+    pub(crate) stamp: i64,
+}
+
+impl CommitStamp {
+    /// The server reports only the `end` of a message's WAL record.
+    pub(crate) fn of_message(end: u64, content: &[u8]) -> Self {
+        Self {
+            lsn: end.saturating_sub(1),
+            stamp: crc32c::crc32c(content).into(),
+        }
+    }
+}
+
+/// The options of `pgoutput` that decide which commits it sends. A replay uses the stored ones, so a
+/// changed configuration neither raises an alarm nor hides a restore.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DecodingOptions {
+    pub(crate) publication: String,
+    pub(crate) messages: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) params: Vec<(String, String)>,
+}
+
+impl DecodingOptions {
+    pub(crate) fn of(connector: &SourceConnector) -> Self {
+        Self {
+            publication: connector.publication.name.clone(),
+            messages: connector.wants_messages(),
+            params: connector.slot.stream_params.clone(),
+        }
+    }
+}
+
+/// What a stream or a replay has read up to an offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SeenCommits {
+    /// The LSN from which it has seen every commit.
+    pub(crate) since: u64,
+    /// The last commit before the offset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last: Option<CommitStamp>,
+    /// The id and the commit of a partly read transaction, which commits after the offset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) partial: Option<(u32, CommitStamp)>,
+}
+
+impl SeenCommits {
+    pub(crate) fn none_since(since: u64) -> Self {
+        Self {
+            since,
+            last: None,
+            partial: None,
+        }
+    }
+}
+
+/// The evidence in one offset.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WalEvidence {
+    /// The offset's LSN. Other programs and earlier releases keep this member when an operator edits
+    /// the LSN.
+    pub(crate) at: u64,
+    #[serde(flatten)]
+    pub(crate) seen: SeenCommits,
+    #[serde(flatten)]
+    pub(crate) options: DecodingOptions,
+}
+
+impl WalEvidence {
+    /// `None` unless the offset at `at` has valid evidence for that LSN.
+    pub(super) fn recalled(members: &Map<String, Value>, at: Lsn) -> Option<Self> {
+        let evidence: Self = serde_json::from_str(members.get(MEMBER)?.as_str()?).ok()?;
+        (evidence.at == at.as_u64()).then_some(evidence)
+    }
+
+    /// The LSN that a replay must reach.
+    pub(crate) fn end(&self) -> u64 {
+        match self.seen.partial {
+            Some((_, commit)) => commit.lsn.saturating_add(1),
+            None => self.at,
+        }
+    }
+
+    /// The WAL that can be compared through a slot with this confirmed LSN. Often empty.
+    pub(crate) fn range(&self, confirmed: Lsn) -> Range<u64> {
+        self.seen.since.max(confirmed.as_u64())..self.end()
+    }
+
+    /// Whether a replay of [`WalEvidence::range`], or of a later part of it, shows that the server has
+    /// other WAL than the one that the offset was read from.
+    pub(crate) fn is_contradicted_by(&self, replayed: &SeenCommits) -> bool {
+        let was_replayed = |commit: &CommitStamp| commit.lsn >= replayed.since;
+        let last = self.seen.last.filter(was_replayed);
+        let partial = self.seen.partial.filter(|(_, commit)| was_replayed(commit));
+        replayed.last != last || replayed.partial != partial
+    }
+}

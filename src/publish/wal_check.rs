@@ -1,0 +1,77 @@
+//! Checks the stored offset against the WAL at a start, and carries its evidence into later offsets.
+
+use tracing::{debug, info};
+
+use super::context::Context;
+use super::startup::Prepared;
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::common::lsn::Lsn;
+use crate::comparison::recovery::StartupFacts;
+use crate::config::internal::SourceConnector;
+use crate::offset::{DecodingOptions, OffsetStore, Policy, WalEvidence};
+use crate::postgres::Session;
+use crate::source::{ProbedSlot, Replication, SetupLock, WalReplay};
+
+/// Adds the result of the check to `facts`.
+///
+/// A replay needs no spare slot or WAL sender: it reads the connector's slot, and closes the `idle`
+/// connection. It takes the setup `lock`, or two instances could keep taking the slot from each other
+/// between their replay and their stream.
+pub(super) async fn on_start(
+    context: &Context,
+    session: &Session,
+    store: &OffsetStore,
+    facts: &mut StartupFacts,
+    lock: &mut Option<SetupLock>,
+    idle: &mut Option<Replication>,
+) -> Result<(), Failure> {
+    let connector = &context.connector;
+    facts.wal_evidence = store.loaded_wal_evidence();
+    if facts.needs_wal_check(connector) {
+        let slot = &connector.slot.name;
+        if lock.is_none() {
+            let acquired = SetupLock::try_acquire(session, slot).await?;
+            *lock = Some(acquired.ok_or_else(|| {
+                Failure::retriable(format!("another instance is about to read slot {slot:?}"))
+                    .coded(LogCode::SlotInUse)
+                    .about_held_slot()
+            })?);
+        }
+        if let Some(replication) = idle.take() {
+            replication.close().await;
+        }
+        info!(slot, "comparing the stored offset with the server's WAL");
+        if context.recover_once.is_some() {
+            facts.check_wal_preferring_copy(connector, session).await?;
+        } else {
+            facts.check_wal(connector, session, ProbedSlot::Own).await?;
+        }
+    }
+    let has_no_gap = matches!(facts.gap(&Policy::for_source(connector)), Ok((None, _)));
+    let evidence = facts.applicable_wal_evidence().filter(|_| has_no_gap);
+    store.wal_evidence().reset(evidence);
+    Ok(())
+}
+
+/// Gathers evidence for an offset at `to`, with which a recovery or a snapshot passes over a kept slot's
+/// WAL. Without it, a clone's recovery would leave an offset that the original server accepts.
+///
+/// The WAL may be undecodable, or no slot may be free. The offset then has no evidence.
+pub(super) async fn before_jump(connector: &SourceConnector, ready: &Prepared, from: Lsn, to: Lsn) {
+    let options = DecodingOptions::of(connector);
+    let at = to.as_u64();
+    let replay = WalReplay {
+        options: &options,
+        range: from.as_u64()..at,
+        offset: at,
+    };
+    let copy = ProbedSlot::TemporaryCopy;
+    match Box::pin(replay.run(&ready.session, connector, &ready.server, copy)).await {
+        Ok(seen) => {
+            let evidence = seen.map(|seen| WalEvidence { at, seen, options });
+            ready.store.wal_evidence().reset(evidence);
+        }
+        Err(error) => debug!(%error, "cannot decode the WAL that the new offset passes over"),
+    }
+}
