@@ -8,6 +8,7 @@ use super::skipped::SkipCheck;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
+use crate::comparison::recovery::Inheritance;
 use crate::config::Worker;
 use crate::config::internal::{Connector, SourceConnector};
 use crate::offset::{Mode, OffsetStore, Ownership, StoredOffset};
@@ -221,12 +222,16 @@ async fn store_to_overwrite(
     source: &SourceConnector,
 ) -> Result<(OffsetStore, SkipCheck, Option<StoredOffset>), Failure> {
     let (mut store, check) = free_store(worker, source, "set").await?;
-    let previous = store.load_to_replace().await?;
+    let mut previous = store.load_to_replace().await?;
     store.verify_loaded_mode()?;
     // Once the connector has an offset, no start looks for the slot's owner.
     if previous.is_none() && !store.others_of_slot().is_empty() {
         let session = Session::open(&source.database, "offsets").await?;
         slot_owner::read_and_verify(worker, source, &session).await?;
+        let server = Server::new(&session).identify(&source.database).await?;
+        let slot = ReplicationSlot::of(&session, source).state().await?;
+        let slot = slot.as_ref();
+        Inheritance::load(&session, source, &mut store, &mut previous, slot, &server).await?;
     }
     store.recall(Ownership::default(), previous.as_ref());
     Ok((store, check, previous))

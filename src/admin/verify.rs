@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tracing::info;
 
+use super::findings::{Conclusion, Findings};
 use super::newer_records::{Conflicts, NewerRecords};
 use super::recover::connect;
 use crate::common::error::{Class, Failure};
@@ -21,9 +22,10 @@ use crate::comparison::{
 };
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::{SnapshotMode, Worker};
-use crate::offset::{Gap, Policy, RowScope, SlotFate, SnapshotState};
+use crate::offset::{Gap, Own, Policy, RowScope, SlotFate, SnapshotState};
 use crate::postgres::Session;
 use crate::publish::produce::{self, flush, send};
+use crate::publish::slot_owner;
 use crate::records::{Item, Outcome, RecordBuilder};
 use crate::registry::Resolver;
 use crate::source::row::Event;
@@ -38,6 +40,26 @@ pub(crate) struct Verified {
     /// Missing events that were published.
     pub(crate) repaired: u64,
     pub(crate) conflicts: Conflicts,
+    /// Kafka may lack existing rows, according to the offset or to the next start.
+    pub(crate) has_doubt: bool,
+    /// The id of the stored warning about that, if the comparison has covered all rows of all tables.
+    warning_id: Option<String>,
+}
+
+impl Verified {
+    /// The id of the connector's warning, if Kafka now has every row.
+    pub(crate) fn disproved_warning(&self) -> Option<&str> {
+        let findings = Findings::of(self);
+        let (conclusion, _) = findings.conclusion();
+        let is_proven = matches!(conclusion, Conclusion::Verified | Conclusion::Repaired)
+            && findings.unverified == 0;
+        self.warning_id.as_deref().filter(|_| is_proven)
+    }
+
+    /// Whether Kafka lacks rows that it may never have had, and that no repair publishes.
+    pub(crate) fn has_doubtful_rows(&self) -> bool {
+        self.has_doubt && Findings::of(self).unverified > 0
+    }
 }
 
 pub(crate) struct SlotStatus {
@@ -68,8 +90,17 @@ pub(crate) async fn verify(
         None
     };
     let mut comparison = Comparison::open(&session, &connector, None).await?;
-    let (facts, pending_from, slot) =
+    let (mut facts, pending_from, slot) =
         await_snapshot(&config.worker, &connector, &session, SlotUse::IfIdle).await?;
+    let has_doubt = facts.doubt(&connector, &session).await?.is_some();
+    // The file asks for every row, so none counts as older than the connector.
+    if has_doubt
+        && connector.snapshot.mode != SnapshotMode::NoData
+        && connector.has_unfiltered_snapshot()
+    {
+        facts.horizon.scope = RowScope::All;
+    }
+    let covers_all = since_ms.is_none() && selects_stored_tables(&connector, &facts);
     let request = VerifyRequest {
         since_ms,
         horizon: &facts.horizon,
@@ -97,6 +128,16 @@ pub(crate) async fn verify(
         slot,
         repaired,
         conflicts,
+        has_doubt,
+        warning_id: facts.drift.filter(|_| covers_all).map(|mark| mark.id),
+    })
+}
+
+/// Whether the command's file has every table of the running connector.
+fn selects_stored_tables(connector: &SourceConnector, facts: &StartupFacts) -> bool {
+    facts.stored_tables().all().values().all(|own| match own {
+        Own::Table(schema, table) => connector.tables.names(schema, table),
+        Own::PartitionOf(_) => true,
     })
 }
 
@@ -129,6 +170,9 @@ pub(super) async fn await_snapshot(
     wait_for_connector(end, confirmed).await?;
     drop(progress);
     let mut facts = StartupFacts::read(worker, connector, session).await?;
+    if facts.inheritance.predecessor.is_some() {
+        Box::pin(slot_owner::verify(session, connector, &facts)).await?;
+    }
     if slot_use == SlotUse::IfIdle {
         facts.check_wal_preferring_copy(connector, session).await?;
         facts.probe_publication(connector, session).await?;

@@ -23,7 +23,7 @@ Exit codes:
   1  internal error: please report it
   2  configuration error, a missing privilege or ACL, or no table can be compared
   3  events are missing, topics differ from their tables, the slot has a gap, or --repair has
-     overwritten a newer record
+     overwritten a newer record or cannot publish existing rows that Kafka may lack
   4  Kafka has rejected an outbox event that --repair sent
   5  Postgres or Kafka is unreachable; with change events, also if the connector does not stream
      or is taking a snapshot";
@@ -102,15 +102,21 @@ pub(crate) struct VerifyChanges {
     /// Until the snapshot arrives, a consumer may see live rows deleted.
     #[arg(long, requires = "repair")]
     pub(crate) delete_old_keys: bool,
-    /// Compare nothing, and clear the warning that topics may differ from their tables, and the marks that
+    /// Compare nothing, and clear the warnings that Kafka may lack rows, events or changes, and the marks that
     /// migrations have left. With --table, clear only the marks of those tables. The pattern `.*` also
     /// confirms the masks and filters after the offset has lost its tables record.
-    #[arg(long, conflicts_with = "repair")]
+    #[arg(long, conflicts_with = "repair", help_heading = None)]
     pub(crate) dismiss: bool,
     /// The listener of the running walpost, for a repair and to clear its warning [default: `WALPOST_URL`,
     /// or from `listeners`]. With authentication, use http://user:password@host:8083.
-    #[arg(long)]
+    #[arg(long, help_heading = None)]
     pub(crate) url: Option<String>,
+}
+
+impl VerifyChanges {
+    pub(crate) fn needs_change_events(&self) -> bool {
+        !self.tables.is_empty() || self.max_deletes.is_some() || self.delete_old_keys
+    }
 }
 
 impl Verify {

@@ -9,7 +9,7 @@ use clap::Parser;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::delivery::{Verify, VerifyChanges};
+use super::delivery::Verify;
 use super::{Cli, Command, Dlq, Offsets, ReferenceFormat, manual};
 use crate::admin;
 use crate::cli::commands;
@@ -208,14 +208,21 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
 /// Returns the output and the exit code.
 async fn verify(config: &Config, options: &Verify) -> Result<(String, u8), Failure> {
     let format = options.format.into();
-    if config.single_source("verify")?.change_events.is_some() {
-        commands::verify_changes::verify(config, &options.changes, options.repair, format).await
-    } else if options.changes == VerifyChanges::default() {
-        commands::delivery::verify(config, options.request(), format).await
-    } else {
+    let changes = &options.changes;
+    let is_outbox = config.single_source("verify")?.change_events.is_none();
+    if is_outbox && changes.needs_change_events() {
         Err(Failure::config(
-            "--table, --max-deletes, --delete-old-keys, --dismiss and --url need a connector with change.events=true",
+            "--table, --max-deletes and --delete-old-keys need a connector with change.events=true",
         ))
+    } else if changes.dismiss {
+        Ok((
+            commands::warning::dismiss(config, changes, format).await?,
+            0,
+        ))
+    } else if is_outbox {
+        commands::delivery::verify(config, options.request(), changes.url.as_deref(), format).await
+    } else {
+        commands::verify_changes::verify(config, changes, options.repair, format).await
     }
 }
 

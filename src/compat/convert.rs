@@ -168,6 +168,7 @@ convert_struct! { SourceConnector:
     converted: database, routing;
     carried in SourceOptions: recovery: RecoveryOptions = no_recovery(), streaming: bool = true,
         waits_for_table: bool = false,
+        expects_existing_slot: bool = false,
         file_arguments: String = "FILE".to_owned(),
         change_events: Option<ChangeEvents> = None
 }

@@ -239,7 +239,7 @@ pub async fn verify(
     request: VerifyRequest,
     format: ListFormat,
 ) -> Result<(String, u8), Failure> {
-    commands::delivery::verify(&config.convert(), request, format).await
+    commands::delivery::verify(&config.convert(), request, None, format).await
 }
 
 /// `walpost locate`.

@@ -106,6 +106,7 @@ pub(super) fn read(
         recovery: super::RecoveryOptions::read(settings),
         streaming: own.flag("slot.streaming"),
         waits_for_table: worker_settings.view("", &WORKER).flag("table.wait.enabled"),
+        expects_existing_slot: own.configured("snapshot.existing.slot").is_some(),
         change_events,
         file_arguments: "FILE".to_owned(),
         provenance: Provenance {

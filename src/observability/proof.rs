@@ -48,10 +48,12 @@ pub(crate) struct LossCause {
     /// obstacle.
     pub(crate) is_current: bool,
     /// Whether a comparison with Kafka can clear this cause of a possible loss. If not, the cause
-    /// stays until the connector is restarted.
+    /// stays until it is dismissed, or the connector is restarted.
     pub(crate) is_clearable: bool,
     /// Why no comparison with Kafka has cleared this cause of a possible loss.
     pub(crate) why_not: Option<String>,
+    /// Whether the cause concerns the rows from before the stream began.
+    pub(crate) existing_rows: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -76,6 +78,8 @@ pub(crate) struct LossCauseStatus {
     pub(crate) clearable: bool,
     /// Why no comparison can clear this cause of a possible loss, or why the last one has failed.
     pub(crate) why_not: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) existing_rows: bool,
 }
 
 pub(super) fn timestamp(ms: i64) -> f64 {
@@ -100,6 +104,7 @@ pub(super) fn list_causes(causes: &[LossCause], now: Now) -> Vec<LossCauseStatus
         seconds: now.since(cause.noticed).as_secs_f64(),
         is_current: cause.is_current,
         clearable: cause.is_clearable,
+        existing_rows: cause.existing_rows,
         why_not: cause.why_not.as_ref().map(|text| redact(text).into_owned()),
     };
     causes.iter().take(LISTED_CAUSES).map(status).collect()

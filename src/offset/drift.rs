@@ -1,4 +1,4 @@
-//! The mark that topics of change events may differ from their tables.
+//! The mark that topics may differ from their tables. For an outbox, its only cause is a [`Doubt`].
 //!
 //! It is not tied to an LSN: it is raised before the offset that passes its cause, and storing it early only
 //! warns early.
@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::Doubt;
 use crate::common::record::wall_clock_ms;
 
 const MEMBER: &str = "walpost_drift";
@@ -21,6 +22,7 @@ pub(crate) enum DriftCause {
     /// An operator has replaced an offset without its tables record, which listed the outdated topics and the
     /// lost masks.
     LostTables,
+    Doubt(Doubt),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -33,6 +35,8 @@ pub(crate) struct DriftMark {
     pub(crate) has_skipped_row: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_lost_tables: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) doubt: Option<Doubt>,
 }
 
 #[derive(Debug, Default)]
@@ -67,6 +71,7 @@ impl Drift {
         match cause {
             DriftCause::Gap => mark.has_gap = true,
             DriftCause::SkippedRow => mark.has_skipped_row = true,
+            DriftCause::Doubt(doubt) => mark.doubt = Some(doubt),
             DriftCause::LostTables => {
                 // The marks of outdated topics are gone, so only a comparison can find them.
                 mark.has_gap = true;
@@ -81,6 +86,21 @@ impl Drift {
         let mut state = self.state();
         state.take_if(|mark| id.is_none_or(|id| mark.id == id));
         state.is_none()
+    }
+
+    pub(crate) fn has_doubt(&self) -> bool {
+        self.state()
+            .as_ref()
+            .is_some_and(|mark| mark.doubt.is_some())
+    }
+
+    /// Removes the doubt for a snapshot of all rows. The other causes stay, because a snapshot has no deletes.
+    pub(crate) fn clear_doubt(&self) {
+        let mut state = self.state();
+        if let Some(mark) = &mut *state {
+            mark.doubt = None;
+        }
+        state.take_if(|mark| !mark.has_gap && !mark.has_skipped_row);
     }
 
     pub(super) fn add_to_offset(&self, members: &mut Map<String, Value>) {
@@ -114,6 +134,28 @@ mod tests {
         let mark = recalled.mark().unwrap();
         assert!(mark.has_gap && mark.has_skipped_row);
         assert!(recalled.clear(Some(&mark.id)) && drift.clear(None));
+    }
+
+    #[test]
+    fn a_snapshot_clears_only_the_doubt() {
+        let drift = Drift::default();
+        drift.raise(DriftCause::Doubt(Doubt::NoOffset));
+        let mut members = Map::new();
+        drift.add_to_offset(&mut members);
+        assert!(
+            members[MEMBER]
+                .as_str()
+                .unwrap()
+                .contains(r#""doubt":"no_offset""#)
+        );
+        drift.clear_doubt();
+        assert_eq!(drift.mark(), None);
+
+        let recalled = Drift::recalled(Some(&members));
+        assert!(recalled.has_doubt());
+        recalled.raise(DriftCause::Gap);
+        recalled.clear_doubt();
+        assert!(!recalled.has_doubt() && recalled.mark().unwrap().has_gap);
     }
 
     #[test]

@@ -255,7 +255,8 @@ impl FormatError {
             .coded(LogCode::OffsetInvalid),
             FormatError::JavaSerialized => Failure::config(format!(
                 "offset file {path} was written by Kafka Connect or Debezium Server; stop that \
-                 process and rename the file, and walpost resumes from the slot without loss; see \
+                 process and rename the file, and walpost resumes from the slot without loss; if the \
+                 snapshot had finished, set snapshot.existing.slot=stream for that start; see \
                  docs/migrating-from-debezium.md#standalone-offset-files"
             ))
             .coded(LogCode::OffsetInvalid),

@@ -108,7 +108,7 @@ impl Gap {
             Gap::Foreign { .. } => {
                 "correct the configuration or, after an upgrade or a move, publish the rows that Kafka \
                  lacks with \"walpost recover\"; \"walpost offsets reset\" and \"walpost offsets set\" \
-                 may skip events"
+                 may skip events; once the connector streams, compare with \"walpost verify --all\""
             }
         }
     }

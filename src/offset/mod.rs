@@ -3,12 +3,14 @@
 //! This module owns the offset stores and the startup decision. It never touches Kafka's data
 //! topics or the slot.
 
+mod doubt;
 mod draft;
 mod drift;
 mod file;
 mod gap;
 mod horizon;
 mod kafka;
+mod lineage;
 mod mode;
 mod operator;
 mod others;
@@ -22,12 +24,14 @@ mod takeover;
 mod transaction;
 mod value;
 mod wal_evidence;
+mod write_requests;
 
 use std::path::Path;
 use std::sync::OnceLock;
 
 use serde_json::{Map, Value};
 
+pub(crate) use doubt::{Doubt, ExistingRows};
 use draft::Draft;
 pub(crate) use drift::{Drift, DriftCause, DriftMark};
 use file::FileStore;
@@ -40,6 +44,7 @@ pub(crate) use horizon::{
     XidRanges, XminSample, event_key,
 };
 use kafka::KafkaStore;
+use lineage::StartStamp;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
 pub(crate) use others::OtherOffset;
 use others::ReadScope;
@@ -61,6 +66,7 @@ pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
 pub(crate) use wal_evidence::{
     CommitStamp, DecodingOptions, EvidenceLog, SeenCommits, WalEvidence,
 };
+use write_requests::WriteRequests;
 
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
@@ -95,6 +101,8 @@ impl Stored {
 /// The offset store of one connector: a Kafka topic or a file.
 pub struct OffsetStore {
     connector: String,
+    /// `slot.name`.
+    slot: String,
     metadata: OffsetMetadata,
     /// The offset that [`OffsetStore::load`] has read.
     loaded: Option<Map<String, Value>>,
@@ -150,8 +158,13 @@ impl OffsetStore {
     fn new(connector: &SourceConnector, backend: Backend) -> Self {
         Self {
             connector: connector.name.clone(),
+            slot: connector.slot.name.clone(),
             metadata: OffsetMetadata {
                 mode: Mode::of(connector),
+                stamp: StartStamp {
+                    started_ms: 0,
+                    routing: connector.recovery.routing_checksum,
+                },
                 ..OffsetMetadata::default()
             },
             loaded: None,
@@ -201,6 +214,7 @@ impl OffsetStore {
             self.metadata.snapshots.forget_known();
         }
         self.metadata.drift = Drift::recalled(members);
+        self.metadata.stamp = self.next_stamp();
         self.metadata.publications = PublicationNames::recalled(members);
     }
 
@@ -282,10 +296,21 @@ impl OffsetStore {
     /// history, has changes that are not stored yet.
     pub(crate) fn has_unstored_metadata(&self) -> bool {
         self.metadata.ownership.is_owed()
+            || self.metadata.write_requests.is_due()
             || self.metadata.horizon.has_unstored_changes()
             || self
                 .snapshots_if_any()
                 .is_some_and(SnapshotLog::has_unstored)
+    }
+
+    pub(crate) fn write_requests(&self) -> &WriteRequests {
+        &self.metadata.write_requests
+    }
+
+    /// Records that the offset that was encoded last is durable.
+    pub(crate) fn on_stored(&self) {
+        self.metadata.snapshots.on_stored();
+        self.metadata.write_requests.on_stored();
     }
 
     /// Makes [`OffsetStore::begin_snapshot`] and [`OffsetStore::snapshot_record`] keep the loaded offset,

@@ -98,6 +98,10 @@ impl OffsetStore {
 
     /// An operator replaces the loaded offset with one at `to`, which may skip changes.
     fn note_move(&self, to: Option<ResumePoint>) {
+        // An outbox's verification finds the skipped events.
+        if self.metadata.mode == Mode::Outbox {
+            return;
+        }
         let Some(Ok(loaded)) = self.loaded.as_ref().map(StoredOffset::decode) else {
             return;
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use super::lineage::StartStamp;
 use super::{Backend, Mode, OffsetIdentity, OffsetStore, OwnTables, StoredOffset, value};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -53,24 +54,54 @@ pub(crate) struct OtherOffset {
     pub(crate) tables: OwnTables,
     /// The record with its tables is missing or damaged, so it may have any table.
     pub(crate) lacks_tables: bool,
+    pub(crate) stamp: StartStamp,
+    /// The whole offset if it has the connector's `slot.name`, and so may be inherited.
+    pub(super) members: Map<String, Value>,
 }
 
 impl OtherOffset {
     /// Decodes another connector's offset; `None` for one that is invalid or names no slot, such as
     /// Debezium's.
-    fn decode(key: &str, offset: &FoundOffset) -> Option<Self> {
+    fn decode(key: &str, offset: &FoundOffset, slot: &str) -> Option<Self> {
         let (connector, topic_prefix) = value::decode_key(key.as_bytes())?;
         let members = &offset.members;
         let stored = StoredOffset::decode(members).ok()?;
+        let identity = stored.identity?;
         Some(Self {
             connector,
             topic_prefix,
             mode: Mode::of_offset(members)?,
-            identity: stored.identity?,
+            stamp: StartStamp::of(members),
+            members: if identity.slot == slot {
+                members.clone()
+            } else {
+                Map::new()
+            },
+            identity,
             lsn: stored.position.map(ResumePoint::lsn),
             tables: stored.tables,
             lacks_tables: offset.lacks_tables,
         })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_test(connector: &str, lsn: u64) -> Self {
+        Self {
+            connector: connector.to_owned(),
+            topic_prefix: "p".to_owned(),
+            mode: Mode::Outbox,
+            identity: OffsetIdentity {
+                system_id: "700".to_owned(),
+                timeline: 1,
+                slot: "s".to_owned(),
+                database: "shop".to_owned(),
+            },
+            lsn: Lsn::new(lsn),
+            tables: OwnTables::new(),
+            lacks_tables: false,
+            stamp: StartStamp::default(),
+            members: Map::new(),
+        }
     }
 
     /// Whether this offset belongs to the cluster and database of `here`. The timeline does not
@@ -100,7 +131,7 @@ impl OffsetStore {
         let contents = self.read(scope).await?;
         let others = contents.others.iter();
         self.others = others
-            .filter_map(|(key, offset)| OtherOffset::decode(key, offset))
+            .filter_map(|(key, offset)| OtherOffset::decode(key, offset, &self.slot))
             .collect();
         Ok(contents.own)
     }
@@ -136,7 +167,11 @@ mod tests {
     #[test]
     fn only_a_valid_offset_of_walpost_names_a_slot() {
         let decode = |key: &str, value: &Value| {
-            OtherOffset::decode(key, &FoundOffset::whole(value.as_object().unwrap().clone()))
+            OtherOffset::decode(
+                key,
+                &FoundOffset::whole(value.as_object().unwrap().clone()),
+                "s",
+            )
         };
         let key = r#"["a",{"server":"p"}]"#;
         let mut value = json!({

@@ -10,12 +10,14 @@ use serde_json::{Map, Value, json};
 use super::draft::Draft;
 use super::drift::Drift;
 use super::horizon::{Horizon, HorizonTracker};
+use super::lineage::StartStamp;
 use super::mode::Mode;
 use super::ownership;
 use super::ownership::{OwnTables, Ownership, Roots};
 use super::publication_names::PublicationNames;
 use super::snapshots::SnapshotLog;
 use super::wal_evidence::EvidenceLog;
+use super::write_requests::WriteRequests;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 
 /// The server, database and slot that an offset belongs to.
@@ -94,6 +96,8 @@ pub(super) struct OffsetMetadata {
     pub(super) wal_evidence: EvidenceLog,
     pub(super) snapshots: SnapshotLog,
     pub(super) drift: Drift,
+    pub(super) stamp: StartStamp,
+    pub(super) write_requests: WriteRequests,
     pub(super) publications: PublicationNames,
 }
 
@@ -273,6 +277,8 @@ pub(super) fn with_metadata(
         members.insert(database.to_owned(), json!(identity.database));
     }
     metadata.publications.add_to_offset(&mut members);
+    metadata.stamp.add_to_offset(&mut members);
+    metadata.write_requests.on_encoded();
     let mut draft = Draft::from(members);
     if let Some(tables) = metadata
         .ownership
@@ -288,8 +294,8 @@ pub(super) fn with_metadata(
         metadata
             .snapshots
             .add_to_offset(&mut draft, at.map(ResumePoint::lsn));
-        metadata.drift.add_to_offset(&mut draft.members);
     }
+    metadata.drift.add_to_offset(&mut draft.members);
     let horizon = at.and_then(|at| metadata.horizon.encode_for_offset(at.lsn()));
     match horizon.filter(|_| metadata.mode == Mode::Outbox) {
         Some(horizon) => draft.members.insert(HORIZON.to_owned(), json!(horizon)),

@@ -164,15 +164,11 @@ impl<'c> Attempt<'c> {
                 Ok(Started::Finished(None))
             }
             Decision::Adopt { at } => {
-                let remedy = match Mode::of(&self.context.connector) {
-                    Mode::Outbox => "insert them again",
-                    Mode::ChangeEvents => "start once with snapshot.mode=always",
-                };
                 info!(
                     slot,
                     lsn = %at.lsn(),
                     "no stored offset: streaming from the slot's confirmed LSN; rows older than the \
-                     slot are not published again, {remedy} if they are needed"
+                     slot are not published"
                 );
                 self.start_from_existing_slot(ready, at, None, false).await
             }
@@ -278,9 +274,7 @@ impl<'c> Attempt<'c> {
             StreamStart::NewSlot
         };
         let withheld = adopt_tables(&ready, adoption).await?;
-        let is_complete = with_snapshot
-            && connector.snapshot.select_overrides.is_empty()
-            && self.context.connector.recovery.unsent_condition.is_none();
+        let is_complete = with_snapshot && connector.has_unfiltered_snapshot();
         let horizon = Horizon {
             scope: if is_complete {
                 RowScope::All
@@ -297,6 +291,7 @@ impl<'c> Attempt<'c> {
         }
         let mut replication = self.connect_replication(&ready.server).await?;
         if with_snapshot {
+            drift::clear_doubt(&ready.store, &self.context.telemetry);
             // Stored before the slot exists, so that after a crash the slot is not mistaken for one
             // that an operator prepared.
             ready.pipeline.begin_snapshot().await?;
@@ -551,7 +546,13 @@ impl<'c> Attempt<'c> {
             context,
             reader,
             snapshots: IncrementalSnapshots::start(context, &ready.store, at.lsn())?,
-            observers: ObserverTasks::start(context, ready.sampler, &ready.session, ends),
+            observers: ObserverTasks::start(
+                context,
+                ready.sampler,
+                &ready.session,
+                &ready.store,
+                ends,
+            ),
             pipeline: ready.pipeline,
             session: ready.session,
             heartbeat: ready.heartbeat,

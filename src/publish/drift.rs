@@ -1,11 +1,13 @@
-//! Raises, reports and clears the mark that topics of change events may differ from their tables.
+//! Raises, reports and clears the mark that topics may differ from their tables.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
 use crate::comparison::recovery::StartupFacts;
-use crate::observability::{LossCause, Telemetry};
-use crate::offset::{Decision, DriftCause, OffsetStore, Policy, SlotFate, SnapshotState};
+use crate::observability::{ConcernKind, LossCause, Telemetry};
+use crate::offset::{Decision, Doubt, DriftCause, OffsetStore, Policy, SlotFate, SnapshotState};
 use crate::publish::requests::SnapshotReceipt;
 
 const GAP: &str =
@@ -24,6 +26,7 @@ pub(super) fn on_start(
     let was_in_snapshot = stored.is_some_and(|it| it.snapshot == SnapshotState::Unfinished);
     let passes_gap = match decision {
         Decision::Stop(_) | Decision::Wait { .. } | Decision::Done => false,
+        _ if facts.inheritance.has_missed_changes => true,
         // The slot has the deletes of the rows that an unfinished snapshot has published.
         Decision::SnapshotAgain {
             slot: SlotFate::Keep(_),
@@ -33,9 +36,8 @@ pub(super) fn on_start(
     };
     if passes_gap {
         raise(store, telemetry, DriftCause::Gap);
-    } else {
-        report(store, telemetry);
     }
+    report(store, telemetry);
 }
 
 /// Does nothing for an outbox.
@@ -46,6 +48,24 @@ pub(super) fn raise(store: &OffsetStore, telemetry: &Telemetry, cause: DriftCaus
     }
 }
 
+pub(super) fn raise_doubt(store: &OffsetStore, telemetry: &Telemetry, doubt: Doubt) {
+    warn!(LogCode::ExistingRowsUnverified, "{}", doubt.warning());
+    store.drift().raise(DriftCause::Doubt(doubt));
+    store.write_requests().add();
+    report(store, telemetry);
+}
+
+/// For a snapshot of all rows that is complete, or that the next offset marks as unfinished.
+pub(super) fn clear_doubt(store: &OffsetStore, telemetry: &Telemetry) {
+    if store.drift().has_doubt() {
+        store.drift().clear_doubt();
+        store.write_requests().add();
+        telemetry.set_concerns(ConcernKind::LostOffset, BTreeSet::new());
+        report(store, telemetry);
+    }
+}
+
+/// Clears the mark with this `id` after a comparison, or any mark for a dismissal.
 /// The caller must have the offset stored before it sends the receipt.
 pub(super) fn clear(
     store: &OffsetStore,
@@ -54,7 +74,14 @@ pub(super) fn clear(
 ) -> SnapshotReceipt {
     let mut receipt = SnapshotReceipt::default();
     if store.drift().clear(id) {
-        telemetry.forget_skipped_events();
+        // The comparison of an outbox does not look for skipped events.
+        if store.snapshots_if_any().is_some() {
+            telemetry.forget_skipped_events();
+        }
+        if id.is_none() {
+            telemetry.set_concerns(ConcernKind::DeletedBeforePublication, BTreeSet::new());
+        }
+        telemetry.set_concerns(ConcernKind::LostOffset, BTreeSet::new());
         report(store, telemetry);
     } else {
         let cause = "the connector has skipped changes since the comparison began; compare again";
@@ -68,14 +95,18 @@ fn report(store: &OffsetStore, telemetry: &Telemetry) {
     let age_ms = u64::try_from(wall_clock_ms() - mark.since_ms).unwrap_or(0);
     let now = Instant::now();
     let noticed = now.checked_sub(Duration::from_millis(age_ms));
-    let causes = [(mark.has_gap, GAP), (mark.has_skipped_row, SKIPPED_ROW)];
-    let causes = causes.iter().filter(|(applies, _)| *applies);
-    let causes = causes.map(|(_, text)| LossCause {
-        text: (*text).to_owned(),
+    let cause = |text: &str, existing_rows| LossCause {
+        text: text.to_owned(),
         noticed: noticed.unwrap_or(now),
         is_current: false,
         is_clearable: true,
         why_not: None,
-    });
-    telemetry.drift_causes(causes.collect());
+        existing_rows,
+    };
+    let causes = [
+        mark.doubt.map(|doubt| cause(doubt.cause(), true)),
+        mark.has_gap.then(|| cause(GAP, false)),
+        mark.has_skipped_row.then(|| cause(SKIPPED_ROW, false)),
+    ];
+    telemetry.drift_causes(causes.into_iter().flatten().collect());
 }

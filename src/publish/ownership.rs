@@ -7,6 +7,7 @@ use super::publication::TableLog;
 use super::startup::identity;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::comparison::recovery::Inheritance;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
@@ -14,7 +15,9 @@ use crate::observability::Telemetry;
 use crate::offset::{ModeMismatch, OffsetStore, Ownership};
 use crate::postgres::Session;
 use crate::records::route_table;
-use crate::source::{Deselected, Inventory, LastListing, Preflight, Server, follow_outboxes};
+use crate::source::{
+    Deselected, Inventory, LastListing, Preflight, ReplicationSlot, Server, follow_outboxes,
+};
 
 /// Updates `ownership` from the catalog and logs renamed tables. Returns the connector with the
 /// current table names.
@@ -93,12 +96,13 @@ pub(crate) async fn recall_tables(
         return Ok((connector.clone(), LastListing::default()));
     };
     store.read_to(end);
-    let stored = store.load().await?;
+    let mut stored = store.load().await?;
+    let server = Server::new(session).identify(&connector.database).await?;
+    let slot = ReplicationSlot::of(session, connector).state().await?;
+    let slot = slot.as_ref();
+    Inheritance::load(session, connector, &mut store, &mut stored, slot, &server).await?;
     let ownership = Ownership::default();
-    store.identify(identity(
-        connector,
-        &Server::new(session).identify(&connector.database).await?,
-    ));
+    store.identify(identity(connector, &server));
     store.recall(ownership.clone(), stored.as_ref());
     upgrade_listing(&store, &ownership);
     let (found, _) = Inventory::read(session, connector, &ownership.all()).await?;

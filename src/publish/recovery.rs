@@ -215,6 +215,10 @@ impl Recovery {
     fn next_horizon(&self, end: Lsn, witnesses: BTreeMap<String, Witness>) -> Horizon {
         let mut horizon = self.request.horizon.clone();
         let late = std::mem::take(&mut horizon.late);
+        if self.request.force {
+            // The operator accepts the loss of what the recovery cannot publish.
+            horizon.open_cause = None;
+        }
         horizon.scope = self.request.scope();
         horizon.checkpoints = self.request.checkpoints().to_vec();
         horizon

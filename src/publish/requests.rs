@@ -19,6 +19,7 @@ const QUEUED_CALLS: usize = 16;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SourceRequests {
     stream: Arc<Mutex<Option<mpsc::Sender<StreamCall>>>>,
+    clearances: Arc<Mutex<Option<mpsc::Sender<Clearance>>>>,
     verification: Arc<Notify>,
 }
 
@@ -26,18 +27,34 @@ impl SourceRequests {
     /// Returns the channel to the connector's stream of change events, or `None` while this process
     /// has no such stream.
     pub(crate) fn stream_calls(&self) -> Option<mpsc::Sender<StreamCall>> {
-        self.stream().clone().filter(|calls| !calls.is_closed())
+        lock(&self.stream)
+            .clone()
+            .filter(|calls| !calls.is_closed())
     }
 
     /// Opens the request channel for a new stream of change events. The receiver holds `streaming`
     /// for as long as it accepts requests.
     pub(super) fn accept_stream_calls(&self, streaming: StreamingGuard) -> StreamCallReceiver {
         let (sender, calls) = mpsc::channel(QUEUED_CALLS);
-        *self.stream() = Some(sender);
+        *lock(&self.stream) = Some(sender);
         StreamCallReceiver {
             calls,
             streaming: Some(streaming),
         }
+    }
+
+    /// Returns the channel to the connector's stream of outbox events, or `None` while this process has no
+    /// such stream.
+    pub(crate) fn clearances(&self) -> Option<mpsc::Sender<Clearance>> {
+        lock(&self.clearances)
+            .clone()
+            .filter(|calls| !calls.is_closed())
+    }
+
+    pub(super) fn accept_clearances(&self) -> mpsc::Receiver<Clearance> {
+        let (sender, calls) = mpsc::channel(QUEUED_CALLS);
+        *lock(&self.clearances) = Some(sender);
+        calls
     }
 
     /// Asks the connector to run a background verification now, or right after the current one.
@@ -54,10 +71,10 @@ impl SourceRequests {
     pub(super) async fn verification_requested(&self) {
         self.verification.notified().await;
     }
+}
 
-    fn stream(&self) -> MutexGuard<'_, Option<mpsc::Sender<StreamCall>>> {
-        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(channel: &Mutex<T>) -> MutexGuard<'_, T> {
+    channel.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Receives the requests to one stream of change events.
@@ -101,6 +118,9 @@ pub(crate) enum StreamRequest {
 }
 
 pub(crate) type StreamCall = (StreamRequest, oneshot::Sender<SnapshotReceipt>);
+
+/// A request to a running outbox, with the id of [`StreamRequest::ClearDrift`].
+pub(crate) type Clearance = (Option<String>, oneshot::Sender<SnapshotReceipt>);
 
 /// A stream's reply to a [`StreamRequest`], with the tables that it has accepted and refused. It is
 /// sent once the request's effect is stored with the offset.

@@ -1,7 +1,8 @@
 //! Keeps a connector without an offset off the slot of a stopped connector, whose events it would skip.
 //!
 //! The *owner* of a slot is the connector whose offset, in the same store, names the slot. A connector that has
-//! the owner's mode and all its tables may be the owner under a new name, so it only gets a warning.
+//! the owner's mode and all its tables may be the owner under a new name, so it gets a warning, and
+//! inherits the offset (`offset/lineage`).
 //! `source/holder` identifies the connector of an active slot.
 
 use std::collections::BTreeSet;
@@ -48,7 +49,7 @@ impl OwnerWarning {
     }
 }
 
-/// Fails if the connector has no offset, and would skip events of its slot's owner. Changes nothing.
+/// Fails if the connector has no offset of its own, and would skip events of its slot's owner. Changes nothing.
 pub(crate) async fn verify(
     session: &Session,
     connector: &SourceConnector,
@@ -57,7 +58,8 @@ pub(crate) async fn verify(
     let here = identity(connector, &facts.server);
     let others = facts.other_offsets.iter();
     let others = Vec::from_iter(others.filter(|other| other.has_database_of(&here)));
-    if facts.stored.is_some() || facts.is_slot_active() || others.is_empty() {
+    let has_own_offset = facts.stored.is_some() && facts.inheritance.predecessor.is_none();
+    if has_own_offset || facts.is_slot_active() || others.is_empty() {
         return Ok(Vec::new());
     }
     let tables = read_tables(session, connector).await?;
@@ -109,7 +111,7 @@ pub(super) async fn verify_before_drop(
 }
 
 /// The offsets that name the slot. A rename leaves the old offset behind, which no longer counts once both the
-/// slot and another offset have passed it.
+/// slot and another offset have passed it. An unfinished snapshot counts until a later start has stored an offset.
 fn owners<'o>(
     others: &'o [OtherOffset],
     here: &OffsetIdentity,
@@ -117,7 +119,11 @@ fn owners<'o>(
 ) -> Vec<&'o OtherOffset> {
     let mut owners = Vec::from_iter(others.iter().filter(|other| other.has_slot_of(here)));
     let newest = owners.iter().filter_map(|owner| owner.lsn).max();
-    owners.retain(|owner| owner.lsn.is_none() || owner.lsn >= newest.min(confirmed));
+    let last_start = owners.iter().map(|owner| owner.stamp.started_ms).max();
+    owners.retain(|owner| match owner.lsn {
+        Some(_) => owner.lsn >= newest.min(confirmed),
+        None => Some(owner.stamp.started_ms) == last_start,
+    });
     owners
 }
 
@@ -265,31 +271,19 @@ fn list(tables: &[&str]) -> String {
 mod tests {
     use super::*;
 
-    fn offset(connector: &str, lsn: u64) -> OtherOffset {
-        OtherOffset {
-            connector: connector.to_owned(),
-            topic_prefix: "p".to_owned(),
-            mode: Mode::Outbox,
-            identity: OffsetIdentity {
-                system_id: "700".to_owned(),
-                timeline: 1,
-                slot: "s".to_owned(),
-                database: "shop".to_owned(),
-            },
-            lsn: Lsn::new(lsn),
-            tables: OwnTables::new(),
-            lacks_tables: false,
-        }
-    }
-
     fn owner_names(others: &[OtherOffset], confirmed: u64) -> Vec<&str> {
-        let found = owners(others, &offset("new", 1).identity, Lsn::new(confirmed));
+        let found = owners(
+            others,
+            &OtherOffset::for_test("new", 1).identity,
+            Lsn::new(confirmed),
+        );
         found.into_iter().map(|it| it.connector.as_str()).collect()
     }
 
     #[test]
     fn an_owner_has_the_same_cluster_database_and_slot() {
-        let mut others = ["cluster", "database", "slot", "timeline"].map(|name| offset(name, 10));
+        let mut others =
+            ["cluster", "database", "slot", "timeline"].map(|name| OtherOffset::for_test(name, 10));
         others[0].identity.system_id = "9".to_owned();
         others[1].identity.database = "billing".to_owned();
         others[2].identity.slot = "t".to_owned();
@@ -299,18 +293,23 @@ mod tests {
 
     #[test]
     fn an_offset_counts_until_the_slot_and_a_successor_have_passed_it() {
-        let mut others = [offset("old", 10), offset("renamed", 20)];
+        let mut others = [
+            OtherOffset::for_test("old", 10),
+            OtherOffset::for_test("renamed", 20),
+        ];
         assert_eq!(owner_names(&others, 10), ["old", "renamed"]);
         assert_eq!(owner_names(&others, 20), ["renamed"]);
         assert_eq!(owner_names(&others, 30), ["renamed"]);
         others[0].lsn = None;
         assert_eq!(owner_names(&others, 20), ["old", "renamed"]);
+        others[1].stamp.started_ms = 1;
+        assert_eq!(owner_names(&others, 20), ["renamed"]);
     }
 
     #[test]
     fn an_owner_keeps_renamed_and_recreated_tables_but_not_dropped_ones() {
         let own = |table: &str| Own::Table("s".to_owned(), table.to_owned());
-        let mut owner = offset("owner", 10);
+        let mut owner = OtherOffset::for_test("owner", 10);
         owner.tables = OwnTables::from([
             (1, own("kept")),
             (2, Own::PartitionOf(1)),

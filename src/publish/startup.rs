@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tracing::info;
+
 use super::attempt::{open_producer, producer_options};
 use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
 use super::context::{Context, Learned};
@@ -20,13 +22,15 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::HorizonSampler;
-use crate::comparison::recovery::{Recovery, StartupFacts, SwitchCheck, server_facts, slot_facts};
+use crate::comparison::recovery::{
+    Inheritance, Recovery, StartupFacts, SwitchCheck, server_facts, slot_facts,
+};
 use crate::config::OffsetStorage;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Awaited, ConcernKind};
 use crate::offset::{
-    Decision, Mode, OffsetIdentity, OffsetStore, OwnTables, Policy, SlotFacts, SnapshotState,
-    StoredOffset, decide_in_mode,
+    Decision, Doubt, Mode, OffsetIdentity, OffsetStore, OwnTables, Policy, SlotFacts,
+    SnapshotState, StoredOffset, decide_in_mode,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, reject_unsupported_transport};
@@ -176,6 +180,14 @@ pub(super) async fn prepare(
     let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
     slot_wait.stop_waiting();
     observed.owner_warnings.iter().for_each(OwnerWarning::log);
+    if let Some(from) = &observed.predecessor {
+        info!(from, "inheriting the offset that names the slot");
+        // Commands do not look for a predecessor while the slot is active.
+        store.write_requests().add();
+    }
+    if let Some(doubt) = observed.doubt {
+        drift::raise_doubt(&store, telemetry, doubt);
+    }
     if connector.slot.failover && observed.failover == Some(false) {
         warn_slot_lacks_failover(&connector.slot.name);
     }
@@ -303,6 +315,9 @@ fn policy(context: &Context, learned: &Learned) -> Policy {
 /// What was found while making the startup decision.
 struct Observed {
     owner_warnings: Vec<OwnerWarning>,
+    /// The connector whose offset is inherited.
+    predecessor: Option<String>,
+    doubt: Option<Doubt>,
     gap: Option<LogCode>,
     server: ServerIdentity,
     /// The slot's `failover` flag, if the server reports one.
@@ -326,7 +341,7 @@ async fn load_and_decide(
     let connector = &context.connector;
     let held = slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
     // The slot's holder also advances the stored offset, so read it only when the slot is free.
-    let (stored, mut replication) = match &slot {
+    let (mut stored, mut replication) = match &slot {
         Some(_) if held => (None, None),
         None => {
             context.telemetry.awaits(Awaited::Offsets);
@@ -356,6 +371,15 @@ async fn load_and_decide(
         None if held => known.clone(),
         None => Server::new(session).identify(&connector.database).await?,
     };
+    let inheritance = Inheritance::load(
+        session,
+        connector,
+        store,
+        &mut stored,
+        slot.as_ref(),
+        &server,
+    )
+    .await?;
     // A promotion while we wait starts a new timeline.
     store.identify(identity(connector, &server));
     store.recall(context.ownership.clone(), stored.as_ref());
@@ -363,6 +387,7 @@ async fn load_and_decide(
     let horizon = stored.as_ref().map(|_| store.loaded_horizon());
     let mut facts =
         StartupFacts::new(connector, stored, horizon.unwrap_or_default(), slot, server).await?;
+    facts.inheritance = inheritance;
     facts.other_offsets = store.loaded_others().to_vec();
     let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
     wal_check::on_start(context, session, store, &mut facts, lock, &mut replication).await?;
@@ -399,6 +424,9 @@ async fn load_and_decide(
     let command = context.recover_once;
     let recovery =
         Recovery::plan(session, &facts, &policy, &decision, &late_tables, command).await?;
+    // Without a period, a recovery compares all rows that no offset covers.
+    let compares_all = command.is_some_and(|options| options.since_ms.is_none());
+    let doubt = facts.new_doubt(connector, session, &decision).await?;
     let start = match recovery {
         Some(recovery) => Start::Recover(Box::new(recovery)),
         None => Start::Decided(decision),
@@ -409,6 +437,8 @@ async fn load_and_decide(
     let gap = facts.gap(&policy).ok().and_then(|(gap, _)| gap);
     let observed = Observed {
         owner_warnings,
+        predecessor: facts.inheritance.predecessor,
+        doubt: doubt.filter(|_| !compares_all),
         gap: gap.filter(|_| !was_in_snapshot).map(|gap| gap.code()),
         slot_confirmed: facts.slot.as_ref().and_then(|slot| slot.confirmed),
         failover: facts.slot.and_then(|slot| slot.failover),

@@ -15,6 +15,7 @@ mod awaited_tables;
 pub(crate) mod catalog;
 mod change_events;
 mod coverage;
+mod existing_rows;
 mod holder;
 pub(crate) mod incremental;
 mod lock;
@@ -56,6 +57,7 @@ pub(crate) use change_events::{
     ChangeSnapshot, ChangedTables, Deselected, follow_outboxes, is_change_table,
 };
 pub(crate) use coverage::Coverage;
+pub(crate) use existing_rows::may_have_rows;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub use lock::SetupLock;
 pub(crate) use outbox_rows::{

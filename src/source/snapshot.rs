@@ -549,7 +549,7 @@ pub(super) async fn statements(
 
 /// The tables under the names that the stream will use: of a partitioned table the root if the
 /// publication publishes by root, else its leaves.
-async fn tables_to_read(
+pub(super) async fn tables_to_read(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<(Vec<Table>, Publication), Failure> {

@@ -20,7 +20,7 @@ pub use crate::compat::types::Assignment;
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, Definition};
 use crate::observability::{Observability, SlotRole, Telemetry};
-use crate::publish::requests::{SourceRequests, StreamCall};
+use crate::publish::requests::{Clearance, SourceRequests, StreamCall};
 use crate::publish::{self, FinishedSnapshots};
 use crate::reconcile::schedule;
 use crate::sink;
@@ -143,6 +143,11 @@ impl Fleet {
     /// process streams that connector's change events.
     pub(crate) fn stream_calls(&self, name: &str) -> Option<mpsc::Sender<StreamCall>> {
         self.member(name)?.requests.stream_calls()
+    }
+
+    /// Returns the channel that clears the warnings of connector `name`, if it streams an outbox here.
+    pub(crate) fn clearances(&self, name: &str) -> Option<mpsc::Sender<Clearance>> {
+        self.member(name)?.requests.clearances()
     }
 
     /// Asks connector `name` to run a background verification, if the fleet has that connector.

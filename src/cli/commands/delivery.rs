@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::ListFormat;
+use super::warning::Warning;
 use crate::admin;
 use crate::admin::findings::{Conclusion, Findings};
 use crate::admin::shell;
@@ -13,7 +14,7 @@ use crate::comparison::recovery::{RecoverOptions, RecoveryCause};
 use crate::comparison::{AbsenceReason, ComparisonReport, RowState};
 use crate::config::internal::Config;
 use crate::config::printable;
-use crate::offset::SlotFate;
+use crate::offset::{Doubt, SlotFate};
 use crate::source::{TableSummary, rfc3339};
 
 /// The most ids in a text result.
@@ -129,6 +130,7 @@ pub(crate) async fn recover(
 pub(crate) async fn verify(
     config: &Config,
     request: VerifyRequest,
+    url: Option<&str>,
     format: ListFormat,
 ) -> Result<(String, u8), Failure> {
     let verified = admin::verify::verify(config, request.since_ms, request.repair).await?;
@@ -138,10 +140,16 @@ pub(crate) async fn verify(
         conflicts,
         repaired,
         tables,
+        ..
     } = &verified;
+    let warning = match verified.disproved_warning() {
+        Some(id) => Warning::clear(config, url, id).await,
+        None if verified.has_doubt => Warning::Stays(None),
+        None => Warning::None,
+    };
     let findings = Findings::of(&verified);
     let (conclusion, sentence) = findings.conclusion();
-    let code = if conclusion.is_failure() {
+    let code = if conclusion.is_failure() || (request.repair && verified.has_doubtful_rows()) {
         Class::Gap.exit_code()
     } else {
         0
@@ -150,11 +158,12 @@ pub(crate) async fn verify(
     let state = slot_state(slot.fate, slot.is_active);
     if format == ListFormat::Json {
         let listed = |ids: &[String]| json!(ids[..ids.len().min(LISTED_IDS)]);
-        let more = json!({
+        let mut more = json!({
             "repaired": repaired, "verdict": conclusion.label(), "since": since, "slot": state,
             "gap": slot.gap, "tables": tables_json(tables),
             "withheld_ids": listed(&conflicts.withheld), "overwriting_ids": listed(&conflicts.overwriting),
         });
+        warning.add_to_json(&mut more);
         return Ok((json_line(report, more), code));
     }
     let period = since
@@ -203,7 +212,25 @@ pub(crate) async fn verify(
         ),
         _ => String::new(),
     };
+    text += &warning_lines(config, &warning, &verified);
     Ok((format!("{text}verdict: {sentence}\n"), code))
+}
+
+/// What has become of the warning that Kafka may lack existing rows.
+fn warning_lines(config: &Config, warning: &Warning, verified: &Verified) -> String {
+    match warning {
+        Warning::None => String::new(),
+        Warning::Cleared => "the connector's status no longer warns of existing rows\n".to_owned(),
+        Warning::Stays(Some(failure)) => format!("the connector's warning stays: {failure}\n"),
+        Warning::Stays(None) if verified.has_doubtful_rows() => format!(
+            "Kafka may never have had the unverified rows; to publish them, {}\n",
+            Doubt::SNAPSHOT
+        ),
+        Warning::Stays(None) => advice(
+            "to clear the warning that Kafka may lack existing rows, while the connector streams",
+            &command(config, &["verify", "--all", "--repair"]),
+        ),
+    }
 }
 
 /// For the configuration's only connector.

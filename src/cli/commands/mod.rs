@@ -11,6 +11,7 @@ pub(crate) mod snapshot;
 mod snapshot_keys;
 pub(crate) mod status;
 pub(crate) mod verify_changes;
+pub(crate) mod warning;
 mod worker_url;
 
 pub use crate::admin::Finding;

@@ -320,6 +320,8 @@ log_codes! {
     VerificationFailed = "verification_failed", "alerts.md#walpostverificationfails";
     /// Verification has found events that Kafka lacks.
     EventsMissing = "events_missing", "alerts.md#walposteventsmissing";
+    /// Kafka may lack existing rows: the slot had no offset, or a snapshot was abandoned.
+    ExistingRowsUnverified = "existing_rows_unverified", "recovery.md#a-slot-without-an-offset";
     /// A repair could not publish every missing event.
     RepairFailed = "repair_failed", "recovery-reference.md#repair";
 

@@ -4,7 +4,7 @@
 //! slot without confirming it: after a stream has failed that way, and before a recovery that would keep the
 //! stored offset. `check` never occupies the slot.
 
-use super::RecoverOptions;
+use super::{Inheritance, RecoverOptions};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
@@ -12,15 +12,15 @@ use crate::common::xid::FullXid;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
-    Decision, DriftMark, Gap, Horizon, Mode, OffsetStore, OtherOffset, Ownership, Policy,
-    PublicationNames, ServerFacts, SlotFacts, SlotFate, SnapshotMembers, SnapshotState,
-    StoredOffset, WalEvidence, decide_in_mode, decide_with_other_wal, decide_without_publication,
-    find_gap, verify_takeover,
+    Decision, Doubt, DriftMark, ExistingRows, Gap, Horizon, Mode, OffsetStore, OtherOffset,
+    Ownership, Policy, PublicationNames, ServerFacts, SlotFacts, SlotFate, SnapshotMembers,
+    SnapshotState, StoredOffset, WalEvidence, decide_in_mode, decide_with_other_wal,
+    decide_without_publication, find_gap, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{
     Catalog, ProbedSlot, PublicationSwitch, Replication, ReplicationSlot, Server, SlotState,
-    has_waited_for_tables, slot_lacks_publication,
+    has_waited_for_tables, may_have_rows, slot_lacks_publication,
 };
 
 /// The stored offset and the state of the slot and the server, which decide whether a connector
@@ -30,6 +30,8 @@ pub(crate) struct StartupFacts {
     pub(crate) horizon: Horizon,
     /// The offsets of the other connectors in the store. [`StartupFacts::new`] leaves it empty.
     pub(crate) other_offsets: Vec<OtherOffset>,
+    /// Whether `stored` was stored under another name. [`StartupFacts::new`] assumes that it was not.
+    pub(crate) inheritance: Inheritance,
     pub(crate) slot: Option<SlotState>,
     pub(crate) server: ServerIdentity,
     /// Each earlier timeline and its end, if the server was promoted since the offset was stored.
@@ -84,6 +86,7 @@ impl StartupFacts {
             stored,
             horizon,
             other_offsets: Vec::new(),
+            inheritance: Inheritance::default(),
             slot,
             server,
             past_timelines,
@@ -125,24 +128,33 @@ impl StartupFacts {
         session: &Session,
     ) -> Result<Self, Failure> {
         let mut store = OffsetStore::open_if_exists(worker, connector).await?;
-        let (stored, horizon) = match &mut store {
-            Some(store) => (store.load().await?, store.loaded_horizon()),
-            None => (None, Horizon::default()),
+        let mut stored = match &mut store {
+            Some(store) => store.load().await?,
+            None => None,
         };
         #[cfg(debug_assertions)]
         crate::common::pause::at("command_has_read_offset").await;
         let wal_evidence = store.as_ref().and_then(OffsetStore::loaded_wal_evidence);
+        let server = Server::new(session).identify(&connector.database).await?;
+        let slot = ReplicationSlot::of(session, connector).state().await?;
+        let mut inheritance = Inheritance::default();
+        let mut horizon = Horizon::default();
+        if let Some(store) = &mut store {
+            let slot = slot.as_ref();
+            inheritance =
+                Inheritance::load(session, connector, store, &mut stored, slot, &server).await?;
+            horizon = store.loaded_horizon();
+        }
         let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
         let wait = store.as_ref().and_then(OffsetStore::loaded_table_wait);
         let other_offsets = store.as_ref().map(|it| it.loaded_others().to_vec());
         let publications = store.as_ref().map(OffsetStore::loaded_publications);
         let snapshots = store.map(|it| it.loaded_snapshots()).unwrap_or_default();
-        let server = Server::new(session).identify(&connector.database).await?;
-        let slot = ReplicationSlot::of(session, connector).state().await?;
         let facts = Self::new(connector, stored, horizon, slot, server).await?;
         Ok(Self {
             has_waited: has_waited_for_tables(session, connector, &facts.server, wait).await?,
             other_offsets: other_offsets.unwrap_or_default(),
+            inheritance,
             snapshots,
             drift,
             wal_evidence,
@@ -250,11 +262,38 @@ impl StartupFacts {
             return decide_with_other_wal(stored, slot.as_ref(), &server, policy, self.mode);
         }
         let decision = decide_in_mode(stored, slot.as_ref(), &server, policy, self.mode);
+        let decision = self.inheritance.apply(decision, policy);
         if self.has_waited {
             decision.with_existing_rows()
         } else {
             decision
         }
+    }
+
+    /// The doubt that a start with `decision` raises.
+    pub(crate) async fn new_doubt(
+        &self,
+        connector: &SourceConnector,
+        session: &Session,
+        decision: &Decision,
+    ) -> Result<Option<Doubt>, Failure> {
+        let stored = self.stored.as_ref().map(|stored| stored.snapshot);
+        let Some(doubt) = decision.doubt(stored, ExistingRows::of(connector)) else {
+            return Ok(None);
+        };
+        let has_rows = Box::pin(may_have_rows(session, connector)).await?;
+        Ok(has_rows.then_some(doubt))
+    }
+
+    /// The doubt that is stored, or that the next start would raise. Needs [`StartupFacts::read`].
+    pub(crate) async fn doubt(
+        &self,
+        connector: &SourceConnector,
+        session: &Session,
+    ) -> Result<Option<Doubt>, Failure> {
+        let decision = self.decide(&Policy::for_source(connector));
+        let new = self.new_doubt(connector, session, &decision).await?;
+        Ok(new.or(self.drift.as_ref().and_then(|mark| mark.doubt)))
     }
 
     /// Why resuming could skip events, and what a recovery has to do with the slot.

@@ -14,9 +14,11 @@
 mod facts;
 mod gap;
 pub(crate) mod horizon;
+mod inheritance;
 mod plan;
 mod wal_check;
 
 pub(crate) use facts::{StartupFacts, SwitchCheck, server_facts, slot_facts};
 pub(crate) use gap::{GapRequest, GapSearch, WalHistory};
+pub(crate) use inheritance::Inheritance;
 pub(crate) use plan::{RecoverOptions, Recovery, RecoveryCause};

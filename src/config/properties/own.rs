@@ -162,7 +162,8 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Choice(&["stream", "snapshot"]),
             "stream",
             "With a slot but no stored offset: stream from the slot, or snapshot as Debezium \
-             does, which misses rows deleted before the snapshot.",
+             does, which misses rows deleted before the snapshot. If unset, it streams and asks for \
+             attention.",
         ),
         works(
             "include.partitions",

@@ -56,6 +56,8 @@ pub(crate) struct SourceConnector {
     pub(crate) streaming: bool,
     /// The worker's `table.wait.enabled`.
     pub(crate) waits_for_table: bool,
+    /// `snapshot.existing.slot` is set, to either value.
+    pub(crate) expects_existing_slot: bool,
     /// `None` unless `change.events` is true.
     pub(crate) change_events: Option<ChangeEvents>,
 }
@@ -92,6 +94,11 @@ impl SourceConnector {
             options.snapshot_tables.clear();
         }
         connector
+    }
+
+    /// Whether a snapshot of an outbox would publish all its rows.
+    pub(crate) fn has_unfiltered_snapshot(&self) -> bool {
+        self.snapshot.select_overrides.is_empty() && self.recovery.unsent_condition.is_none()
     }
 
     /// Whether this is the signal table, and its rows are no change events.

@@ -332,6 +332,8 @@ async fn decision(
     }
     if let Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } = decision {
         check_snapshot(session, connector).await?;
+    } else if let Some(doubt) = facts.doubt(connector, session).await? {
+        checks.warn(Subject::Startup, doubt.warning());
     }
     Ok(Outcome::Passed(match decision {
         Decision::Stop(failure) => return Err(failure),
@@ -339,7 +341,10 @@ async fn decision(
         Decision::Adopt { at } => {
             format!("would stream from the slot's confirmed LSN, {}", at.lsn())
         }
-        Decision::Resume { at, .. } => format!("would resume from {}", at.lsn()),
+        Decision::Resume { at, .. } => match &facts.inheritance.predecessor {
+            Some(name) => format!("would resume from {}, the offset of {name:?}", at.lsn()),
+            None => format!("would resume from {}", at.lsn()),
+        },
         Decision::Wait { holder } => {
             if let SlotHolder::Unidentified = SlotHolder::verify(session, connector).await? {
                 checks.warn(Subject::Startup, UNIDENTIFIED_HOLDER);

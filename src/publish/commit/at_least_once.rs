@@ -136,8 +136,8 @@ impl Committer for AtLeastOnce {
         };
         let written = ready!(write.as_mut().poll(cx));
         self.in_progress = None;
-        if let Some(snapshots) = self.store.snapshots_if_any().filter(|_| written.is_ok()) {
-            snapshots.on_stored();
+        if written.is_ok() {
+            self.store.on_stored();
         }
         Poll::Ready(written)
     }

@@ -83,9 +83,7 @@ impl Committer for ExactlyOnce {
         if let Some(tables) = self.tables.take() {
             self.store.on_tables_committed(tables);
         }
-        if let Some(snapshots) = self.store.snapshots_if_any() {
-            snapshots.on_stored();
-        }
+        self.store.on_stored();
         self.stored = Stored::with(&committed);
         let at = self.stored.as_ref()?.resume_point();
         position.stored = Some((at, self.committing));

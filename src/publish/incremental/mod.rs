@@ -263,6 +263,11 @@ impl IncrementalSnapshots {
         if stored > self.checkpoints.stored {
             self.queue.log_ends(self.checkpoints.stored, stored);
             self.checkpoints.stored = stored;
+            if self.store.drift().has_doubt()
+                && self.queue.has_published_all(self.catalog.tables(), stored)
+            {
+                drift::clear_doubt(&self.store, &self.telemetry);
+            }
             self.report();
             self.checkpoints.send_due_replies();
         }

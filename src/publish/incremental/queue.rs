@@ -64,6 +64,9 @@ pub(super) struct EndedSnapshot {
     /// The number of the checkpoint that records the snapshot's end; `None` until that checkpoint is taken.
     #[serde(skip)]
     recorded: Option<u64>,
+    /// Whether the snapshot has published all rows of its table, and has ended in the present stream.
+    #[serde(skip)]
+    is_whole: bool,
 }
 
 impl EndedSnapshot {
@@ -152,6 +155,7 @@ impl Queue {
             view,
             oid: None,
             needs_all_rows: false,
+            is_whole: false,
             recorded: None,
         });
         let mut ended = Vec::from_iter(work.failed.drain(..).chain(others));
@@ -546,7 +550,9 @@ impl Queue {
                 job.table
             );
         }
+        let is_whole = job.wanted == Wanted::All && state == SnapshotPhase::Completed;
         let mut ended = EndedSnapshot {
+            is_whole,
             view: job.view(state, cause),
             oid: (!matches!(job.wanted, Wanted::Keys(_))).then_some(job.oid),
             needs_all_rows: cause.is_some()
@@ -554,7 +560,6 @@ impl Queue {
             recorded: None,
         };
         // Other rows do not make up for those that a failure has left out.
-        let is_whole = job.wanted == Wanted::All && state == SnapshotPhase::Completed;
         if is_whole && self.known.is_marked(job.oid) {
             self.known.complete_snapshot(job.oid);
             self.is_known_outdated = true;
@@ -571,6 +576,14 @@ impl Queue {
             ended.needs_all_rows |= earlier.needs_all_rows;
         }
         self.ended.push(ended);
+    }
+
+    /// Whether each of `tables` has had a snapshot of all its rows, as of the durable checkpoint `stored`.
+    pub(super) fn has_published_all(&self, tables: &[CapturedTable], stored: u64) -> bool {
+        let is_durable = |it: &EndedSnapshot| it.recorded.is_some_and(|number| number <= stored);
+        let whole = self.ended.iter().filter(|it| it.is_whole && is_durable(it));
+        let oids: HashSet<u32> = whole.filter_map(|it| it.oid).collect();
+        !tables.is_empty() && tables.iter().all(|it| oids.contains(&it.origin.oid))
     }
 
     /// Logs the completed and stopped snapshots whose results have just become durable in the offset. `before` and

@@ -346,6 +346,13 @@ impl LossCauses {
         self.publish(&state);
     }
 
+    /// Forgets the causes that have ended, because an operator accepts what they may have lost.
+    pub(super) fn dismiss(&self) {
+        let mut state = self.state();
+        state.causes.retain(|cause| cause.ended.is_none());
+        self.publish(&state);
+    }
+
     /// Reports and stores the open causes of loss again, since a standby withdraws them and a reloaded offset
     /// may lack them.
     pub(super) fn resume(&self) {
@@ -369,6 +376,7 @@ impl LossCauses {
             noticed: cause.noticed,
             is_current: cause.ended.is_none(),
             is_clearable: cause.is_clearable(),
+            existing_rows: false,
             why_not: cause
                 .doubt
                 .clone()

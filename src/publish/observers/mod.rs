@@ -1,6 +1,7 @@
 //! Marking and recovery, which observe delivery but take no part in it.
 
 mod causes;
+mod clearances;
 mod events;
 mod streamed;
 mod tasks;

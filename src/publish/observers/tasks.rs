@@ -1,4 +1,5 @@
-//! The observers' tasks that run as long as a stream: the horizon's sampler and the verifier.
+//! The observers' tasks that run as long as a stream: the horizon's sampler, the verifier, and the requests
+//! to clear its warnings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,11 +8,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
+use super::clearances::Clearances;
 use super::verifier;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::comparison::recovery::horizon::{HorizonSampler, SamplerTask};
 use crate::kafka::WrittenEnds;
+use crate::offset::OffsetStore;
 use crate::postgres::Session;
 use crate::publish::context::Context;
 
@@ -34,6 +37,7 @@ pub(in crate::publish) struct ObserverTasks {
     sampler: SamplerTask,
     _verifier: DropGuard,
     verified: Arc<Notify>,
+    clearances: Clearances,
     is_stopping: bool,
     last_sample: Option<LastSample>,
 }
@@ -43,6 +47,7 @@ impl ObserverTasks {
         context: &Context,
         sampler: HorizonSampler,
         session: &Session,
+        store: &Arc<OffsetStore>,
         ends: WrittenEnds,
     ) -> Self {
         let verified = Arc::default();
@@ -50,6 +55,7 @@ impl ObserverTasks {
             sampler: sampler.spawn(context.credential_source.clone(), session.clone(), ends),
             _verifier: verifier::start(context, Arc::clone(&verified)),
             verified,
+            clearances: Clearances::accept(context, store),
             is_stopping: false,
             last_sample: None,
         }
@@ -60,6 +66,7 @@ impl ObserverTasks {
         let sampled = tokio::select! {
             sampled = self.sampler.next() => sampled?,
             () = self.verified.notified() => return Ok(()),
+            Some(()) = self.clearances.serve() => return Ok(()),
         };
         match (sampled, &mut self.last_sample) {
             (Some(lsn), Some(sample)) => sample.lsn = Some(lsn),

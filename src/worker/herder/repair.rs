@@ -6,6 +6,7 @@ use tokio::time::timeout;
 use super::claim::Claim;
 use super::letters::resolved;
 use super::offsets::run_local_on_thread;
+use super::snapshots::call;
 use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::findings::Findings;
 use crate::admin::verify::{Verified, verify};
@@ -44,7 +45,13 @@ impl Herder {
         let repairing = run_local_on_thread(move || async move {
             let _claim = claim;
             let verified = async { verify(&resolved(&definition).await?, None, true).await };
-            let repair = verified.await.map(|verified| RepairResult::new(&verified));
+            let verified = verified.await;
+            let id = verified.as_ref().ok().and_then(Verified::disproved_warning);
+            if let (Some(id), Some(calls)) = (id, fleet.clearances(&name)) {
+                // After a failure, the status still shows the warning.
+                drop(call(&calls, Some(id.to_owned())).await);
+            }
+            let repair = verified.map(|verified| RepairResult::new(&verified));
             // The client may not wait for the result.
             match &repair {
                 Ok(done) if !done.has_failed => {
@@ -105,7 +112,7 @@ impl RepairResult {
             verdict: conclusion.label(),
             missing: findings.missing,
             repaired: findings.repaired,
-            has_failed: conclusion.is_failure(),
+            has_failed: conclusion.is_failure() || verified.has_doubtful_rows(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Passes requests to a connector's stream of change events.
+//! Passes requests to a connector's stream.
 
 use serde_json::value::RawValue;
 use tokio::sync::{mpsc, oneshot};
@@ -19,7 +19,9 @@ impl Herder {
         let status = self.status(name)?;
         let task = status.tasks.first().map(|task| &task.standing);
         let worker = &task.unwrap_or(&status.connector).worker_id;
-        let is_here = worker == self.worker_id() || self.fleet.stream_calls(name).is_some();
+        let is_here = worker == self.worker_id()
+            || self.fleet.stream_calls(name).is_some()
+            || self.fleet.clearances(name).is_some();
         Ok((!is_here).then(|| worker.clone()))
     }
 
@@ -29,12 +31,10 @@ impl Herder {
     ) -> Result<mpsc::Sender<StreamCall>, Refusal> {
         let Some(calls) = self.fleet.stream_calls(name) else {
             return Err(match self.connector(name).await?.1 {
-                Connector::Source(source) if source.change_events.is_some() => Refusal::Exists(
-                    "this process does not stream the connector: it is a standby, or the connector is \
-                     starting, stopped or has failed; ask the active process once it streams"
-                        .to_owned(),
+                Connector::Source(source) if source.change_events.is_some() => not_streaming(),
+                _ => Refusal::Invalid(
+                    "incremental snapshots need a source with change.events=true".to_owned(),
                 ),
-                _ => Refusal::Invalid("incremental snapshots need a source with change.events=true".to_owned()),
             });
         };
         Ok(calls)
@@ -123,7 +123,6 @@ impl Herder {
         id: Option<String>,
         by: String,
     ) -> Result<(), Refusal> {
-        let calls = self.snapshot_calls(name).await?;
         let reason = id.as_ref().map_or("dismissed", |_| "verified");
         tracing::info!(
             connector = name,
@@ -131,20 +130,34 @@ impl Herder {
             reason,
             "request to clear the warning of missing changes"
         );
-        match call(&calls, StreamRequest::ClearDrift(id))
-            .await?
-            .refused
-            .pop()
-        {
+        let mut receipt = if let Some(calls) = self.fleet.clearances(name) {
+            call(&calls, id).await?
+        } else if let Some(calls) = self.fleet.stream_calls(name) {
+            call(&calls, StreamRequest::ClearDrift(id)).await?
+        } else {
+            return Err(match self.connector(name).await?.1 {
+                Connector::Source(_) => not_streaming(),
+                _ => Refusal::Invalid("only a source has this warning".to_owned()),
+            });
+        };
+        match receipt.refused.pop() {
             Some(cause) => Err(Refusal::Exists(cause)),
             None => Ok(()),
         }
     }
 }
 
-pub(super) async fn call(
-    calls: &mpsc::Sender<StreamCall>,
-    request: StreamRequest,
+fn not_streaming() -> Refusal {
+    Refusal::Exists(
+        "this process does not stream the connector: it is a standby, or the connector is starting, \
+         stopped or has failed; ask the active process once it streams"
+            .to_owned(),
+    )
+}
+
+pub(super) async fn call<R>(
+    calls: &mpsc::Sender<(R, oneshot::Sender<SnapshotReceipt>)>,
+    request: R,
 ) -> Result<SnapshotReceipt, Refusal> {
     let (reply, receipt) = oneshot::channel();
     let stored = timeout(REQUEST_TIMEOUT, async {

@@ -165,7 +165,7 @@ fn a_cause_needs_attention_and_says_what_clears_it() {
         (
             false,
             Some("no SELECT"),
-            "no SELECT. Resend the events if needed; a restart",
+            "no SELECT. Resend the events if needed; then clear this with “walpost verify --dismiss",
         ),
     ] {
         // The process that has seen the cause may be a standby by now.

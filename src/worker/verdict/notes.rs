@@ -9,6 +9,7 @@ use crate::observability::{
     Concern, ConcernKind, ConnectorStatus, DeadLetterStatus, Direction, LossCauseStatus,
     MarkingStatus, Obstacle, SnapshotPhase, TableSnapshot,
 };
+use crate::offset::Doubt;
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Kind, State};
 
@@ -199,8 +200,8 @@ fn concern(concern: &Concern) -> ProblemNote {
         ConcernKind::DeletedBeforePublication => {
             return ProblemNote::new(
                 "Events may be missing",
-                "If the application has deleted events before their table was published, write them again. A \
-                 restart of the connector clears this.",
+                "If the application has deleted events before their table was published, write them again. \
+                 Then clear this with “walpost verify --dismiss”.",
                 LATER_TABLE,
             )
             .caused_by(Some(&concern.cause));
@@ -209,7 +210,7 @@ fn concern(concern: &Concern) -> ProblemNote {
             return ProblemNote::new(
                 "The connector's offset was lost",
                 "If Kafka has lost records too, start once with snapshot.mode=always to publish the remaining \
-                 rows again. A restart of the connector clears this.",
+                 rows again. Otherwise clear this with “walpost verify --dismiss”.",
                 "known-limits.md#kafka-loses-acknowledged-records",
             )
             .caused_by(Some(&concern.cause));
@@ -460,6 +461,17 @@ fn unreadable_topics(figures: &ConnectorStatus) -> Option<ProblemNote> {
 fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote {
     const COMPARES: &str = "The connector compares the outbox with Kafka, and then clears this or \
                             reports the missing events.";
+    if cause.existing_rows {
+        let remedy = format!(
+            "Run “walpost verify --all --repair”, and follow its output. If this stays, {}. To accept the \
+             topics as they are, run “walpost verify --dismiss”.",
+            Doubt::SNAPSHOT
+        );
+        let runbook = "recovery.md#a-slot-without-an-offset";
+        return ProblemNote::new("Kafka may lack existing rows", &remedy, runbook)
+            .caused_by(Some(&cause.cause))
+            .since(Some(cause.seconds));
+    }
     if figures.has_change_events() {
         let title = "Topics may differ from their tables";
         let note = ProblemNote::new(title, VERIFY, "verify-changes.md#after-a-lost-slot");
@@ -472,8 +484,8 @@ fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote
         (true, None) => COMPARES.to_owned(),
         (true, Some(error)) => format!("{COMPARES} Its last attempt has failed: {error}."),
         (false, _) => format!(
-            "A comparison with Kafka cannot clear this: {}. Resend the events if needed; a restart \
-             of the connector clears this.",
+            "A comparison with Kafka cannot clear this: {}. Resend the events if needed; then clear \
+             this with “walpost verify --dismiss”.",
             why.unwrap_or("the rows cannot be compared")
         ),
     };

@@ -1,10 +1,11 @@
 //! What to do after a comparison, in the order in which to do it. Operators paste these commands, so a snapshot
 //! that would do harm is not printed.
 
-use super::output::{Outcome, Warning};
+use super::output::Outcome;
 use super::repair::Repaired;
 use crate::admin::shell::program;
 use crate::cli::commands::delivery::{advice, command};
+use crate::cli::commands::warning::Warning;
 use crate::cli::commands::worker_url;
 use crate::cli::delivery::VerifyChanges;
 use crate::common::shell::quoted;

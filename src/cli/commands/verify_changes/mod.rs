@@ -6,11 +6,11 @@ mod output;
 mod repair;
 
 use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::ListFormat;
 use super::connector_api::ConnectorApi;
-use super::status::text;
-use super::{ListFormat, worker_url};
+use super::warning::{Warning, running_connector, with_url_hint};
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::{Class, Failure};
 use crate::config::SnapshotRequest;
@@ -18,7 +18,7 @@ use crate::config::internal::Config;
 use crate::drift::{Comparison, Report, Selection, Verdict};
 use advice::Advice;
 use marks::Marks;
-use output::{Outcome, Warning};
+use output::Outcome;
 
 const OTHER_LISTS: &str = "this file has other table lists than the running connector";
 
@@ -30,19 +30,8 @@ pub(crate) async fn verify(
     format: ListFormat,
 ) -> Result<(String, u8), Failure> {
     let connector = config.single_source("verify")?;
-    let api = || {
-        let url = worker_url::or_listener(options.url.as_deref(), &config.worker);
-        let cause = "listeners has no fixed port; name the running walpost with --url";
-        let url = url.ok_or_else(|| Failure::config(cause))?;
-        Ok::<_, Failure>(ConnectorApi::new(&url, &connector.name))
-    };
-    if options.dismiss {
-        let answer = dismiss(&api()?, &options.tables).await?;
-        return Ok(match format {
-            ListFormat::Text => (text(&answer, "message") + "\n", 0),
-            ListFormat::Json => (format!("{answer}\n"), 0),
-        });
-    }
+    let url = options.url.as_deref();
+    let api = || running_connector(config, url);
     let selection = match &options.tables[..] {
         [] => Selection::All,
         tables => {
@@ -105,10 +94,7 @@ pub(crate) async fn verify(
         Some(_) if !comparison.has_same_tables => {
             Warning::Stays(Some(Failure::config(OTHER_LISTS)))
         }
-        Some(id) if is_proven => match async { clear_warning(&api()?, Some(id)).await }.await {
-            Ok(_) => Warning::Cleared,
-            Err(failure) => Warning::Stays(Some(failure)),
-        },
+        Some(id) if is_proven => Warning::clear(config, url, id).await,
         Some(_) => Warning::Stays(None),
     };
     let outcome = Outcome {
@@ -146,25 +132,4 @@ fn verify_any_compared(report: &Report) -> Result<(), Failure> {
             all.join("; ")
         ))),
     }
-}
-
-async fn clear_warning(api: &ConnectorApi, id: Option<&str>) -> Result<Value, Failure> {
-    let answer = api.post("drift/clear", &json!({ "id": id })).await;
-    answer.map_err(with_url_hint)?.into_body()
-}
-
-async fn dismiss(api: &ConnectorApi, tables: &[String]) -> Result<Value, Failure> {
-    if tables.is_empty() {
-        return clear_warning(api, None).await;
-    }
-    let answer = api.post("drift/clear", &json!({ "tables": tables })).await;
-    answer.map_err(with_url_hint)?.into_body()
-}
-
-fn with_url_hint(failure: Failure) -> Failure {
-    Failure::new(
-        failure.class(),
-        format!("{failure}; --url names the walpost that runs the connector"),
-    )
-    .coded_like(&failure)
 }

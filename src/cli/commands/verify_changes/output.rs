@@ -9,6 +9,7 @@ use super::marks::Marks;
 use super::repair::Repaired;
 use crate::cli::commands::ListFormat;
 use crate::cli::commands::delivery::{id_lines, line};
+use crate::cli::commands::warning::Warning;
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
@@ -32,14 +33,6 @@ pub(super) struct Findings {
     differences: u64,
     /// How many of the differing keys a repair publishes with a default for a NULL.
     pub(super) replaced_nulls: u64,
-}
-
-/// The connector's warning that topics may differ from their tables.
-pub(super) enum Warning {
-    None,
-    Cleared,
-    /// With the error, if it was to be cleared.
-    Stays(Option<Failure>),
 }
 
 pub(super) struct Outcome {
@@ -235,19 +228,13 @@ impl Outcome {
                 "remaining": counts(|state| self.report.count(|it| it == state)),
             })
         });
-        let (warning, error) = match &self.warning {
-            Warning::None => (None, None),
-            Warning::Cleared => (Some("cleared"), None),
-            Warning::Stays(failure) => (Some("stays"), failure.as_ref().map(Failure::to_string)),
-        };
         let mut json = Value::Object(self.found.json.clone());
         json["limits"] = listed(self.limits());
         json["null_remedy"] = json!(null_remedy(self, connector));
         json["shared_topic_risk"] = json!(shared_topic_risk(self, connector));
         json["repaired"] = json!(self.repaired.as_ref().map_or(0, |it| it.rows + it.deletes));
         json["repair"] = json!(repair);
-        json["warning"] = json!(warning);
-        json["warning_error"] = json!(error);
+        self.warning.add_to_json(&mut json);
         json["marked_tables"] = json!(self.marks.tables);
         json["marks_error"] = json!(self.marks.failure.as_ref().map(Failure::to_string));
         json["gap"] = Value::Null;

@@ -1,0 +1,82 @@
+//! Clears a running connector's warning that Kafka may lack rows or changes.
+
+use serde_json::{Value, json};
+
+use super::connector_api::ConnectorApi;
+use super::status::text;
+use super::{ListFormat, worker_url};
+use crate::cli::delivery::VerifyChanges;
+use crate::common::error::Failure;
+use crate::config::internal::Config;
+
+/// What a comparison has done to the warning.
+pub(super) enum Warning {
+    None,
+    Cleared,
+    /// With the failure, if the result should have cleared it.
+    Stays(Option<Failure>),
+}
+
+impl Warning {
+    /// Clears the warning with this `id`, which a comparison has disproved.
+    pub(super) async fn clear(config: &Config, url: Option<&str>, id: &str) -> Self {
+        match request(config, url, &json!({ "id": id })).await {
+            Ok(_) => Self::Cleared,
+            Err(failure) => Self::Stays(Some(failure)),
+        }
+    }
+
+    pub(super) fn add_to_json(&self, result: &mut Value) {
+        let (warning, error) = match self {
+            Self::None => (None, None),
+            Self::Cleared => (Some("cleared"), None),
+            Self::Stays(failure) => (Some("stays"), failure.as_ref().map(Failure::to_string)),
+        };
+        result["warning"] = json!(warning);
+        result["warning_error"] = json!(error);
+    }
+}
+
+/// `walpost verify --dismiss`. Returns what to print.
+pub(crate) async fn dismiss(
+    config: &Config,
+    options: &VerifyChanges,
+    format: ListFormat,
+) -> Result<String, Failure> {
+    let body = match &options.tables[..] {
+        [] => json!({ "id": null }),
+        tables => json!({ "tables": tables }),
+    };
+    let answer = request(config, options.url.as_deref(), &body).await?;
+    Ok(match format {
+        ListFormat::Text => text(&answer, "message") + "\n",
+        ListFormat::Json => format!("{answer}\n"),
+    })
+}
+
+async fn request(config: &Config, url: Option<&str>, body: &Value) -> Result<Value, Failure> {
+    let api = running_connector(config, url)?;
+    let answer = api.post("drift/clear", body).await;
+    answer.map_err(with_url_hint)?.into_body()
+}
+
+pub(super) fn running_connector(
+    config: &Config,
+    url: Option<&str>,
+) -> Result<ConnectorApi, Failure> {
+    let url = worker_url::or_listener(url, &config.worker);
+    let cause = "listeners has no fixed port; name the running walpost with --url";
+    let url = url.ok_or_else(|| Failure::config(cause))?;
+    Ok(ConnectorApi::new(
+        &url,
+        &config.single_source("verify")?.name,
+    ))
+}
+
+pub(super) fn with_url_hint(failure: Failure) -> Failure {
+    Failure::new(
+        failure.class(),
+        format!("{failure}; --url names the walpost that runs the connector"),
+    )
+    .coded_like(&failure)
+}

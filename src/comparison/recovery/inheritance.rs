@@ -1,0 +1,91 @@
+//! Gives a renamed connector the offset of its slot, and finds out what a new `topic.prefix` adds to that.
+
+use super::{server_facts, slot_facts};
+use crate::common::error::Failure;
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
+use crate::offset::{Decision, OffsetStore, Own, OwnTables, Policy, SlotFate, StoredOffset};
+use crate::postgres::{ServerIdentity, Session};
+use crate::records::{fixed_change_topic, publishes_changes};
+use crate::source::{Inventory, SlotState};
+
+#[derive(Debug, Default)]
+pub(crate) struct Inheritance {
+    /// The name of the connector whose offset stands in for this connector's.
+    pub(crate) predecessor: Option<String>,
+    /// The slot's last change events went to other topics.
+    has_other_topics: bool,
+    /// The connector returns to topics that lack the changes from a time under another prefix.
+    pub(crate) has_missed_changes: bool,
+}
+
+impl Inheritance {
+    /// Replaces `stored`, which `store` has just loaded, if the connector inherits an offset.
+    pub(crate) async fn load(
+        session: &Session,
+        connector: &SourceConnector,
+        store: &mut OffsetStore,
+        stored: &mut Option<StoredOffset>,
+        slot: Option<&SlotState>,
+        server: &ServerIdentity,
+    ) -> Result<Self, Failure> {
+        let Some(slot) = slot.cloned().map(slot_facts) else {
+            return Ok(Self::default());
+        };
+        let server = server_facts(server);
+        let lineage = Box::pin(store.inherit(connector, stored, &slot, &server)).await?;
+        let has_other_topics = match lineage.last_prefix {
+            Some(prefix) => Box::pin(topics_differ(session, connector, prefix)).await?,
+            None => false,
+        };
+        Ok(Self {
+            predecessor: lineage.predecessor,
+            has_other_topics,
+            has_missed_changes: has_other_topics && lineage.has_used_prefix,
+        })
+    }
+
+    /// Adds a snapshot to the `decision` for an inherited offset, if the connector needs one.
+    pub(super) fn apply(&self, decision: Decision, policy: &Policy) -> Decision {
+        if self.predecessor.is_none() || policy.snapshot == SnapshotMode::NoData {
+            return decision;
+        }
+        let reason = if self.has_other_topics {
+            "topic.prefix has changed: publishing the existing rows to the new topics first"
+        } else if policy.over_existing_slot {
+            "the connector is new to the slot: publishing the existing rows first (snapshot.existing.slot)"
+        } else {
+            return decision;
+        };
+        match decision {
+            Decision::Resume { at, .. } => Decision::SnapshotAgain {
+                slot: SlotFate::Keep(at.lsn()),
+                reason: reason.to_owned(),
+            },
+            decision => decision,
+        }
+    }
+}
+
+/// Whether the change events of any table may have had another topic under `topic_prefix`.
+async fn topics_differ(
+    session: &Session,
+    connector: &SourceConnector,
+    topic_prefix: String,
+) -> Result<bool, Failure> {
+    if connector.change_events.is_none() {
+        return Ok(false);
+    }
+    let earlier = SourceConnector {
+        topic_prefix,
+        ..connector.clone()
+    };
+    let (inventory, _) = Inventory::read(session, connector, &OwnTables::new()).await?;
+    Ok(inventory.own.values().any(|own| match own {
+        Own::Table(schema, table) if publishes_changes(connector, schema, table) => {
+            let topic = fixed_change_topic(connector, schema, table);
+            topic.is_none() || topic != fixed_change_topic(&earlier, schema, table)
+        }
+        _ => false,
+    }))
+}

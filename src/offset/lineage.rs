@@ -1,0 +1,258 @@
+//! An offset belongs to its slot, so a connector with a new name or `topic.prefix` inherits the newest offset
+//! that names the slot. The old offset stays.
+//!
+//! LSNs cannot order those offsets: an unfinished snapshot has none, an idle slot gives several offsets the same
+//! one, and a restore turns them back. Each offset therefore has a [`StartStamp`].
+
+use serde_json::{Map, Value};
+
+use super::{
+    Mode, OffsetIdentity, OffsetStore, OtherOffset, ServerFacts, SlotFacts, SnapshotState,
+    StoredOffset,
+};
+use crate::common::error::Failure;
+use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::record::wall_clock_ms;
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
+
+const STARTED_MS: &str = "walpost_started_ms";
+const ROUTING: &str = "walpost_routing";
+
+/// Identifies the start that has stored an offset. Both fields are 0 for Debezium and for 0.6.0 or earlier.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct StartStamp {
+    /// The time of the start, but later than that of every offset that it has read, whatever the clocks say.
+    pub(crate) started_ms: i64,
+    /// The checksum of `topic.prefix`, the transforms and the column rules.
+    pub(super) routing: u32,
+}
+
+impl StartStamp {
+    pub(super) fn of(members: &Map<String, Value>) -> Self {
+        let number = |name: &str| members.get(name).and_then(Value::as_i64).unwrap_or(0);
+        Self {
+            started_ms: number(STARTED_MS),
+            routing: u32::try_from(number(ROUTING)).unwrap_or(0),
+        }
+    }
+
+    pub(super) fn add_to_offset(self, members: &mut Map<String, Value>) {
+        if self.started_ms != 0 {
+            members.insert(STARTED_MS.to_owned(), self.started_ms.into());
+            members.insert(ROUTING.to_owned(), self.routing.into());
+        }
+    }
+}
+
+/// How a connector relates to the last one that has used its slot.
+#[derive(Debug, Default)]
+pub(crate) struct Lineage {
+    /// The name of the connector whose offset is inherited.
+    pub(crate) predecessor: Option<String>,
+    /// The `topic.prefix` under which the slot was last used, if that is another one.
+    pub(crate) last_prefix: Option<String>,
+    /// The slot was also used under the connector's present prefix.
+    pub(crate) has_used_prefix: bool,
+}
+
+/// A connector that is about to use an inactive slot.
+struct Successor {
+    here: OffsetIdentity,
+    mode: Mode,
+    routing: u32,
+    /// The stamp of its own offset, if it has one.
+    own: Option<StartStamp>,
+    /// The slot's confirmed LSN.
+    confirmed: Lsn,
+}
+
+impl Successor {
+    /// The newest offset that names the slot, unless that is the connector's own.
+    fn newest<'o>(&self, others: &'o [OtherOffset]) -> Option<&'o OtherOffset> {
+        // Among offsets without a stamp, one that the slot has not passed supersedes an unfinished snapshot.
+        let order = |it: &&OtherOffset| (it.stamp.started_ms, !self.has_passed(it), it.lsn);
+        let of_slot = others.iter().filter(|it| it.has_slot_of(&self.here));
+        let newest = of_slot.max_by_key(order)?;
+        let own_ms = self.own.map(|own| own.started_ms);
+        (Some(newest.stamp.started_ms) > own_ms).then_some(newest)
+    }
+
+    fn has_passed(&self, other: &OtherOffset) -> bool {
+        other.lsn.is_some_and(|lsn| lsn < self.confirmed)
+    }
+
+    fn may_inherit(&self, newest: &OtherOffset) -> bool {
+        // With another routing, the events since the connector's own offset may have gone to other topics.
+        let is_same_connector = self.own.is_none() || newest.stamp.routing == self.routing;
+        is_same_connector
+            && !self.has_passed(newest)
+            && newest.mode == self.mode
+            && !newest.lacks_tables
+            && newest.identity.timeline <= self.here.timeline
+    }
+}
+
+impl OffsetStore {
+    /// Replaces `stored`, which was just loaded, with the offset that the connector inherits, if there is one.
+    /// Writes nothing. The caller must check the slot's owner before it stores an offset.
+    pub(crate) async fn inherit(
+        &mut self,
+        connector: &SourceConnector,
+        stored: &mut Option<StoredOffset>,
+        slot: &SlotFacts,
+        server: &ServerFacts,
+    ) -> Result<Lineage, Failure> {
+        let Some(confirmed) = slot.confirmed.filter(|_| slot.holder.is_none()) else {
+            return Ok(Lineage::default());
+        };
+        let may_have_predecessor = match stored {
+            Some(own) => may_be_superseded(own, confirmed),
+            // A wait for a table ends with a snapshot of its own.
+            None => self.loaded_table_wait().is_none(),
+        };
+        if !may_have_predecessor || connector.snapshot.mode == SnapshotMode::InitialOnly {
+            return Ok(Lineage::default());
+        }
+        if stored.is_some() {
+            self.load_others().await?;
+        }
+        let successor = Successor {
+            here: OffsetIdentity {
+                system_id: server.system_id.clone(),
+                timeline: server.timeline,
+                slot: connector.slot.name.clone(),
+                database: server.database.clone(),
+            },
+            mode: self.metadata.mode,
+            routing: self.metadata.stamp.routing,
+            own: self.loaded.as_ref().map(StartStamp::of),
+            confirmed,
+        };
+        let Some(newest) = successor.newest(&self.others) else {
+            return Ok(Lineage::default());
+        };
+        let prefix = &connector.topic_prefix;
+        let has_prefix =
+            |it: &OtherOffset| it.has_slot_of(&successor.here) && it.topic_prefix == *prefix;
+        let mut lineage = Lineage {
+            predecessor: None,
+            last_prefix: Some(newest.topic_prefix.clone()).filter(|last| last != prefix),
+            has_used_prefix: stored.is_some() || self.others.iter().any(has_prefix),
+        };
+        if successor.may_inherit(newest) {
+            lineage.predecessor = Some(newest.connector.clone());
+            let mut members = newest.members.clone();
+            // An interrupted recovery stores these members as they are.
+            self.next_stamp().add_to_offset(&mut members);
+            *stored = StoredOffset::decode(&members).ok();
+            self.loaded = Some(members);
+            self.lacks_tables = false;
+        }
+        Ok(lineage)
+    }
+
+    /// The stamp for the offsets that follow the loaded ones.
+    pub(super) fn next_stamp(&self) -> StartStamp {
+        let others = self.others.iter().map(|other| other.stamp);
+        let stamps = others.chain(self.loaded.as_ref().map(StartStamp::of));
+        let later = stamps.map(|stamp| stamp.started_ms.saturating_add(1));
+        StartStamp {
+            started_ms: later.fold(wall_clock_ms(), i64::max),
+            ..self.metadata.stamp
+        }
+    }
+}
+
+/// Whether the slot may have moved on under another name. Only then is it worth reading all offsets.
+fn may_be_superseded(own: &StoredOffset, confirmed: Lsn) -> bool {
+    own.snapshot == SnapshotState::Unfinished
+        || own.position.map(ResumePoint::lsn) < Some(confirmed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An LSN of 0 stands for an unfinished snapshot.
+    fn offset(name: &str, lsn: u64, started_ms: i64) -> OtherOffset {
+        let mut offset = OtherOffset::for_test(name, lsn);
+        offset.stamp.started_ms = started_ms;
+        offset
+    }
+
+    /// For a slot that is confirmed up to 20.
+    fn inherited(own: Option<StartStamp>, others: &[OtherOffset]) -> Option<&str> {
+        let successor = Successor {
+            here: offset("", 0, 0).identity,
+            mode: Mode::Outbox,
+            routing: 0,
+            own,
+            confirmed: Lsn::new(20).unwrap(),
+        };
+        let newest = successor.newest(others)?;
+        successor.may_inherit(newest).then_some(&*newest.connector)
+    }
+
+    #[test]
+    fn the_newest_offset_is_inherited_unless_the_slot_has_passed_it() {
+        for (case, a, b, expected) in [
+            ("renamed twice", (10, 1), (20, 2), Some("b")),
+            ("an idle slot", (20, 2), (20, 1), Some("a")),
+            ("a restore", (90, 1), (20, 2), Some("b")),
+            ("a superseded snapshot", (0, 1), (20, 2), Some("b")),
+            ("a later snapshot", (20, 1), (0, 2), Some("b")),
+            ("the newest was reset", (5, 1), (10, 2), None),
+            ("the slot was advanced", (0, 1), (10, 2), None),
+            ("released, renamed", (30, 0), (20, 0), Some("a")),
+            ("released, superseded", (20, 0), (0, 0), Some("a")),
+            ("released, started over", (0, 0), (10, 0), Some("a")),
+        ] {
+            let others = [offset("a", a.0, a.1), offset("b", b.0, b.1)];
+            assert_eq!(inherited(None, &others), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn an_offset_that_the_connector_could_not_resume_from_is_not_inherited() {
+        let changes: [fn(&mut OtherOffset); 5] = [
+            |it| it.identity.slot.push('2'),
+            |it| it.identity.system_id.push('2'),
+            |it| it.identity.timeline += 1,
+            |it| it.mode = Mode::ChangeEvents,
+            |it| it.lacks_tables = true,
+        ];
+        for change in changes {
+            let mut others = [offset("a", 20, 1)];
+            change(&mut others[0]);
+            assert_eq!(inherited(None, &others), None, "{others:?}");
+        }
+    }
+
+    #[test]
+    fn an_earlier_name_inherits_only_a_later_offset_with_its_routing() {
+        let own = |started_ms| Some(offset("a", 10, started_ms).stamp);
+        let mut others = [offset("b", 20, 2)];
+        assert_eq!(inherited(own(1), &others), Some("b"));
+        assert_eq!(inherited(own(3), &others), None);
+        others[0].stamp.routing = 7;
+        assert_eq!(inherited(own(1), &others), None);
+        assert_eq!(inherited(None, &others), Some("b"));
+    }
+
+    #[test]
+    fn a_stamp_has_two_numbers() {
+        let stamp = StartStamp {
+            started_ms: 5,
+            routing: u32::MAX,
+        };
+        let mut members = Map::new();
+        assert_eq!(StartStamp::of(&members), StartStamp::default());
+        stamp.add_to_offset(&mut members);
+        assert_eq!(StartStamp::of(&members), stamp);
+        assert_eq!(
+            Value::Object(members).to_string(),
+            r#"{"walpost_started_ms":5,"walpost_routing":4294967295}"#
+        );
+    }
+}

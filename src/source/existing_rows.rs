@@ -1,0 +1,34 @@
+//! Whether a snapshot would have anything to read.
+
+use super::snapshot::tables_to_read;
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::config::internal::SourceConnector;
+use crate::postgres::{Session, is_refusal};
+
+/// False only if every table is known to be empty. Streaming needs no access to the rows, so a missing
+/// privilege, a policy or a lock is no error.
+pub(crate) async fn may_have_rows(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<bool, Failure> {
+    match has_rows(session, connector).await {
+        Err(failure) if is_refusal(&failure) || failure.code() == LogCode::RowSecurityHidesRows => {
+            Ok(true)
+        }
+        result => result,
+    }
+}
+
+async fn has_rows(session: &Session, connector: &SourceConnector) -> Result<bool, Failure> {
+    let (tables, _) = tables_to_read(session, connector).await?;
+    for table in tables {
+        let name = table.qualified();
+        let sql = format!("SET LOCAL lock_timeout = '100ms'; SELECT 1 FROM {name} LIMIT 1");
+        let rows = session.rows("look for existing rows", &sql).await?;
+        if !rows.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
