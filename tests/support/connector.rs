@@ -15,6 +15,12 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
+    /// For a slot that the test has created: the rows that precede it are not wanted.
+    #[must_use]
+    pub(crate) fn on_existing_slot(self) -> Self {
+        self.set("snapshot.existing.slot", "stream")
+    }
+
     pub(crate) fn new(name: &str, properties: &[(&str, &str)]) -> Self {
         let config = properties
             .iter()

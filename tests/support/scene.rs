@@ -31,6 +31,8 @@ pub(crate) struct Scene {
     pub(crate) postgres: Arc<Postgres>,
     pub(crate) kafka: Arc<Kafka>,
     client: Client,
+    /// [`Scene::create_slot`] was called, so the connector sets `snapshot.existing.slot`.
+    has_prepared_slot: bool,
 }
 
 impl Scene {
@@ -61,6 +63,7 @@ impl Scene {
             postgres,
             kafka,
             client,
+            has_prepared_slot: false,
         }
     }
 
@@ -68,7 +71,7 @@ impl Scene {
     pub(crate) fn connector(&self) -> Connector {
         let port = self.postgres.port().to_string();
         let topic = format!("{}.${{routedByValue}}", self.name);
-        Connector::new(
+        let connector = Connector::new(
             &self.name,
             &[
                 (
@@ -92,7 +95,12 @@ impl Scene {
                 ),
                 ("transforms.outbox.route.topic.replacement", &topic),
             ],
-        )
+        );
+        if self.has_prepared_slot {
+            connector.on_existing_slot()
+        } else {
+            connector
+        }
     }
 
     /// The worker of this scene, with an offsets topic of its own.
@@ -266,6 +274,7 @@ impl Scene {
 
     /// Creates the scene's slot and publication as an operator might, before walpost does.
     pub(crate) fn create_slot(&mut self) {
+        self.has_prepared_slot = true;
         let name = self.name.clone();
         self.sql(&format!("create publication {name} for table outbox"));
         self.sql(&format!(

@@ -2,7 +2,9 @@
 
 mod delivery;
 mod duplicates;
+mod existing_rows;
 mod idle;
+mod inheritance;
 mod locks;
 mod loss;
 mod offset_rate;

@@ -108,3 +108,38 @@ fn a_cause_stays_if_its_rows_cannot_be_compared() {
     ));
     assert_stays_until_a_restart(&outbox, outbox.start(), "needs SELECT");
 }
+
+#[test]
+fn a_dismissal_or_a_forced_recovery_ends_a_cause_whose_rows_may_be_gone() {
+    let mut outbox = with_unpublished_table(Outbox::new("causes"));
+    let write = |outbox: &Outbox, table: &str| {
+        let sql = format!("{}; delete from {table}", insert(table, [2]));
+        outbox.scene.connect().batch_execute(&sql).unwrap();
+    };
+    write(&outbox, "outbox2");
+    let mut walpost = outbox.start();
+    wait_for(&mut walpost, |it| {
+        it["loss_causes"][0]["clearable"] == false
+    });
+    let url = format!("127.0.0.1:{}", walpost.port());
+    outbox
+        .run(&["verify", "--dismiss", "--url", &url])
+        .expect(0);
+    assert!(has_no_cause(&connector(&mut walpost)));
+    walpost.stop();
+
+    // A cause that lasts until the connector stops is stored.
+    (outbox.scene).sql("create table outbox3 (like outbox including all)");
+    write(&outbox, "outbox3");
+    let mut outbox = outbox.set("publication.autocreate.mode", "disabled");
+    let mut walpost = outbox.spawn();
+    wait_for(&mut walpost, |it| {
+        it["state"] == "streaming" && it["loss_causes"][0]["is_current"] == true
+    });
+    walpost.stop();
+    let add = format!("alter publication {} add table outbox3", outbox.scene.name);
+    outbox.scene.sql(&add);
+    outbox.run(&["recover", "--force"]).expect(0);
+    let status = connector(&mut outbox.start());
+    assert!(has_no_cause(&status), "{status}");
+}

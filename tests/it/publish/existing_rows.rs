@@ -1,0 +1,146 @@
+//! A start that cannot tell whether Kafka has the existing rows asks for attention until that is settled.
+
+use super::inheritance::{kill_in_snapshot, stop};
+use crate::changes::{self, summary};
+use crate::support::command::{Finished, run, run_files, run_with};
+use crate::support::consumer::numbers;
+use crate::support::outbox::Outbox;
+use crate::support::verification::connector;
+use crate::support::{Connector, Scene, Walpost, Worker, wait};
+
+fn start(worker: &Worker, file: &Connector) -> Walpost {
+    let mut walpost = Walpost::start(worker, &[file])
+        .allowing_codes(&["existing_rows_unverified", "slot_shared"]);
+    walpost.wait_streaming();
+    walpost.wait_ready();
+    walpost
+}
+
+fn has_doubt(walpost: &mut Walpost) -> bool {
+    connector(walpost)["loss_causes"][0]["existing_rows"] == true
+}
+
+fn url(walpost: &mut Walpost) -> String {
+    format!("127.0.0.1:{}", walpost.port())
+}
+
+/// Runs the command of the status that has `option`.
+#[track_caller]
+fn paste(walpost: &mut Walpost, option: &str) -> Finished {
+    let url = url(walpost);
+    let status = run(&["status", &url])
+        .expect(3)
+        .says(&["Kafka may lack existing rows", "duplicates"])
+        .text();
+    let mut commands = status.split(['“', '”']).skip(1).step_by(2);
+    let command = commands.find(|it| it.contains(option)).unwrap();
+    let words = Vec::from_iter(command.split_whitespace().skip(1));
+    run_with(&words, &[("WALPOST_URL", &url)])
+}
+
+#[test]
+fn the_doubt_of_an_outbox_outlasts_a_rename_until_all_rows_are_verified() {
+    let mut outbox = Outbox::new("doubt");
+    outbox.scene.create_slot();
+    assert!(!outbox.run(&["check"]).warnings().contains("no offset"));
+    outbox.scene.drop_slot();
+    outbox.insert(1..=3);
+    kill_in_snapshot(&outbox.worker, &outbox.connector);
+    outbox.run(&["offsets", "reset"]).expect(0);
+    outbox
+        .run(&["check"])
+        .expect(0)
+        .warns(&["the slot had no offset"]);
+
+    let mut walpost = start(&outbox.worker, &outbox.connector);
+    walpost.wait_code("existing_rows_unverified");
+    stop(&mut outbox.scene, walpost);
+    outbox.connector = outbox.connector.named("renamed");
+    let mut walpost = start(&outbox.worker, &outbox.connector);
+    assert_eq!(outbox.json(&["verify", "--all"], 3)["missing"], 3);
+    let of_last_hour = outbox.json(&["verify", "--repair", "--url", &url(&mut walpost)], 0);
+    assert_eq!(of_last_hour["warning"], "stays");
+    outbox
+        .run(&["verify", "--all"])
+        .says(&["warning stays", "--url"]);
+    paste(&mut walpost, "--repair")
+        .expect(0)
+        .says(&["no longer warns"]);
+    outbox.assert_exactly(1..=3);
+
+    assert!(!has_doubt(&mut walpost));
+    walpost.kill();
+    assert!(!has_doubt(&mut start(&outbox.worker, &outbox.connector)));
+}
+
+#[test]
+fn an_abandoned_snapshot_needs_a_whole_one_or_a_dismissal() {
+    let mut scene = Scene::new("doubt");
+    let worker = scene.worker_for(true);
+    let never = scene.connector().set("snapshot.mode", "no_data");
+    let always = scene.connector().set("snapshot.mode", "always");
+    scene.event("k", 1);
+    kill_in_snapshot(&worker, &always);
+    let mut walpost = start(&worker, &never);
+    paste(&mut walpost, "--repair")
+        .expect(3)
+        .says(&["snapshot.mode=always"]);
+    stop(&mut scene, walpost);
+    let mut walpost = start(&worker, &always);
+    assert!(!has_doubt(&mut walpost));
+    assert_eq!(numbers(scene.tail("order").exactly(1)), [1]);
+    stop(&mut scene, walpost);
+
+    kill_in_snapshot(&worker, &always);
+    let mut walpost = start(&worker, &never);
+    let mut standby = Walpost::start(&worker, &[&never]);
+    standby.wait_log("waiting as standby");
+    run_files(
+        &["verify", "--dismiss", "--url", &url(&mut standby)],
+        &worker,
+        &[&never],
+    )
+    .expect(5)
+    .says(&["it is a standby"]);
+    paste(&mut walpost, "--dismiss").expect(0);
+    walpost.kill();
+    standby.wait_streaming();
+    assert!(!has_doubt(&mut standby));
+}
+
+#[test]
+fn change_events_on_a_slot_made_by_hand_need_a_repair_or_a_snapshot_of_every_table() {
+    let mut scene = changes::scene("doubt");
+    let worker = scene.worker();
+    let file = changes::connector(&scene).without("table.include.list");
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "insert into orders values (1); create table more (id int primary key); insert into more values (7);
+         create publication {name} for table orders, more"
+    ));
+    scene.sql("select pg_create_logical_replication_slot(current_database(), 'pgoutput')");
+    let mut walpost = start(&worker, &file);
+    paste(&mut walpost, "--repair").expect(0);
+    assert!(!has_doubt(&mut walpost));
+    assert_eq!(summary(&scene.records("public.orders")), "r1");
+    assert_eq!(summary(&scene.records("public.more")), "r7");
+    stop(&mut scene, walpost);
+
+    // A locked table may have rows, and does not delay the start.
+    run_files(&["offsets", "reset"], &worker, &[&file]).expect(0);
+    scene.sql("delete from orders; delete from more");
+    scene.sql("begin; lock more");
+    let mut walpost =
+        Walpost::start(&worker, &[&file]).allowing_codes(&["existing_rows_unverified"]);
+    walpost.wait_code("existing_rows_unverified");
+    scene.sql("commit");
+    walpost.wait_streaming();
+    let url = url(&mut walpost);
+    for table in ["public.orders", "public.more"] {
+        assert!(has_doubt(&mut walpost));
+        run(&["snapshot", &name, "--table", table, "--wait", "--url", &url]).expect(0);
+    }
+    wait::until("the doubt has ended", wait::SOON, || {
+        !has_doubt(&mut walpost)
+    });
+}

@@ -1,0 +1,131 @@
+//! A connector under a new name or `topic.prefix` continues with the offset of its slot.
+
+use crate::changes::{self, summary};
+use crate::support::command::run_files;
+use crate::support::connector::write_files;
+use crate::support::consumer::numbers;
+use crate::support::pause::Pauses;
+use crate::support::verification::{connector, wait_for};
+use crate::support::{Connector, Scene, Walpost, Worker, cleanup, wait};
+
+/// Leaves a slot and the offset of an unfinished snapshot, which has published nothing.
+pub(super) fn kill_in_snapshot(worker: &Worker, file: &Connector) {
+    let pauses = Pauses::new();
+    let batch = pauses.at("snapshot_batch");
+    let mut walpost = pauses.start(worker, &[file]);
+    batch.wait();
+    walpost.kill();
+}
+
+/// Stops the connector once it has caught up.
+pub(super) fn stop(scene: &mut Scene, mut walpost: Walpost) {
+    let position = scene.position();
+    scene.wait_confirmed(position);
+    walpost.stop();
+    wait::until("the slot is free", wait::SOON, || {
+        scene.walsender().is_none()
+    });
+}
+
+/// Offsets in a topic are split into two records.
+fn start(worker: &Worker, file: &Connector) -> Walpost {
+    let split = [("WALPOST_OFFSET_SPLIT_BYTES", "1")];
+    let mut walpost = Walpost::start_files(write_files(worker, &[file]), &split).allowing_codes(&[
+        "slot_shared",
+        "snapshot_repeated",
+        "rows_changed_without_events",
+    ]);
+    walpost.wait_streaming();
+    walpost
+}
+
+#[test]
+fn an_unfinished_snapshot_is_taken_once_under_any_later_name() {
+    let mut scene = Scene::new("inherit");
+    let worker = scene
+        .worker()
+        .positions_in(&cleanup::folder("offsets").join("offsets"));
+    let file = scene.connector();
+    let named = |name: &str| file.clone().named(name);
+    scene.event("k", 1);
+    kill_in_snapshot(&worker, &named("a"));
+    run_files(&["check"], &worker, &[&named("b")])
+        .expect(0)
+        .says(&["the last snapshot did not finish"]);
+
+    // The last two names have superseded offsets of their own.
+    for (name, n) in [("b", 2), ("c", 3), ("a", 4), ("b", 5)] {
+        let walpost = start(&worker, &named(name));
+        scene.event("k", n);
+        stop(&mut scene, walpost);
+        assert_eq!(numbers(&scene.records("order")), Vec::from_iter(1..=n));
+    }
+    run_files(&["check"], &worker, &[&named("d")])
+        .expect(0)
+        .says(&["would resume from", "the offset of \"b\""]);
+    let rerouted = named("c").set("transforms.outbox.route.topic.replacement", "elsewhere");
+    Walpost::start(&worker, &[&rerouted]).expect_exit(3, &["by another client"]);
+    let with_snapshot = named("d").set("snapshot.existing.slot", "snapshot");
+    run_files(&["check"], &worker, &[&with_snapshot]).says(&["publishing the existing rows first"]);
+
+    // The slot has passed the offsets that a reset leaves.
+    run_files(&["offsets", "reset"], &worker, &[&named("b")]).expect(0);
+    run_files(&["check"], &worker, &[&named("b")]).warns(&["the slot had no offset"]);
+    scene.drop_slot();
+    let _walpost = start(&worker, &named("d"));
+    assert_eq!(scene.records("order").len(), 10);
+}
+
+#[test]
+fn change_events_keep_their_marks_and_fill_new_topics() {
+    let mut scene = changes::scene("inherit");
+    let worker = scene.worker_for(true);
+    scene.sql("insert into orders values (1); create table more (id int primary key); insert into more values (7)");
+    let file = changes::connector(&scene);
+    let mut walpost = start(&worker, &file);
+    scene.sql("alter table orders add paid int default 1");
+    walpost.check_catalog();
+    wait_for(&mut walpost, |it| {
+        it["marked_tables"][0]["table"] == "public.orders"
+    });
+    stop(&mut scene, walpost);
+
+    let renamed = file
+        .named("renamed")
+        .set("table.include.list", "public.orders,public.more");
+    let mut walpost = start(&worker, &renamed).allowing_codes(&["table_published_late"]);
+    assert_eq!(summary(changes::tail(&scene, "more").exactly(1)), "r7");
+    assert_eq!(
+        connector(&mut walpost)["marked_tables"][0]["table"],
+        "public.orders"
+    );
+    stop(&mut scene, walpost);
+    assert_eq!(summary(&scene.records("public.orders")), "r1");
+
+    let prefixed = renamed.clone().set("topic.prefix", &scene.topic("new"));
+    let without_snapshot = prefixed.clone().set("snapshot.mode", "no_data");
+    let with_same_topics = (prefixed.clone())
+        .set("transforms", "route")
+        .set(
+            "transforms.route.type",
+            "org.apache.kafka.connect.transforms.RegexRouter",
+        )
+        .set("transforms.route.regex", ".*[.]public[.](.*)")
+        .set("transforms.route.replacement", &scene.topic("public.$1"));
+    for file in [without_snapshot, with_same_topics] {
+        run_files(&["check"], &worker, &[&file]).says(&["would resume from"]);
+    }
+    scene.sql("insert into orders values (2); delete from orders where id = 2");
+    let mut walpost = start(&worker, &prefixed);
+    assert!(connector(&mut walpost)["loss_causes"][0].is_null());
+    stop(&mut scene, walpost);
+    assert_eq!(
+        summary(scene.tail("new.public.orders").exactly(4)),
+        "c2 d2 -2 r1"
+    );
+
+    // The first topics have missed the changes in between.
+    let mut walpost = start(&worker, &renamed.named("third"));
+    let causes = connector(&mut walpost)["loss_causes"].to_string();
+    assert!(causes.contains("deletes may be missing"), "{causes}");
+}
