@@ -104,6 +104,7 @@ fn an_invalid_object_is_poison_and_its_dead_letter_keeps_the_column() {
         format!(r#"{{"id\u0000{PAYLOAD_MARKER}": 1}}"#),
         format!(r#"{{"a": "\ud800{PAYLOAD_MARKER}"}}"#),
     ];
+    let connector = connector.on_existing_slot();
     scene.create_slot();
     insert(&mut scene, " ");
     invalid.iter().for_each(|text| insert(&mut scene, text));

@@ -315,7 +315,10 @@ fn a_publication_younger_than_the_slot_is_never_passed_over() {
         scene.sql(&format!("create publication {name} for table outbox"));
         scene.event("k", 2);
         let behind = scene.position();
-        let mut walpost = scene.spawn().allowing("publication was created");
+        let mut walpost = scene
+            .spawn()
+            .allowing("publication was created")
+            .allowing_codes(&["existing_rows_unverified"]);
         walpost.wait_log("publication was created");
         wait::until("it tries again", wait::SOON, || {
             let retries = walpost.metrics().get("walpost_retries_total", &[]);
