@@ -82,6 +82,10 @@ impl OffsetStore {
         self.topic_store()?.records(self.unfinished_offset(), None)
     }
 
+    pub(crate) fn last_tables_record(&self) -> Result<Option<PositionRecord>, Failure> {
+        Ok(self.topic_store()?.last_tables_record())
+    }
+
     /// Lets later offsets refer to a committed tables record. Without this call, the next offset
     /// repeats it.
     pub(crate) fn on_tables_committed(&self, receipt: TablesReceipt) {

@@ -239,11 +239,19 @@ impl KafkaStore {
         self.produce(&self.key, Some(&values.offset)).await
     }
 
+    pub(super) fn last_tables_record(&self) -> Option<PositionRecord> {
+        let value = self.splitter().stored_value()?.to_vec();
+        Some(PositionRecord {
+            key: self.tables_key.clone(),
+            ..self.record(value, None)
+        })
+    }
+
     pub(super) async fn repeat_tables_record(&self) -> Result<(), Failure> {
-        let Some(value) = self.splitter().stored_value().map(<[u8]>::to_vec) else {
-            return Ok(());
-        };
-        self.produce(&self.tables_key, Some(&value)).await
+        match self.last_tables_record() {
+            Some(record) => self.produce(&record.key, Some(&record.value)).await,
+            None => Ok(()),
+        }
     }
 
     /// Writes the offset as one record if it fits, which allows a rollback to 0.6.0 or earlier.

@@ -89,6 +89,10 @@ impl Committer for AtLeastOnce {
         Box::pin(self.store.begin_snapshot())
     }
 
+    fn repeat_tables_record<'a>(&'a self, _producer: &'a mut Producer) -> Write<'a, ()> {
+        Box::pin(self.store.repeat_tables_record())
+    }
+
     fn on_progress(
         &mut self,
         moved: Moved,

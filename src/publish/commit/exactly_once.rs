@@ -70,6 +70,17 @@ impl Committer for ExactlyOnce {
         })
     }
 
+    fn repeat_tables_record<'a>(&'a self, producer: &'a mut Producer) -> Write<'a, ()> {
+        Box::pin(async move {
+            if let Some(record) = self.store.last_tables_record()?
+                && producer.is_sound()
+            {
+                producer.replace(&record).await?;
+            }
+            Ok(())
+        })
+    }
+
     fn on_progress(
         &mut self,
         moved: Moved,

@@ -65,6 +65,9 @@ pub(super) trait Committer {
     /// Stores the mark that a snapshot is in progress, so that a crash during it is detected.
     fn begin_snapshot<'a>(&'a self, producer: &'a mut Producer) -> Write<'a, ()>;
 
+    /// Stores the last tables record again, if there is one. Discards the events that are not committed.
+    fn repeat_tables_record<'a>(&'a self, producer: &'a mut Producer) -> Write<'a, ()>;
+
     /// Records the producer's progress. Returns the LSN up to which that has delivered the events.
     fn on_progress(
         &mut self,

@@ -280,8 +280,10 @@ impl Pipeline {
         self.committer.is_flushed(&self.position, producer)
     }
 
-    pub(in crate::publish) async fn repeat_tables_record(&self) -> Result<(), Failure> {
-        self.store.repeat_tables_record().await
+    pub(in crate::publish) async fn repeat_tables_record(&mut self) -> Result<(), Failure> {
+        self.committer
+            .repeat_tables_record(&mut self.sender.producer)
+            .await
     }
 
     /// With exactly-once delivery, stores the position of the poison event within its transaction.

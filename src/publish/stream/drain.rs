@@ -58,14 +58,14 @@ impl RunningStream<'_> {
         let deadline = self.context.shutdown_deadline();
         let flushed = self.flush(deadline).await;
         let left = self.pipeline.sender.undelivered();
-        self.pipeline.sender.abort().await;
-        flushed?;
-        // Without fencing, a frozen former process may have replaced the record. The offset is stored
-        // either way, so a failure does not make the shutdown unclean.
-        if self.context.connector.delivery.exactly_once.is_none() {
+        // A frozen former process may have replaced the tables record, or the topic may have lost it. The
+        // offset is stored either way, so a failure does not make the shutdown unclean.
+        if flushed.is_ok() && self.pipeline.is_flushed() {
             let repeating = self.pipeline.repeat_tables_record();
             drop(timeout_at(deadline, repeating).await);
         }
+        self.pipeline.sender.abort().await;
+        flushed?;
         if self.reader.source.in_transaction() {
             warn!(
                 LogCode::ShutdownIncomplete,

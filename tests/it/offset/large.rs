@@ -127,6 +127,10 @@ fn a_commit_is_small_and_a_restart_knows_the_tables() {
         (1..=5).for_each(|id| large.deliver(id));
         let (offsets, tables) = large.records();
         walpost.stop();
+        assert!(
+            large.records().1.len() > tables.len(),
+            "a clean stop repeats the record"
+        );
         assert!(offsets.len() >= 5);
         assert!(offsets.iter().all(|it| it.value_text().len() < 1_000));
         assert!((1..=3).contains(&tables.len()), "{}", tables.len());
