@@ -173,7 +173,7 @@ pub(crate) async fn delete_lsn(
     source: &SourceConnector,
 ) -> Result<StoredLsn, Failure> {
     let (mut store, check) = free_store(worker, source, "reset").await?;
-    let previous = store.load_to_replace().await?;
+    let previous = store.load_even_if_invalid().await?;
     store.reset(false).await?;
     check.warn(source, &mut store).await;
     Ok(StoredLsn::new(&store, previous))
@@ -222,7 +222,7 @@ async fn store_to_overwrite(
     source: &SourceConnector,
 ) -> Result<(OffsetStore, SkipCheck, Option<StoredOffset>), Failure> {
     let (mut store, check) = free_store(worker, source, "set").await?;
-    let mut previous = store.load_to_replace().await?;
+    let mut previous = store.load_even_if_invalid().await?;
     store.verify_loaded_mode()?;
     // Once the connector has an offset, no start looks for the slot's owner.
     if previous.is_none() && !store.others_of_slot().is_empty() {

@@ -29,6 +29,18 @@ impl OffsetStore {
         }
     }
 
+    /// As [`OffsetStore::load_to_replace`], but an invalid offset counts as one that has lost both its
+    /// position and its tables.
+    pub(crate) async fn load_even_if_invalid(&mut self) -> Result<Option<StoredOffset>, Failure> {
+        match self.load_to_replace().await {
+            Err(failure) if failure.code() == LogCode::OffsetInvalid => {
+                self.lacks_tables = true;
+                Ok(None)
+            }
+            loaded => loaded,
+        }
+    }
+
     /// Overwrites the offset with an LSN that the operator chose.
     ///
     /// # Errors
@@ -102,13 +114,14 @@ impl OffsetStore {
         if self.metadata.mode == Mode::Outbox {
             return;
         }
+        if self.lacks_tables {
+            self.metadata.drift.raise(DriftCause::LostTables);
+        }
         let Some(Ok(loaded)) = self.loaded.as_ref().map(StoredOffset::decode) else {
             return;
         };
         let skips = to.map(ResumePoint::lsn) > loaded.position.map(ResumePoint::lsn);
-        if self.lacks_tables {
-            self.metadata.drift.raise(DriftCause::LostTables);
-        } else if skips {
+        if skips {
             self.metadata.drift.raise(DriftCause::Gap);
         }
     }
@@ -122,7 +135,7 @@ impl OffsetStore {
             warn!(
                 LogCode::OffsetInvalid,
                 connector = self.connector.as_str(),
-                "replaced an offset without its tables record; {WITHOUT_TABLES}"
+                "replaced an offset whose tables were unreadable; {WITHOUT_TABLES}"
             );
         }
         Ok(())

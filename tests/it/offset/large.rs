@@ -277,6 +277,22 @@ fn without_the_former_rules_no_rows_are_read_until_the_present_ones_are_confirme
 }
 
 #[test]
+fn the_commands_replace_an_invalid_offset() {
+    let mut large = Large::new(false, 1);
+    large.run_and_deliver(1);
+    let (offset, _) = large.newest();
+    let bootstrap = large.scene.kafka.bootstrap();
+    for invalid in [r#"{"lsn":"0/16B3748"}"#, "[1]"] {
+        consumer::write(&bootstrap, &offset.topic, offset.key_text(), invalid);
+        large.offsets("reset", &[]).expect(0);
+        assert_eq!(large.newest().0.value, None);
+        consumer::write(&bootstrap, &offset.topic, offset.key_text(), invalid);
+        large.offsets("set", &[&lsn_of(&offset)]).expect(0);
+        assert!(large.newest().0.value_text().contains("has_lost_tables"));
+    }
+}
+
+#[test]
 fn a_damaged_tables_record_hides_no_intact_one() {
     let mut large = Large::new(false, 1);
     large.run_and_deliver(1);
