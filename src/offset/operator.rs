@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 
 use super::draft::Draft;
 use super::others::ReadScope;
+use super::snapshots::KNOWN;
 use super::{
     Backend, DriftCause, Horizon, Mode, OffsetStore, SnapshotLog, SnapshotState, StoredOffset,
     value, wal_evidence,
@@ -94,6 +95,11 @@ impl OffsetStore {
         self.metadata
             .mode
             .verify(Mode::of_offset(&members), &self.connector)?;
+        // A saved offset brings its tables back, though not what has happened to them since.
+        if self.lacks_tables && members.contains_key(KNOWN) {
+            self.lacks_tables = false;
+            self.metadata.drift.raise(DriftCause::Gap);
+        }
         self.note_move(offset.position);
         // The operator vouches for this offset, even if it is a copy of one that the WAL contradicts.
         members.shift_remove(wal_evidence::MEMBER);
@@ -146,8 +152,10 @@ impl OffsetStore {
         let streaming = stored.filter(|stored| stored.snapshot != SnapshotState::Unfinished);
         let remedy = match streaming.and_then(|stored| stored.position) {
             Some(at) => format!(
-                "run \"walpost offsets set FILE {}\", which skips nothing but repeats a partly delivered transaction",
-                at.lsn()
+                "run \"walpost offsets set FILE {}\" (in a cluster, PATCH the connector's offsets with \
+                 {{\"lsn\":{}}}), which skips nothing but repeats a partly delivered transaction",
+                at.lsn(),
+                at.lsn().as_u64()
             ),
             None => "run \"walpost offsets reset FILE\" and start once with snapshot.mode=always"
                 .to_owned(),

@@ -355,6 +355,12 @@ fn the_commands_and_the_rest_api_see_one_whole_offset() {
     );
     let rejected = send("GET", "offsets", "").json().to_string();
     assert!(rejected.contains("missing or damaged"), "{rejected}");
+    assert!(
+        rejected.contains("PATCH the connector's offsets"),
+        "{rejected}"
+    );
+    assert_eq!(send("PATCH", "offsets", &listed.to_string()).status, 200);
+    assert!(!large.newest().0.value_text().contains("has_lost_tables"));
 }
 
 #[test]
