@@ -18,8 +18,8 @@ pub(crate) const EXPIRATION: &str = "producer.id.expiration.ms";
 pub(crate) const KAFKA_VERSION: &str = "4.2.2";
 
 const PROPERTIES: &[(&str, &str)] = &[
-    // A broker that was frozen for long is not admitted at first.
-    ("broker.session.timeout.ms", "1000"),
+    // The controller must fence a broker after a long freeze, but not because the machine is busy.
+    ("broker.session.timeout.ms", "3000"),
     ("broker.heartbeat.interval.ms", "250"),
     // A coordinator retries commit markers for a leaderless partition only after this time, unless another
     // transaction ends. A committed transaction would stay invisible for 30 s after a restart.
@@ -39,10 +39,8 @@ const PROPERTIES: &[(&str, &str)] = &[
 /// The number of brokers, and the replication factor, with `BROKERS=3`.
 const REPLICAS: usize = 3;
 
-/// With `BROKERS=3`, these follow and override [`PROPERTIES`].
+/// With `BROKERS=3`, these follow [`PROPERTIES`].
 const REPLICATED_PROPERTIES: &[(&str, &str)] = &[
-    // Leaders must not move only because the machine is busy.
-    ("broker.session.timeout.ms", "3000"),
     // Each broker is the transaction coordinator of some acts.
     ("transaction.state.log.num.partitions", "3"),
 ];

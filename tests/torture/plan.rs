@@ -411,8 +411,9 @@ fn fault(rng: &mut fastrand::Rng, side: Side) -> Fault {
         850..880 => Fault::NewPassword,
         880..900 => Fault::KillSession,
         900..925 => Fault::FreezePostgres(while_),
-        // Some last until the broker is no longer admitted to its cluster.
-        925..970 => Fault::FreezeKafka(milliseconds(rng, 50..1600)),
+        925..950 => Fault::FreezeKafka(milliseconds(rng, 50..1600)),
+        // Longer than `broker.session.timeout.ms`, so that the controller fences the broker.
+        950..970 => Fault::FreezeKafka(milliseconds(rng, 3000..3600)),
         970..980 => Fault::RestartPostgres { crash: false },
         980..992 => Fault::RestartPostgres { crash: true },
         992..996 => Fault::RestartKafka {
