@@ -185,6 +185,9 @@ fn play(
         if recovery > SLOW {
             println!("torture: slow recovery in {plan}\n{}", logs(act));
         }
+        if let Some(topic) = act.stage().offsets_topic.get_mut() {
+            topic.catch_up();
+        }
         act.stage().transports.count_round();
         let after = act.sums();
         let came = (after.0 - before.0, after.1 - before.1);

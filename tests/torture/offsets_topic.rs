@@ -18,7 +18,7 @@ const SETTINGS: &[(&str, &str)] = &[
 ];
 
 pub(crate) struct OffsetsTopic {
-    /// Fetches records in the background, before compaction removes them.
+    /// Keeps the records that it has read, also after compaction has removed them.
     tail: Tail,
 }
 
@@ -31,9 +31,16 @@ impl OffsetsTopic {
         Self { tail }
     }
 
+    /// Reads to the end of the topic. Call it between rounds: a consumer that has lost the cluster in a
+    /// broker fault reconnects only while it is read.
+    pub(crate) fn catch_up(&mut self) {
+        self.tail.so_far();
+    }
+
     /// Panics unless Kafka has compacted the topic, and the connector has written the second record.
     pub(crate) fn assert_exercised(&mut self, scene: &Scene) {
-        let written = self.tail.now();
+        let written = self.tail.so_far();
+        assert!(!written.is_empty(), "no offset record was read");
         let removed = wait::value("Kafka compacts the offsets topic", wait::SOON, || {
             let left = consumer::read(&scene.kafka.direct_bootstrap(), &[&scene.offset_topic()]);
             let left = BTreeSet::from_iter(left.iter().map(|it| it.kafka_offset));
