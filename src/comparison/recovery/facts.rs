@@ -134,7 +134,6 @@ impl StartupFacts {
         };
         #[cfg(debug_assertions)]
         crate::common::pause::at("command_has_read_offset").await;
-        let wal_evidence = store.as_ref().and_then(OffsetStore::loaded_wal_evidence);
         let server = Server::new(session).identify(&connector.database).await?;
         let slot = ReplicationSlot::of(session, connector).state().await?;
         let mut inheritance = Inheritance::default();
@@ -145,6 +144,7 @@ impl StartupFacts {
                 Inheritance::load(session, connector, store, &mut stored, slot, &server).await?;
             horizon = store.loaded_horizon();
         }
+        let wal_evidence = store.as_ref().and_then(OffsetStore::loaded_wal_evidence);
         let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
         let wait = store.as_ref().and_then(OffsetStore::loaded_table_wait);
         let other_offsets = store.as_ref().map(|it| it.loaded_others().to_vec());
