@@ -97,13 +97,14 @@ fn every_premature_switch_names_the_previous_publication() {
         .sql("alter publication second add table outbox");
     assert_rejected(&outbox, 2, "before a table was added");
 
-    let with_offset = outbox.connector.clone();
-    outbox.connector = with_offset.clone().named("without_offset");
+    let with_offset = outbox.worker.clone();
+    let empty = outbox.scene.topic("no_offsets");
+    outbox.worker = with_offset.clone().set("offset.storage.topic", &empty);
     assert_rejected(&outbox, 3, "does not record");
     outbox.scene.sql("drop publication first");
     let checked = outbox.run(&["check"]).expect(2);
     assert!(first_failure(&checked).contains("cannot be decoded"));
-    outbox.connector = with_offset;
+    outbox.worker = with_offset;
     assert_rejected(&outbox, 3, "was dropped or renamed");
 }
 

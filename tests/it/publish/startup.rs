@@ -184,8 +184,8 @@ fn an_invalidated_slot_is_a_gap_with_the_servers_reason() {
     let standing = reconcile(&scene, &[], &file).expect(5);
     standing.says(&["was invalidated", "start its connector"]);
     // Without a stored position it is no better.
-    let fresh = scene.connector().named(&format!("{name}_fresh"));
-    Walpost::start(&scene.worker(), &[&fresh]).expect_exit(3, &["max_slot_wal_keep_size"]);
+    let fresh = (scene.worker()).set("offset.storage.topic", &scene.topic("no_offsets"));
+    Walpost::start(&fresh, &[&scene.connector()]).expect_exit(3, &["max_slot_wal_keep_size"]);
 }
 
 #[test]
