@@ -160,7 +160,8 @@ impl TableLog {
         let key = |table: &LateTable| (table.membership, table.oid);
         let catalog = Catalog::new(session);
         let tables = catalog.late_tables(connector).await?;
-        let earlier = tables.iter().filter(|table| !table.recent).map(key);
+        let is_settled = |table: &&LateTable| !table.recent || self.causes.is_dismissed(table);
+        let earlier = tables.iter().filter(is_settled).map(key);
         let known = self
             .logged()
             .late
@@ -192,6 +193,7 @@ impl TableLog {
                 );
             }
         }
+        self.causes.checked_late_tables(&tables);
         Ok(())
     }
 

@@ -83,6 +83,10 @@ impl<'c> Attempt<'c> {
             .observers
             .horizon
             .replace_keeping_new_samples(horizon);
+        if recovery.request.force {
+            // The operator accepts the loss of what the recovery cannot publish.
+            context.observers.causes.dismiss();
+        }
         let read_from = match recovery.resume {
             Some(_) => ReadFrom::Stream(at.lsn(), partial),
             None => ReadFrom::Recovery(at.lsn()),
@@ -215,10 +219,6 @@ impl Recovery {
     fn next_horizon(&self, end: Lsn, witnesses: BTreeMap<String, Witness>) -> Horizon {
         let mut horizon = self.request.horizon.clone();
         let late = std::mem::take(&mut horizon.late);
-        if self.request.force {
-            // The operator accepts the loss of what the recovery cannot publish.
-            horizon.open_cause = None;
-        }
         horizon.scope = self.request.scope();
         horizon.checkpoints = self.request.checkpoints().to_vec();
         horizon

@@ -160,6 +160,9 @@ pub(crate) struct Horizon {
     /// How many delivered events background verification has yet to compare, if they were counted.
     pub(crate) uncompared: Option<u64>,
     pub(crate) open_cause: Option<OpenCause>,
+    /// The OIDs of the catalog rows that published tables late, if an operator has accepted their losses. A start
+    /// would report those tables again until the slot's `catalog_xmin` has passed them.
+    pub(crate) dismissed_late: Vec<u32>,
     /// Checksums of the connector's routing, which are stored even while background verification is off.
     pub(crate) routing: Option<StoredRouting>,
     pub(crate) recovering: Option<RecoveryMark>,

@@ -14,10 +14,13 @@ use crate::comparison::{FinishedRun, TableDoubts};
 use crate::observability::{LossCause, Telemetry};
 use crate::offset::{CauseOfLoss, HorizonTracker, OpenCause};
 use crate::publish::requests::SourceRequests;
-use crate::source::Coverage;
+use crate::source::{Coverage, LateTable};
 
 /// How many tables the text of an ended cause names.
 const NAMED_TABLES: usize = 5;
+
+/// How many dismissed late tables the offset stores. A restart may report further ones again.
+const DISMISSED_MAX: usize = 100;
 
 /// The incidents that may have lost a connector's events, until verification clears them. Clones share their
 /// state.
@@ -38,6 +41,8 @@ struct OpenCauses {
     /// The rows that verification runs could not account for, by table. A cause of loss can be noticed after
     /// a run has compared its rows.
     doubts: HashMap<String, TableDoubts>,
+    /// The memberships of the late tables that a restart would report.
+    recent_late: Vec<u32>,
 }
 
 struct Cause {
@@ -347,10 +352,27 @@ impl LossCauses {
     }
 
     /// Forgets the causes that have ended, because an operator accepts what they may have lost.
-    pub(super) fn dismiss(&self) {
+    pub(in crate::publish) fn dismiss(&self) {
         let mut state = self.state();
         state.causes.retain(|cause| cause.ended.is_none());
+        self.horizon
+            .update(|horizon| horizon.dismissed_late.clone_from(&state.recent_late));
         self.publish(&state);
+    }
+
+    /// Whether an operator has accepted what `table` may have lost by entering the publication late.
+    pub(in crate::publish) fn is_dismissed(&self, table: &LateTable) -> bool {
+        let (_, horizon) = self.horizon.current();
+        horizon.dismissed_late.contains(&table.membership)
+    }
+
+    /// Records the late `tables` of a finished check for a dismissal, and forgets the dismissals that no restart needs.
+    pub(in crate::publish) fn checked_late_tables(&self, tables: &[LateTable]) {
+        let recent = tables.iter().filter(|table| table.recent);
+        let recent = Vec::from_iter(recent.map(|table| table.membership).take(DISMISSED_MAX));
+        self.horizon
+            .update(|horizon| horizon.dismissed_late.retain(|it| recent.contains(it)));
+        self.state().recent_late = recent;
     }
 
     /// Reports and stores the open causes of loss again, since a standby withdraws them and a reloaded offset

@@ -127,6 +127,9 @@ fn a_dismissal_or_a_forced_recovery_ends_a_cause_whose_rows_may_be_gone() {
         .expect(0);
     assert!(has_no_cause(&connector(&mut walpost)));
     walpost.stop();
+    let mut walpost = outbox.start();
+    assert!(has_no_cause(&connector(&mut walpost)));
+    walpost.stop();
 
     // A cause that lasts until the connector stops is stored.
     (outbox.scene).sql("create table outbox3 (like outbox including all)");

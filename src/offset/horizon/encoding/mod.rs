@@ -76,6 +76,8 @@ struct StoredHorizon {
     uncompared: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     open_cause: Option<StoredCause>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    dismissed_late: Vec<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     routing: Option<StoredRouting>,
 }
@@ -225,6 +227,7 @@ impl Horizon {
             ends: encode_ends(&self.checkpoints),
             verified: self.verified.as_ref().map(StoredPosition::encode),
             uncompared: self.uncompared,
+            dismissed_late: self.dismissed_late.clone(),
             open_cause: self.open_cause.as_ref().map(StoredCause::encode),
             routing: self.routing,
         };
@@ -272,6 +275,7 @@ impl Horizon {
             checkpoints: at.decode_checkpoints(&stored.checkpoints, &stored.ends),
             verified: stored.verified.map(StoredPosition::decode),
             uncompared: stored.uncompared,
+            dismissed_late: stored.dismissed_late,
             open_cause: stored.open_cause.map(StoredCause::decode),
             routing: stored.routing,
         })
@@ -309,6 +313,7 @@ mod tests {
                 ..VerifiedPosition::default()
             }),
             uncompared: Some(3),
+            dismissed_late: vec![11],
             routing: Some(StoredRouting {
                 properties: 1,
                 converters: 2,
