@@ -6,7 +6,7 @@ use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
 use crate::comparison::Comparison;
 use crate::comparison::decision::{Gap, TableRules};
-use crate::offset::{LateJoin, RowScope};
+use crate::offset::{LateJoin, RowScope, XminSample};
 use crate::source::{ComparedTable, Condition};
 
 /// Returns SQL conditions for the rows of `table` that the stream may have skipped, and the rules
@@ -61,7 +61,7 @@ pub(super) async fn select_gap(
         .get(&table.label)
         .filter(|sample| is_shared(sample.lsn));
     gap.sample = match request.history {
-        WalHistory::Restored => before_witness,
+        WalHistory::Restored => before_witness.and_then(|sample| limit_to_witness(sample, &gap)),
         _ if late.is_some() => held.copied().or(before_witness),
         _ => horizon
             .samples
@@ -115,6 +115,17 @@ pub(super) async fn select_gap(
         rules.gap.since_ms = request.since_ms;
     }
     Ok((conditions, rules))
+}
+
+/// The witness's row proves that a restored server has the history up to its own transaction, and no
+/// further. A snapshot or an earlier recovery stores a witness with a later LSN, and so with a sample
+/// that may be from the lost history.
+fn limit_to_witness(sample: XminSample, gap: &Gap) -> Option<XminSample> {
+    Some(XminSample {
+        xmin: sample.xmin.min(gap.row?.xid.next()),
+        began_ms: sample.began_ms.min(gap.witness.as_ref()?.commit_ms),
+        ..sample
+    })
 }
 
 impl GapRequest {
