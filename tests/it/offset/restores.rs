@@ -41,7 +41,10 @@ fn a_restore_stops_every_start_until_it_is_recovered() {
 
     let before = (outbox.scene.confirmed(), offset_records(&outbox.scene));
     outbox.spawn().expect_exit(3, MISMATCH);
-    outbox.run(&["check"]).expect(3).says(MISMATCH);
+    let renamed = outbox.connector.clone().named("renamed");
+    run_files(&["check"], &outbox.worker, &[&renamed])
+        .expect(3)
+        .says(MISMATCH);
     let take_last_slot = "select pg_create_physical_replication_slot('last')";
     outbox.scene.sql(take_last_slot);
     outbox.spawn().expect_exit(3, MISMATCH);
