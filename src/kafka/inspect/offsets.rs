@@ -83,7 +83,11 @@ impl Inspector {
     ) -> Result<Option<i64>, RequestError> {
         let topic = topic.to_owned();
         let asking = self.detached(move |it| {
-            let partitions = it.partitions(&topic, missing_timeout)?;
+            let mut partitions = it.partitions(&topic, Duration::ZERO)?;
+            // The timeout counts from the first response, so that an outage cannot use it up.
+            if partitions.is_empty() {
+                partitions = it.partitions(&topic, missing_timeout)?;
+            }
             let ends = it.list_offsets(partitions.first(), Offset::End)?;
             Ok(ends.into_values().next())
         });
