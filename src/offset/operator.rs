@@ -101,14 +101,14 @@ impl OffsetStore {
             self.metadata.drift.raise(DriftCause::Gap);
         }
         self.note_move(offset.position);
-        // The operator vouches for this offset, even if it is a copy of one that the WAL contradicts.
-        members.shift_remove(wal_evidence::MEMBER);
         // An offset that was read from this server and edited keeps the part of its horizon that holds.
         if offset.identity == self.metadata.identity {
             let at = offset.position.map(ResumePoint::lsn);
             self.metadata
                 .horizon
                 .reset(value::decode_horizon(&members, at), at);
+        } else {
+            members.shift_remove(wal_evidence::MEMBER);
         }
         let draft = value::with_metadata(members, &self.metadata, offset.position);
         self.replace(draft).await

@@ -90,8 +90,7 @@ impl SeenCommits {
 /// The evidence in one offset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WalEvidence {
-    /// The offset's LSN. Other programs and earlier releases keep this member when an operator edits
-    /// the LSN.
+    /// The offset's LSN. An operator who edits an offset can change its LSN and keep this member.
     pub(crate) at: u64,
     #[serde(flatten)]
     pub(crate) seen: SeenCommits,
