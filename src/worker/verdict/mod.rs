@@ -95,6 +95,10 @@ impl ConnectorVerdict {
         }
         for note in &mut problems {
             note.remedy = seen.complete_commands(&note.remedy);
+            // The cause of a warning can have its own remedy.
+            if note.level == Severity::Attention {
+                note.cause = note.cause.as_deref().map(|it| seen.complete_commands(it));
+            }
         }
         problems.sort_by_key(|note| note.level);
         let level = problems.first().map_or(Severity::Well, |note| note.level);
