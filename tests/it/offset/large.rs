@@ -273,7 +273,11 @@ fn without_the_former_rules_no_rows_are_read_until_the_present_ones_are_confirme
     verify(&large, &mut walpost, &["--dismiss", "--table", ".*"]).expect(0);
     let mut renamed = tail(&large.scene, "renamed");
     assert!(!renamed.at_least(1)[0].value_text().contains("secret"));
-    verify(&large, &mut walpost, &repair).expect(0);
+    let repaired = wait::value("the automatic snapshots have ended", wait::SOON, || {
+        let finished = verify(&large, &mut walpost, &repair);
+        (!finished.text().contains("is taking a snapshot")).then_some(finished)
+    });
+    repaired.expect(0);
 }
 
 #[test]
