@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::draft::Draft;
+use super::lineage::StartStamp;
 use super::others::ReadScope;
 use super::snapshots::KNOWN;
 use super::{
@@ -109,6 +110,11 @@ impl OffsetStore {
                 .reset(value::decode_horizon(&members, at), at);
         } else {
             members.shift_remove(wal_evidence::MEMBER);
+        }
+        // An offset that is written back keeps its place among the slot's offsets.
+        let stamp = StartStamp::of(&members);
+        if self.loaded.as_ref().map(StartStamp::of) == Some(stamp) {
+            self.metadata.stamp = stamp;
         }
         let draft = value::with_metadata(members, &self.metadata, offset.position);
         self.replace(draft).await
