@@ -6,7 +6,7 @@ use crate::support::command::{Finished, run, run_files, run_with};
 use crate::support::consumer::numbers;
 use crate::support::outbox::Outbox;
 use crate::support::verification::connector;
-use crate::support::{Connector, Scene, Walpost, Worker, wait};
+use crate::support::{Connector, Scene, Walpost, Worker, http, wait};
 
 fn start(worker: &Worker, file: &Connector) -> Walpost {
     let mut walpost = Walpost::start(worker, &[file])
@@ -70,7 +70,19 @@ fn the_doubt_of_an_outbox_outlasts_a_rename_until_all_rows_are_verified() {
 
     assert!(!has_doubt(&mut walpost));
     walpost.kill();
-    assert!(!has_doubt(&mut start(&outbox.worker, &outbox.connector)));
+    let mut walpost = start(&outbox.worker, &outbox.connector);
+    assert!(!has_doubt(&mut walpost));
+
+    outbox.insert([4]);
+    stop(&mut outbox.scene, walpost);
+    outbox.run(&["offsets", "reset"]).expect(0);
+    let mut walpost = start(&outbox.worker, &outbox.connector);
+    assert!(has_doubt(&mut walpost));
+    let path = "/connectors/renamed/missing-events/repair";
+    http::send(walpost.port(), "POST", path, &[], "").unwrap();
+    wait::until("the worker's repair has cleared it", wait::SOON, || {
+        !has_doubt(&mut walpost)
+    });
 }
 
 #[test]
