@@ -231,8 +231,10 @@ impl OffsetStore {
     /// What the offset that [`OffsetStore::load`] has read records about the WAL before it.
     pub(crate) fn loaded_wal_evidence(&self) -> Option<WalEvidence> {
         let members = self.loaded.as_ref()?;
-        let at = StoredOffset::decode(members).ok()?.position?;
-        WalEvidence::recalled(members, at.lsn())
+        match StoredOffset::decode(members).ok()?.position {
+            Some(at) => WalEvidence::recalled(members, at.lsn()),
+            None => WalEvidence::decode(members),
+        }
     }
 
     /// What later offsets record about the WAL before them.

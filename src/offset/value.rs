@@ -260,6 +260,10 @@ pub(super) fn encode_unfinished_snapshot(metadata: &OffsetMetadata) -> Draft {
     members.insert("last_snapshot_record".to_owned(), json!(false));
     members.insert("snapshot".to_owned(), json!("INITIAL"));
     members.insert("snapshot_completed".to_owned(), json!(false));
+    // Repeating a snapshot does not delete the published rows that a restore has removed.
+    if metadata.mode == Mode::ChangeEvents {
+        metadata.wal_evidence.add_to_unfinished_offset(&mut members);
+    }
     with_metadata(members, metadata, None)
 }
 

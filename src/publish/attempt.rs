@@ -303,6 +303,11 @@ impl<'c> Attempt<'c> {
             (None, SlotFate::Keep(at)) => (None, ResumePoint::slot_start(at)),
             (None, _) => return Err(Failure::internal("no slot was created")),
         };
+        if let Some(from) = catch_up_from {
+            wal_check::before_jump(&connector, &ready, from, at.lsn()).await;
+            // Stores the evidence for the commits that the snapshot is about to publish.
+            ready.pipeline.begin_snapshot().await?;
+        }
         if ready.has_waited {
             deleted_rows::report(self.context, &ready.session).await?;
         }
@@ -347,7 +352,6 @@ impl<'c> Attempt<'c> {
 
     /// See [`catch_up::publish`].
     async fn catch_up(&self, ready: &mut Prepared, from: Lsn, end: Lsn) -> Result<bool, Failure> {
-        wal_check::before_jump(&self.context.connector, ready, from, end).await;
         let replication = self.connect_replication(&ready.server).await?;
         let options = self.start_options(ResumePoint::slot_start(from), None, ready.foreign);
         let mut source = replication.start(options).await?;

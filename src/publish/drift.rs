@@ -7,7 +7,7 @@ use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
 use crate::comparison::recovery::StartupFacts;
 use crate::observability::{ConcernKind, LossCause, Telemetry};
-use crate::offset::{Decision, Doubt, DriftCause, OffsetStore, Policy, SlotFate, SnapshotState};
+use crate::offset::{Decision, Doubt, DriftCause, OffsetStore, Policy, SlotFate};
 use crate::publish::requests::SnapshotReceipt;
 
 const GAP: &str =
@@ -22,11 +22,10 @@ pub(super) fn on_start(
     (policy, decision): (&Policy, &Decision),
 ) {
     let has_gap = facts.gap(policy).is_ok_and(|(gap, _)| gap.is_some());
-    let stored = facts.stored.as_ref();
-    let was_in_snapshot = stored.is_some_and(|it| it.snapshot == SnapshotState::Unfinished);
+    let was_in_snapshot = facts.has_unfinished_snapshot();
     let passes_gap = match decision {
         Decision::Stop(_) | Decision::Wait { .. } | Decision::Done => false,
-        _ if facts.inheritance.has_missed_changes => true,
+        _ if facts.inheritance.has_missed_changes || facts.wal_differs => true,
         // The slot has the deletes of the rows that an unfinished snapshot has published.
         Decision::SnapshotAgain {
             slot: SlotFate::Keep(_),

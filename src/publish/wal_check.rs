@@ -9,7 +9,7 @@ use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::comparison::recovery::StartupFacts;
 use crate::config::internal::SourceConnector;
-use crate::offset::{DecodingOptions, OffsetStore, Policy, WalEvidence};
+use crate::offset::{DecodingOptions, OffsetStore, Policy, SlotFate, WalEvidence};
 use crate::postgres::Session;
 use crate::source::{ProbedSlot, Replication, SetupLock, WalReplay};
 
@@ -48,7 +48,10 @@ pub(super) async fn on_start(
             facts.check_wal(connector, session, ProbedSlot::Own).await?;
         }
     }
-    let has_no_gap = matches!(facts.gap(&Policy::for_source(connector)), Ok((None, _)));
+    let has_no_gap = matches!(
+        facts.gap(&Policy::for_source(connector)),
+        Ok((None, SlotFate::Keep(_)))
+    );
     let evidence = facts.applicable_wal_evidence().filter(|_| has_no_gap);
     store.wal_evidence().reset(evidence);
     Ok(())
@@ -66,12 +69,11 @@ pub(super) async fn before_jump(connector: &SourceConnector, ready: &Prepared, f
         range: from.as_u64()..at,
         offset: at,
     };
+    let log = ready.store.wal_evidence();
     let copy = ProbedSlot::TemporaryCopy;
     match Box::pin(replay.run(&ready.session, connector, &ready.server, copy)).await {
-        Ok(seen) => {
-            let evidence = seen.map(|seen| WalEvidence { at, seen, options });
-            ready.store.wal_evidence().reset(evidence);
-        }
+        Ok(Some(seen)) => log.extend(WalEvidence { at, seen, options }),
+        Ok(None) => log.reset(None),
         Err(error) => debug!(%error, "cannot decode the WAL that the new offset passes over"),
     }
 }

@@ -219,19 +219,28 @@ impl StartupFacts {
 
     /// The LSN from which streaming would resume; `None` if the slot is unusable, resuming would
     /// skip changes, or a snapshot or recovery is unfinished.
-    pub(super) fn resumes_from(&self, connector: &SourceConnector) -> Option<Lsn> {
+    fn resumes_from(&self, connector: &SourceConnector) -> Option<Lsn> {
+        let confirmed = self.usable_slot(connector)?.confirmed;
+        self.offset()
+            .max(confirmed)
+            .filter(|_| !self.has_unfinished_snapshot())
+    }
+
+    pub(crate) fn has_unfinished_snapshot(&self) -> bool {
+        self.stored.as_ref().map(|stored| stored.snapshot) == Some(SnapshotState::Unfinished)
+    }
+
+    /// `None` if the slot is unusable or has a gap, or if a recovery is unfinished.
+    pub(super) fn usable_slot(&self, connector: &SourceConnector) -> Option<SlotFacts> {
         let slot = slot_facts(self.slot.clone()?);
         if self.server.in_recovery {
             self.verify_standby_usable().ok()?;
         }
         let (gap, _) = self.gap(&Policy::for_source(connector)).ok()?;
-        let snapshot = self.stored.as_ref().map(|stored| stored.snapshot);
-        let is_unfinished =
-            snapshot == Some(SnapshotState::Unfinished) || self.horizon.recovering.is_some();
-        if gap.is_some() || slot.is_invalidated() || is_unfinished {
+        if gap.is_some() || slot.is_invalidated() || self.horizon.recovering.is_some() {
             return None;
         }
-        self.offset().max(slot.confirmed)
+        Some(slot)
     }
 
     /// Finds out whether the slot has changes from a time when the publication did not exist, which
@@ -258,7 +267,8 @@ impl StartupFacts {
             return decide_without_publication(stored, &server, policy, self.mode);
         }
         let slot = self.slot.clone().map(slot_facts);
-        if self.wal_differs {
+        // An unfinished snapshot is repeated anyway, which is the remedy for a restore.
+        if self.wal_differs && !self.has_unfinished_snapshot() {
             return decide_with_other_wal(stored, slot.as_ref(), &server, policy, self.mode);
         }
         let decision = decide_in_mode(stored, slot.as_ref(), &server, policy, self.mode);

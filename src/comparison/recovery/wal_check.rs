@@ -62,14 +62,13 @@ impl StartupFacts {
         Ok(())
     }
 
-    /// The evidence and the slot's confirmed LSN, if a start would resume and the slot can still decode
+    /// The evidence and the slot's confirmed LSN, if a start would keep the slot and it can still decode
     /// some of that WAL.
     fn comparable_evidence(&self, connector: &SourceConnector) -> Option<(WalEvidence, Lsn)> {
         if self.is_slot_active() || connector.snapshot.mode == SnapshotMode::InitialOnly {
             return None;
         }
-        self.resumes_from(connector)?;
-        let confirmed = self.slot.as_ref()?.confirmed?;
+        let confirmed = self.usable_slot(connector)?.confirmed?;
         let evidence = self.applicable_wal_evidence()?;
         (!evidence.range(confirmed).is_empty()).then_some((evidence, confirmed))
     }

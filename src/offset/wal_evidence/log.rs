@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Map, Value};
 
-use super::{CommitStamp, DecodingOptions, MEMBER, SeenCommits, WalEvidence};
+use super::{CommitStamp, DecodingOptions, SeenCommits, WalEvidence};
 use crate::common::lsn::Lsn;
 
 /// Bounds the memory while Kafka is unavailable, because batches without records cause no
@@ -31,6 +31,26 @@ impl EvidenceLog {
             options: evidence.options,
             points: [(evidence.at, evidence.seen)].into(),
         });
+    }
+
+    /// Continues with the result of a replay. Earlier evidence still counts if the replay began within
+    /// it, so that a restore to an older backup is detected too.
+    pub(crate) fn extend(&self, mut replayed: WalEvidence) {
+        if let Some(earlier) = self.newest()
+            && earlier.options == replayed.options
+            && (replayed.seen.since..=replayed.at).contains(&earlier.at)
+        {
+            replayed.seen.since = replayed.seen.since.min(earlier.seen.since);
+            replayed.seen.last = replayed.seen.last.or(earlier.seen.last);
+        }
+        self.reset(Some(replayed));
+    }
+
+    fn newest(&self) -> Option<WalEvidence> {
+        let state = self.lock();
+        let &(at, seen) = state.points.back()?;
+        let options = state.options.clone();
+        Some(WalEvidence { at, seen, options })
     }
 
     /// Returns what a stream from `at` continues with. After a jump or a change of the options, that is
@@ -89,8 +109,13 @@ impl EvidenceLog {
         };
         seen.partial = seen.partial.filter(|(xid, _)| Some(*xid) == partial_xid);
         let options = state.options.clone();
-        if let Ok(text) = serde_json::to_string(&WalEvidence { at, seen, options }) {
-            members.insert(MEMBER.to_owned(), text.into());
+        WalEvidence { at, seen, options }.add_to(members);
+    }
+
+    /// Adds the newest evidence to the offset of an unfinished snapshot, which has no LSN.
+    pub(in crate::offset) fn add_to_unfinished_offset(&self, members: &mut Map<String, Value>) {
+        if let Some(evidence) = self.newest() {
+            evidence.add_to(members);
         }
     }
 

@@ -101,8 +101,17 @@ pub(crate) struct WalEvidence {
 impl WalEvidence {
     /// `None` unless the offset at `at` has valid evidence for that LSN.
     pub(super) fn recalled(members: &Map<String, Value>, at: Lsn) -> Option<Self> {
-        let evidence: Self = serde_json::from_str(members.get(MEMBER)?.as_str()?).ok()?;
-        (evidence.at == at.as_u64()).then_some(evidence)
+        Self::decode(members).filter(|evidence| evidence.at == at.as_u64())
+    }
+
+    pub(super) fn decode(members: &Map<String, Value>) -> Option<Self> {
+        serde_json::from_str(members.get(MEMBER)?.as_str()?).ok()
+    }
+
+    fn add_to(&self, members: &mut Map<String, Value>) {
+        if let Ok(text) = serde_json::to_string(self) {
+            members.insert(MEMBER.to_owned(), text.into());
+        }
     }
 
     /// The LSN that a replay must reach.

@@ -153,3 +153,29 @@ fn a_full_log_keeps_its_oldest_points_and_the_newest() {
     let is_kept = [1, newest - 1, newest].map(|at| stored(&log, at, None).is_some());
     assert_eq!(is_kept, [true, false, true]);
 }
+
+#[test]
+fn a_replay_continues_only_the_evidence_that_it_overlaps() {
+    let evidence = |range: Range<u64>, last: Option<u64>, publication| WalEvidence {
+        at: range.end,
+        seen: SeenCommits {
+            last: last.map(|lsn| CommitStamp { lsn, stamp: 1 }),
+            ..SeenCommits::none_since(range.start)
+        },
+        options: options(publication),
+    };
+    for (replayed, expected) in [
+        (evidence(20..30, None, 0), evidence(10..30, Some(15), 0)),
+        (evidence(18..30, Some(25), 0), evidence(10..30, Some(25), 0)),
+        (evidence(21..30, None, 0), evidence(21..30, None, 0)),
+        (evidence(20..30, None, 1), evidence(20..30, None, 1)),
+    ] {
+        let log = EvidenceLog::default();
+        log.reset(Some(evidence(10..20, Some(15), 0)));
+        log.extend(replayed);
+        let mut unfinished = Map::new();
+        log.add_to_unfinished_offset(&mut unfinished);
+        assert_eq!(WalEvidence::decode(&unfinished).as_ref(), Some(&expected));
+        assert_eq!(stored(&log, 30, None), Some(expected));
+    }
+}

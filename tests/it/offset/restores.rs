@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::changes;
 use crate::support::command::run_files;
 use crate::support::outbox::{Outbox, insert};
+use crate::support::pause::Pauses;
 use crate::support::postgres::Shutdown;
 use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
 
@@ -92,6 +93,33 @@ fn change_events_take_a_snapshot_if_only_the_restored_server_has_a_commit() {
     let mut tail = changes::tail(&scene, "orders");
     assert_eq!(changes::summary(tail.exactly(2)), "c1 r1");
     let status = walpost.get("/status").json().to_string();
+    assert!(status.contains("deletes may be missing"), "{status}");
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_restore_during_a_repeated_snapshot_is_reported() {
+    let mut scene = Scene::bare("restore", Postgres::private(&[]), Kafka::shared());
+    scene.sql(changes::ORDERS);
+    let pauses = Pauses::new();
+    let interrupt_snapshot = |scene: &Scene| {
+        let pause = pauses.at("snapshot_batch");
+        let mut walpost = pauses
+            .start(&scene.worker(), &[&changes::connector(scene)])
+            .allowing_any_warning();
+        pause.wait();
+        walpost.get("/status").body
+    };
+    interrupt_snapshot(&scene);
+    let snapshot = scene.postgres.disk_snapshot();
+    scene.reconnect();
+    scene.sql("insert into orders select generate_series(1, 20)");
+    interrupt_snapshot(&scene);
+    let status = interrupt_snapshot(&scene);
+    assert!(!status.contains("deletes may be missing"), "{status}");
+
+    restore(&mut scene, &snapshot, "insert into orders values (21)");
+    let status = interrupt_snapshot(&scene);
     assert!(status.contains("deletes may be missing"), "{status}");
 }
 
