@@ -132,6 +132,22 @@ impl Ownership {
         }
     }
 
+    /// Records that the former tables have no rows after `end`. A catalog check only knows the server's insert
+    /// position, which a stream may not reach before it ends.
+    pub(crate) fn end_former_tables_at(&self, end: Lsn) {
+        let mut state = self.state();
+        state.until = state.until.min(Some(end));
+        state.dirty |= !state.former.is_empty();
+    }
+
+    /// Whether the slot may still have rows of another table than `oid` with the `schema.table` of `label`.
+    pub(crate) fn has_predecessor(&self, oid: u32, label: &str) -> bool {
+        let tables = self.all();
+        let others = tables.iter().filter(|(other, _)| **other != oid);
+        let mut names = others.filter_map(|(_, own)| own.name());
+        !is_complete(&tables) || names.any(|(schema, table)| format!("{schema}.{table}") == label)
+    }
+
     /// Records which outbox tables are not partitioned.
     pub(crate) fn add_unpartitioned(&self, tables: impl IntoIterator<Item = u32>) {
         self.state().unpartitioned.extend(tables);

@@ -148,6 +148,7 @@ impl Context {
         LateTables {
             connector: Arc::clone(connector),
             horizon: self.observers.horizon.clone(),
+            ownership: self.ownership.clone(),
             version,
         }
     }

@@ -233,6 +233,19 @@ impl Recovery {
             WalHistory::OtherCluster => Vec::new(),
             _ => current.late,
         };
+        // The tracker forgets the witnesses of a dropped table. With a gap they still count, because the
+        // server may lack the drop, or the gap may have rows of a further table with that name.
+        let horizon = &mut self.request.horizon;
+        for late in &mut horizon.late {
+            if current.witnesses.contains_key(&late.table) {
+                continue;
+            }
+            if self.mark.is_none() {
+                horizon.witnesses.remove(&late.table);
+            } else if let Some(witnesses) = horizon.witnesses.get(&late.table) {
+                late.witness = witnesses.last().cloned();
+            }
+        }
     }
 
     /// The delivery history to store with the offset while a recovery runs. It includes the

@@ -210,6 +210,23 @@ impl Horizon {
         }
     }
 
+    /// Forgets the witnesses of a dropped table, which say nothing about the `table` that the transaction
+    /// `created_by` has created under its name. The slot must have no more rows of the dropped table. If that
+    /// table had a gap, its witnesses stay, so that a recovery reports the loss.
+    pub(crate) fn forget_dropped_table(&mut self, table: &str, created_by: Xid) {
+        let had_gap = self.held.contains_key(table) || self.late.iter().any(|it| it.table == table);
+        let is_of_new_table = |witness: &Witness| {
+            witness.xid != Xid::INVALID && witness.xid.is_at_or_soon_after(created_by)
+        };
+        // A full list is the only sign that other tables have lost their witnesses.
+        if !had_gap
+            && self.has_all_witnesses()
+            && !self.witnesses_of(table).last().is_some_and(is_of_new_table)
+        {
+            self.witnesses.remove(table);
+        }
+    }
+
     fn add_sample(&mut self, sample: XminSample) {
         self.samples.push(sample);
         thin(&mut self.samples, SAMPLES_KEPT, |sample| sample.time_ms);
@@ -303,6 +320,31 @@ mod tests {
                 );
                 assert!(horizon.witnesses_of("public.outbox")[0].lsn <= fork.lsn);
             }
+        }
+    }
+
+    #[test]
+    fn only_a_dropped_table_without_a_gap_loses_its_witnesses() {
+        let (sample, witness) = at_second(5);
+        let mut delivered = Horizon::default();
+        delivered.add_witness("t".to_owned(), witness);
+        let mut unpublished = delivered.clone();
+        unpublished.held.insert("t".to_owned(), sample);
+        let mut late = delivered.clone();
+        late.late.push(LateJoin {
+            oid: 1,
+            table: "t".to_owned(),
+            noticed_ms: 0,
+            witness: None,
+        });
+        for (mut horizon, created, kept) in [
+            (delivered.clone(), 6, 0),
+            (delivered, 4, 1),
+            (unpublished, 6, 1),
+            (late, 6, 1),
+        ] {
+            horizon.forget_dropped_table("t", at_second(created).1.xid);
+            assert_eq!(horizon.witnesses_of("t").len(), kept, "{horizon:?}");
         }
     }
 

@@ -110,7 +110,10 @@ impl RunningStream<'_> {
         let is_awaited = self.context.monitor.is_synchronous() || source.is_reply_requested();
         self.pipeline.set_confirmation_awaited(is_awaited);
         let has_reached = |until: Lsn| !source.in_transaction() && source.received() >= until;
-        if let Some((_, failure)) = self.outdated.take_if(|(until, _)| has_reached(*until)) {
+        if let Some((until, failure)) = self.outdated.take_if(|(until, _)| has_reached(*until)) {
+            if failure.code() == LogCode::TableMissing {
+                self.context.ownership.end_former_tables_at(until);
+            }
             return Err(failure);
         }
         // Under sustained load the runtime may not fire timers for many batches.

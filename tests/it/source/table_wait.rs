@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::changes;
 use crate::support::command::run_files;
 use crate::support::consumer::{self, numbers};
+use crate::support::outbox::Outbox;
 use crate::support::pause::Pauses;
 use crate::support::scene::OUTBOX;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, connect, http, wait};
@@ -352,4 +353,57 @@ fn a_restart_delivers_the_backlog_of_a_dropped_table_and_waits_for_the_new_one()
     assert_eq!(numbers(tail.exactly(2)), [1, 2]);
     assert!(!walpost.log().contains("created the slot"));
     walpost.stop();
+}
+
+const RECREATE: &str = "create table outbox (like template including all)";
+
+/// An outbox that was dropped with event 1 delivered, and event 2 in the slot.
+fn dropped_outbox() -> Outbox {
+    let mut outbox = Outbox::new("wait_recreated").set("table.wait.enabled", "true");
+    outbox.deliver(1..=1);
+    outbox.insert([2]);
+    outbox
+        .scene
+        .sql("create table template (like outbox including all); drop table outbox cascade");
+    outbox
+}
+
+fn start_waiting(outbox: &Outbox) -> Walpost {
+    let mut walpost = outbox.spawn();
+    wait_verdict(&mut walpost, "attention", "the slot is kept");
+    walpost
+}
+
+#[test]
+fn a_recreated_outbox_is_recovered_unless_there_is_also_a_gap() {
+    let mut outbox = dropped_outbox();
+    let mut walpost = start_waiting(&outbox);
+    outbox.scene.sql(RECREATE);
+    walpost.wait_ready();
+    outbox.insert([3]);
+    outbox.catch_up();
+    walpost.stop();
+
+    outbox.scene.sql("drop table outbox");
+    start_waiting(&outbox).stop();
+    outbox.scene.sql(RECREATE);
+    outbox.insert([4]);
+    outbox.deliver(5..=5);
+    outbox.assert_exactly(1..=5);
+
+    outbox.scene.sql("drop table outbox");
+    start_waiting(&outbox).stop();
+    outbox.scene.drop_slot();
+    outbox.scene.sql(RECREATE);
+    outbox.insert([6]);
+    outbox.spawn().expect_exit(3, &["last delivered event"]);
+}
+
+#[test]
+fn a_recreated_outbox_does_not_overtake_the_backlog_of_the_old_one() {
+    let mut outbox = dropped_outbox();
+    outbox.scene.sql(RECREATE);
+    outbox.insert([5]);
+    outbox.spawn().expect_exit(3, &["last delivered event"]);
+    outbox.assert_exactly([1]);
 }

@@ -23,7 +23,7 @@ use crate::comparison::recovery::StartupFacts;
 use crate::comparison::{check_tables, routed_tables};
 use crate::config::internal::SourceConnector;
 use crate::kafka::WrittenEnds;
-use crate::offset::{Horizon, HorizonTracker, LateJoin, RowScope, XminSample};
+use crate::offset::{Horizon, HorizonTracker, LateJoin, Ownership, RowScope, XminSample};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
 use crate::source::{Catalog, ComparedTable, LateTable, RowFilters, Server};
@@ -36,6 +36,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct LateTables {
     pub(crate) connector: Arc<SourceConnector>,
     pub(crate) horizon: HorizonTracker,
+    pub(crate) ownership: Ownership,
     /// The server's `server_version_num`.
     pub(crate) version: u32,
 }
@@ -49,6 +50,7 @@ impl LateTables {
         Self {
             connector: Arc::clone(connector),
             horizon,
+            ownership: facts.stored_tables(),
             version: facts.server.version,
         }
     }
@@ -117,7 +119,13 @@ impl LateTables {
             let can_recover = check_tables(&self.connector, &tables).is_ok();
             self.horizon.set_can_recover(can_recover);
         }
+        let created = Vec::from_iter(added.iter().filter(|table| {
+            is_new(table.created_by) && !self.ownership.has_predecessor(table.oid, &table.label)
+        }));
         self.horizon.update(|horizon| {
+            for table in created {
+                horizon.forget_dropped_table(&table.label, table.created_by);
+            }
             for table in tables {
                 note_membership(horizon, table, &added);
             }
