@@ -105,7 +105,13 @@ pub(super) async fn prepare(
     let connector = &context.connector;
     Box::pin(table_wait::wait_if_needed(context, learned, &session)).await?;
     context.monitor.set_server(connector);
-    let (preflight, mut store) = preflight_and_open_store(context, learned, &session).await?;
+    let (preflight, mut store) = loop {
+        let checked = preflight_and_open_store(context, learned, &session).await;
+        let found = checked.as_ref().map(|(preflight, _)| preflight);
+        if !Box::pin(table_wait::wait_for_new_tables(context, &session, found)).await? {
+            break checked?;
+        }
+    };
     learned.dropped_tables = table_wait::DroppedTables::find(context, &preflight);
     let mut slot_wait = SlotWait::new(context);
     let mut claim = Claim::default();

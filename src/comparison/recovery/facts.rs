@@ -343,7 +343,7 @@ impl StartupFacts {
         self.snapshots.known.as_deref()
     }
 
-    fn stored_in_this_database(&self) -> Option<&StoredOffset> {
+    pub(crate) fn stored_in_this_database(&self) -> Option<&StoredOffset> {
         let stored = self.stored.as_ref()?;
         let identity = stored.identity.as_ref()?;
         let server = &self.server;

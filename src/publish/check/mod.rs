@@ -9,7 +9,7 @@ use super::ownership;
 use super::producer_options;
 use super::slot_owner;
 use super::table_findings::TableFindings;
-use super::table_wait::table_problem;
+use super::table_wait::{are_stored_tables_dropped, table_problem};
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
@@ -157,7 +157,11 @@ async fn table_wait(
     }
     let would_wait = if facts.stored.is_some() {
         let preflight = Box::pin(ownership::preflight(session, worker, connector)).await;
-        preflight.is_ok_and(|it| it.has_lost_all_tables())
+        match preflight {
+            Ok(found) if found.outdated.is_empty() => false,
+            Ok(found) if found.has_lost_all_tables() => true,
+            _ => are_stored_tables_dropped(session, facts).await?,
+        }
     } else {
         let new_wait = find_table_wait(session, connector, &facts.server).await?;
         new_wait.is_some() || (facts.slot.is_none() && facts.has_waited)

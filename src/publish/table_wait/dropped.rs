@@ -5,15 +5,18 @@
 
 use tracing::info;
 
-use super::{CatalogVersion, report_wait};
+use super::{CatalogVersion, report_wait, table_problem};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
+use crate::comparison::recovery::StartupFacts;
 use crate::config::internal::SourceConnector;
+use crate::observability::Awaited;
+use crate::offset::is_complete;
 use crate::postgres::Session;
 use crate::publish::context::Context;
 use crate::publish::startup::combine_failures;
 use crate::records::route_table;
-use crate::source::{LastListing, Preflight};
+use crate::source::{Catalog, LastListing, Preflight, ReplicationSlot};
 
 /// How far a connector has got with the absence of all its tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,8 +30,7 @@ pub(in crate::publish) enum DroppedTables {
 
 impl DroppedTables {
     pub(in crate::publish) fn find(context: &Context, preflight: &Preflight) -> Self {
-        let may_wait = context.connector.waits_for_table && context.recover_once.is_none();
-        if may_wait && preflight.has_lost_all_tables() {
+        if may_wait(context) && preflight.has_lost_all_tables() {
             Self::Draining
         } else {
             Self::None
@@ -39,6 +41,55 @@ impl DroppedTables {
     pub(in crate::publish) fn waits_after(self, failure: &Failure) -> bool {
         self == Self::Draining && failure.code() == LogCode::TableMissing
     }
+}
+
+fn may_wait(context: &Context) -> bool {
+    context.connector.waits_for_table && context.recover_once.is_none()
+}
+
+/// Waits if the `preflight` check has only found new tables that cannot be published yet, as after a
+/// restart during the wait. Returns whether it has waited.
+pub(in crate::publish) async fn wait_for_new_tables(
+    context: &Context,
+    session: &Session,
+    preflight: Result<&Preflight, &Failure>,
+) -> Result<bool, Failure> {
+    let has_problem = match preflight {
+        Ok(found) => !found.outdated.is_empty() && !found.has_lost_all_tables(),
+        Err(failure) => failure.class() == Class::Config,
+    };
+    let connector = &context.connector;
+    // No migration solves a problem of the server, for which `table_problem` fails.
+    if !has_problem || !may_wait(context) || table_problem(session, connector).await.is_err() {
+        return Ok(false);
+    }
+    let slot = ReplicationSlot::of(session, connector).state().await?;
+    if slot.is_none() || problem(session, connector).await?.is_none() {
+        return Ok(false);
+    }
+    let facts = StartupFacts::read(&context.worker, connector, session).await?;
+    let waits = are_stored_tables_dropped(session, &facts).await?;
+    if waits {
+        context.telemetry.awaits(Awaited::Postgres);
+        wait(context, session).await?;
+    }
+    Ok(waits)
+}
+
+/// Whether the slot exists, but none of the tables in the stored offset. Debezium's offset and that of an
+/// unfinished snapshot prove nothing.
+pub(in crate::publish) async fn are_stored_tables_dropped(
+    session: &Session,
+    facts: &StartupFacts,
+) -> Result<bool, Failure> {
+    let Some(stored) = facts.stored_in_this_database() else {
+        return Ok(false);
+    };
+    if facts.slot.is_none() || facts.has_unfinished_snapshot() || !is_complete(&stored.tables) {
+        return Ok(false);
+    }
+    let tables = Catalog::new(session).all_tables().await?;
+    Ok(!tables.iter().any(|it| stored.tables.contains_key(&it.oid)))
 }
 
 /// Returns once a start would pass its preflight check. An active slot does not end the wait, because

@@ -29,7 +29,7 @@ use crate::source::{
     Catalog, Preflight, ReplicationSlot, Server, SetupLock, find_table_wait, has_waited_for_tables,
     state_at_registration,
 };
-pub(super) use dropped::DroppedTables;
+pub(super) use dropped::{DroppedTables, are_stored_tables_dropped, wait_for_new_tables};
 
 /// How often to look for changes in the catalog. Rows that are deleted before the slot exists are lost, so
 /// it is short.

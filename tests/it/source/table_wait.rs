@@ -407,3 +407,26 @@ fn a_recreated_outbox_does_not_overtake_the_backlog_of_the_old_one() {
     outbox.spawn().expect_exit(3, &["last delivered event"]);
     outbox.assert_exactly([1]);
 }
+
+#[test]
+fn a_restart_waits_for_a_recreated_outbox_to_be_published() {
+    let mut outbox = dropped_outbox().set("publication.autocreate.mode", "disabled");
+    let alter = format!("alter publication {}", outbox.scene.name);
+    start_waiting(&outbox).stop();
+    outbox.scene.sql(RECREATE);
+    outbox.insert([3]);
+    outbox
+        .run(&["check"])
+        .expect(0)
+        .says(&["would wait for a table"]);
+    let mut walpost = start_waiting(&outbox);
+    outbox.scene.sql(&format!("{alter} add table outbox"));
+    walpost.wait_ready();
+    outbox.catch_up();
+    walpost.stop();
+    outbox.assert_exactly(1..=3);
+
+    // A table that has only left the publication is an error.
+    outbox.scene.sql(&format!("{alter} drop table outbox"));
+    outbox.spawn().expect_exit(2, &["does not contain"]);
+}
