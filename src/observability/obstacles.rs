@@ -32,6 +32,8 @@ const ANSWERS_REMEDY: &str = "nothing is lost: records stay in kafka; check the 
                           bootstrap.servers, the database and the network";
 const ATTEMPT_REMEDY: &str =
     "nothing is lost: the connector retries until the reported problem is fixed";
+const SETUP_REMEDY: &str = "the connector continues once the reported problem is fixed; a new slot \
+                        captures no change from before its creation has finished";
 
 const TOPIC_REMEDY: &str = "create the topic, and delivery resumes automatically; or set \
                         topic.creation.default.partitions and topic.creation.default.replication.factor, \
@@ -302,7 +304,7 @@ fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
         (
             Trouble::SetUp,
             "the slot cannot be set up yet",
-            ATTEMPT_REMEDY,
+            SETUP_REMEDY,
         ),
     ];
     let known = known.into_iter().filter_map(|(trouble, what, remedy)| {

@@ -53,7 +53,14 @@ fn neither_a_task_nor_its_standby_runs_before_the_slot_is_consistent() {
     for walpost in [&mut first, &mut second] {
         assert_starting(walpost, &name);
         assert_eq!(walpost.get("/health/ready").status, 503);
+        let status = walpost.get("/status").body;
+        assert!(!status.contains("Nothing is lost"), "{status}");
+        let metrics = walpost.metrics();
+        let mut lines = metrics.text().lines();
+        let task = lines.find(|line| line.starts_with("kafka_connect_connector_task_status"));
+        assert!(task.unwrap().contains(r#"status="unassigned""#), "{task:?}");
     }
+    assert!(first.get("/status").body.contains("captures no change"));
 
     open.batch_execute("commit").unwrap();
     wait_task(&mut second, &name, "RUNNING");
