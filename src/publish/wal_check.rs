@@ -31,6 +31,8 @@ pub(super) async fn on_start(
     if facts.needs_wal_check(connector) {
         let slot = &connector.slot.name;
         if lock.is_none() {
+            #[cfg(debug_assertions)]
+            crate::common::pause::at("wal_check_needs_lock").await;
             let acquired = SetupLock::try_acquire(session, slot).await?;
             *lock = Some(acquired.ok_or_else(|| {
                 Failure::retriable(format!("another instance is about to read slot {slot:?}"))

@@ -124,6 +124,7 @@ fn a_restore_during_a_repeated_snapshot_is_reported() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_partly_delivered_transaction_is_not_mistaken_for_one_with_its_id() {
     let mut outbox = outbox(Postgres::private(&[]));
     outbox = outbox.set("producer.override.max.request.size", "20000");
@@ -136,12 +137,35 @@ fn a_partly_delivered_transaction_is_not_mistaken_for_one_with_its_id() {
         insert("outbox", 2..=3)
     ));
     outbox.spawn().expect_exit(4, &[]);
-    let mut again = outbox.spawn();
+    // The replay waits for an instance that wins the race for the setup lock.
+    let lock = format!("(hashtext('walpost'), hashtext('{}'))", outbox.scene.name);
+    let pauses = Pauses::new();
+    let pause = pauses.at("wal_check_needs_lock");
+    let mut again = outbox.spawn_with(&pauses);
+    pause.wait();
+    outbox.scene.sql(&format!("select pg_advisory_lock{lock}"));
+    pause.release();
+    again.wait_log("another instance is about to read slot");
+    assert!(!again.log().contains(REPLAY));
+    outbox
+        .scene
+        .sql(&format!("select pg_advisory_unlock{lock}"));
     again.expect_exit(4, &[]);
     assert!(again.log().contains(REPLAY));
     restore(&mut outbox.scene, &snapshot, &insert("outbox", 4..=5));
     outbox.spawn().expect_exit(3, MISMATCH);
     outbox.assert_exactly(1..=3);
+
+    // A recovery succeeds although it cannot replay the WAL that it passes over.
+    outbox.scene.sql(
+        "alter function pg_copy_logical_replication_slot(name, name, boolean) rename to no_copy",
+    );
+    outbox.run(&["recover"]).expect(0);
+    let mut offsets = outbox.scene.follow(&[&outbox.scene.offset_topic()]);
+    let offset = offsets.so_far().last().unwrap().json();
+    assert!(offset.get("walpost_wal").is_none(), "{offset}");
+    outbox.deliver(6..=6);
+    outbox.assert_exactly(1..=6);
 }
 
 #[test]
