@@ -57,6 +57,8 @@ struct OwnershipState {
     until: Option<Lsn>,
     /// The former tables whose last rows this process has delivered.
     departed: BTreeSet<u32>,
+    /// The tables in `own` that the stream has shown, and no catalog check has found yet.
+    unlisted: BTreeSet<u32>,
     /// Outbox tables that are not partitioned. [`Own::PartitionOf`] such a table means inheritance.
     unpartitioned: BTreeSet<u32>,
     /// The partition roots that tables had before a detach or a rename. The column masks and
@@ -108,6 +110,7 @@ impl Ownership {
         state.dirty |= own
             .iter()
             .any(|(oid, new)| state.find(*oid).is_none_or(|old| old != new));
+        state.unlisted.retain(|oid| !known.contains_key(oid));
         let added_meanwhile = state.own.iter().filter(|(oid, _)| !known.contains_key(oid));
         own.extend(added_meanwhile.map(|(oid, own)| (*oid, own.clone())));
         if (&state.own, &state.former) != (&own, &former) {
@@ -166,6 +169,7 @@ impl Ownership {
         let mut state = self.state();
         if state.find(oid).is_none() {
             state.own.insert(oid, own);
+            state.unlisted.insert(oid);
             state.dirty = true;
             state.encoded = None;
         }
@@ -193,6 +197,16 @@ impl Ownership {
             Own::Table(schema, table) => Some(format!("{schema}.{table}")),
             Own::PartitionOf(_) => None,
         }
+    }
+
+    /// Whether the last catalog check has found the outbox table that `oid` is or belongs to.
+    pub(crate) fn is_listed(&self, oid: u32) -> bool {
+        let state = self.state();
+        let table = match state.find(oid) {
+            Some(Own::PartitionOf(root)) => *root,
+            _ => oid,
+        };
+        state.own.contains_key(&table) && !state.unlisted.contains(&table)
     }
 
     /// The names of the tables that `oid` is or was a partition of.

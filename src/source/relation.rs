@@ -160,9 +160,11 @@ impl Relations {
             || matches!(self.ownership.find(ancestor.oid), Some(Own::Table(..)))
     }
 
-    /// See [`Ownership::label`].
+    /// See [`Ownership::label`]. `None` for a dropped table, whose name another table may have taken.
     pub(super) fn outbox_label(&self, oid: u32) -> Option<String> {
-        self.ownership.label(oid)
+        self.ownership
+            .label(oid)
+            .filter(|_| self.ownership.is_listed(oid))
     }
 
     /// The table that every row so far was of, if there is only one.

@@ -387,15 +387,22 @@ fn a_recreated_outbox_is_recovered_unless_there_is_also_a_gap() {
     outbox.scene.sql("drop table outbox");
     start_waiting(&outbox).stop();
     outbox.scene.sql(RECREATE);
+    // Only the slot knows of this table, so the recovery of the next one must not skip its event.
+    let publish = format!("alter publication {} add table outbox", outbox.scene.name);
+    outbox.scene.sql(&publish);
     outbox.insert([4]);
-    outbox.deliver(5..=5);
-    outbox.assert_exactly(1..=5);
+    outbox.scene.sql(&format!("drop table outbox; {RECREATE}"));
+    outbox.insert([5]);
+    // The recovery then precedes the stream, which would stop at the dropped table's backlog.
+    outbox.scene.sql(&publish);
+    outbox.deliver(6..=6);
+    outbox.assert_exactly(1..=6);
 
     outbox.scene.sql("drop table outbox");
     start_waiting(&outbox).stop();
     outbox.scene.drop_slot();
     outbox.scene.sql(RECREATE);
-    outbox.insert([6]);
+    outbox.insert([7]);
     outbox.spawn().expect_exit(3, &["last delivered event"]);
 }
 
