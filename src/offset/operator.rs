@@ -50,6 +50,7 @@ impl OffsetStore {
     pub async fn set(&mut self, at: Lsn) -> Result<(), Failure> {
         let at = ResumePoint::restored(at, None);
         self.note_move(Some(at));
+        self.keep_stamp();
         // What is kept lets a verification find the events that the new offset skips.
         let loaded = self
             .loaded
@@ -111,13 +112,18 @@ impl OffsetStore {
         } else {
             members.shift_remove(wal_evidence::MEMBER);
         }
-        // An offset that is written back keeps its place among the slot's offsets.
-        let stamp = StartStamp::of(&members);
-        if self.loaded.as_ref().map(StartStamp::of) == Some(stamp) {
-            self.metadata.stamp = stamp;
-        }
+        self.keep_stamp();
         let draft = value::with_metadata(members, &self.metadata, offset.position);
         self.replace(draft).await
+    }
+
+    /// An operator's write is no start, so the offset keeps its place among those of its slot.
+    fn keep_stamp(&mut self) {
+        if let Some(members) = &self.loaded
+            && StoredOffset::decode(members).is_ok_and(|it| it.identity == self.metadata.identity)
+        {
+            self.metadata.stamp = StartStamp::of(members);
+        }
     }
 
     /// An operator replaces the loaded offset with one at `to`, which may skip changes.
