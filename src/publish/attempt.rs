@@ -291,7 +291,14 @@ impl<'c> Attempt<'c> {
         }
         let mut replication = self.connect_replication(&ready.server).await?;
         if with_snapshot {
-            drift::clear_doubt(&ready.store, &self.context.telemetry);
+            let mut options = connector.change_events.iter();
+            let has_all_tables =
+                withheld.is_empty() && options.all(|it| it.snapshot_tables.is_empty());
+            drift::on_snapshot(
+                &ready.store,
+                &self.context.telemetry,
+                is_complete && has_all_tables,
+            );
             // Stored before the slot exists, so that after a crash the slot is not mistaken for one
             // that an operator prepared.
             ready.pipeline.begin_snapshot().await?;

@@ -54,6 +54,19 @@ pub(super) fn raise_doubt(store: &OffsetStore, telemetry: &Telemetry, doubt: Dou
     report(store, telemetry);
 }
 
+/// An initial snapshot begins. Only one of all rows clears the doubt.
+pub(super) fn on_snapshot(store: &OffsetStore, telemetry: &Telemetry, is_whole: bool) {
+    if is_whole {
+        clear_doubt(store, telemetry);
+    } else if store.drift().has_doubt() {
+        warn!(
+            LogCode::ExistingRowsUnverified,
+            "this snapshot leaves out rows or tables, so Kafka may still lack existing rows; if the \
+             consumers need no others, run \"walpost verify --dismiss\""
+        );
+    }
+}
+
 /// For a snapshot of all rows that is complete, or that the next offset marks as unfinished.
 pub(super) fn clear_doubt(store: &OffsetStore, telemetry: &Telemetry) {
     if store.drift().has_doubt() {

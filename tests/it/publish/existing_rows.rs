@@ -98,6 +98,16 @@ fn an_abandoned_snapshot_needs_a_whole_one_or_a_dismissal() {
         .expect(3)
         .says(&["snapshot.mode=always"]);
     stop(&mut scene, walpost);
+    let filtered = (always.clone())
+        .set("snapshot.select.statement.overrides", "public.outbox")
+        .set(
+            "snapshot.select.statement.overrides.public.outbox",
+            "select * from outbox where false",
+        );
+    let mut walpost = start(&worker, &filtered);
+    walpost.wait_log("this snapshot leaves out rows");
+    assert!(has_doubt(&mut walpost));
+    stop(&mut scene, walpost);
     let mut walpost = start(&worker, &always);
     assert!(!has_doubt(&mut walpost));
     assert_eq!(numbers(scene.tail("order").exactly(1)), [1]);
@@ -131,6 +141,11 @@ fn change_events_on_a_slot_made_by_hand_need_a_repair_or_a_snapshot_of_every_tab
          create publication {name} for table orders, more"
     ));
     scene.sql("select pg_create_logical_replication_slot(current_database(), 'pgoutput')");
+    stop(&mut scene, start(&worker, &file));
+    let of_one_table = (file.clone())
+        .set("snapshot.mode", "always")
+        .set("snapshot.include.collection.list", "public.more");
+    stop(&mut scene, start(&worker, &of_one_table));
     let mut walpost = start(&worker, &file);
     paste(&mut walpost, "--repair").expect(0);
     assert!(!has_doubt(&mut walpost));
