@@ -276,6 +276,7 @@ fn no_recovery() -> RecoveryOptions {
         recovers_gaps: false,
         verify_interval: None,
         routing_checksum: 0,
+        transforms_checksum: 0,
         version_column: None,
         sequence_column: None,
         time_column: None,

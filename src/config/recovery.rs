@@ -15,6 +15,8 @@ pub(crate) struct RecoveryOptions {
     pub(crate) verify_interval: Option<Duration>,
     /// Changes with the properties that decide whether a row has a record, and what identifies that record.
     pub(crate) routing_checksum: u32,
+    /// The checksum of the transforms and their predicates alone.
+    pub(crate) transforms_checksum: u32,
     pub(crate) version_column: Option<String>,
     pub(crate) sequence_column: Option<String>,
     pub(crate) time_column: Option<String>,
@@ -31,6 +33,7 @@ impl RecoveryOptions {
             recovers_gaps: own.choice("offset.gap.strategy") == "recover",
             verify_interval: Some(own.millis("verify.interval.ms")).filter(|time| !time.is_zero()),
             routing_checksum: routing_checksum(settings),
+            transforms_checksum: transforms_checksum(settings),
             version_column: column("outbox.version.column"),
             sequence_column: column("outbox.sequence.column"),
             time_column: column("outbox.time.column"),
@@ -57,11 +60,19 @@ impl RecoveryOptions {
 fn routing_checksum(settings: &Settings) -> u32 {
     const PREFIXES: [&str; 3] = ["transforms", "predicates", "column."];
     const NAMES: [&str; 3] = ["topic.prefix", "skipped.operations", "header.converter"];
-    let routing = settings.iter().filter(|setting| {
+    checksum(settings, &NAMES, &PREFIXES)
+}
+
+fn transforms_checksum(settings: &Settings) -> u32 {
+    checksum(settings, &[], &["transforms", "predicates"])
+}
+
+fn checksum(settings: &Settings, names: &[&str], prefixes: &[&str]) -> u32 {
+    let selected = settings.iter().filter(|setting| {
         let name = setting.name.as_str();
-        NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        names.contains(&name) || prefixes.iter().any(|prefix| name.starts_with(prefix))
     });
-    let bytes = routing.flat_map(|setting| setting.name.bytes().chain(setting.value.bytes()));
+    let bytes = selected.flat_map(|setting| setting.name.bytes().chain(setting.value.bytes()));
     fnv1a(&Vec::from_iter(bytes))
 }
 

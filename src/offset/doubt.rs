@@ -15,6 +15,10 @@ use crate::config::internal::SourceConnector;
 pub(crate) enum Doubt {
     NoOffset,
     AbandonedSnapshot,
+    /// The inherited offset is that of a connector that has left out the existing rows.
+    SkippedSnapshot,
+    /// The inherited offset is that of a connector that may have had other topics.
+    OtherTransforms,
 }
 
 impl Doubt {
@@ -29,6 +33,14 @@ impl Doubt {
             }
             Self::AbandonedSnapshot => {
                 "snapshot.mode=no_data has abandoned a snapshot, so Kafka may lack its remaining rows"
+            }
+            Self::SkippedSnapshot => {
+                "the connector has inherited an offset instead of taking a snapshot, and its predecessor \
+                 had skipped the existing rows (snapshot.mode=no_data)"
+            }
+            Self::OtherTransforms => {
+                "the connector has inherited an offset instead of taking a snapshot, and its predecessor \
+                 had other transforms, so the existing rows may be in other topics"
             }
         }
     }

@@ -7,7 +7,7 @@
 use serde_json::{Map, Value};
 
 use super::{
-    Mode, OffsetIdentity, OffsetStore, OtherOffset, ServerFacts, SlotFacts, SnapshotState,
+    Doubt, Mode, OffsetIdentity, OffsetStore, OtherOffset, ServerFacts, SlotFacts, SnapshotState,
     StoredOffset,
 };
 use crate::common::error::Failure;
@@ -18,22 +18,31 @@ use crate::config::internal::SourceConnector;
 
 const STARTED_MS: &str = "walpost_started_ms";
 const ROUTING: &str = "walpost_routing";
+const TRANSFORMS: &str = "walpost_transforms";
+const SNAPSHOT_SKIPPED: &str = "walpost_snapshot_skipped";
 
-/// Identifies the start that has stored an offset. Both fields are 0 for Debezium and for 0.6.0 or earlier.
+/// Describes the start that has stored an offset. Offsets of Debezium and of 0.6.0 or earlier have the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct StartStamp {
     /// The time of the start, but later than that of every offset that it has read, whatever the clocks say.
     pub(crate) started_ms: i64,
     /// The checksum of `topic.prefix`, the transforms and the column rules.
     pub(super) routing: u32,
+    /// The checksum of the transforms, which decide the topics together with `topic.prefix`.
+    pub(super) transforms: Option<u32>,
+    /// This start or an earlier one has left out the existing rows, under `snapshot.mode=no_data`.
+    pub(super) has_skipped_snapshot: bool,
 }
 
 impl StartStamp {
     pub(super) fn of(members: &Map<String, Value>) -> Self {
-        let number = |name: &str| members.get(name).and_then(Value::as_i64).unwrap_or(0);
+        let number = |name: &str| members.get(name).and_then(Value::as_i64);
+        let checksum = |name: &str| u32::try_from(number(name)?).ok();
         Self {
-            started_ms: number(STARTED_MS),
-            routing: u32::try_from(number(ROUTING)).unwrap_or(0),
+            started_ms: number(STARTED_MS).unwrap_or(0),
+            routing: checksum(ROUTING).unwrap_or(0),
+            transforms: checksum(TRANSFORMS),
+            has_skipped_snapshot: members.get(SNAPSHOT_SKIPPED) == Some(&Value::Bool(true)),
         }
     }
 
@@ -42,6 +51,20 @@ impl StartStamp {
             members.insert(STARTED_MS.to_owned(), self.started_ms.into());
             members.insert(ROUTING.to_owned(), self.routing.into());
         }
+        if let Some(transforms) = self.transforms {
+            members.insert(TRANSFORMS.to_owned(), transforms.into());
+        }
+        if self.has_skipped_snapshot {
+            members.insert(SNAPSHOT_SKIPPED.to_owned(), true.into());
+        }
+    }
+
+    /// Why the topics of `heir` may lack the rows that precede an offset with this stamp.
+    fn doubt_for(self, heir: Self) -> Option<Doubt> {
+        if self.transforms.is_some() && self.transforms != heir.transforms {
+            return Some(Doubt::OtherTransforms);
+        }
+        self.has_skipped_snapshot.then_some(Doubt::SkippedSnapshot)
     }
 }
 
@@ -54,6 +77,8 @@ pub(crate) struct Lineage {
     pub(crate) last_prefix: Option<String>,
     /// The slot was also used under the connector's present prefix.
     pub(crate) has_used_prefix: bool,
+    /// Why the inherited offset is no substitute for a snapshot.
+    pub(crate) doubt: Option<Doubt>,
 }
 
 /// A connector that is about to use an inactive slot.
@@ -137,14 +162,20 @@ impl OffsetStore {
             |it: &OtherOffset| it.has_slot_of(&successor.here) && it.topic_prefix == *prefix;
         let mut lineage = Lineage {
             predecessor: None,
+            doubt: None,
             last_prefix: Some(newest.topic_prefix.clone()).filter(|last| last != prefix),
             has_used_prefix: stored.is_some() || self.others.iter().any(has_prefix),
         };
         if successor.may_inherit(newest) {
             lineage.predecessor = Some(newest.connector.clone());
+            lineage.doubt = newest.stamp.doubt_for(self.metadata.stamp);
+            let stamp = StartStamp {
+                has_skipped_snapshot: newest.stamp.has_skipped_snapshot,
+                ..self.next_stamp()
+            };
             let mut members = newest.members.clone();
             // An interrupted recovery stores these members as they are.
-            self.next_stamp().add_to_offset(&mut members);
+            stamp.add_to_offset(&mut members);
             *stored = StoredOffset::decode(&members).ok();
             self.loaded = Some(members);
             self.lacks_tables = false;
@@ -152,13 +183,21 @@ impl OffsetStore {
         Ok(lineage)
     }
 
+    /// Stores with each later offset whether the existing rows were left out. Call this after
+    /// [`OffsetStore::recall`].
+    pub(crate) fn set_snapshot_skipped(&mut self, is_skipped: bool) {
+        self.metadata.stamp.has_skipped_snapshot = is_skipped;
+    }
+
     /// The stamp for the offsets that follow the loaded ones.
     pub(super) fn next_stamp(&self) -> StartStamp {
         let others = self.others.iter().map(|other| other.stamp);
-        let stamps = others.chain(self.loaded.as_ref().map(StartStamp::of));
+        let loaded = self.loaded.as_ref().map(StartStamp::of);
+        let stamps = others.chain(loaded);
         let later = stamps.map(|stamp| stamp.started_ms.saturating_add(1));
         StartStamp {
             started_ms: later.fold(wall_clock_ms(), i64::max),
+            has_skipped_snapshot: loaded.is_some_and(|it| it.has_skipped_snapshot),
             ..self.metadata.stamp
         }
     }
@@ -241,10 +280,30 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_has_two_numbers() {
+    fn only_stored_facts_give_an_heir_a_doubt() {
+        let stamp = |transforms, has_skipped_snapshot| StartStamp {
+            transforms,
+            has_skipped_snapshot,
+            ..StartStamp::default()
+        };
+        let heir = stamp(Some(1), false);
+        for (earlier, expected) in [
+            (StartStamp::default(), None),
+            (StartStamp { routing: 7, ..heir }, None),
+            (stamp(Some(2), false), Some(Doubt::OtherTransforms)),
+            (stamp(Some(1), true), Some(Doubt::SkippedSnapshot)),
+        ] {
+            assert_eq!(earlier.doubt_for(heir), expected, "{earlier:?}");
+        }
+    }
+
+    #[test]
+    fn a_stamp_has_primitive_members() {
         let stamp = StartStamp {
             started_ms: 5,
             routing: u32::MAX,
+            transforms: Some(7),
+            has_skipped_snapshot: true,
         };
         let mut members = Map::new();
         assert_eq!(StartStamp::of(&members), StartStamp::default());
@@ -252,7 +311,7 @@ mod tests {
         assert_eq!(StartStamp::of(&members), stamp);
         assert_eq!(
             Value::Object(members).to_string(),
-            r#"{"walpost_started_ms":5,"walpost_routing":4294967295}"#
+            r#"{"walpost_started_ms":5,"walpost_routing":4294967295,"walpost_transforms":7,"walpost_snapshot_skipped":true}"#
         );
     }
 }

@@ -162,8 +162,9 @@ impl OffsetStore {
             metadata: OffsetMetadata {
                 mode: Mode::of(connector),
                 stamp: StartStamp {
-                    started_ms: 0,
                     routing: connector.recovery.routing_checksum,
+                    transforms: Some(connector.recovery.transforms_checksum),
+                    ..StartStamp::default()
                 },
                 ..OffsetMetadata::default()
             },

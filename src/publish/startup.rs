@@ -425,6 +425,10 @@ async fn load_and_decide(
     let decision = facts.decide(&policy);
     if !held {
         drift::on_start(store, &context.telemetry, &facts, (&policy, &decision));
+        let stored = facts.stored.as_ref();
+        if let Some(skips) = facts.inheritance.skips_snapshot(stored, &decision, &policy) {
+            store.set_snapshot_skipped(skips);
+        }
     }
     let late_tables = context.late_tables(connector, facts.server.version);
     let command = context.recover_once;

@@ -288,7 +288,8 @@ impl StartupFacts {
         decision: &Decision,
     ) -> Result<Option<Doubt>, Failure> {
         let stored = self.stored.as_ref().map(|stored| stored.snapshot);
-        let Some(doubt) = decision.doubt(stored, ExistingRows::of(connector)) else {
+        let own = decision.doubt(stored, ExistingRows::of(connector));
+        let Some(doubt) = own.or(self.inheritance.doubt(connector, decision)) else {
             return Ok(None);
         };
         let has_rows = Box::pin(may_have_rows(session, connector)).await?;

@@ -4,7 +4,9 @@ use super::{server_facts, slot_facts};
 use crate::common::error::Failure;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::offset::{Decision, OffsetStore, Own, OwnTables, Policy, SlotFate, StoredOffset};
+use crate::offset::{
+    Decision, Doubt, OffsetStore, Own, OwnTables, Policy, SlotFate, SnapshotState, StoredOffset,
+};
 use crate::postgres::{ServerIdentity, Session};
 use crate::records::{fixed_change_topic, publishes_changes};
 use crate::source::{Inventory, SlotState};
@@ -17,6 +19,8 @@ pub(crate) struct Inheritance {
     has_other_topics: bool,
     /// The connector returns to topics that lack the changes from a time under another prefix.
     pub(crate) has_missed_changes: bool,
+    /// Why the inherited offset is no substitute for a snapshot.
+    doubt: Option<Doubt>,
 }
 
 impl Inheritance {
@@ -41,8 +45,39 @@ impl Inheritance {
         Ok(Self {
             predecessor: lineage.predecessor,
             has_other_topics,
+            doubt: lineage.doubt,
             has_missed_changes: has_other_topics && lineage.has_used_prefix,
         })
+    }
+
+    /// The doubt of a connector that asks for a snapshot, and gets an inherited offset instead.
+    pub(super) fn doubt(&self, connector: &SourceConnector, decision: &Decision) -> Option<Doubt> {
+        let asks =
+            connector.snapshot.mode != SnapshotMode::NoData && !connector.expects_existing_slot;
+        // A recovery can replace a stop, and covers only the gap.
+        let gets_none = matches!(decision, Decision::Resume { .. } | Decision::Stop(_));
+        self.doubt.filter(|_| asks && gets_none)
+    }
+
+    /// Whether a later heir must know that the existing rows were left out. `None` if this start does not
+    /// change that.
+    pub(crate) fn skips_snapshot(
+        &self,
+        stored: Option<&StoredOffset>,
+        decision: &Decision,
+        policy: &Policy,
+    ) -> Option<bool> {
+        if matches!(
+            decision,
+            Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. }
+        ) {
+            return Some(false);
+        }
+        let lacks_rows = self.has_other_topics
+            || self.doubt.is_some()
+            || stored.is_none_or(|it| it.snapshot == SnapshotState::Unfinished);
+        // In the other modes, the start raises a doubt, which an heir inherits until it is cleared.
+        lacks_rows.then_some(policy.snapshot == SnapshotMode::NoData)
     }
 
     /// Adds a snapshot to the `decision` for an inherited offset, if the connector needs one.

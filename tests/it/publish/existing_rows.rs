@@ -171,3 +171,32 @@ fn change_events_on_a_slot_made_by_hand_need_a_repair_or_a_snapshot_of_every_tab
         !has_doubt(&mut walpost)
     });
 }
+
+#[test]
+fn an_heir_that_gets_no_snapshot_doubts_skipped_rows_and_other_topics() {
+    let mut scene = Scene::new("doubt");
+    let worker = scene.worker();
+    let file = scene.connector();
+    let named = |name: &str| file.clone().named(name);
+    let check = |file: &Connector| run_files(&["check"], &worker, &[file]).expect(0);
+    scene.event("k", 1);
+    for name in ["a", "a", "b"] {
+        let mut walpost = start(&worker, &named(name).set("snapshot.mode", "no_data"));
+        assert!(!has_doubt(&mut walpost));
+        scene.event("k", 2);
+        stop(&mut scene, walpost);
+    }
+    let mut walpost = start(&worker, &named("c"));
+    walpost.wait_log("had skipped the existing rows");
+    paste(&mut walpost, "--dismiss").expect(0);
+    stop(&mut scene, walpost);
+
+    let rerouted = named("d").set("transforms.outbox.route.topic.replacement", "elsewhere");
+    check(&rerouted).warns(&["had other transforms"]);
+    for quiet in [
+        named("d").set("topic.prefix", "other"),
+        rerouted.set("snapshot.existing.slot", "stream"),
+    ] {
+        assert!(!check(&quiet).warnings().contains("its predecessor"));
+    }
+}
