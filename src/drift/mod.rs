@@ -39,6 +39,7 @@ mod tables;
 mod tally;
 mod topics;
 mod units;
+mod unmatched_rules;
 mod waits;
 
 use std::collections::BTreeSet;
@@ -63,7 +64,7 @@ use crate::config::internal::SourceConnector;
 use crate::kafka::{Offsets, TopicReader};
 pub(crate) use crate::observability::ComparisonVerdict as Verdict;
 use crate::observability::MarkedTable;
-use crate::offset::{Mode, Policy, SnapshotState};
+use crate::offset::{Doubt, Mode, Policy, SnapshotState};
 use crate::postgres::Session;
 use crate::publish::{known_in, queued_tables};
 use crate::records::{record_shape, route_table};
@@ -86,6 +87,8 @@ pub(crate) struct Comparison<'w> {
     pub(crate) has_same_tables: bool,
     /// The id of the warning that a `verified` result clears, if the offset has one.
     pub(crate) mark: Option<String>,
+    /// Why Kafka may lack the existing rows, according to the offset.
+    doubt: Option<Doubt>,
     /// The marks that the offset had at the start.
     pub(crate) marked: Vec<MarkedTable>,
 }
@@ -114,8 +117,19 @@ impl<'w> Comparison<'w> {
             registry_access: RegistryAccess::ReadOnly,
             has_same_tables,
             marked: known.marked().into_values().collect(),
+            doubt: facts.drift.as_ref().and_then(|mark| mark.doubt),
             mark: facts.drift.map(|mark| mark.id),
         })
+    }
+
+    /// Fails if a repair could publish values that were hidden before the offset was lost.
+    pub(crate) async fn verify_hiding_rules(&self) -> Result<(), Failure> {
+        if self.doubt != Some(Doubt::UnknownRules) {
+            return Ok(());
+        }
+        let session = self.session().await?;
+        let connector = &self.connector;
+        unmatched_rules::reject(&session, &connector.tables, &connector.routing.columns).await
     }
 
     /// Reading can take hours, so each step has a session of its own.

@@ -14,6 +14,8 @@ use crate::config::internal::SourceConnector;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Doubt {
     NoOffset,
+    /// As `NoOffset`, for a file that hides values. Only the offset knew which tables had lost a rule.
+    UnknownRules,
     AbandonedSnapshot,
     /// The inherited offset is that of a connector that has left out the existing rows.
     SkippedSnapshot,
@@ -30,6 +32,11 @@ impl Doubt {
         match self {
             Self::NoOffset => {
                 "the slot had no offset, so nothing shows that Kafka has the rows from before its position"
+            }
+            Self::UnknownRules => {
+                "the slot had no offset, so nothing shows that Kafka has the rows from before its position, \
+                 or which values were hidden; before any repair or snapshot, check that the exclude lists, \
+                 column rules and transforms match the current names of tables and columns"
             }
             Self::AbandonedSnapshot => {
                 "snapshot.mode=no_data has abandoned a snapshot, so Kafka may lack its remaining rows"
@@ -62,6 +69,8 @@ pub(crate) struct ExistingRows {
     are_wanted: bool,
     /// It sets `snapshot.existing.slot`, so the operator expects a slot without an offset.
     expects_slot: bool,
+    /// It hides values of change events by name.
+    has_hiding_rules: bool,
 }
 
 impl ExistingRows {
@@ -70,6 +79,7 @@ impl ExistingRows {
             are_wanted: connector.snapshot.mode != SnapshotMode::NoData
                 || connector.recovery.verify_interval.is_some(),
             expects_slot: connector.expects_existing_slot,
+            has_hiding_rules: connector.hides_by_name(),
         }
     }
 }
@@ -79,7 +89,11 @@ impl Decision {
     pub(crate) fn doubt(&self, stored: Option<SnapshotState>, rows: ExistingRows) -> Option<Doubt> {
         match (self, stored) {
             (Decision::Adopt { .. }, None) if rows.are_wanted && !rows.expects_slot => {
-                Some(Doubt::NoOffset)
+                if rows.has_hiding_rules {
+                    Some(Doubt::UnknownRules)
+                } else {
+                    Some(Doubt::NoOffset)
+                }
             }
             (
                 Decision::Adopt { .. } | Decision::Create { snapshot: false },
@@ -116,6 +130,7 @@ mod tests {
             let rows = ExistingRows {
                 are_wanted,
                 expects_slot,
+                has_hiding_rules: false,
             };
             let doubt = decision.doubt(stored, rows);
             assert_eq!(doubt, expected, "{decision:?} {stored:?} {rows:?}");

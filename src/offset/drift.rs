@@ -71,6 +71,8 @@ impl Drift {
         match cause {
             DriftCause::Gap => mark.has_gap = true,
             DriftCause::SkippedRow => mark.has_skipped_row = true,
+            // This doubt also guards repairs, so no other replaces it.
+            DriftCause::Doubt(_) if mark.doubt == Some(Doubt::UnknownRules) => {}
             DriftCause::Doubt(doubt) => mark.doubt = Some(doubt),
             DriftCause::LostTables => {
                 // The marks of outdated topics are gone, so only a comparison can find them.
@@ -156,6 +158,14 @@ mod tests {
         recalled.raise(DriftCause::Gap);
         recalled.clear_doubt();
         assert!(!recalled.has_doubt() && recalled.mark().unwrap().has_gap);
+    }
+
+    #[test]
+    fn unknown_rules_outlast_a_later_doubt() {
+        let drift = Drift::default();
+        drift.raise(DriftCause::Doubt(Doubt::UnknownRules));
+        drift.raise(DriftCause::Doubt(Doubt::OtherTransforms));
+        assert_eq!(drift.mark().unwrap().doubt, Some(Doubt::UnknownRules));
     }
 
     #[test]

@@ -101,6 +101,15 @@ impl SourceConnector {
         self.snapshot.select_overrides.is_empty() && self.recovery.unsent_condition.is_none()
     }
 
+    /// Whether renaming a table or column could expose values that the change events omit.
+    pub(crate) fn hides_by_name(&self) -> bool {
+        self.change_events.is_some()
+            && (self.routing.columns.can_hide()
+                || !self.tables.schemas.exclude.is_empty()
+                || !self.tables.tables.exclude.is_empty()
+                || self.routing.transforms.iter().any(|it| it.kind.can_hide()))
+    }
+
     /// Whether this is the signal table, and its rows are no change events.
     pub(crate) fn reads_only_signals(&self, schema: &str, table: &str) -> bool {
         let options = self.change_events.as_ref();

@@ -200,3 +200,30 @@ fn an_heir_that_gets_no_snapshot_doubts_skipped_rows_and_other_topics() {
         assert!(!check(&quiet).warnings().contains("its predecessor"));
     }
 }
+
+#[test]
+fn a_repair_without_an_offset_is_rejected_while_a_rule_matches_nothing() {
+    let mut scene = changes::scene("doubt");
+    let worker = scene.worker();
+    let file = changes::connector(&scene)
+        .set("table.include.list", "public.users,public.people")
+        .set("column.exclude.list", "public.users.secret");
+    scene.sql("create table users (id int primary key, secret text); insert into users values (1, 'hidden')");
+    stop(&mut scene, start(&worker, &file));
+    scene.sql("alter table users rename to people");
+    run_files(&["offsets", "reset"], &worker, &[&file]).expect(0);
+    let mut walpost = start(&worker, &file);
+    paste(&mut walpost, "--repair")
+        .expect(2)
+        .says(&["match nothing: public.users.secret"]);
+    run(&["status", &url(&mut walpost)]).says(&["before any repair or snapshot"]);
+    stop(&mut scene, walpost);
+
+    let corrected = file.set("column.exclude.list", "public.people.secret");
+    let mut walpost = start(&worker, &corrected);
+    paste(&mut walpost, "--repair").expect(0);
+    assert!(!has_doubt(&mut walpost));
+    let records = scene.records("public.people");
+    assert_eq!(summary(&records), "r1");
+    assert!(!records[0].value_text().contains("hidden"));
+}

@@ -46,6 +46,7 @@ pub(crate) async fn verify(
         opened => opened?,
     };
     if repairs {
+        comparison.verify_hiding_rules().await?;
         verify_accepts_requests(&api()?)
             .await
             .map_err(with_url_hint)?;
