@@ -175,7 +175,7 @@ fn a_java_offset_file_is_replaced_without_loss() {
     Walpost::start(&worker, &[&connector]).expect_exit(2, &["#standalone-offset-files"]);
 
     std::fs::rename(&file, file.with_extension("java")).unwrap();
-    take_over(&mut scene, &worker, &connector, 5);
+    take_over(&mut scene, &worker, &connector.on_existing_slot(), 5);
     let mut numbers = numbers(&scene);
     numbers.sort_unstable();
     numbers.dedup();

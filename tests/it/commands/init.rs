@@ -68,8 +68,13 @@ pub(crate) fn start(scene: &Scene) -> Walpost {
 /// The file passes `check`, and `run` publishes what `insert` writes; `{type}` in it is the topic's end.
 /// Returns the header `eventType`.
 fn delivers(scene: &mut Scene, insert: &str) -> Option<String> {
-    let mut walpost = start(scene);
+    let walpost = start(scene);
     scene.sql(&insert.replace("{type}", &scene.name));
+    expect_event(scene, walpost)
+}
+
+/// Stops `walpost` after its only event, and returns the header `eventType`.
+fn expect_event(scene: &Scene, mut walpost: Walpost) -> Option<String> {
     let topic = format!("outbox.event.{}", scene.name);
     let mut tail = scene.follow(&[&topic]);
     let record = &tail.exactly(1)[0];
@@ -219,7 +224,10 @@ fn the_slot_and_publication_of_debezium_are_taken_over() {
         "{written}"
     );
     scene.sql(&INSERT.replace("{type}", &scene.name));
-    assert_eq!(delivers(&mut scene, ""), None);
+    // Without Debezium's offset, nothing shows that its snapshot had finished.
+    let mut walpost = start(&scene).allowing_codes(&["existing_rows_unverified"]);
+    walpost.wait_code("existing_rows_unverified");
+    assert_eq!(expect_event(&scene, walpost), None);
     for replaces in [&["--slot", &slot][..], &["--slot", "new", "--no-marker"]] {
         let arguments = [&["--force"], replaces].concat();
         init(&scene, &arguments)
