@@ -11,12 +11,12 @@ use crate::common::lsn::Lsn;
 use crate::comparison::recovery::Inheritance;
 use crate::config::Worker;
 use crate::config::internal::{Connector, SourceConnector};
-use crate::offset::{Mode, OffsetStore, Ownership, StoredOffset};
+use crate::offset::{Doubt, DriftCause, Mode, OffsetStore, Ownership, SnapshotState, StoredOffset};
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, Producer};
 use crate::publish::{identity, producer_options, slot_owner};
 use crate::sink;
-use crate::source::{ReplicationSlot, Server, SlotState};
+use crate::source::{ReplicationSlot, Server, SlotState, may_have_rows};
 
 const KAFKA_TOPIC: &str = "kafka_topic";
 const KAFKA_PARTITION: &str = "kafka_partition";
@@ -109,7 +109,10 @@ async fn alter_source(
     // The last one wins, as in the offsets topic.
     match offsets.pop().map(|last| last.offset) {
         Some(Some(offset)) => {
-            let (mut store, check, _) = store_to_overwrite(worker, source).await?;
+            // `put` rejects an invalid offset.
+            let snapshot =
+                StoredOffset::decode(&offset).map_or(SnapshotState::None, |it| it.snapshot);
+            let (mut store, check, _) = store_to_overwrite(worker, source, snapshot).await?;
             store.put(offset).await?;
             check.warn(source, &mut store).await;
             Ok(())
@@ -161,7 +164,8 @@ pub(crate) async fn set_lsn(
     source: &SourceConnector,
     lsn: Lsn,
 ) -> Result<StoredLsn, Failure> {
-    let (mut store, check, previous) = store_to_overwrite(worker, source).await?;
+    let (mut store, check, previous) =
+        store_to_overwrite(worker, source, SnapshotState::None).await?;
     store.set(lsn).await?;
     check.warn(source, &mut store).await;
     Ok(StoredLsn::new(&store, previous))
@@ -216,14 +220,17 @@ pub(crate) fn no_offsets(connector: &Connector) -> Failure {
     Failure::config(format!("{} has no offsets", connector.name()))
 }
 
-/// A new offset must keep the table oids of the one it replaces.
+/// A new offset must keep the table oids of the one it replaces. It does not show that Kafka has the
+/// existing rows, so a snapshot that was owed becomes a doubt.
 async fn store_to_overwrite(
     worker: &Worker,
     source: &SourceConnector,
+    new_state: SnapshotState,
 ) -> Result<(OffsetStore, SkipCheck, Option<StoredOffset>), Failure> {
     let (mut store, check) = free_store(worker, source, "set").await?;
     let mut previous = store.load_even_if_invalid().await?;
     store.verify_loaded_mode()?;
+    let mut inheritance = Inheritance::default();
     // Once the connector has an offset, no start looks for the slot's owner.
     if previous.is_none() && !store.others_of_slot().is_empty() {
         let session = Session::open(&source.database, "offsets").await?;
@@ -231,9 +238,22 @@ async fn store_to_overwrite(
         let server = Server::new(&session).identify(&source.database).await?;
         let slot = ReplicationSlot::of(&session, source).state().await?;
         let slot = slot.as_ref();
-        Inheritance::load(&session, source, &mut store, &mut previous, slot, &server).await?;
+        inheritance =
+            Inheritance::load(&session, source, &mut store, &mut previous, slot, &server).await?;
     }
     store.recall(Ownership::default(), previous.as_ref());
+    let doubt = match (previous.as_ref().map(|it| it.snapshot), new_state) {
+        // The new offset still owes the snapshot.
+        (_, SnapshotState::Unfinished) => None,
+        (Some(SnapshotState::Unfinished), _) => Some(Doubt::OffsetSet),
+        _ => inheritance.doubt_if_replaced(source),
+    };
+    if let Some(doubt) = doubt {
+        let session = Session::open(&source.database, "offsets").await?;
+        if Box::pin(may_have_rows(&session, source)).await? {
+            store.drift().raise(DriftCause::Doubt(doubt));
+        }
+    }
     Ok((store, check, previous))
 }
 

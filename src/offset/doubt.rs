@@ -21,6 +21,8 @@ pub(crate) enum Doubt {
     SkippedSnapshot,
     /// The inherited offset is that of a connector that may have had other topics.
     OtherTransforms,
+    /// An operator has set the offset while a snapshot was unfinished or due.
+    OffsetSet,
 }
 
 impl Doubt {
@@ -40,6 +42,9 @@ impl Doubt {
             }
             Self::AbandonedSnapshot => {
                 "snapshot.mode=no_data has abandoned a snapshot, so Kafka may lack its remaining rows"
+            }
+            Self::OffsetSet => {
+                "the offset was set while a snapshot was unfinished or due, so Kafka may lack its rows"
             }
             Self::SkippedSnapshot => {
                 "the connector has inherited an offset instead of taking a snapshot, and its predecessor \

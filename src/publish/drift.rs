@@ -61,7 +61,8 @@ pub(super) fn on_snapshot(store: &OffsetStore, telemetry: &Telemetry, is_whole: 
     } else if store.drift().has_doubt() {
         warn!(
             LogCode::ExistingRowsUnverified,
-            "this snapshot leaves out rows or tables, so Kafka may still lack existing rows; if the \
+            "this snapshot leaves out rows or tables, so Kafka may still lack existing rows; with \
+             mark.unsent.condition, mark the missing rows as unsent before a snapshot; if the \
              consumers need no others, run \"walpost verify --dismiss\""
         );
     }

@@ -52,11 +52,17 @@ impl Inheritance {
 
     /// The doubt of a connector that asks for a snapshot, and gets an inherited offset instead.
     pub(super) fn doubt(&self, connector: &SourceConnector, decision: &Decision) -> Option<Doubt> {
-        let asks =
-            connector.snapshot.mode != SnapshotMode::NoData && !connector.expects_existing_slot;
         // A recovery can replace a stop, and covers only the gap.
         let gets_none = matches!(decision, Decision::Resume { .. } | Decision::Stop(_));
-        self.doubt.filter(|_| asks && gets_none)
+        self.doubt
+            .filter(|_| expects_snapshot(connector) && gets_none)
+    }
+
+    /// The doubt of a connector whose inherited offset an operator replaces. No later start inherits it.
+    pub(crate) fn doubt_if_replaced(&self, connector: &SourceConnector) -> Option<Doubt> {
+        let is_snapshot_due = self.predecessor.is_some() && self.has_other_topics;
+        let doubt = is_snapshot_due.then_some(Doubt::OffsetSet).or(self.doubt);
+        doubt.filter(|_| expects_snapshot(connector))
     }
 
     /// Whether a later heir must know that the existing rows were left out. `None` if this start does not
@@ -100,6 +106,10 @@ impl Inheritance {
             decision => decision,
         }
     }
+}
+
+fn expects_snapshot(connector: &SourceConnector) -> bool {
+    connector.snapshot.mode != SnapshotMode::NoData && !connector.expects_existing_slot
 }
 
 /// Whether the change events of any table may have had another topic under `topic_prefix`.

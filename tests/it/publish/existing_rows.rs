@@ -227,3 +227,13 @@ fn a_repair_without_an_offset_is_rejected_while_a_rule_matches_nothing() {
     assert_eq!(summary(&records), "r1");
     assert!(!records[0].value_text().contains("hidden"));
 }
+
+#[test]
+fn an_offset_that_is_set_over_an_unfinished_snapshot_stores_a_doubt() {
+    let mut outbox = Outbox::new("doubt");
+    outbox.insert(1..=3);
+    kill_in_snapshot(&outbox.worker, &outbox.connector);
+    outbox.skip_backlog();
+    let mut walpost = start(&outbox.worker, &outbox.connector);
+    assert!(has_doubt(&mut walpost));
+}
