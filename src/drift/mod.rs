@@ -85,6 +85,8 @@ pub(crate) struct Comparison<'w> {
     registry_access: RegistryAccess,
     /// The running connector has the same table lists, as far as its offset shows.
     pub(crate) has_same_tables: bool,
+    /// The offset shows that the running connector has the same table lists, column rules and transforms.
+    has_same_rules: bool,
     /// The id of the warning that a `verified` result clears, if the offset has one.
     pub(crate) mark: Option<String>,
     /// Why Kafka may lack the existing rows, according to the offset.
@@ -109,6 +111,9 @@ impl<'w> Comparison<'w> {
         verify_streaming(&connector, &facts)?;
         let known = known_in(&facts);
         let has_same_tables = known.has_lists_of(&connector);
+        let has_same_rules = known.is_listed()
+            && has_same_tables
+            && facts.routing == Some(connector.recovery.routing_checksum);
         let reader = TopicReader::open(&connector.delivery.producer, "walpost-verify")?;
         Ok(Self {
             worker,
@@ -116,6 +121,7 @@ impl<'w> Comparison<'w> {
             reader: Arc::new(reader),
             registry_access: RegistryAccess::ReadOnly,
             has_same_tables,
+            has_same_rules,
             marked: known.marked().into_values().collect(),
             doubt: facts.drift.as_ref().and_then(|mark| mark.doubt),
             mark: facts.drift.map(|mark| mark.id),
@@ -129,7 +135,16 @@ impl<'w> Comparison<'w> {
         }
         let session = self.session().await?;
         let connector = &self.connector;
-        unmatched_rules::reject(&session, &connector.tables, &connector.routing.columns).await
+        unmatched_rules::reject(&session, &connector.tables, &connector.routing.columns).await?;
+        // The running connector publishes the repair, under the rules that it has started with.
+        if self.has_same_rules {
+            return Ok(());
+        }
+        Err(Failure::config(
+            "a repair could publish hidden values, because the slot had no offset and the running connector \
+             may have other table lists, column rules or transforms; restart the connector with this file, \
+             and try again",
+        ))
     }
 
     /// Reading can take hours, so each step has a session of its own.

@@ -189,6 +189,11 @@ impl OffsetStore {
         self.metadata.stamp.has_skipped_snapshot = is_skipped;
     }
 
+    /// The checksum of `topic.prefix`, the transforms and the column rules in the loaded offset.
+    pub(crate) fn loaded_routing(&self) -> Option<u32> {
+        self.loaded.as_ref().map(|it| StartStamp::of(it).routing)
+    }
+
     /// The stamp for the offsets that follow the loaded ones.
     pub(super) fn next_stamp(&self) -> StartStamp {
         let others = self.others.iter().map(|other| other.stamp);

@@ -194,6 +194,10 @@ pub(super) async fn prepare(
     if let Some(doubt) = observed.doubt {
         drift::raise_doubt(&store, telemetry, doubt);
     }
+    if store.drift().mark().and_then(|mark| mark.doubt) == Some(Doubt::UnknownRules) {
+        // A repair reads the checksum of this start's rules from the offset, also if the database is idle.
+        store.write_requests().add();
+    }
     if connector.slot.failover && observed.failover == Some(false) {
         warn_slot_lacks_failover(&connector.slot.name);
     }

@@ -50,6 +50,8 @@ pub(crate) struct StartupFacts {
     pub(crate) snapshots: SnapshotMembers,
     /// The stored warning that topics may differ from their tables. Only [`StartupFacts::read`] sets this field.
     pub(crate) drift: Option<DriftMark>,
+    /// The routing checksum of the start that has stored the offset. Only [`StartupFacts::read`] sets this field.
+    pub(crate) routing: Option<u32>,
     /// The publication names in the stored offset. [`StartupFacts::new`] leaves them empty.
     pub(crate) publications: PublicationNames,
 }
@@ -97,6 +99,7 @@ impl StartupFacts {
             mode: Mode::of(connector),
             snapshots: SnapshotMembers::default(),
             drift: None,
+            routing: None,
             publications: PublicationNames::default(),
         })
     }
@@ -146,6 +149,7 @@ impl StartupFacts {
         }
         let wal_evidence = store.as_ref().and_then(OffsetStore::loaded_wal_evidence);
         let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
+        let routing = store.as_ref().and_then(OffsetStore::loaded_routing);
         let wait = store.as_ref().and_then(OffsetStore::loaded_table_wait);
         let other_offsets = store.as_ref().map(|it| it.loaded_others().to_vec());
         let publications = store.as_ref().map(OffsetStore::loaded_publications);
@@ -157,6 +161,7 @@ impl StartupFacts {
             inheritance,
             snapshots,
             drift,
+            routing,
             wal_evidence,
             publications: publications.unwrap_or_default(),
             ..facts

@@ -217,9 +217,14 @@ fn a_repair_without_an_offset_is_rejected_while_a_rule_matches_nothing() {
         .expect(2)
         .says(&["match nothing: public.users.secret"]);
     run(&["status", &url(&mut walpost)]).says(&["before any repair or snapshot"]);
-    stop(&mut scene, walpost);
 
     let corrected = file.set("column.exclude.list", "public.people.secret");
+    let repair = ["verify", "--repair", "--url", &url(&mut walpost)];
+    run_files(&repair, &worker, &[&corrected])
+        .expect(2)
+        .says(&["restart the connector with this file"]);
+    stop(&mut scene, walpost);
+
     let mut walpost = start(&worker, &corrected);
     paste(&mut walpost, "--repair").expect(0);
     assert!(!has_doubt(&mut walpost));
