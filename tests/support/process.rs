@@ -312,6 +312,23 @@ impl Walpost {
 
     pub(crate) fn signal(&self, signal: Signal) {
         self.service.signal(signal);
+        // SIGSTOP reaches one thread, and the others continue until the kernel has scheduled that one.
+        if signal == Signal::STOP {
+            wait::until("all threads have stopped", wait::SOON, || {
+                !self.has_active_thread()
+            });
+        }
+    }
+
+    fn has_active_thread(&self) -> bool {
+        let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.pid())) else {
+            return false;
+        };
+        threads.flatten().any(|thread| {
+            let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+            stat.rsplit_once(") ")
+                .is_some_and(|(_, state)| state.starts_with(['R', 'S', 'D']))
+        })
     }
 
     /// Makes a debug build check the catalog now instead of within 10 s. It does not wait for the check.
