@@ -119,7 +119,7 @@ fn a_table_that_cannot_be_compared_is_refused_by_name() {
         .expect(2)
         .says(&["--url"]);
     run_files(
-        &["verify", "--dismiss"],
+        &["verify", "--table", "public.outbox"],
         &site.worker,
         &[&site.scene.connector()],
     )
