@@ -108,7 +108,12 @@ fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
     assert!(first.starts_with("billing"), "{first}");
     browser.wait_text("#connector-orders", "Dead letters\n1", wait::SOON);
     browser.wait_text("#connector-orders-check", "MISSING_EVENT 1", wait::SOON);
-    browser.wait_text("#connector-order-view .figures", "now", wait::SOON);
+    // The page says "now" for only three seconds after an event.
+    wait::until("the sink's last event is current", wait::SOON, || {
+        scene.event("k", 1);
+        let figures = browser.wait_text("#connector-order-view .figures", "Last event", wait::SOON);
+        figures.contains("now")
+    });
     inspect(&browser, "overview");
 
     // An action says what it does, does nothing when it is not confirmed, and then does it.
