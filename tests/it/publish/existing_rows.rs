@@ -195,10 +195,17 @@ fn an_heir_that_gets_no_snapshot_doubts_skipped_rows_and_other_topics() {
     check(&rerouted).warns(&["had other transforms"]);
     for quiet in [
         named("d").set("topic.prefix", "other"),
-        rerouted.set("snapshot.existing.slot", "stream"),
+        rerouted.clone().set("snapshot.existing.slot", "stream"),
     ] {
         assert!(!check(&quiet).warnings().contains("its predecessor"));
     }
+
+    // No start inherits an offset after this command, so the command stores the doubt.
+    let end = scene.position();
+    let lsn = format!("{:X}/{:X}", end >> 32, end & 0xffff_ffff);
+    let files = crate::support::connector::write_files(&worker, &[&rerouted]);
+    run(&["offsets", "set", &files[0], &files[1], &files[2], &lsn]).expect(0);
+    check(&rerouted).warns(&["had other transforms"]);
 }
 
 #[test]
