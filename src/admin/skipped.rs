@@ -82,6 +82,7 @@ impl SkipCheck {
         let delivered = delivered(&facts, &policy)?;
         facts.stored = store.load().await?;
         facts.wal_differs = false;
+        facts.lacks_publication = false;
         // An outbox has no deletes to miss.
         let replaces_slot = Mode::of(connector) == Mode::ChangeEvents
             && !matches!(facts.gap(&policy)?, (_, SlotFate::Keep(_)));

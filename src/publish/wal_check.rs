@@ -74,8 +74,11 @@ pub(super) async fn before_jump(connector: &SourceConnector, ready: &Prepared, f
     let log = ready.store.wal_evidence();
     let copy = ProbedSlot::TemporaryCopy;
     match Box::pin(replay.run(&ready.session, connector, &ready.server, copy)).await {
-        Ok(Some(seen)) => log.extend(WalEvidence { at, seen, options }),
-        Ok(None) => log.reset(None),
+        Ok(replayed) if replayed.lacks_publication => log.reset(None),
+        Ok(replayed) => {
+            let seen = replayed.seen;
+            log.extend(WalEvidence { at, seen, options });
+        }
         Err(error) => debug!(%error, "cannot decode the WAL that the new offset passes over"),
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct StartupFacts {
     /// [`StartupFacts::check_wal`] has found that the server's WAL contradicts the stored offset.
     pub(crate) wal_differs: bool,
     /// A probe has found that the slot has changes from a time when the publication did not exist.
-    lacks_publication: bool,
+    pub(crate) lacks_publication: bool,
     /// The connector had to wait for its configured tables to be created, and has not delivered
     /// their existing rows yet.
     pub(crate) has_waited: bool,

@@ -41,8 +41,9 @@ impl StartupFacts {
         let replayed = Box::pin(replay.run(session, connector, &self.server, probed))
             .await
             .map_err(|failure| failure.within("compare the stored offset with the server's WAL"))?;
-        // A missing publication is a difference too, because the stream has decoded this range with it.
-        self.wal_differs = replayed.is_none_or(|replayed| evidence.is_contradicted_by(&replayed));
+        self.wal_differs = evidence.is_contradicted_by(&replayed.seen);
+        // An undecodable change shows no restore, but it is a gap on either side of the offset.
+        self.lacks_publication = replayed.lacks_publication && !self.wal_differs;
         Ok(())
     }
 

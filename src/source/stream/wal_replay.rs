@@ -31,16 +31,23 @@ pub(crate) struct WalReplay<'a> {
     pub(crate) offset: u64,
 }
 
+/// The result of a [`WalReplay`].
+pub(crate) struct Replayed {
+    pub(crate) seen: SeenCommits,
+    /// Decoding has ended at a change from a time without the publication. That change may lie beyond
+    /// the range, because the server need not report that it has passed the end.
+    pub(crate) lacks_publication: bool,
+}
+
 impl WalReplay<'_> {
-    /// Returns once the slot is free again; `None` if the WAL has a change from a time without the
-    /// publication.
+    /// Returns once the slot is free again.
     pub(crate) async fn run(
         self,
         session: &Session,
         connector: &SourceConnector,
         server: &ServerIdentity,
         probed: ProbedSlot,
-    ) -> Result<Option<SeenCommits>, Failure> {
+    ) -> Result<Replayed, Failure> {
         let (mut replication, name) = probed.open(session, connector).await?;
         replication.expect(server).await?;
         let options = StartOptions {
@@ -67,11 +74,16 @@ impl WalReplay<'_> {
             connection.terminate().await;
         }
         let released = slot.wait_for_release(source.backend_pid).await;
-        match searched {
-            Ok(()) => released.map(|()| Some(search.seen)),
-            Err(failure) if is_missing_publication(&failure) => released.map(|()| None),
-            Err(failure) => Err(failure),
-        }
+        let lacks_publication = match searched {
+            Ok(()) => false,
+            Err(failure) if is_missing_publication(&failure) => true,
+            Err(failure) => return Err(failure),
+        };
+        released?;
+        Ok(Replayed {
+            seen: search.seen,
+            lacks_publication,
+        })
     }
 }
 

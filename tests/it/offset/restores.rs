@@ -184,6 +184,31 @@ fn a_restored_slot_that_lacks_its_publication_is_a_mismatch() {
     outbox.spawn().expect_exit(3, MISMATCH);
 }
 
+#[test]
+fn a_publication_that_is_dropped_after_the_offset_is_no_restore() {
+    let mut outbox = Outbox::new("restore").set("lsn.flush.mode", "manual");
+    let mut walpost = outbox.spawn().allowing_any_warning();
+    walpost.wait_streaming();
+    outbox.insert([1]);
+    // No message of the replay then marks the offset.
+    outbox.scene.sql("create table unpublished (n int)");
+    let end = outbox.scene.position();
+    let mut offsets = outbox.scene.follow(&[&outbox.scene.offset_topic()]);
+    wait::until("the offset is stored", wait::SOON, || {
+        let newest = offsets.now().last();
+        newest.and_then(|it| it.json()["lsn"].as_i64()) >= Some(end)
+    });
+    walpost.stop();
+    let name = outbox.scene.name.clone();
+    outbox.scene.sql(&format!("drop publication {name}"));
+    outbox.insert([2]);
+    let create = format!("create publication {name} for table outbox");
+    outbox.scene.sql(&create);
+    let result = outbox.json(&["recover"], 0);
+    assert_eq!(result["cause"], "publication_missing");
+    outbox.assert_exactly(1..=2);
+}
+
 /// The slot is never confirmed, so each start replays all that the earlier ones have read.
 #[test]
 fn no_kind_of_last_commit_raises_a_false_alarm() {
