@@ -63,6 +63,11 @@ pub fn check_key_list(bytes: &[u8]) {
     }
 }
 
+/// Panics if a computed column's JSON template gives invalid JSON for a row with `text`.
+pub fn check_template(template: &str, text: &str) {
+    crate::records::check_template(template, text);
+}
+
 /// A message of pgoutput's protocol version 2, with its translation to version 1.
 pub enum Streamed {
     Table(Vec<u8>),

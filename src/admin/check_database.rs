@@ -108,6 +108,8 @@ fn local_time_columns<'t>(connector: &SourceConnector, table: &'t ComparedTable)
     for router in routers.map(|router| router.options) {
         sent.extend(&router.timestamp);
         sent.extend(router.placements.iter().map(|placement| &placement.column));
+        let references = router.computed.iter().flat_map(|it| it.references());
+        sent.extend(references.map(|reference| &reference.column));
     }
     let holds_utc = |default: &String| default.to_lowercase().contains("utc'");
     table

@@ -1,8 +1,9 @@
 //! Between the released types and the private ones, without loss.
 //!
 //! A program may load a value and pass it back, so a newer field travels inside the released type: a
-//! database's requirements as SQL comments, a router's headers column as a placement, a warning as the
-//! prefix of its notice's text, and a source's options and newer transforms in the [`Definition`].
+//! database's requirements as SQL comments, a router's headers column and computed columns as placements, a
+//! warning as the prefix of its notice's text, and a source's options and newer transforms
+//! in the [`Definition`].
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use super::types::{
 };
 use crate::config::internal::NoticeKind;
 use crate::config::{
-    ChangeEvents, FieldAction, FieldTransform, Place, Placement, RecoveryOptions, Requirements,
-    TlsVersion, internal,
+    ChangeEvents, ComputedColumn, FieldAction, FieldTransform, Place, Placement, RecoveryOptions,
+    Requirements, TlsVersion, internal,
 };
 use crate::worker::fleet::ConnectorAssignment;
 
@@ -187,7 +188,8 @@ convert_enum! { TransformKind: EventRouter;
 convert_struct! { Router:
     id, key, key_fallback, payload, timestamp, timestamp_strict, schema_version, route_by, topic,
     placements, ignore_missing, tombstone_on_empty, invalid_op, expand, tracing;
-    newer: headers_column(take_headers_column, put_headers_column)
+    newer: headers_column(take_headers_column, put_headers_column),
+        computed(take_computed, put_computed)
 }
 convert_struct! { SinkConnector:
     name, origin, topics, statement, versions, inbox_keep, foreign_key_timeout, skip_gaps,
@@ -244,6 +246,28 @@ fn put_headers_column(router: &mut Router, column: Option<String>) {
 fn take_headers_column(router: &mut Router) -> Option<String> {
     let members = router.placements.extract_if(.., |one| one.alias == MEMBERS);
     members.last().map(|placement| placement.column)
+}
+
+/// A computed column's placement has its template as the column, and a colon and its option as the alias.
+fn put_computed(router: &mut Router, columns: Vec<ComputedColumn>) {
+    let placements = columns.into_iter().map(|column| Placement {
+        alias: format!(":{}", column.option()),
+        place: Place::Header,
+        column: column.template,
+    });
+    router.placements.extend(placements);
+}
+
+fn take_computed(router: &mut Router) -> Vec<ComputedColumn> {
+    let mut columns = Vec::new();
+    router.placements.retain(|placement| {
+        let option = placement.alias.strip_prefix(":computed.");
+        let column = option.and_then(|it| ComputedColumn::parse(it, &placement.column).ok());
+        let is_placement = column.is_none();
+        columns.extend(column);
+        is_placement
+    });
+    columns
 }
 
 /// The field that [`stand_in`] extracts.

@@ -17,6 +17,7 @@ transforms=outbox
 transforms.outbox.type=io.debezium.transforms.outbox.EventRouter
 transforms.outbox.table.fields.additional.placement=type:header
 transforms.outbox.table.field.event.headers=headers
+transforms.outbox.computed.json.payload=[${id}]
 slot.streaming=false
 offset.gap.strategy=recover
 verify.interval.ms=60000

@@ -250,7 +250,7 @@ pub struct Router {
     pub route_by: String,
     /// `route.topic.regex`, case-sensitive, and `route.topic.replacement`.
     pub topic: TopicRewriter,
-    /// `table.fields.additional.placement`, then an entry for `table.field.event.headers`.
+    /// `table.fields.additional.placement`, then entries for `table.field.event.headers` and computed columns.
     pub placements: Vec<Placement>,
     /// `table.field.additional.missing` is `ignore`.
     pub ignore_missing: bool,

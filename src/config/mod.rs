@@ -8,6 +8,7 @@
 mod assemble;
 mod change_events;
 mod check;
+pub(crate) mod computed;
 mod connection;
 mod connector;
 mod converters;
@@ -86,6 +87,7 @@ pub use crate::compat::types::{
     Routing, SinkConnector, SourceConnector, Transform, TransformKind,
 };
 pub(crate) use change_events::{ChangeEvents, MigrationStrategy};
+pub(crate) use computed::{ComputedColumn, ComputedKind};
 pub(crate) use connection::url_query;
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 pub use date_pattern::{DatePattern, DatePatternError};
@@ -103,6 +105,7 @@ pub use rest::users;
 pub use rewriter::TopicRewriter;
 pub use secret::Secret;
 pub(crate) use signals::{SnapshotRequest, table_expression};
+pub(crate) use statement::mentions;
 pub use statement::{Parameter, SqlType, Statement};
 pub(crate) use suggestion::closest_spelling;
 pub use validated::*;

@@ -1,5 +1,6 @@
 //! Values that are valid but almost certainly not what was meant.
 
+use super::computed;
 use super::problem::Findings;
 use super::settings::Setting;
 use super::written::{MASK, hides};
@@ -24,6 +25,7 @@ pub(super) fn warn(setting: &Setting, findings: &mut Findings) {
     }
     if let Some(variable) = shell_variable(written)
         && !TEMPLATES.iter().any(|suffix| name.ends_with(suffix))
+        && computed::kind_of(name).is_none()
     {
         let variable = if hides(name, written) {
             "NAME"

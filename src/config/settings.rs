@@ -176,6 +176,15 @@ impl View<'_> {
         self.settings.get(&self.full(name))
     }
 
+    /// The configured values below `prefix`, each with the rest of its name.
+    pub(super) fn below(&self, prefix: &str) -> Vec<(&str, &str)> {
+        let prefix = self.full(prefix);
+        self.settings
+            .iter()
+            .filter_map(|it| Some((it.name.strip_prefix(prefix.as_str())?, it.value.as_str())))
+            .collect()
+    }
+
     fn property(&self, name: &str) -> Option<&'static Property> {
         let property = self.family.find(name);
         debug_assert!(property.is_some(), "{name} is missing from the table");

@@ -62,7 +62,7 @@ pub(super) fn read(
             .iter()
             .any(|word| word.eq_ignore_ascii_case(operation))
     };
-    SourceConnector {
+    let source = SourceConnector {
         origin: settings.origin().to_owned(),
         database: database::read(settings, findings),
         slot: slot(&view, &own),
@@ -119,7 +119,9 @@ pub(super) fn read(
         },
         name,
         topic_prefix,
-    }
+    };
+    super::computed::validate(&source, settings, findings);
+    source
 }
 
 fn check_class(settings: &Settings, findings: &mut Findings) {

@@ -99,6 +99,13 @@ impl Statement {
     }
 }
 
+/// Whether `sql` has the name of `column` as a word or in quotes.
+pub(crate) fn mentions(sql: &str, column: &str) -> bool {
+    let mut words = sql.split(|c: char| !is_of_word(c));
+    let quoted = postgres_protocol::escape::escape_identifier(column);
+    words.any(|word| word.eq_ignore_ascii_case(column)) || sql.contains(&quoted)
+}
+
 fn names(offered: &[Parameter]) -> String {
     let names = offered
         .iter()

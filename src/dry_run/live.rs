@@ -17,7 +17,14 @@ const ATTEMPT: &str = "read the live connector's slot and publication";
 pub(super) fn router_columns(connector: &SourceConnector) -> (Vec<String>, Vec<String>) {
     let transforms = connector.routing.transforms.iter();
     let routers = transforms.filter_map(|transform| match &transform.kind {
-        TransformKind::EventRouter(router) => Some((router.id.clone(), router.route_by.clone())),
+        TransformKind::EventRouter(router) => {
+            let computed = router.computed_column(&router.route_by);
+            let stored = computed.and_then(|column| column.stored_columns().next());
+            Some((
+                router.id.clone(),
+                stored.unwrap_or(&router.route_by).to_owned(),
+            ))
+        }
         _ => None,
     });
     routers

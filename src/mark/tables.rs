@@ -3,7 +3,8 @@
 use crate::common::error::Failure;
 use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
-use crate::postgres::{Session, identifier};
+use crate::config::mentions;
+use crate::postgres::Session;
 use crate::source::ComparedTable;
 use crate::source::catalog::{self, oid_array};
 
@@ -41,11 +42,6 @@ pub(super) fn find_partition_key_in<'t>(
         let column = table.state.partition_columns().into_iter().find(is_used)?;
         Some((table.label.as_str(), column))
     })
-}
-
-fn mentions(sql: &str, column: &str) -> bool {
-    let mut words = sql.split(|c: char| !c.is_alphanumeric() && c != '_');
-    words.any(|word| word.eq_ignore_ascii_case(column)) || sql.contains(&identifier(column))
 }
 
 /// Fails if the open transaction writes to tables, but neither to an outbox table nor to its parent.

@@ -12,7 +12,7 @@ use super::event_router::{Roles, drop_update, truncate_problem};
 use super::problem::RowProblem;
 use super::transform::{ChainState, Raw, RawContent, Routed};
 use super::types::ValueSource;
-use super::{Dropped, Poison, RecordBuilder, transform};
+use super::{Dropped, Poison, RecordBuilder, computed, router_of, transform};
 use crate::common::lsn::Lsn;
 use crate::config::InvalidOp;
 use crate::config::internal::{SourceConnector, Transform};
@@ -27,10 +27,19 @@ pub(super) struct BoundTable {
     pub(super) table: Table,
     /// For each router of the chain, where its columns are.
     pub(super) roles: Vec<Roles>,
+    /// The index in `roles` of the router that takes the table's inserts.
+    own_router: Option<usize>,
     /// The short way, where records are slices of rows.
     pub(super) plain: Option<Plain>,
     /// `None` unless `change.events` is true.
     pub(super) changes: Option<ChangeTable>,
+}
+
+/// The values of a row's key and routing columns, stored or computed, before any converter.
+#[derive(Default, PartialEq, Eq, Hash)]
+pub(crate) struct KeyAndRoute {
+    pub(crate) key: Option<Vec<u8>>,
+    pub(crate) route: Option<Vec<u8>>,
 }
 
 /// Whether an operation is an event.
@@ -68,12 +77,17 @@ impl BoundTable {
             .map(|it| with_record_key(relation, facts, it));
         let table = Table::new(relation, keyed.as_ref().unwrap_or(facts), rules, connector);
         let roles: Vec<Roles> = transform::routers(chain)
-            .map(|options| Roles::resolve(options, |name| table.position(name)))
+            .map(|options| Roles::of_table(options, &table))
             .collect();
         let plain = transform::sole_router(chain, &table.topic)
             .zip(roles.first())
             .and_then(|(options, roles)| Plain::new(&table, options, roles, connector));
+        let own_router = transform::routers(chain).position(|options| {
+            router_of(connector, &relation.schema, &relation.table)
+                .is_ok_and(|own| std::ptr::eq(own.options, options))
+        });
         Self {
+            own_router,
             oid: relation.oid,
             changes: keyed.map(|_| ChangeTable::new(relation, resolved, &table, builder)),
             table,
@@ -182,9 +196,33 @@ impl BoundTable {
         }
     }
 
-    /// The text of the first router's key column.
+    /// The computed key of the table's router, or else the text of the first router's stored key column.
     pub(super) fn aggregate(&self, row: Tuple<'_>) -> Option<Vec<u8>> {
-        let at = self.roles.iter().find_map(|roles| roles.key)?;
+        let is_stored = |at: &usize| computed::index_of(*at).is_none();
+        let own_key = self.own_roles().and_then(|roles| roles.key);
+        let stored_key = || self.roles.iter().find_map(|it| it.key.filter(is_stored));
+        let at = own_key.filter(|at| !is_stored(at)).or_else(stored_key)?;
+        self.column_text(at, row)
+    }
+
+    pub(super) fn key_and_route(&self, row: Tuple<'_>) -> KeyAndRoute {
+        let roles = self.own_roles();
+        KeyAndRoute {
+            key: roles.and_then(|roles| self.column_text(roles.key?, row)),
+            route: roles.and_then(|roles| self.column_text(roles.route_by?, row)),
+        }
+    }
+
+    fn own_roles(&self) -> Option<&Roles> {
+        self.roles.get(self.own_router?)
+    }
+
+    /// The value of a stored column, or of a computed column of the table's router.
+    fn column_text(&self, at: usize, row: Tuple<'_>) -> Option<Vec<u8>> {
+        if computed::index_of(at).is_some() {
+            let templates = self.own_roles()?.computed.as_ref()?;
+            return templates.render_one(at, &self.table, row);
+        }
         let index = self.table.columns.get(at)?.index;
         match row.cell(index) {
             Cell::Text(text) => self.table.shown(index, text).map(Cow::into_owned),

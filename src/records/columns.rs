@@ -337,6 +337,33 @@ impl BoundColumn {
         matches!(self.mapping, Mapping::Mask(_))
     }
 
+    pub(super) fn is_truncated(&self) -> bool {
+        matches!(self.mapping, Mapping::Truncate(_))
+    }
+
+    /// Postgres' text of the value after a mask, or after the truncation of a text type; `None` for NULL.
+    pub(super) fn masked_text<'a>(
+        &'a self,
+        new: Tuple<'a>,
+        old: Option<Tuple<'a>>,
+    ) -> Result<Option<Cow<'a, str>>, &'static str> {
+        if let Mapping::Mask(mask) = &self.mapping {
+            return Ok(Some(Cow::Borrowed(mask)));
+        }
+        let bytes = match (new.cell(self.index), old.map(|old| old.cell(self.index))) {
+            (Cell::Null, _) => return Ok(None),
+            (Cell::Text(bytes), _) | (Cell::Unchanged, Some(Cell::Text(bytes))) => bytes,
+            (Cell::Unchanged, _) => {
+                return Err("the update omits an unchanged TOAST value; use REPLICA IDENTITY FULL");
+            }
+        };
+        let text = std::str::from_utf8(bytes).map_err(|_| "the text is not valid UTF-8")?;
+        Ok(Some(match (&self.mapping, &self.codec) {
+            (Mapping::Truncate(length), Codec::Text) => java::truncate_utf16(text.into(), *length),
+            _ => Cow::Borrowed(text),
+        }))
+    }
+
     /// The moment in a `timestamptz` or `date` column, in milliseconds; inside, `None` for NULL.
     pub(super) fn instant(&self, row: &Row<'_>) -> Option<Option<i64>> {
         if !matches!(self.codec, Codec::TimestampZoned { .. } | Codec::Date(_))

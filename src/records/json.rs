@@ -38,8 +38,19 @@ pub(super) fn write_java_string(out: &mut String, text: &str) {
     quote(out, text, false);
 }
 
+/// Writes what [`write_java_string`] puts between the quotes.
+pub(super) fn write_java_escaped(out: &mut String, text: &str) {
+    write_escaped(out, text, false);
+}
+
 fn quote(out: &mut String, text: &str, escape_pairs: bool) {
     out.push('"');
+    write_escaped(out, text, escape_pairs);
+    out.push('"');
+}
+
+#[inline]
+fn write_escaped(out: &mut String, text: &str, escape_pairs: bool) {
     let mut plain_from = 0;
     let special =
         |(_, byte): &(usize, u8)| SPECIAL[usize::from(*byte)] && (escape_pairs || *byte < 0xf0);
@@ -67,7 +78,6 @@ fn quote(out: &mut String, text: &str, escape_pairs: bool) {
         }
     }
     out.push_str(&text[plain_from..]);
-    out.push('"');
 }
 
 /// Sets a member. Few members are searched one by one; of many an index is kept.

@@ -10,6 +10,7 @@
 mod bound;
 mod changes;
 mod columns;
+mod computed;
 mod convert;
 mod defaults;
 mod document;
@@ -46,11 +47,14 @@ mod tests;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+pub(crate) use bound::KeyAndRoute;
 pub(crate) use changes::{
     ChangeRecords, KeyOverlap, KeyPart, Op, SOURCE_VERSION, ValueLayout, delete_refusal,
     record_shape, shares_keys,
 };
 pub(crate) use columns::UnchangedToast;
+#[cfg(feature = "fuzzing")]
+pub(crate) use computed::fixture::check_template;
 pub(crate) use convert::avro::{Pending, SchemaRequest};
 pub(crate) use exposed::exposed_columns;
 pub(crate) use names::is_topic;
@@ -65,6 +69,7 @@ pub(crate) use types::calendar::timestamp_micros;
 
 use bound::{Admitted, BoundTable};
 use changes::{Blocks, Body, Envelope, Metadata, ToastGaps};
+use computed::Rendered;
 use convert::avro::AvroWriters;
 use draft::{DraftHeader, Part};
 use losses::Losses;
@@ -94,6 +99,8 @@ pub struct RecordBuilder {
     blocks: Blocks,
     tables: Vec<BoundTable>,
     by_oid: FastMap<u32, usize>,
+    /// The computed columns of the last sliced row, which its record borrows.
+    rendered: Rendered,
     notices: Notices,
     toast_gaps: ToastGaps,
     avro: AvroWriters,
@@ -242,6 +249,7 @@ impl RecordBuilder {
             blocks: Blocks::new(connector),
             tables: Vec::new(),
             by_oid: FastMap::default(),
+            rendered: Rendered::default(),
             notices: Notices::default(),
             toast_gaps: ToastGaps::default(),
             avro,
@@ -343,6 +351,7 @@ impl RecordBuilder {
             context_schema,
             tables,
             by_oid,
+            rendered,
             notices,
             avro,
             altered,
@@ -361,9 +370,20 @@ impl RecordBuilder {
         };
         let tuple = admitted.row.new;
         let poison = |problem| bound.poison(problem, Some(tuple), change.lsn);
-        if let (Some(plain), false) = (&bound.plain, admitted.key_changed)
-            && let Some(slices) = plain.slice(tuple, time_ms)
-        {
+        let slices = match (&bound.plain, bound.roles.as_slice()) {
+            (Some(plain), [roles]) if !admitted.key_changed => match &roles.computed {
+                None => plain.slice(move |index| tuple.cell(index), time_ms),
+                Some(templates) => {
+                    templates
+                        .render(&bound.table, &admitted.row, rendered)
+                        .map_err(poison)?;
+                    let rendered: &'a Rendered = rendered;
+                    plain.slice(move |index| rendered.cell(tuple, index), time_ms)
+                }
+            },
+            _ => None,
+        };
+        if let Some(slices) = slices {
             // A plain table was made for the chain's only router.
             let [router] = chain.routers.as_mut_slice() else {
                 return Err(poison(RowProblem::new(
@@ -483,6 +503,15 @@ impl RecordBuilder {
             Item::Message(message) => {
                 transform::subject(&self.connector.routing.transforms, message.content)
             }
+        }
+    }
+
+    /// The key and routing value of a row that was read from its table, even if the row is poison.
+    pub(crate) fn key_and_route(&self, change: &Change<'_>) -> KeyAndRoute {
+        let bound = described(&self.tables, &self.by_oid, change.relation.oid);
+        match (bound, change.operation) {
+            (Some(bound), Operation::Read { new }) => bound.key_and_route(new),
+            _ => KeyAndRoute::default(),
         }
     }
 

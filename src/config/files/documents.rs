@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use super::text::{self, Pairs};
 use super::tree::Node;
 use crate::config::check::belongs_to_worker;
+use crate::config::computed;
 use crate::config::connector::is_connector_property;
 use crate::config::problem::Findings;
 use crate::config::properties::{Kind, families};
@@ -147,6 +148,10 @@ fn flat(origin: &str, node: &Node) -> Entry {
                 entry.pairs.push((name.clone(), text.clone()))
             }
             Node::Null => {}
+            Node::Array(_) | Node::Object(_) if computed::kind_of(name).is_some() => {
+                let text = "is a template; write it as one quoted string";
+                entry.findings.problem(origin, name, text);
+            }
             Node::Array(_) => {
                 entry
                     .findings

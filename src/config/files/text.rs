@@ -7,6 +7,7 @@ use java_properties::PropertiesIter;
 
 use crate::common::redact::is_ordinary;
 use crate::config::check::belongs_to_worker;
+use crate::config::computed::{self, ComputedKind};
 use crate::config::connector::is_connector_property;
 use crate::config::problem::Findings;
 
@@ -91,7 +92,9 @@ pub(super) fn parse(origin: &str, text: &str, findings: &mut Findings) -> Result
             findings.notice(origin, &name, "is set twice; the last value applies");
             pairs.retain(|(known, _)| *known != name);
         }
-        if let Some(text) = pitfall(value.trim_end()) {
+        // Quotes belong to a JSON template, and its parser rejects a comment.
+        let is_json = computed::kind_of(&name) == Some(ComputedKind::Json);
+        if !is_json && let Some(text) = pitfall(value.trim_end()) {
             findings.warn(origin, &name, text);
         }
         pairs.push((name, value));

@@ -76,6 +76,26 @@ pub(in crate::config) static ROUTER: Family = Family {
             "What to do when a column of `table.fields.additional.placement` does not exist.",
         ),
         works(
+            "computed.text.<name>",
+            Kind::Text,
+            "",
+            "Template of a [computed column](computed-columns.md) with text, such as \
+             `${headers.tenant}`. Not in Debezium.",
+        ),
+        works(
+            "computed.json.<name>",
+            Kind::Text,
+            "",
+            "Template of a computed column with a JSON document, such as \
+             `{\"id\":${id},\"data\":${payload}}`. Not in Debezium.",
+        ),
+        works(
+            "computed.base64.<name>",
+            Kind::Text,
+            "",
+            "Template of a computed column whose text is decoded from base64 to bytes. Not in Debezium.",
+        ),
+        works(
             "table.expand.json.payload",
             Kind::Flag,
             "false",

@@ -5,7 +5,7 @@ use crate::config::properties::OWN;
 use crate::config::rewriter::TopicRewriter;
 use crate::config::settings::View;
 use crate::config::validated::{Expand, InvalidOp, NameAdjustment, Place, Placement, Router};
-use crate::config::{java, value};
+use crate::config::{computed, java, value};
 
 /// What the options mean.
 pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
@@ -23,6 +23,7 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
     }
     let own = view.beside(&OWN);
     Some(Router {
+        computed: computed::read(view, findings),
         id: view.text("table.field.event.id"),
         key: view.text("table.field.event.key"),
         key_fallback: view.optional("table.field.event.payload.id"),

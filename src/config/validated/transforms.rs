@@ -1,6 +1,7 @@
 //! What is done to an event before its converters: predicates, transforms, the Event Router.
 
 use super::{ChangeTransform, NameAdjustment};
+use crate::config::computed::ComputedColumn;
 use crate::config::date_pattern::DatePattern;
 use crate::config::rewriter::TopicRewriter;
 
@@ -207,12 +208,27 @@ pub(crate) struct Router {
     pub(crate) expand: Option<Expand>,
     /// `tracing.span.context.field`, with `tracing.propagate`.
     pub(crate) tracing: Option<String>,
+    /// `computed.<kind>.<name>`.
+    pub(crate) computed: Vec<ComputedColumn>,
 }
 
 impl Router {
     /// `None` if `table.field.event.key` is empty, which gives records a null key.
     pub(crate) fn key_column(&self) -> Option<&str> {
         Some(self.key.as_str()).filter(|key| !key.trim().is_empty())
+    }
+
+    pub(crate) fn computed_column(&self, name: &str) -> Option<&ComputedColumn> {
+        self.computed.iter().find(|column| column.name == name)
+    }
+
+    /// Whether `column` is the key, payload, routing or headers column, or has a placement.
+    pub(crate) fn publishes(&self, column: &str) -> bool {
+        [&self.key, &self.payload, &self.route_by]
+            .into_iter()
+            .chain(&self.headers_column)
+            .chain(self.placements.iter().map(|placement| &placement.column))
+            .any(|name| name == column)
     }
 }
 

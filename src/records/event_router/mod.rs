@@ -15,6 +15,7 @@ use std::sync::Arc;
 use smallvec::smallvec;
 
 use super::columns::{Row, Table};
+use super::computed::{self, Templates};
 use super::convert::avro::AvroWriters;
 use super::draft::{Draft, DraftHeader, Part};
 use super::expand::{Expansion, Inference, LastSchema};
@@ -32,26 +33,35 @@ use json_headers::JsonHeaders;
 /// What a router looks up: columns of a table or members of a decoded message.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Content<'r, 'a> {
-    Row(&'a Table, &'r Row<'a>),
+    /// A row, and the router's computed columns for it.
+    Row(&'a Table, &'r Row<'a>, &'r [Part<'static>]),
     /// The members, and the text that they were decoded from.
     Document(&'r Struct<'static>, &'a str),
 }
 
-impl<'a> Content<'_, 'a> {
+impl<'r, 'a> Content<'r, 'a> {
+    fn computed(self, at: usize) -> Option<&'r Part<'static>> {
+        match self {
+            Content::Row(_, _, parts) => parts.get(computed::index_of(at)?),
+            Content::Document(..) => None,
+        }
+    }
+
     /// Position of a column.
     pub(super) fn position(self, name: &str) -> Option<usize> {
         match self {
-            Content::Row(table, _) => table.position(name),
+            Content::Row(table, ..) => table.position(name),
             Content::Document(members, _) => members.schema.position(name),
         }
     }
 
     pub(super) fn schema(self, at: usize) -> Option<Arc<Schema>> {
         match self {
-            Content::Row(table, _) => table
+            Content::Row(table, ..) => table
                 .columns
                 .get(at)
-                .map(|column| Arc::clone(&column.schema)),
+                .map(|column| Arc::clone(&column.schema))
+                .or_else(|| self.computed(at)?.schema.clone()),
             Content::Document(members, _) => members
                 .schema
                 .fields()
@@ -63,9 +73,9 @@ impl<'a> Content<'_, 'a> {
     /// A column with its default in place of NULL.
     fn get(self, at: usize) -> Result<Part<'a>, RowProblem> {
         let value = match self {
-            Content::Row(table, row) => match table.columns.get(at) {
+            Content::Row(table, row, _) => match table.columns.get(at) {
                 Some(column) => column.get(row)?,
-                None => Value::Null,
+                None => self.stored(at)?,
             },
             Content::Document(members, _) => members.values.get(at).cloned().unwrap_or(Value::Null),
         };
@@ -90,9 +100,11 @@ impl<'a> Content<'_, 'a> {
     /// A column, NULL as it is.
     fn stored(self, at: usize) -> Result<Value<'a>, RowProblem> {
         match self {
-            Content::Row(table, row) => match table.columns.get(at) {
+            Content::Row(table, row, _) => match table.columns.get(at) {
                 Some(column) => column.read(row),
-                None => Ok(Value::Null),
+                None => Ok(self
+                    .computed(at)
+                    .map_or(Value::Null, |part| part.value.clone())),
             },
             Content::Document(members, _) => {
                 Ok(members.values.get(at).cloned().unwrap_or(Value::Null))
@@ -103,9 +115,9 @@ impl<'a> Content<'_, 'a> {
     /// The same for a registered Avro schema, which must not get a rounded value.
     fn exact(self, at: usize) -> Result<Value<'a>, RowProblem> {
         match self {
-            Content::Row(table, row) => match table.columns.get(at) {
+            Content::Row(table, row, _) => match table.columns.get(at) {
                 Some(column) => exact::read(column, row),
-                None => Ok(Value::Null),
+                None => self.stored(at),
             },
             Content::Document(..) => self.stored(at),
         }
@@ -125,14 +137,14 @@ impl<'a> Content<'_, 'a> {
     /// The moment in a `timestamptz` or `date` column, in milliseconds; inside, `None` for NULL.
     pub(super) fn instant(self, at: usize) -> Option<Option<i64>> {
         match self {
-            Content::Row(table, row) => table.columns.get(at)?.instant(row),
+            Content::Row(table, row, _) => table.columns.get(at)?.instant(row),
             Content::Document(..) => None,
         }
     }
 
     /// Remembers that the record goes out with another time than the column's.
     pub(super) fn replace_time(self, at: usize) {
-        if let Content::Row(table, row) = self
+        if let Content::Row(table, row, _) = self
             && let Some(column) = table.columns.get(at)
         {
             row.replaced(Replaced::Time, &column.name);
@@ -141,7 +153,7 @@ impl<'a> Content<'_, 'a> {
 
     fn row_schema_name(self) -> Option<&'a str> {
         match self {
-            Content::Row(table, _) => Some(&table.schema_name),
+            Content::Row(table, ..) => Some(&table.schema_name),
             Content::Document(..) => None,
         }
     }
@@ -160,9 +172,20 @@ pub(super) struct Roles {
     pub(super) tracing: Option<usize>,
     pub(super) headers: Option<usize>,
     pub(super) placements: Vec<Option<usize>>,
+    pub(super) computed: Option<Templates>,
 }
 
 impl Roles {
+    /// A computed column hides a stored one, so a migration that adds its name changes no record.
+    pub(super) fn of_table(options: &Router, table: &Table) -> Self {
+        let computed = Templates::bind(options, table);
+        let roles = Self::resolve(options, |name| {
+            let position = computed.as_ref().and_then(|it| it.position(name));
+            position.or_else(|| table.position(name))
+        });
+        Self { computed, ..roles }
+    }
+
     /// Looks every column up once.
     pub(super) fn resolve(options: &Router, position: impl Fn(&str) -> Option<usize>) -> Self {
         let optional = |name: &Option<String>| name.as_deref().and_then(&position);
@@ -182,6 +205,7 @@ impl Roles {
                 .iter()
                 .map(|placement| position(&placement.column))
                 .collect(),
+            computed: None,
         }
     }
 }
@@ -530,6 +554,13 @@ fn place<'a>(
         let at = require(*at, &placement.column, "additional column")?;
         if placement.place == Place::Header {
             headers.push((Cow::Borrowed(&*placement.alias), content.get(at)?));
+        } else if let Some(part) = content.computed(at) {
+            partition = match &part.value {
+                Value::String(text) => Some(text.parse::<i32>().map_err(|_| {
+                    RowProblem::column(&placement.column, "the partition is not a 32-bit integer")
+                })?),
+                _ => None,
+            };
         } else {
             partition = match content.read(at, &placement.column, &Kind::Int32)? {
                 Value::Int32(number) => Some(number),

@@ -1,6 +1,6 @@
 //! The short way: where topic, key, value and headers are the very text that Postgres sent, a
 //! record is slices of the row. Nothing is formatted, and nothing allocated but a first sight of a
-//! routing value.
+//! routing value. A computed column is rendered beforehand, and sliced like a stored one.
 
 use std::borrow::Cow;
 
@@ -11,9 +11,10 @@ use super::json_headers;
 use super::{Roles, RouterState};
 use crate::common::record::{Header, Record};
 use crate::config::internal::{Router, SourceConnector};
-use crate::config::{self, Converter, Place};
-use crate::postgres::row::{Cell, Tuple};
+use crate::config::{self, ComputedKind, Converter, Place};
+use crate::postgres::row::Cell;
 use crate::records::columns::{BoundColumn, Table};
+use crate::records::computed;
 use crate::records::convert::text_bytes;
 use crate::records::draft;
 use crate::records::problem::RowProblem;
@@ -72,35 +73,43 @@ impl Plain {
             return None;
         }
         let column = |at: Option<usize>| at.and_then(|at| table.columns.get(at));
+        let computed = |at: Option<usize>| at.filter(|at| computed::index_of(*at).is_some());
+        let sliced = |at| match computed(at) {
+            Some(position) => Some(PlainColumn::computed(position)),
+            None => PlainColumn::new(column(at)?),
+        };
         let mut headers = Vec::new();
         let mut partition = None;
         for (placement, at) in options.placements.iter().zip(&roles.placements) {
             if at.is_none() && options.ignore_missing && placement.place != Place::Envelope {
                 continue;
             }
-            let column = column(*at)?;
+            let kind = options.computed_column(&placement.column).map(|it| it.kind);
             match placement.place {
-                Place::Header => headers.push((placement.alias.clone(), PlainColumn::new(column)?)),
-                Place::Partition if column.codec == Codec::Int32 && column.is_plain() => {
-                    partition = Some(column.index);
+                // The header converter decides how bytes are written.
+                Place::Header if kind == Some(ComputedKind::Base64) => return None,
+                Place::Header => headers.push((placement.alias.clone(), sliced(*at)?)),
+                Place::Partition if kind.is_some() || column(*at)?.codec == Codec::Int32 => {
+                    partition = Some(sliced(*at)?.index);
                 }
                 Place::Partition | Place::Envelope => return None,
             }
         }
         let text_column = |at| {
-            column(at).filter(|column| column.is_plain() && column.schema.kind == Kind::String)
+            let stored = column(at).filter(|it| it.is_plain() && it.schema.kind == Kind::String);
+            stored.map(|column| column.index).or(computed(at))
         };
         let route_by = if options.route_by.is_empty() {
             None
         } else {
-            Some(text_column(roles.route_by)?.index)
+            Some(text_column(roles.route_by)?)
         };
         let json_headers = match options.headers_column.as_deref() {
-            Some(_) => Some(text_column(roles.headers)?.index),
+            Some(_) => Some(text_column(roles.headers)?),
             None => None,
         };
         let key = match options.key_column() {
-            Some(_) => Some(PlainColumn::new(column(roles.key)?)?),
+            Some(_) => Some(sliced(roles.key)?),
             None => None,
         };
         let timestamp = match &options.timestamp {
@@ -120,7 +129,7 @@ impl Plain {
         };
         Some(Self {
             key,
-            payload: PlainColumn::new(column(roles.payload)?)?,
+            payload: sliced(roles.payload)?,
             id: PlainColumn::new(column(roles.id)?)?,
             route_by,
             timestamp,
@@ -132,51 +141,56 @@ impl Plain {
         })
     }
 
-    /// The parts of an inserted row, or `None` when this row needs the long way after all.
+    /// The parts of an inserted row, or `None` when this row needs the long way after all. `cell` is generic,
+    /// so that a row without computed columns does not pay for their lookup.
     pub(in crate::records) fn slice<'a>(
         &'a self,
-        row: Tuple<'a>,
+        cell: impl Fn(usize) -> Cell<'a> + Copy,
         time_ms: i64,
     ) -> Option<Slices<'a>> {
-        self.parts(row, time_ms).ok()
+        self.parts(cell, time_ms).ok()
     }
 
-    fn parts<'a>(&'a self, row: Tuple<'a>, time_ms: i64) -> Result<Slices<'a>, NotPlain> {
-        let payload = self.payload.bytes(row)?;
+    fn parts<'a>(
+        &'a self,
+        cell: impl Fn(usize) -> Cell<'a> + Copy,
+        time_ms: i64,
+    ) -> Result<Slices<'a>, NotPlain> {
+        let payload = self.payload.bytes(cell)?;
         let empty = payload.is_none_or(is_blank);
         let mut headers = SmallVec::new();
         headers.push(Header {
             name: Cow::Borrowed("id"),
-            value: self.id.bytes(row)?.map(Cow::Borrowed),
+            value: self.id.bytes(cell)?.map(Cow::Borrowed),
         });
         for (name, slot) in &self.headers {
             headers.push(Header {
                 name: Cow::Borrowed(name),
-                value: slot.bytes(row)?.map(Cow::Borrowed),
+                value: slot.bytes(cell)?.map(Cow::Borrowed),
             });
         }
-        self.add_json_headers(row, &mut headers)?;
-        let routing_value = match self.route_by.map(|index| row.cell(index)) {
+        self.add_json_headers(cell, &mut headers)?;
+        let routing_value = match self.route_by.map(cell) {
             Some(Cell::Text(text)) => text,
             Some(_) => return Err(NotPlain),
             None => &[],
         };
         Ok(Slices {
             routing_value,
-            key: self.key.as_ref().map_or(Ok(None), |key| key.bytes(row))?,
+            key: self.key.as_ref().map_or(Ok(None), |key| key.bytes(cell))?,
             value: payload.filter(|_| !(empty && self.tombstone_on_empty)),
             headers,
-            partition: self.partition_of(row)?,
-            timestamp_ms: self.timestamp_of(row, time_ms)?,
+            partition: self.partition_of(cell)?,
+            timestamp_ms: self.timestamp_of(cell, time_ms)?,
         })
     }
 
     fn add_json_headers<'a>(
         &self,
-        row: Tuple<'a>,
+        cell: impl Fn(usize) -> Cell<'a> + Copy,
         headers: &mut SmallVec<[Header<'a>; 4]>,
     ) -> Result<(), NotPlain> {
-        let text = match self.json_headers.map(|index| row.cell(index)) {
+        let text = match self.json_headers.map(cell) {
             None | Some(Cell::Null) => return Ok(()),
             Some(Cell::Text(text)) => std::str::from_utf8(text).map_err(|_| NotPlain)?,
             Some(Cell::Unchanged) => return Err(NotPlain),
@@ -194,22 +208,26 @@ impl Plain {
         Ok(())
     }
 
-    fn partition_of(&self, row: Tuple<'_>) -> Result<Option<i32>, NotPlain> {
+    fn partition_of<'a>(&self, cell: impl Fn(usize) -> Cell<'a>) -> Result<Option<i32>, NotPlain> {
         let Some(index) = self.partition else {
             return Ok(None);
         };
-        match row.cell(index) {
+        match cell(index) {
             Cell::Null => Ok(None),
             Cell::Text(text) => parse(text).map(Some),
             Cell::Unchanged => Err(NotPlain),
         }
     }
 
-    fn timestamp_of(&self, row: Tuple<'_>, time_ms: i64) -> Result<i64, NotPlain> {
+    fn timestamp_of<'a>(
+        &self,
+        cell: impl Fn(usize) -> Cell<'a>,
+        time_ms: i64,
+    ) -> Result<i64, NotPlain> {
         let Some((index, codec)) = &self.timestamp else {
             return Ok(time_ms);
         };
-        match row.cell(*index) {
+        match cell(*index) {
             Cell::Null => Ok(time_ms),
             Cell::Text(text) => std::str::from_utf8(text)
                 .ok()
@@ -257,6 +275,14 @@ impl<'a> Slices<'a> {
 }
 
 impl PlainColumn {
+    fn computed(position: usize) -> Self {
+        Self {
+            index: position,
+            nullable: true,
+            default: None,
+        }
+    }
+
     fn new(column: &BoundColumn) -> Option<Self> {
         if !column.is_plain() {
             return None;
@@ -276,8 +302,11 @@ impl PlainColumn {
         })
     }
 
-    fn bytes<'a>(&'a self, row: Tuple<'a>) -> Result<Option<&'a [u8]>, NotPlain> {
-        match row.cell(self.index) {
+    fn bytes<'a>(
+        &'a self,
+        cell: impl Fn(usize) -> Cell<'a> + Copy,
+    ) -> Result<Option<&'a [u8]>, NotPlain> {
+        match cell(self.index) {
             Cell::Text(text) => Ok(Some(text)),
             Cell::Null if self.default.is_some() => Ok(self.default.as_deref()),
             Cell::Null if self.nullable => Ok(None),

@@ -350,6 +350,7 @@ fn route<'a>(
         after.ok_or_else(|| structs::no_such_field("EventRouter", "after"))
     });
     let schema_name = after.transpose()?.and_then(|it| it.schema.name.as_deref());
+    let mut computed = Vec::new();
     let event = |content| RouterInput {
         content,
         schema_name,
@@ -369,7 +370,11 @@ fn route<'a>(
             let Some(roles) = roles.get(number) else {
                 return Ok(Effect::Skipped);
             };
-            event_router::route(options, roles, state, event(Content::Row(table, row)))?
+            if let Some(templates) = &roles.computed {
+                computed = templates.parts(table, row)?;
+            }
+            let content = Content::Row(table, row, &computed);
+            event_router::route(options, roles, state, event(content))?
         }
     };
     record.change = None;

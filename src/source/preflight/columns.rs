@@ -1,6 +1,8 @@
 //! Which router takes each outbox table, and whether the columns that it needs arrive.
 
-use tokio_postgres::types::Type;
+use std::collections::BTreeSet;
+
+use tokio_postgres::types::{Kind, Type};
 
 use super::{Check, Severity};
 use crate::config::internal::{Router, SourceConnector};
@@ -91,10 +93,15 @@ impl<'a> Check<'a> {
         let name = table.configured_name(&self.connector.tables);
         let mut problems = Vec::new();
         for router in routers {
-            for (property, wanted) in router_columns(router.options) {
+            problems.extend(taken_names(table, router));
+            for (property, wanted, need) in stored_columns(router.options) {
                 let problem = match table.column(wanted) {
-                    Some(column) if property == HEADERS && !may_hold_json(column) => {
+                    Some(column) if need == Need::Json && !may_hold_json(column) => {
                         let reason = "its type is not json, jsonb or text".to_owned();
+                        Some((Severity::Outdated, reason))
+                    }
+                    Some(column) if need == Need::Scalar && !may_be_referenced(column) => {
+                        let reason = "its type is not supported in a template".to_owned();
                         Some((Severity::Outdated, reason))
                     }
                     Some(column) => self
@@ -147,6 +154,57 @@ impl<'a> Check<'a> {
         (!filter.takes(&format!("{schema}.{table}.{}", column.name)))
             .then(|| "column.include.list or column.exclude.list leaves it out".to_owned())
     }
+}
+
+/// What a property needs of its column's type.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Any,
+    Json,
+    /// A type that a template can write.
+    Scalar,
+}
+
+/// A problem for each computed column whose name the table has too.
+fn taken_names(table: &Table, router: &TableRouter<'_>) -> Vec<(Severity, String)> {
+    let computed = router.options.computed.iter();
+    let taken = computed.filter(|column| table.column(&column.name).is_some());
+    let problems = taken.map(|column| {
+        let text = format!(
+            "transforms.{}.{} defines column \"{}\", which {} already has; rename the computed column",
+            router.alias,
+            column.option(),
+            column.name,
+            table.label()
+        );
+        (Severity::Fatal, text)
+    });
+    problems.collect()
+}
+
+/// The stored columns that a router's options and templates name, each with its property.
+fn stored_columns(router: &Router) -> Vec<(String, &str, Need)> {
+    let mut wanted = Vec::new();
+    for (property, name) in router_columns(router) {
+        if router.computed_column(name).is_none() {
+            let need = if property == HEADERS {
+                Need::Json
+            } else {
+                Need::Any
+            };
+            wanted.push((property.to_owned(), name, need));
+        }
+    }
+    for column in &router.computed {
+        for name in BTreeSet::from_iter(column.stored_columns()) {
+            let reads_json = column
+                .references()
+                .any(|it| it.column == name && it.reads_json());
+            let need = if reads_json { Need::Json } else { Need::Scalar };
+            wanted.push((column.option(), name, need));
+        }
+    }
+    wanted
 }
 
 /// The properties of a router that name a column, and their columns.
@@ -210,6 +268,17 @@ fn may_hold_json(column: &Column) -> bool {
         Type::BPCHAR,
     ];
     column.type_oid >= FIRST_NORMAL_OID || types.iter().any(|one| one.oid() == column.type_oid)
+}
+
+/// Whether a template can write the column. Also true for every user-defined type, which the router judges.
+fn may_be_referenced(column: &Column) -> bool {
+    const SUPPORTED: &str = "text varchar bpchar char name uuid json jsonb xml tsvector inet cidr \
+        macaddr macaddr8 bool int2 int4 int8 oid float4 float8 numeric date time timetz timestamp \
+        timestamptz interval bytea";
+    Type::from_oid(column.type_oid).is_none_or(|built_in| {
+        matches!(built_in.kind(), Kind::Range(_))
+            || SUPPORTED.split(' ').any(|name| name == built_in.name())
+    })
 }
 
 /// ` (did you mean "x"?)` for a column of nearly that name.
