@@ -4,6 +4,7 @@
 
 use crate::common::check_result::{Checks, Subject};
 use crate::common::error::Failure;
+use crate::comparison::sample_versions;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal, qualified};
@@ -21,11 +22,18 @@ pub(crate) async fn check_recovery_order(
     // Records without a key have no order to keep.
     let keyed = tables.iter().filter(|table| table.columns.key.is_some());
     for table in keyed {
-        checks.warn_if_found(Subject::RecoveryOrder, warning(session, table).await);
+        checks.warn_if_found(
+            Subject::RecoveryOrder,
+            warning(session, connector, table).await,
+        );
     }
 }
 
-async fn warning(session: &Session, table: &ComparedTable) -> Result<Option<String>, Failure> {
+async fn warning(
+    session: &Session,
+    connector: &SourceConnector,
+    table: &ComparedTable,
+) -> Result<Option<String>, Failure> {
     const SETTING: &str = "SELECT current_setting('track_commit_timestamp')";
     let setting = session.row("read track_commit_timestamp", SETTING).await?;
     if setting.get(0) == Some("on") {
@@ -34,7 +42,7 @@ async fn warning(session: &Session, table: &ComparedTable) -> Result<Option<Stri
     let Some((lack, remedy)) = lack_of_sequence(session, table).await? else {
         return Ok(None);
     };
-    let Some(versions) = lack_of_versions(session, table).await? else {
+    let Some(versions) = lack_of_versions(session, connector, table).await? else {
         return Ok(None);
     };
     Ok(Some(format!(
@@ -80,13 +88,14 @@ fn add_sequence(table: &ComparedTable) -> String {
 /// Why versions do not order the events. A column is not enough: many applications never set it.
 async fn lack_of_versions(
     session: &Session,
+    connector: &SourceConnector,
     table: &ComparedTable,
 ) -> Result<Option<String>, Failure> {
     let Some(name) = &table.columns.version else {
         return Ok(Some("it has no version column".to_owned()));
     };
     let is_required = table.state.column(name).is_some_and(|it| it.not_null);
-    let sample = table.sample_versions(session).await?;
+    let sample = sample_versions(session, connector, table).await?;
     Ok(match (sample.sortable, sample.unsortable) {
         (0, 0) if table.columns.version_is_guessed && !is_required => {
             Some(format!("no row shows that its column {name:?} is set"))

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::common::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::common::error::Failure;
 use crate::common::text::counted;
-use crate::comparison::may_publish_to;
+use crate::comparison::{may_publish_to, sample_routing_values};
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{ChangeTransform, OffsetStorage, Place, Worker};
 use crate::kafka::sample::{Evidence, KeySample, Samples, sample_keys};
@@ -322,7 +322,7 @@ pub(super) async fn topics_of_rows(
     let mut topics = BTreeSet::new();
     for table in tables {
         // Streaming does not need the SELECT privilege.
-        let sampled = table.sample_routing_values(session).await;
+        let sampled = sample_routing_values(session, connector, table).await;
         let values = sampled.unwrap_or_else(|failure| {
             let text = format!("the topics of existing rows: {failure}");
             checks.add(Subject::Topics, Outcome::NotChecked(text));

@@ -114,7 +114,7 @@ pub(crate) async fn verify(
     let tables = comparison.summary();
     let (repaired, conflicts) = match newer.filter(|_| !report.missing_ids.is_empty()) {
         Some(newer) => {
-            let rows = comparison.into_rows_to_publish();
+            let rows = comparison.into_rows_to_publish().await?;
             repair(&config.worker, &connector, &session, rows, newer).await?
         }
         None => Default::default(),

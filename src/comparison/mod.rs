@@ -21,6 +21,7 @@
 mod absent;
 mod background;
 mod bounded;
+mod computed;
 mod decision;
 mod edited;
 mod evidence;
@@ -57,6 +58,7 @@ pub(crate) use background::{
     FinishedRun, LOG_LOST, TableDoubts, Verification, VerificationRequest, begin_with_snapshot,
     begin_with_stream, explain_unverified,
 };
+pub(crate) use computed::{sample_routing_values, sample_versions};
 use decision::MAX_ZONE_OFFSET_MS;
 pub(crate) use letters::blocked_aggregates;
 pub use locate::Target;
@@ -65,7 +67,7 @@ pub(crate) use progress::{log_progress, log_reading};
 pub(crate) use report::ComparisonReport;
 pub(crate) use routing::{last_routing_change, note_routing};
 pub(crate) use rows::id_header;
-use rows::{Row, RowForm, RowRouter};
+use rows::{Routed, Row, RowForm, RowRouter};
 pub(crate) use state::{AbsenceReason, RowState};
 use topics::Topics;
 pub(crate) use unsent::PublishedRows;
@@ -184,17 +186,29 @@ impl Comparison {
     }
 
     /// A reader of the rows that the comparison has chosen to publish, each key's in order.
-    pub(crate) fn into_rows_to_publish(self) -> OutboxReader {
+    pub(crate) async fn into_rows_to_publish(mut self) -> Result<OutboxReader, Failure> {
+        let keys = self.number_keys().await?;
         let mut reader = self.router.reader;
-        reader.select_in_order(&self.selections, self.to_publish, self.deferred);
-        reader
+        reader.select_in_order(&self.selections, self.to_publish, self.deferred, &keys);
+        Ok(reader)
     }
 
     /// Finds the topics of all outbox rows, so that later scans of Kafka also cover those to which
     /// no selected row is routed.
     async fn find_all_topics(&mut self) -> Result<(), Failure> {
         let selections = self.in_every_table(&Condition::OnePerRoute);
-        self.router.read(&selections, |_, _| {}).await
+        let mut has_poison = false;
+        let reading = self.router.read(&selections, |row, _| {
+            has_poison |= matches!(row.routed, Routed::Poison);
+        });
+        reading.await?;
+        if !has_poison {
+            return Ok(());
+        }
+        // A template can fail on the one row that stands for a routing value, and not on the others.
+        let mut whole = self.in_every_table(&Condition::All);
+        whole.retain(|one| one.table.columns.has_computed && !one.table.columns.route_is_computed);
+        self.router.read(&whole, |_, _| {}).await
     }
 
     fn in_every_table(&self, condition: &Condition) -> Vec<Selection> {

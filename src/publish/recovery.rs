@@ -94,7 +94,7 @@ impl<'c> Attempt<'c> {
         ready.pipeline.open_dead_letters(context, read_from).await?;
         let tables = comparison.summary();
         warn_about_order(&report);
-        let mut rows = comparison.into_rows_to_publish();
+        let mut rows = comparison.into_rows_to_publish().await?;
         let Some(stored) =
             snapshot::publish(context, self.learned, &mut ready, &mut rows, (at, partial)).await?
         else {

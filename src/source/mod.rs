@@ -61,9 +61,10 @@ pub(crate) use existing_rows::may_have_rows;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub use lock::SetupLock;
 pub(crate) use outbox_rows::{
-    BlockRange, CleanupSigns, ComparedTable, Condition, FoundRow, OutboxReader, RowColumns,
-    RowDetails, RowEvent, RowFilters, RowId, RowPlace, Selection, TableActivity, TableSummary,
-    TableSurvey, UNKNOWN_COMMAND, counted_changes, counted_deletes, rfc3339,
+    BlockRange, CleanupSigns, ComparedTable, Condition, FoundRow, KeyNumbers, OutboxReader,
+    RowColumns, RowDetails, RowEvent, RowFilters, RowId, RowPlace, Selection, TableActivity,
+    TableSummary, TableSurvey, UNKNOWN_COMMAND, VersionSample, counted_changes, counted_deletes,
+    rfc3339,
 };
 #[cfg(test)]
 pub(crate) use outbox_rows::{CleanupRun, has_cutoff};

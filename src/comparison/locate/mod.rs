@@ -170,14 +170,33 @@ impl<'a> Locator<'a> {
     }
 
     async fn read_rows(&mut self, target: &Target) -> Result<Vec<(Row, String)>, Failure> {
-        let selections = self.comparison.in_every_table(&match target {
+        let mut selections = self.comparison.in_every_table(&match target {
             Target::Id(_) => Condition::IdIn(target.spellings()),
             Target::Key(_) => Condition::KeyIn(target.spellings()),
         });
+        // For each table that SQL cannot search, the rows that have the key.
+        let mut with_key = HashMap::new();
+        for (index, selection) in selections.iter_mut().enumerate() {
+            if matches!(target, Target::Key(_)) && selection.table.columns.key_is_computed {
+                let search = self
+                    .comparison
+                    .find_by_key(selection, |key| target.matches_key(key));
+                let found = search.await?;
+                *selection = self.comparison.router.reader.narrow(selection, &found);
+                with_key.insert(index, found);
+            }
+        }
         self.comparison.select(selections);
         let mut rows = Vec::new();
         self.comparison
-            .for_each_row(|row, id| rows.push((row.clone(), id.to_owned())))
+            .for_each_row(|row, id| {
+                if with_key
+                    .get(&row.table)
+                    .is_none_or(|found| found.contains(&row.id))
+                {
+                    rows.push((row.clone(), id.to_owned()));
+                }
+            })
             .await?;
         rows.sort_by_key(|(Row { order, .. }, _)| {
             let written = (order.commit_us, order.sequence, order.time_us, order.xid);

@@ -44,7 +44,12 @@ pub(crate) struct RowColumns {
     pub(crate) id: Option<String>,
     pub(super) id_type: u32,
     pub(crate) key: Option<String>,
+    /// `key` names a computed column, which SQL cannot read.
+    pub(crate) key_is_computed: bool,
     pub(super) route: Option<String>,
+    pub(crate) route_is_computed: bool,
+    /// The router has a computed column in any role.
+    pub(crate) has_computed: bool,
     /// The name of the column that increases with each event of a key.
     pub(crate) version: Option<String>,
     /// The version column was chosen only by its name, so it may hold the version of the payload's schema
@@ -90,11 +95,15 @@ impl RowColumns {
             None => usual(TIME_NAMES, &TIMESTAMPS),
         };
         let name = |column: Option<Column<'_>>| column.map(|(name, _)| name.to_owned());
+        let computed = |name: &str| router.computed_column(name).map(|it| it.name.clone());
         Self {
             id: name(named(&router.id)),
             id_type: named(&router.id).map_or(0, |(_, type_oid)| type_oid),
-            key: name(named(&router.key)),
-            route: name(named(&router.route_by)),
+            key: computed(&router.key).or(name(named(&router.key))),
+            key_is_computed: computed(&router.key).is_some(),
+            route: computed(&router.route_by).or(name(named(&router.route_by))),
+            route_is_computed: computed(&router.route_by).is_some(),
+            has_computed: !router.computed.is_empty(),
             version: name(version),
             version_is_guessed: version.is_some()
                 && options.version_column.is_none()
@@ -103,6 +112,10 @@ impl RowColumns {
             time: name(time),
             time_is_local: time.is_some_and(|(_, type_oid)| type_oid == TIMESTAMP),
         }
+    }
+
+    pub(crate) fn computes_key_or_route(&self) -> bool {
+        self.key_is_computed || self.route_is_computed
     }
 
     pub(crate) fn has_uuid_ids(&self) -> bool {

@@ -7,6 +7,7 @@
 mod cleanup;
 mod columns;
 mod event_types;
+mod key_numbers;
 mod place;
 mod query;
 mod summary;
@@ -33,13 +34,14 @@ pub(crate) use cleanup::CleanupSigns;
 #[cfg(test)]
 pub(crate) use cleanup::{CleanupRun, has_cutoff};
 pub(crate) use columns::RowColumns;
+pub(crate) use key_numbers::KeyNumbers;
 use place::Tid;
 pub(crate) use place::{BlockRange, RowPlace};
 use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, RENEWED, TIED, Tids, UNVERSIONED};
 pub(crate) use query::{Condition, UNKNOWN_COMMAND};
 pub(crate) use summary::{TableSummary, rfc3339};
 pub(crate) use survey::{TableSurvey, counted_changes, counted_deletes};
-pub(crate) use table::{ComparedTable, FoundRow, RowFilters, TableActivity};
+pub(crate) use table::{ComparedTable, FoundRow, RowFilters, TableActivity, VersionSample};
 
 /// The values of [`Extra::Doubt`], each with its cause and remedy.
 const ORDER_DOUBTS: [(&str, &str); 4] = [
@@ -246,20 +248,24 @@ impl OutboxReader {
     }
 
     /// Starts reading the `wanted` rows of `selections`, each key's in the order of its events. Rows that are
-    /// also `deferred` follow all others.
+    /// also `deferred` follow all others. `keys` must have the wanted rows of each table whose key or routing
+    /// column is computed.
     pub(crate) fn select_in_order(
         &mut self,
         selections: &[Selection],
         mut wanted: HashSet<RowId>,
         mut deferred: HashSet<RowId>,
+        keys: &KeyNumbers,
     ) {
         deferred.retain(|id| wanted.remove(id));
         let mut statements = Vec::new();
         let mut rows_of = Vec::new();
         for rows in [wanted, deferred].map(Arc::new) {
-            let tids = (rows.len() <= FETCHED_BY_TID).then(|| self.tids(&rows));
             for one in selections.iter().filter(|_| !rows.is_empty()) {
-                let sql = query::select_in_order(one, self.has_commit_times, tids.as_ref());
+                let is_computed = one.table.columns.computes_key_or_route();
+                let key = is_computed.then(|| self.key_number(&one.table, &rows, keys));
+                let sql =
+                    query::select_in_order(&self.narrow(one, &rows), self.has_commit_times, key);
                 statements.push((Arc::clone(&one.table), sql));
                 rows_of.push(Arc::clone(&rows));
             }
@@ -268,20 +274,43 @@ impl OutboxReader {
         self.wanted = rows_of;
     }
 
-    fn tids(&self, rows: &HashSet<RowId>) -> Tids {
-        let oids = self.table_numbers.iter();
-        let oids: FastMap<u64, u32> = oids.map(|(oid, number)| (*number, *oid)).collect();
+    /// A selection of only these rows of `selection`, if they are few. Otherwise `selection` itself.
+    pub(crate) fn narrow(&self, selection: &Selection, rows: &HashSet<RowId>) -> Selection {
+        if rows.len() > FETCHED_BY_TID {
+            return selection.clone();
+        }
+        let oids = self.oids_by_number(&selection.table);
         let mut tids = Tids::new();
         for id in rows {
-            let tid = Tid {
-                block: (id >> ITEM_BITS) as u32,
-                item: (id % (1 << ITEM_BITS)) as u16,
-            };
             if let Some(oid) = oids.get(&(id >> TID_BITS)) {
-                tids.entry(*oid).or_default().push(tid);
+                tids.entry(*oid).or_default().push(tid_of(*id));
             }
         }
-        tids
+        Selection {
+            table: Arc::clone(&selection.table),
+            conditions: vec![Condition::At(tids)],
+        }
+    }
+
+    /// An SQL expression for the number in `keys` of each of `rows`.
+    fn key_number(
+        &self,
+        table: &ComparedTable,
+        rows: &HashSet<RowId>,
+        keys: &KeyNumbers,
+    ) -> String {
+        let oids = self.oids_by_number(table);
+        let numbered = keys.iter().filter_map(|(id, number)| {
+            let oid = oids.get(&(id >> TID_BITS))?;
+            rows.contains(id).then(|| (*oid, tid_of(*id), *number))
+        });
+        key_numbers::expression(numbered)
+    }
+
+    /// The OIDs of the table, its partitions and children, by their numbers in a [`RowId`].
+    fn oids_by_number(&self, table: &ComparedTable) -> FastMap<u64, u32> {
+        let numbered = |oid: u32| Some((*self.table_numbers.get(&oid)?, oid));
+        table.member_oids().filter_map(numbered).collect()
     }
 
     fn start(&mut self, selections: &[Selection], sql: impl Fn(&Selection) -> String) {
@@ -415,6 +444,13 @@ impl OutboxReader {
     fn row_id(&self, tableoid: u32, Tid { block, item }: Tid) -> Option<RowId> {
         let table = self.table_numbers.get(&tableoid)?;
         Some(table << TID_BITS | u64::from(block) << ITEM_BITS | u64::from(item))
+    }
+}
+
+fn tid_of(id: RowId) -> Tid {
+    Tid {
+        block: (id >> ITEM_BITS) as u32,
+        item: (id % (1 << ITEM_BITS)) as u16,
     }
 }
 

@@ -107,9 +107,12 @@ pub(crate) enum Condition {
     /// from that id on.
     InTables(Vec<u32>, Option<FullXid>),
     IdIn(Vec<String>),
-    /// The key column has one of these texts.
+    /// Selects the rows at these places of the reader's snapshot.
+    At(Tids),
+    /// The key column has one of these texts. With a computed key it selects every row, for the caller to filter.
     KeyIn(Vec<String>),
-    /// One row for each value of the routing column, which finds the table's topics.
+    /// One row for each value of the routing column, which finds the table's topics. With a computed routing
+    /// column it selects every row.
     OnePerRoute,
     /// Meets `mark.unsent.condition`. Without that property, every row is unsent.
     Unsent,
@@ -140,10 +143,7 @@ impl Condition {
                 Self::Both(Box::new([Self::XidFrom(*from), Self::XidBelow(*to)])).sql(table)
             }
             Self::Both(both) => format!("({}) AND ({})", both[0].sql(table), both[1].sql(table)),
-            Self::Any(all) => {
-                let all = all.iter().map(|one| format!(" OR ({})", one.sql(table)));
-                format!("false{}", all.collect::<String>())
-            }
+            Self::Any(all) => any_of(all.iter().map(|one| one.sql(table))),
             Self::Blocks(BlockRange { first, last }) => {
                 format!("ctid BETWEEN '({first},0)' AND '({last},65535)'")
             }
@@ -186,6 +186,9 @@ impl Condition {
                     _ => "false".to_owned(),
                 }
             }
+            Self::At(tids) => at_tids(table, tids),
+            Self::KeyIn(_) if columns.key_is_computed => Self::All.sql(table),
+            Self::OnePerRoute if columns.route_is_computed => Self::All.sql(table),
             Self::KeyIn(keys) => {
                 let keys: Vec<String> = keys.iter().map(|key| literal(key)).collect();
                 let key = column_or_null(&columns.key, "text");
@@ -292,12 +295,12 @@ pub(super) fn select_brief(selection: &Selection, has_commit_times: bool) -> Str
     )
 }
 
-/// A query for the selected rows, each key's in the order of its events. With `tids`, the server reads and
-/// sorts only those rows.
+/// A query for the selected rows, each key's in the order of its events. `key_number` is an expression that
+/// replaces the key and routing columns if either is computed.
 pub(super) fn select_in_order(
     selection: &Selection,
     has_commit_times: bool,
-    tids: Option<&Tids>,
+    key_number: Option<String>,
 ) -> String {
     let table = &selection.table;
     let fallback = if has_commit_times {
@@ -309,19 +312,23 @@ pub(super) fn select_in_order(
     } else {
         insert_order(table)
     };
+    let [route, key] = match key_number {
+        Some(number) => ["NULL::text".to_owned(), number],
+        None => [&table.columns.route, &table.columns.key]
+            .map(|column| format!("{}::text", column_or_null(column, "text"))),
+    };
     let rows = format!(
-        "SELECT {}, {}::text, {}::text, row_number() OVER (ORDER BY {fallback}) FROM {}",
+        "SELECT {}, {route}, {key}, row_number() OVER (ORDER BY {fallback}) FROM {}",
         all_columns(table, has_commit_times),
-        column_or_null(&table.columns.route, "text"),
-        column_or_null(&table.columns.key, "text"),
-        tids.map_or_else(|| selected(selection), |tids| at_tids(table, tids)),
+        selected(selection),
     );
     ordered_by_version(&rows, table)
 }
 
 /// The SQL after `FROM` for the selected rows: the table and a `WHERE` clause.
 fn selected(Selection { table, conditions }: &Selection) -> String {
-    any_of(table, conditions.iter().map(|one| one.sql(table)))
+    let conditions = conditions.iter().map(|one| one.sql(table));
+    format!("{} AND ({})", table.source(), any_of(conditions))
 }
 
 fn at_tids(table: &ComparedTable, tids: &Tids) -> String {
@@ -333,12 +340,12 @@ fn at_tids(table: &ComparedTable, tids: &Tids) -> String {
         let tids = tids.collect::<Vec<_>>().join(",");
         format!("tableoid = '{oid}'::oid AND ctid = ANY ('{{{tids}}}'::tid[])")
     });
-    any_of(table, conditions)
+    any_of(conditions)
 }
 
-fn any_of(table: &ComparedTable, conditions: impl Iterator<Item = String>) -> String {
+fn any_of(conditions: impl Iterator<Item = String>) -> String {
     let conditions: String = conditions.map(|sql| format!(" OR ({sql})")).collect();
-    format!("{} AND (false{conditions})", table.source())
+    format!("false{conditions}")
 }
 
 /// A select list of the published columns and all [`Extra`] columns except [`Extra::Doubt`].

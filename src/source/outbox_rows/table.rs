@@ -89,11 +89,14 @@ impl TableActivity {
 }
 
 /// The columns that decide a record's topic, id and timestamp. `None` if another transform may route by
-/// content, or a schema registry is involved.
+/// content, a schema registry is involved, or a template can make any column's value poison.
 fn identifying_columns(connector: &SourceConnector, router: &Router) -> Option<Vec<String>> {
     let transforms = &connector.routing.transforms;
     let converters = &connector.routing.converters;
     if transforms.len() > 1 || converters.key.avro().or(converters.value.avro()).is_some() {
+        return None;
+    }
+    if !router.computed.is_empty() {
         return None;
     }
     let other_ids = router
@@ -235,7 +238,7 @@ impl ComparedTable {
         session.number(&attempt, &sql).await
     }
 
-    /// The distinct routing values of up to 10,000 rows.
+    /// The distinct routing values of up to 10,000 rows. The routing column must not be computed.
     pub(crate) async fn sample_routing_values(
         &self,
         session: &Session,
@@ -256,7 +259,7 @@ impl ComparedTable {
     }
 
     /// How many of the latest 1,000 rows a recovery could sort by version, and how many it could not,
-    /// because theirs is NULL or repeated within its key.
+    /// because theirs is NULL or repeated within its key. The key and routing columns must not be computed.
     pub(crate) async fn sample_versions(
         &self,
         session: &Session,
