@@ -1,5 +1,6 @@
 //! Routing: from a row to a record.
 
+mod computed;
 mod golden;
 mod json_headers;
 mod routing;
