@@ -21,6 +21,7 @@ mod bulk;
 mod catalog;
 mod ceiling;
 mod cluster;
+mod computed;
 mod contender;
 mod counts;
 mod drift;
@@ -88,6 +89,9 @@ fn main() {
     }
     if options.part("avro") {
         avro::measure(&stage, &options);
+    }
+    if options.part("computed") {
+        computed::measure(&stage, &options);
     }
     if options.part("latency") {
         latency::compare(&stage, &options);

@@ -9,6 +9,7 @@ const PARTS: &[&str] = &[
     "counts",
     "formats",
     "avro",
+    "computed",
     "latency",
     "bulk",
     "cluster",
@@ -91,7 +92,7 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn from_environment() -> Self {
         let parts = text("BENCH_PARTS").unwrap_or_else(|| {
-            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory,drift,tables,catalog,offsets"
+            "throughput,counts,formats,avro,computed,latency,cluster,marking,verify,memory,drift,tables,catalog,offsets"
                 .to_owned()
         });
         let parts: Vec<String> = parts

@@ -73,6 +73,24 @@ pub(crate) const POLLED: Workload = Workload {
     ..PLAIN
 };
 
+/// The rows of [`POLLED`] in an envelope with a constant, a time, and a member of the payload.
+pub(crate) const ENVELOPE: Workload = Workload {
+    name: "envelope",
+    properties: &[
+        ("transforms.outbox.table.field.event.payload", "envelope"),
+        (
+            "transforms.outbox.computed.json.envelope",
+            concat!(
+                r#"{"eventId":${id},"eventType":${type},"eventVersion":2,"aggregateId":${aggregateid},"#,
+                r#""position":${position},"occurredAt":${created_at},"customer":${payload.customer},"#,
+                r#""data":${payload}}"#
+            ),
+        ),
+    ],
+    proof: ("\"data\":{\"n\": ", ","),
+    ..POLLED
+};
+
 const CHANGE_EVENTS: (&str, &str) = ("change.events", "true");
 const SNAPSHOT: (&str, &str) = ("snapshot.mode", "initial");
 const JSON_KEY: (&str, &str) = ("key.converter", JSON.1);
