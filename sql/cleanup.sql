@@ -1,12 +1,27 @@
 -- Removing old events: in batches, or by whole partitions.
 --
--- Requires: outbox.sql or outbox_partitioned.sql.
+-- Requires: outbox.sql or outbox_partitioned.sql. For another table, or one with a sent marker, use
+--           recipe_cleanup.sql.
 -- Run as:   the owner of the table. This file only installs; run what it installs from a job.
 --
 -- While the slot is intact, cleanup cannot lose events: walpost reads the WAL, which the slot retains
 -- until the events are delivered. If the slot is lost, `walpost recover` needs the rows, and the cutoff
 -- that is recorded here tells it whether they are complete. Keep rows for longer than your longest
 -- outage, and for as long as you want to verify, inspect or resend them.
+
+-- The rest of this file is one statement, so that an error changes nothing, even in a client that
+-- continues after errors.
+DO $install$
+BEGIN
+
+IF (SELECT count(*) < 2 FROM pg_attribute
+    WHERE attrelid = to_regclass('outbox')
+      AND (attname = 'aggregateid'
+           OR attname = 'created_at' AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)))
+THEN
+    RAISE EXCEPTION 'cleanup.sql needs a table outbox with aggregateid and a timestamp created_at; nothing was changed'
+        USING ERRCODE = 'invalid_table_definition', HINT = 'For another table, fill in recipe_cleanup.sql.';
+END IF;
 
 -- The index for batched deletes; guards.sql uses it too. Building it blocks inserts, so on a large
 -- table create it first with CREATE INDEX CONCURRENTLY, under the same name. Behind a long transaction
@@ -251,3 +266,6 @@ BEGIN
     );
 END
 $$;
+
+END
+$install$;

@@ -1,6 +1,7 @@
 -- Guards for tables of your own: against illegal transitions, and changes without their event.
 --
--- Requires: nothing for the first of them, outbox.sql or outbox_partitioned.sql for the second.
+-- Requires: nothing for the first of them, outbox.sql or outbox_partitioned.sql for the second. With another
+--           outbox, use recipe_guard.sql for the second.
 -- Run as:   the owner of the outbox, if there is one. This file only installs; the triggers are yours to create.
 --
 -- 1. Transitions. The arguments are the column and the allowed transitions; any other is rejected
@@ -45,6 +46,39 @@ BEGIN
 END
 $$;
 
+-- The rest of this file is one statement, which changes nothing unless outbox_expect fits the outbox.
+DO $install$
+DECLARE
+    existing regclass := to_regclass('outbox');
+    lacking  text := string_agg(name, ', ')
+                     FROM unnest('{id, aggregatetype, aggregateid, type, payload}'::text[]) AS name
+                     WHERE name NOT IN (SELECT attname FROM pg_attribute WHERE attrelid = existing);
+    mistyped text := string_agg(attname, ', ') FROM pg_attribute
+                     WHERE attrelid = existing AND CASE attname
+                         WHEN 'created_at' THEN atttypid NOT IN ('timestamptz'::regtype, 'timestamp'::regtype)
+                                                -- A rounded time never equals now().
+                                                OR atttypmod BETWEEN 0 AND 5
+                         WHEN 'resend' THEN atttypid <> 'boolean'::regtype
+                     END;
+    problem  text := CASE
+                         WHEN lacking IS NOT NULL THEN 'has no column ' || lacking
+                         WHEN mistyped IS NOT NULL THEN 'has an unsupported type in column ' || mistyped
+                     END;
+BEGIN
+
+IF existing IS NOT NULL AND problem IS NOT NULL THEN
+    RAISE WARNING 'only state_guard was installed: outbox_expect does not fit table outbox, which %', problem
+        USING HINT = 'To find missing events, fill in recipe_guard.sql.';
+    RETURN;
+ELSIF existing IS NOT NULL
+    AND (SELECT count(*) < 2 FROM pg_attribute WHERE attrelid = existing AND attname IN ('created_at', 'resend'))
+THEN
+    RAISE WARNING 'only state_guard was installed: outbox_expect needs created_at and resend in table outbox'
+        USING HINT = 'Fill in recipe_guard.sql. Or, if a file of walpost has created the table, run the current '
+                     'version of that file, and then this one.';
+    RETURN;
+END IF;
+
 -- The index for outbox_expect, which compares keys as text. For a text column it is the index of
 -- cleanup.sql; see there for large tables. Run this file again after changing the column's type.
 DO $$
@@ -56,9 +90,6 @@ DECLARE
 BEGIN
     IF home IS NULL THEN
         RETURN;
-    END IF;
-    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'resend') THEN
-        RAISE EXCEPTION 'table outbox is outdated; run outbox.sql again first';
     END IF;
     IF to_regclass(home || '.' || name) IS NULL THEN
         LOCK outbox IN SHARE UPDATE EXCLUSIVE MODE;
@@ -148,8 +179,12 @@ BEGIN
         WHERE oid = coalesce(pg_catalog.pg_partition_root(TG_RELID)::oid, TG_RELID);
         -- Literals fit columns of any type.
         EXECUTE pg_catalog.format(
-            'INSERT INTO outbox (id, aggregatetype, aggregateid, type, payload) VALUES (%L, %L, %L, %L, %L)',
-            gen_random_uuid(), 'missing-event', key, expected,
+            'INSERT INTO outbox (id, aggregatetype, aggregateid, type, payload) VALUES (%s, %L, %L, %L, %L)',
+            -- A serial id cannot take a UUID.
+            (SELECT CASE WHEN typcategory = 'N' THEN 'DEFAULT' ELSE pg_catalog.quote_literal(gen_random_uuid()) END
+             FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+             WHERE attrelid = 'outbox'::regclass::oid AND attname = 'id'),
+            'missing-event', key, expected,
             pg_catalog.jsonb_build_object('table', changed, 'operation', TG_OP)
         );
     END IF;
@@ -179,3 +214,6 @@ BEGIN
     ALTER FUNCTION outbox_expect SET jit = off;
 END
 $$;
+
+END
+$install$;

@@ -21,6 +21,29 @@
 -- A walpost sink also keeps its Kafka offsets in the table inbox, under the consumer name
 -- '__walpost.offsets:<name>'. Deleting those rows makes it read its topics again.
 
+-- The rest of this file is one statement, so that an error changes nothing, even in a client that
+-- continues after errors.
+DO $install$
+BEGIN
+
+-- A table of the same name may be the application's.
+DECLARE
+    other text := min(name)
+        FROM (VALUES
+            ('inbox', '{consumer, event_id, digest, applied_at}'),
+            ('inbox_aggregate', '{consumer, aggregate, version, event_id}'),
+            ('inbox_waiting', '{consumer, aggregate, version, event_id, event, since}')
+        ) AS own (name, columns), to_regclass(quote_ident(current_schema()) || '.' || name) AS existing
+        WHERE existing IS NOT NULL
+          AND NOT columns::name[] <@ ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = existing);
+BEGIN
+    IF other IS NOT NULL THEN
+        RAISE EXCEPTION 'inbox.sql does not fit table %, which has other columns; nothing was changed', other
+            USING ERRCODE = 'invalid_table_definition',
+                  HINT = 'Install it in another schema, and put that first in the search_path of the role that uses it.';
+    END IF;
+END;
+
 -- Identifiers are compared byte by byte. An update of the operating system's collations can then not
 -- damage the index that keeps an event from taking effect twice.
 CREATE TABLE IF NOT EXISTS inbox (
@@ -466,3 +489,6 @@ BEGIN
     );
 END
 $$;
+
+END
+$install$;

@@ -14,6 +14,35 @@
 -- The event goes to topic outbox.event.order with key 4711, so all events of one order stay in
 -- order, and carries the row's id in header "id".
 
+-- The rest of this file is one statement, so that an error changes nothing, even in a client that
+-- continues after errors.
+DO $install$
+BEGIN
+
+-- An existing table must have this file's layout.
+DECLARE
+    existing regclass := to_regclass(quote_ident(current_schema()) || '.outbox');
+    lacking  text := string_agg(name, ', ')
+                     FROM unnest('{id, aggregatetype, aggregateid, type, payload}'::text[]) AS name
+                     WHERE name NOT IN (SELECT attname FROM pg_attribute WHERE attrelid = existing);
+    mistyped text := string_agg(attname, ', ') FROM pg_attribute
+                     WHERE attrelid = existing AND CASE attname
+                         WHEN 'created_at' THEN atttypid NOT IN ('timestamptz'::regtype, 'timestamp'::regtype)
+                         WHEN 'resend' THEN atttypid <> 'boolean'::regtype
+                     END;
+    problem  text := CASE
+                         WHEN lacking IS NOT NULL THEN 'has no column ' || lacking
+                         WHEN mistyped IS NOT NULL THEN 'has an unsupported type in column ' || mistyped
+                         WHEN pg_get_partkeydef(existing) IS NOT NULL THEN 'is partitioned'
+                     END;
+BEGIN
+    IF existing IS NOT NULL AND problem IS NOT NULL THEN
+        RAISE EXCEPTION 'outbox.sql does not fit table outbox, which %; nothing was changed', problem
+            USING ERRCODE = 'invalid_table_definition',
+                  HINT = 'walpost publishes your table as it is. Use "walpost resend", recipe_guard.sql and recipe_cleanup.sql.';
+    END IF;
+END;
+
 -- The sequence of a new table's column seq. Every role may draw from it, so writers need no grant. No
 -- table owns it, because copies and children of the outbox share it, and may outlive the outbox.
 DO $$
@@ -158,6 +187,9 @@ BEGIN
     );
 END
 $$;
+
+END
+$install$;
 
 -- The table may also stay empty for ever: delete the row again in the transaction that inserted it.
 -- The insert is in the log, and that is all walpost needs. Rows that are gone cannot be looked at or

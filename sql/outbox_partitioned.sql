@@ -7,6 +7,36 @@
 -- The publication must have publish_via_partition_root (publication.sql has), so that rows arrive
 -- under the name of the parent; table.include.list names the parent only.
 
+-- The rest of this file is one statement, so that an error changes nothing, even in a client that
+-- continues after errors.
+DO $install$
+BEGIN
+
+-- An existing table must have this file's layout.
+DECLARE
+    existing regclass := to_regclass(quote_ident(current_schema()) || '.outbox');
+    lacking  text := string_agg(name, ', ')
+                     FROM unnest('{id, aggregatetype, aggregateid, type, payload}'::text[]) AS name
+                     WHERE name NOT IN (SELECT attname FROM pg_attribute WHERE attrelid = existing);
+    mistyped text := string_agg(attname, ', ') FROM pg_attribute
+                     WHERE attrelid = existing AND CASE attname
+                         WHEN 'created_at' THEN atttypid NOT IN ('timestamptz'::regtype, 'timestamp'::regtype)
+                         WHEN 'resend' THEN atttypid <> 'boolean'::regtype
+                     END;
+    problem  text := CASE
+                         WHEN lacking IS NOT NULL THEN 'has no column ' || lacking
+                         WHEN mistyped IS NOT NULL THEN 'has an unsupported type in column ' || mistyped
+                         WHEN pg_get_partkeydef(existing) IS DISTINCT FROM 'RANGE (created_at)'
+                             THEN 'is not partitioned by a range of created_at'
+                     END;
+BEGIN
+    IF existing IS NOT NULL AND problem IS NOT NULL THEN
+        RAISE EXCEPTION 'outbox_partitioned.sql does not fit table outbox, which %; nothing was changed', problem
+            USING ERRCODE = 'invalid_table_definition',
+                  HINT = 'walpost publishes your table as it is. Use "walpost resend", recipe_guard.sql and recipe_cleanup.sql.';
+    END IF;
+END;
+
 -- The sequence of a new table's column seq; see outbox.sql.
 DO $$
 DECLARE
@@ -243,4 +273,7 @@ BEGIN
 END
 $$;
 
-SELECT outbox_create_partitions(7);
+PERFORM outbox_create_partitions(7);
+
+END
+$install$;

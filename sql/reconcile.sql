@@ -15,6 +15,27 @@
 --         WHERE name = 'loans' AND NOT findings @> '[{"key": "L-1006"}]'
 --     ), '-infinity');
 
+-- The rest of this file is one statement, so that an error changes nothing, even in a client that
+-- continues after errors.
+DO $install$
+BEGIN
+
+-- A table of the same name may be the application's.
+DECLARE
+    other text := min(name)
+        FROM (VALUES
+            ('reconcile_report', '{name, started_at, finished_at, since, keys, differences, in_flight, findings}')
+        ) AS own (name, columns), to_regclass(quote_ident(current_schema()) || '.' || name) AS existing
+        WHERE existing IS NOT NULL
+          AND NOT columns::name[] <@ ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = existing);
+BEGIN
+    IF other IS NOT NULL THEN
+        RAISE EXCEPTION 'reconcile.sql does not fit table %, which has other columns; nothing was changed', other
+            USING ERRCODE = 'invalid_table_definition',
+                  HINT = 'Install it in another schema, and put that first in the search_path of the role that uses it.';
+    END IF;
+END;
+
 CREATE TABLE IF NOT EXISTS reconcile_report (
     name        text        NOT NULL,
     started_at  timestamptz NOT NULL,
@@ -38,3 +59,6 @@ BEGIN
     END IF;
 END
 $$;
+
+END
+$install$;

@@ -160,8 +160,12 @@ async fn cleanup(
         (true, ..) => {
             "install sql/cleanup.sql, and schedule CALL outbox_delete_older_than(interval '3 days')"
         }
-        (_, true, _) => "schedule a job that deletes only rows that are marked as sent",
-        (.., Some(_)) => "schedule a job that deletes old rows or drops old partitions",
+        (_, true, _) => {
+            "schedule a job that deletes only rows that are marked as sent; see sql/recipe_cleanup.sql"
+        }
+        (.., Some(_)) => {
+            "schedule a job that deletes old rows or drops old partitions; see sql/recipe_cleanup.sql"
+        }
         (.., None) => {
             "add the column created_at timestamptz NOT NULL DEFAULT now(), and schedule a job that \
              deletes old rows"

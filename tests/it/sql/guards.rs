@@ -15,7 +15,7 @@ fn event(id: &str) -> String {
 }
 
 /// The SQLSTATE; empty when it succeeds.
-fn outcome(scene: &mut Scene, sql: &str) -> String {
+pub(super) fn outcome(scene: &mut Scene, sql: &str) -> String {
     let result = scene.client().batch_execute(sql);
     result.err().map_or_else(String::new, |error| {
         error.code().expect("the server's answer").code().to_owned()

@@ -3,6 +3,7 @@
 mod guards;
 mod inbox;
 mod load;
+mod other_tables;
 mod recipes;
 pub(crate) mod resend;
 mod sequence;

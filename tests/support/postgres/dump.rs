@@ -1,4 +1,4 @@
-//! Logical backups.
+//! Postgres's client programs: logical backups and `psql`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,8 +26,20 @@ impl Postgres {
         );
     }
 
+    /// Runs a script with `psql`, which continues after errors, and returns the errors and warnings.
+    pub(crate) fn psql(&self, database: &str, script: &str) -> String {
+        let file = cleanup::folder("psql").join("script.sql");
+        std::fs::write(&file, script).unwrap();
+        let mut command = self.tool("psql", database);
+        let output = command.args(["-X", "-f"]).arg(&file).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
     fn tool(&self, name: &str, database: &str) -> Command {
-        let mut command = plain(bin().join(name));
+        // A downloaded server has no client programs.
+        let own = bin().join(name);
+        let mut command = plain(if own.exists() { own } else { name.into() });
         command.arg("-h").arg(self.socket_folder());
         command.args(["-p", &self.port().to_string(), "-U", USER, "-d", database]);
         command
