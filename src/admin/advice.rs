@@ -12,9 +12,21 @@ pub(crate) fn advice(config: &Config, located: &Located) -> (String, Vec<String>
     let Located { event, sinks } = located;
     let id = printable(&event.id);
     let connectors = config.connectors.iter();
-    let (of_sinks, of_source): (Vec<_>, Vec<_>) =
+    let (of_sinks, of_source): (Vec<&Connector>, Vec<&Connector>) =
         connectors.partition(|one| matches!(one, Connector::Sink(_)));
-    let complete = |advice: &str, connector| with_commands(advice, config, connector, &id);
+    // A sink's advice also needs the source's file for this command.
+    let resend = of_source.first().map_or_else(String::new, |source| {
+        shell::command(config, source, &["resend", &format!("--id={id}")])
+    });
+    let resend =
+        format!("resend it with outbox_resend if the table has that, or else \"{resend}\"");
+    let complete = |advice: &str, connector| {
+        let text = with_commands(advice, config, connector, &id);
+        match text.strip_suffix("resend it").filter(|_| event.has_row) {
+            Some(start) => format!("{start}{resend}"),
+            None => text,
+        }
+    };
     let of_source = of_source.into_iter().map(|source| match &event.stopped_by {
         Some(poison) => format!("; a start would not deliver it: {poison}"),
         None => complete(source_advice(event), source),

@@ -16,6 +16,7 @@ pub(crate) mod named_keys;
 mod newer_records;
 pub(crate) mod offsets;
 pub(crate) mod recover;
+pub(crate) mod resend;
 pub(crate) mod shell;
 mod skipped;
 mod validate;

@@ -215,7 +215,7 @@ pub(super) async fn await_snapshot(
 }
 
 /// Produces `rows`, and returns how many Kafka has acknowledged. Poison events stay missing.
-async fn repair(
+pub(super) async fn repair(
     worker: &Worker,
     connector: &SourceConnector,
     session: &Session,

@@ -1,4 +1,4 @@
-//! The arguments of `recover`, `verify` and `locate`.
+//! The arguments of `recover`, `verify`, `locate` and `resend`.
 
 use std::path::PathBuf;
 
@@ -34,6 +34,15 @@ Exit codes:
   1  internal error: please report it
   2  configuration error, or a missing privilege or ACL
   5  a database or Kafka is unreachable";
+
+pub(super) const RESEND_CODES: &str = "\
+Exit codes:
+  0  all events were published
+  1  internal error: please report it
+  2  configuration error, or a missing privilege or ACL; or an id was refused, and nothing was published
+  3  the slot has a gap, or a newer record of a compacted key has arrived meanwhile
+  4  poison: a row cannot be published
+  5  Postgres or Kafka is unreachable";
 
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
@@ -162,5 +171,27 @@ impl Locate {
             Some(id) => Target::Id(id.clone()),
             None => Target::Key(self.key.clone().unwrap_or_default()),
         }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Resend {
+    #[command(flatten)]
+    pub(crate) file: OneFile,
+    /// The event with this id. Repeat it for more.
+    #[arg(long, required = true, allow_negative_numbers = true)]
+    id: Vec<String>,
+    /// Further ids, as in `walpost resend FILE --id 17 18 19`.
+    // Positional, because an option with several values would consume a file that follows it.
+    #[arg(value_name = "ID", allow_negative_numbers = true)]
+    further_ids: Vec<String>,
+    /// Output format.
+    #[arg(long, default_value = "text")]
+    pub(crate) format: LetterFormat,
+}
+
+impl Resend {
+    pub(crate) fn ids(&self) -> Vec<String> {
+        self.id.iter().chain(&self.further_ids).cloned().collect()
     }
 }

@@ -170,6 +170,12 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 format,
             ))?)
         }),
+        Command::Resend(options) => with(load(&options.file.request())?, |loaded| {
+            let ids = options.ids();
+            let format = options.format.into();
+            let (text, code) = block_on(commands::resend::resend(&loaded.config, &ids, format))?;
+            answer(&text).map(|()| code)
+        }),
         Command::Dlq { action } => dead_letters(action),
         Command::Reconcile {
             which,

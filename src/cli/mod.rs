@@ -215,6 +215,13 @@ pub(crate) enum Command {
     /// Also finds an event whose row was cleaned up. Changes nothing, and prints no payloads.
     #[command(after_help = delivery::LOCATE_CODES)]
     Locate(delivery::Locate),
+    /// Publish outbox rows again, with their ids and a `resend` header.
+    ///
+    /// Works with any outbox table, and changes no row. If the table has the SQL function `outbox_resend`,
+    /// prefer that, because the slot orders its events. A compacted topic needs a stopped connector, and one
+    /// id per key.
+    #[command(after_help = delivery::RESEND_CODES)]
+    Resend(delivery::Resend),
     /// List, show, replay or discard records in the dead-letter queue.
     ///
     /// Works while the connector runs.

@@ -1,5 +1,9 @@
 //! Quoting for commands and options that messages suggest.
 
+/// How to resend events whose ids only the operator knows. Unlike a command to paste, it has no quotes.
+pub(crate) const HOW_TO_RESEND: &str =
+    "use outbox_resend if the table has it, or else walpost resend SOURCE_FILE --id ID";
+
 /// Quotes what a shell would take apart.
 pub(crate) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+=,".contains(c);

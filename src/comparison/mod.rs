@@ -1,9 +1,9 @@
 //! Compares outbox rows with the connector's topics. It writes nothing. Change events are not compared, because a
 //! table keeps no history.
 //!
-//! `recovery` closes a gap in the slot, `verify` checks a period on request, `locate` finds single events, and
-//! `unsent` finds the rows to mark. Each works on a [`Comparison`]. `background` checks each new row while the
-//! connector runs.
+//! `recovery` closes a gap in the slot, `verify` checks a period on request, `locate` finds single events,
+//! `resend` checks the rows to publish again, and `unsent` finds the rows to mark. Each works on a [`Comparison`].
+//! `background` checks each new row while the connector runs.
 //!
 //! Rows are routed with the connector's configuration and reduced to fingerprints, which one scan of the topics
 //! ticks off (`absent`). Only if some remain are the rows read again, to explain each absence (`judge`).
@@ -32,6 +32,7 @@ mod locate;
 mod progress;
 pub(crate) mod recovery;
 mod report;
+mod resend;
 mod routing;
 mod rows;
 mod state;
@@ -65,6 +66,7 @@ pub use locate::Target;
 pub(crate) use locate::{LocateRequest, LocatedEvent, Locator, may_publish_to};
 pub(crate) use progress::{log_progress, log_reading};
 pub(crate) use report::ComparisonReport;
+pub(crate) use resend::{Refusal, plan_resend};
 pub(crate) use routing::{last_routing_change, note_routing};
 pub(crate) use rows::id_header;
 use rows::{Routed, Row, RowForm, RowRouter};

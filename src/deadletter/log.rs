@@ -36,7 +36,7 @@ const AUDIT: &str = "audit topic";
 /// What to do about pending records that Kafka no longer has.
 pub(crate) const LOSS_REMEDY: &str = "Their events were not delivered, and later events of their \
     aggregates can overtake them. Find the event ids in earlier warnings, resend the events from the \
-    outbox, keep retention.ms=-1 on the topic, and restart the connector";
+    outbox (with outbox_resend or walpost resend), keep retention.ms=-1 on the topic, and restart the connector";
 
 /// The dead-letter topic and its audit topic, as one connector sees them.
 #[derive(Debug, Clone)]

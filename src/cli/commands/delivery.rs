@@ -9,6 +9,7 @@ use crate::admin::findings::{Conclusion, Findings};
 use crate::admin::shell;
 use crate::admin::verify::Verified;
 use crate::common::error::{Class, Failure};
+use crate::common::shell::HOW_TO_RESEND;
 use crate::common::text::counted;
 use crate::comparison::recovery::{RecoverOptions, RecoveryCause};
 use crate::comparison::{AbsenceReason, ComparisonReport, RowState};
@@ -111,6 +112,9 @@ pub(crate) async fn recover(
     text += &(unknown_lines(report) + &overtaken_lines(report));
     let what = "in an unknown order; resend the newest event of its key";
     text += &id_lines(what, &report.unordered_ids, report.unordered);
+    if report.unordered > 0 {
+        text += &format!("to resend, {HOW_TO_RESEND}\n");
+    }
     if request.dry_run && (rows > 0 || recovered.cause != RecoveryCause::NoGap) {
         text += &advice("to recover", &again(request.force));
     }
@@ -178,7 +182,7 @@ pub(crate) async fn verify(
     text += &id_lines("missing", &report.missing_ids, findings.missing);
     if request.repair {
         text += &overtaken_lines(report);
-        let what = "not repaired, because its order on a compacted topic is unknown; resend the events of its key, the newest last";
+        let what = "not repaired, because its order on a compacted topic is unknown; resend the newest event of its key";
         text += &id_lines(what, &report.unordered_ids, report.unordered);
         for (what, ids) in [
             (
@@ -191,6 +195,9 @@ pub(crate) async fn verify(
             ),
         ] {
             text += &id_lines(what, ids, ids.len() as u64);
+        }
+        if report.unordered > 0 || !conflicts.overwriting.is_empty() {
+            text += &format!("to resend, {HOW_TO_RESEND}\n");
         }
         text += &format!("repaired {}\n", counted(repaired, "event", "events"));
     }

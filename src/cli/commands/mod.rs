@@ -7,6 +7,7 @@ mod init;
 pub(crate) mod locate;
 pub(crate) mod offsets;
 pub(crate) mod reconcile;
+pub(crate) mod resend;
 pub(crate) mod snapshot;
 mod snapshot_keys;
 pub(crate) mod status;

@@ -29,7 +29,7 @@ use crate::common::xid::XidTime;
 use crate::offset::{Checkpoint, RowScope};
 pub(super) use dates::{MAX_ZONE_OFFSET_MS, TableRules};
 pub(super) use gap::{Gap, UNEXPLAINED_DELETES};
-pub(super) use order::LastEvents;
+pub(super) use order::{LastEvents, Precedence};
 pub(super) use topic::{LastRecord, Partition, Topic};
 
 #[derive(Debug, Default)]
@@ -166,7 +166,7 @@ impl Evidence {
         }
     }
 
-    fn is_rejected(&self, record: &RoutedRecord) -> bool {
+    pub(super) fn is_rejected(&self, record: &RoutedRecord) -> bool {
         let topic = &self.topics[record.topic];
         record.is_poison
             || self

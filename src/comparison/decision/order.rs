@@ -24,7 +24,7 @@ use crate::source::{RowId, UNKNOWN_COMMAND};
 
 /// Which of two outbox rows is the later event, according to each kind of evidence; `Equal` if that
 /// kind cannot tell.
-pub(super) struct Precedence {
+pub(crate) struct Precedence {
     pub(super) by_commit: Ordering,
     /// The order of two rows by their ranges of possible commit times; `Equal` if the ranges
     /// overlap.
@@ -34,7 +34,7 @@ pub(super) struct Precedence {
 }
 
 impl Precedence {
-    pub(super) fn of(tables: &[TableRules], one: &TableRow, other: &TableRow) -> Self {
+    pub(crate) fn of(tables: &[TableRules], one: &TableRow, other: &TableRow) -> Self {
         let table = one.table;
         let row = &one.order;
         let other_table = other.table;
@@ -88,7 +88,7 @@ impl Precedence {
         }
     }
 
-    fn known(&self) -> Ordering {
+    pub(crate) fn known(&self) -> Ordering {
         self.by_commit.then(agreed(self.by_dates, self.by_versions))
     }
 }

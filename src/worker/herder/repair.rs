@@ -89,7 +89,7 @@ impl RepairResult {
                 &conflicts.withheld,
             ),
             (
-                "not repaired, because their order on a compacted topic is unknown; resend, the newest of each key last:",
+                "not repaired, because their order on a compacted topic is unknown; resend the newest of each key:",
                 &report.unordered_ids,
             ),
             (

@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use super::words::{lasting, many, sentence, some_of};
 use super::{ObservedConnector, marks};
+use crate::common::shell::HOW_TO_RESEND;
 use crate::observability::{
     Concern, ConcernKind, ConnectorStatus, DeadLetterStatus, Direction, LossCauseStatus,
     MarkingStatus, Obstacle, SnapshotPhase, TableSnapshot,
@@ -348,7 +349,7 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
         let remedy = if figures.has_change_events() {
             VERIFY.to_owned()
         } else {
-            format!("Resend the events if needed; a restart of the connector clears this. {CAVEAT}")
+            format!("Resend the events if needed ({HOW_TO_RESEND}); a restart of the connector clears this. {CAVEAT}")
         };
         ProblemNote::new(
             &format!("{} skipped", many(skipped, "event")),
@@ -359,7 +360,7 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
     let lost = (lost > 0).then(|| {
         ProblemNote::new(
             &format!("{} deleted by Kafka", many(lost, "pending dead letter")),
-            &format!("Resend their events; a restart of the connector clears this. {CAVEAT}"),
+            &format!("Resend their events ({HOW_TO_RESEND}); a restart of the connector clears this. {CAVEAT}"),
             "alerts.md#walpostdeadletterslost",
         )
     });
@@ -485,7 +486,7 @@ fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote
         (true, Some(error)) => format!("{COMPARES} Its last attempt has failed: {error}."),
         (false, _) => format!(
             "A comparison with Kafka cannot clear this: {}. Resend the events if needed; then clear \
-             this with “walpost verify --dismiss”.",
+             this with “walpost verify --dismiss”. To resend, {HOW_TO_RESEND}.",
             why.unwrap_or("the rows cannot be compared")
         ),
     };
@@ -535,7 +536,9 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
     if let (Some(_), Some(events)) = (oldest, figures.sink.waiting_events) {
         let note = ProblemNote::new(
             &format!("Waiting for an earlier version: {}", many(events, "event")),
-            "The earlier event was lost or dead-lettered. Replay or resend it.",
+            &format!(
+                "The earlier event was lost or dead-lettered. Replay or resend it ({HOW_TO_RESEND})."
+            ),
             "alerts.md#walposteventwaits",
         );
         notes.push(note.since(oldest));

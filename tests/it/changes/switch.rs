@@ -141,6 +141,7 @@ fn what_needs_an_event_id_is_rejected_by_name() {
         &["recover"][..],
         &["recover", "--dry-run"],
         &["locate", "--id", "1"],
+        &["resend", "--id", "1"],
         &["dlq", "list"],
     ] {
         run_files(command, &worker, &[&leftovers])

@@ -1,4 +1,4 @@
-//! `walpost recover`, `verify` and `locate`.
+//! `walpost recover`, `verify`, `locate` and `resend`.
 
 mod causes;
 mod continuous;
@@ -15,5 +15,6 @@ mod publication;
 mod recover;
 mod repair;
 mod rerouted;
+mod resend;
 mod sequence;
 mod verify;

@@ -141,7 +141,11 @@ fn a_repair_leaves_out_the_events_of_a_compacted_key_whose_order_is_unknown() {
     outbox.lose(4..=4);
     outbox.deliver(5..=5);
     let repair = outbox.run(&["verify", "--repair"]).expect(3);
-    repair.says(&["resend the events of its key", "repaired 1 event"]);
+    repair.says(&[
+        "resend the newest event of its key",
+        "walpost resend",
+        "repaired 1 event",
+    ]);
     resend(&mut outbox, 6);
     resend(&mut outbox, 9);
     assert_eq!(counts(&outbox.json(&["verify"], 0)), "published 5");

@@ -1,0 +1,165 @@
+//! `walpost resend`: publishes named outbox rows again, as a repair does.
+//!
+//! One refused event stops all of them, because the others could overtake it, and so that a corrected command
+//! publishes no duplicates.
+
+use std::collections::BTreeMap;
+
+use tracing::info;
+
+use super::newer_records::{Conflicts, NewerRecords};
+use super::recover::connect;
+use super::verify::{SlotUse, await_snapshot, repair};
+use crate::common::error::Failure;
+use crate::comparison::recovery::StartupFacts;
+use crate::comparison::{Comparison, Refusal, id_header, plan_resend};
+use crate::config::Worker;
+use crate::config::internal::{Config, SourceConnector};
+use crate::dry_run::backlog::Backlog;
+use crate::postgres::Session;
+use crate::source::{ReplicationSlot, SetupLock};
+
+/// The most ids that an error lists for each reason.
+const SHOWN_IDS: usize = 20;
+
+#[derive(Default)]
+pub(crate) struct Resent {
+    pub(crate) requested: u64,
+    /// The events that Kafka has acknowledged.
+    pub(crate) published: u64,
+    /// The events that may follow a later event of their key.
+    pub(crate) overtaken: Vec<String>,
+    pub(crate) has_compacted_topic: bool,
+    pub(crate) conflicts: Conflicts,
+}
+
+pub(crate) async fn resend(config: &Config, ids: &[String]) -> Result<Resent, Failure> {
+    let worker = &config.worker;
+    let (session, connector) = connect(config, config.single_source("resend")?, "resend").await?;
+    let newer = NewerRecords::watch(&connector).await?;
+    let mut comparison = Comparison::open(&session, &connector, None).await?;
+    let (facts, pending_from, slot) =
+        await_snapshot(worker, &connector, &session, SlotUse::IfIdle).await?;
+    if let Some(gap) = slot.gap {
+        return Err(Failure::gap(format!(
+            "nothing was resent, because it could overtake the events of a gap: {gap}; first run \"walpost recover\""
+        )));
+    }
+    let progress = comparison.log_progress();
+    let mut plan = plan_resend(&mut comparison, ids, &facts.horizon, pending_from).await?;
+    drop(progress);
+    let pending = still_pending(worker, &connector, &facts, plan.maybe_pending).await?;
+    plan.refused
+        .extend(pending.into_iter().map(|id| (Refusal::Pending, id)));
+    if !plan.refused.is_empty() {
+        return Err(refusal_error(&plan.refused));
+    }
+    let _lock = match &plan.compacted_topic {
+        Some(topic) => Some(keep_stopped(&session, &connector, topic).await?),
+        None => None,
+    };
+    let rows = comparison.into_rows_to_publish().await?;
+    let (published, conflicts) = repair(worker, &connector, &session, rows, newer).await?;
+    plan.overtaken.retain(|id| !conflicts.withheld.contains(id));
+    Ok(Resent {
+        requested: plan.events,
+        published,
+        overtaken: plan.overtaken,
+        has_compacted_topic: plan.compacted_topic.is_some(),
+        conflicts,
+    })
+}
+
+/// Removes the events that a stopped connector's slot provably lacks. An update, such as marking, gives a
+/// delivered row a transaction id that the stream has not reached.
+async fn still_pending(
+    worker: &Worker,
+    connector: &SourceConnector,
+    facts: &StartupFacts,
+    mut ids: Vec<String>,
+) -> Result<Vec<String>, Failure> {
+    // A backlog knows its events only by the header `id`, and lacks the rows of a recovery.
+    let is_recovering = facts.horizon.recovering.is_some();
+    if ids.is_empty() || facts.is_slot_active() || is_recovering || id_header(connector)? != "id" {
+        return Ok(ids);
+    }
+    match Backlog::read(worker, connector, facts, ids.iter().cloned().collect()).await {
+        Ok(backlog) => {
+            let stops = backlog.poison.is_some() && !connector.errors.tolerate;
+            if backlog.is_complete && !backlog.has_unread_slot && !stops {
+                ids.retain(|id| backlog.reached.contains(id));
+            }
+        }
+        Err(error) => info!(%error, "cannot look for the events in the slot"),
+    }
+    Ok(ids)
+}
+
+/// Fails if the connector runs. A start waits until the session with the returned lock has ended.
+async fn keep_stopped(
+    session: &Session,
+    connector: &SourceConnector,
+    topic: &str,
+) -> Result<SetupLock, Failure> {
+    let lock = SetupLock::try_acquire(session, &connector.slot.name).await?;
+    let slot = ReplicationSlot::of(session, connector).state().await?;
+    let is_active = slot.is_some_and(|slot| slot.active_pid.is_some());
+    lock.filter(|_| !is_active).ok_or_else(|| {
+        Failure::config(format!(
+            "nothing was resent: topic {topic:?} is compacted, or may be and the DescribeConfigs ACL is \
+             missing, so a resent event could overwrite a newer one; stop the connector first"
+        ))
+    })
+}
+
+fn refusal_error(refused: &[(Refusal, String)]) -> Failure {
+    let mut by_reason: BTreeMap<Refusal, Vec<String>> = BTreeMap::new();
+    for (reason, id) in refused {
+        by_reason
+            .entry(*reason)
+            .or_default()
+            .push(format!("{id:?}"));
+    }
+    let mut message = "nothing was resent".to_owned();
+    for (reason, ids) in &by_reason {
+        let mut shown = ids[..ids.len().min(SHOWN_IDS)].join(", ");
+        if ids.len() > SHOWN_IDS {
+            shown += &format!(" and {} more", ids.len() - SHOWN_IDS);
+        }
+        message += &format!("; id {shown}: {}", explain(*reason));
+    }
+    if by_reason.contains_key(&Refusal::Poison) {
+        Failure::poison(message)
+    } else {
+        Failure::config(message)
+    }
+}
+
+fn explain(refusal: Refusal) -> &'static str {
+    match refusal {
+        Refusal::NoRow => "no row has this id, or the publication's row filter excludes it",
+        Refusal::SeveralRows => {
+            "several rows have this id; if they are in different tables, use a copy of the file whose \
+             table.include.list has only one"
+        }
+        Refusal::Dropped => "a transform or skipped.operations drops the event",
+        Refusal::DeadLettered => {
+            "the event has a pending dead-letter record; find it with \"walpost dlq list\", and replay or discard it"
+        }
+        Refusal::Blocked => {
+            "its aggregate is blocked by a pending dead-letter record; find that with \"walpost dlq list\", and \
+             replay or discard it first"
+        }
+        Refusal::Poison => {
+            "the row is poison: it cannot be converted, or its record is too large or lacks the key that a \
+             compacted topic needs"
+        }
+        Refusal::SharedKey => {
+            "a compacted topic keeps one record per key; name only the newest event of each key"
+        }
+        Refusal::Superseded => "it would overwrite a later event of its key on a compacted topic",
+        Refusal::Pending => {
+            "the event is pending, and the connector will deliver it; start the connector, or let it catch up"
+        }
+    }
+}
