@@ -174,6 +174,14 @@ groups:
           summary: Delivered rows of {{ $labels.connector }} are not marked as sent
           runbook_url: docs/alerts.md#walpostmarkingstalled
 
+      - alert: WalpostRowsUnsent
+        expr: max by (connector) (walpost_oldest_unsent_seconds) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A row of {{ $labels.connector }} has been unsent for {{ $value | humanizeDuration }}
+          runbook_url: docs/alerts.md#walpostrowsunsent
+
       - alert: WalpostSinkStands
         expr: |
           sum by (connector) (walpost_lag_records) > 0

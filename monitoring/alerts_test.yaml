@@ -43,6 +43,25 @@ tests:
               summary: Delivered rows of loans are not marked as sent
               runbook_url: docs/alerts.md#walpostmarkingstalled
 
+  - name: a row stays unsent
+    interval: 1m
+    input_series:
+      - { series: 'walpost_oldest_unsent_seconds{instance="a", connector="shop"}', values: "0+60x12 0x5" }
+    alert_rule_test:
+      - alertname: WalpostRowsUnsent
+        eval_time: 10m
+        exp_alerts: []
+      - alertname: WalpostRowsUnsent
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: warning, connector: shop }
+            exp_annotations:
+              summary: A row of shop has been unsent for 12m 0s
+              runbook_url: docs/alerts.md#walpostrowsunsent
+      - alertname: WalpostRowsUnsent
+        eval_time: 14m
+        exp_alerts: []
+
   - name: verification finds missing events, or keeps failing
     interval: 1m
     input_series:

@@ -13,6 +13,7 @@
 
 mod ids;
 mod insert_guard;
+mod oldest_unsent;
 mod open_writers;
 mod queue;
 mod session;

@@ -89,6 +89,7 @@ struct State {
     errors: [Option<String>; 3],
     logged_error: Option<String>,
     marked_rows: u64,
+    oldest_unsent_seconds: Option<u64>,
     is_closed: bool,
     /// A commit that an earlier run delivered may still be waiting for a synchronous standby.
     awaits_commits: bool,
@@ -328,6 +329,14 @@ impl MarkQueue {
         self.update(|state| state.awaits_commits = awaits_commits);
     }
 
+    pub(super) fn target(&self) -> Option<Target> {
+        self.state().target.clone()
+    }
+
+    pub(super) fn set_oldest_unsent(&self, seconds: Option<u64>) {
+        self.update(|state| state.oldest_unsent_seconds = seconds);
+    }
+
     /// Abandons the pending sweep, after a failure during shutdown.
     pub(super) fn give_up_sweep(&self) {
         self.update(|state| {
@@ -414,6 +423,7 @@ impl State {
         let of_rows = retries().filter_map(|batch| batch.error.as_ref());
         MarkProgress {
             marked_rows: self.marked_rows,
+            oldest_unsent_seconds: self.oldest_unsent_seconds,
             queued_rows: waiting.clone().map(|(rows, _)| rows as u64).sum(),
             oldest: waiting
                 .map(|(_, since)| since)

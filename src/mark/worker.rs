@@ -8,7 +8,7 @@ use super::open_writers::OpenWriters;
 use super::queue::{Batch, MarkQueue, Next, Step};
 use super::session::{LEFT_UNSENT, MarkSession};
 use super::sweep::{RowRange, Swept, sweep};
-use super::{Ids, MarkerOptions, Target};
+use super::{Ids, MarkerOptions, Target, oldest_unsent};
 use crate::common::error::{Class, Failure};
 use crate::postgres::sqlstate;
 
@@ -37,6 +37,7 @@ pub(super) async fn run(options: &MarkerOptions, queue: &MarkQueue) {
     tokio::select! {
         () = statements.run() => {}
         () = run_sweeps(options, queue) => {}
+        () = oldest_unsent::watch(options, queue), if options.has_unsent_condition => {}
     }
 }
 

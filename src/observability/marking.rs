@@ -16,6 +16,8 @@ pub(crate) struct MarkProgress {
     /// The earliest time since which a delivered outbox row may be waiting to be marked as sent.
     pub(crate) oldest: Option<Instant>,
     pub(crate) error: Option<String>,
+    /// The age of the oldest row that meets `mark.unsent.condition`; `None` if it is not measured.
+    pub(crate) oldest_unsent_seconds: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -26,6 +28,7 @@ pub(crate) struct MarkingStatus {
     pub(super) queued_rows: u64,
     pub(crate) lag_seconds: f64,
     pub(crate) error: Option<String>,
+    oldest_unsent_seconds: Option<u64>,
 }
 
 impl MarkProgress {
@@ -35,6 +38,7 @@ impl MarkProgress {
             queued_rows: self.queued_rows,
             lag_seconds: self.oldest.map_or(0.0, |at| now.since(at).as_secs_f64()),
             error: self.error.as_ref().map(|error| redact(error).into_owned()),
+            oldest_unsent_seconds: self.oldest_unsent_seconds,
         }
     }
 }
@@ -58,6 +62,12 @@ impl Series<'_> {
             "Whether an error keeps delivered rows from being marked as sent",
             None,
             Some(u64::from(marking.error.is_some())),
+        );
+        self.gauge(
+            "walpost_oldest_unsent_seconds",
+            "Age of the oldest row that meets mark.unsent.condition",
+            None,
+            marking.oldest_unsent_seconds,
         );
     }
 }

@@ -438,7 +438,7 @@ impl ComparedTable {
 
     /// The SQL after `FROM`: the table, and a `WHERE` clause for its compared partitions or children and
     /// their row filters.
-    pub(super) fn source(&self) -> String {
+    pub(crate) fn source(&self) -> String {
         let name = self.state.qualified();
         let mut by_filter: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
         for (oid, member) in &self.members {

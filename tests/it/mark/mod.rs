@@ -1,4 +1,5 @@
 //! Marking delivered rows as sent.
 
 mod marking;
+mod oldest_unsent;
 mod shared_ids;

@@ -105,6 +105,7 @@ impl Everything {
         );
         let source = source.set("verify.interval.ms", "500");
         scene.sql("create table polled (like outbox including all)");
+        scene.sql("alter table polled add if not exists created_at timestamptz; create index on polled (created_at)");
         let marking = scene
             .connector()
             .named(&format!("{}-marking", scene.name))
@@ -112,6 +113,7 @@ impl Everything {
             .set("publication.name", "marking")
             .set("topic.prefix", "marking")
             .set("table.include.list", "public.polled")
+            .set("mark.unsent.condition", "true")
             .set(
                 "mark.sent.statement",
                 "DELETE FROM polled WHERE id = ANY (:ids)",
