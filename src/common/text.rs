@@ -10,7 +10,11 @@ pub(crate) fn counted(number: impl Display, one: &str, many: &str) -> String {
 
 /// Two lower-case hexadecimal digits for each byte.
 pub(crate) fn hex_digits(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    nibbles
+        .map(|nibble| char::from(DIGITS[usize::from(nibble)]))
+        .collect()
 }
 
 /// One line of output, with control characters and bidirectional overrides as `\uXXXX`. Compact

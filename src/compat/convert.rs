@@ -194,7 +194,8 @@ convert_struct! { Router:
 convert_struct! { SinkConnector:
     name, origin, topics, statement, versions, inbox_keep, foreign_key_timeout, skip_gaps,
     batch_size, tasks, converters, consumer, producer, errors;
-    converted: database
+    converted: database;
+    newer: headers(take_event_headers, put_event_headers)
 }
 convert_struct! { Reconciliation:
     name, origin, business, log, log_retention, row_security, repair_log, window, wait, interval,
@@ -230,6 +231,25 @@ fn take_requirements(database: &mut Database) -> Requirements {
         false
     });
     required
+}
+
+/// A sink's header names travel among its consumer properties. No Kafka property begins with `apply.`.
+fn put_event_headers(sink: &mut SinkConnector, mut headers: internal::EventHeaders) {
+    if headers != internal::EventHeaders::default() {
+        for (property, name) in headers.by_property() {
+            sink.consumer.0.insert(property.to_owned(), name.clone());
+        }
+    }
+}
+
+fn take_event_headers(sink: &mut SinkConnector) -> internal::EventHeaders {
+    let mut headers = internal::EventHeaders::default();
+    for (property, name) in headers.by_property() {
+        if let Some(carried) = sink.consumer.0.remove(property) {
+            *name = carried;
+        }
+    }
+    headers
 }
 
 /// The alias of the placement that holds `table.field.event.headers`. No configured alias has a colon.

@@ -42,7 +42,8 @@ const SINK: &str = "\
 connector.class=walpost.Sink
 topics=orders
 connection.url=postgresql://u@db/read?sslmode=require&channel_binding=require&ssl_min_protocol_version=TLSv1.3
-apply.statement=SELECT :payload";
+apply.id.header=event-id
+apply.statement=SELECT :payload, :value";
 
 fn load() -> internal::Config {
     load_with(SOURCE)

@@ -76,8 +76,8 @@ pub(crate) mod internal {
     pub(crate) use super::definition::{Config, Definition, Loaded, load};
     pub(crate) use super::problem::{Notice, NoticeKind};
     pub(crate) use super::validated::{
-        Connector, Database, ReadModel, Reconciliation, Router, Routing, SinkConnector,
-        SourceConnector, Transform, TransformKind,
+        Connector, Database, EventHeaders, ReadModel, Reconciliation, Router, Routing,
+        SinkConnector, SourceConnector, Transform, TransformKind,
     };
 }
 

@@ -6,17 +6,19 @@ use super::problem::Findings;
 use super::properties::SINK;
 use super::settings::{Settings, View};
 use super::statement::{Parameter, SqlType, Statement};
-use super::validated::{DeadLetters, SinkConnector, Topics, Versions, Worker};
+use super::validated::{DeadLetters, EventHeaders, SinkConnector, Topics, Versions, Worker};
 use super::{connection, connector, converters, errors, java, kafka, value};
 
 /// What `apply.statement` may name.
-const PARAMETERS: [Parameter; 6] = [
+const PARAMETERS: [Parameter; 8] = [
     parameter("id", SqlType::Text),
     parameter("key", SqlType::Text),
     parameter("type", SqlType::Text),
     parameter("version", SqlType::Bigint),
     parameter("payload", SqlType::Jsonb),
     parameter("topic", SqlType::Text),
+    parameter("headers", SqlType::Jsonb),
+    parameter("value::bytea", SqlType::Text),
 ];
 
 const fn parameter(name: &'static str, sql_type: SqlType) -> Parameter {
@@ -64,6 +66,7 @@ pub(super) fn read(
         database: connection::read(&view, findings),
         statement: statement.unwrap_or_default(),
         versions,
+        headers: event_headers(&view, findings),
         inbox_keep: view
             .configured("apply.inbox.keep.ms")
             .map(|_| view.millis("apply.inbox.keep.ms")),
@@ -132,6 +135,17 @@ pub(super) fn topics(
         }
     }
     Topics::Named(named)
+}
+
+fn event_headers(view: &View<'_>, findings: &mut Findings) -> EventHeaders {
+    let mut headers = EventHeaders::default();
+    for (property, name) in headers.by_property() {
+        *name = view.text(property).trim().to_owned();
+        if name.is_empty() || name.contains('\0') {
+            view.problem(property, "must be the name of a header", findings);
+        }
+    }
+    headers
 }
 
 fn versions(view: &View<'_>, topics: &Topics, findings: &mut Findings) -> Versions {

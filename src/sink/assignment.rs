@@ -92,7 +92,7 @@ impl ActivePartition<'_> {
     fn is_contradicted_by(&mut self, message: &BorrowedMessage<'_>, sink: &SinkConnector) -> bool {
         let offset = message.offset();
         if let Some(expected) = self.unverified.take_if(|last| offset >= last.offset) {
-            return Fingerprint::of(message, sink) != expected;
+            return Fingerprint::of(message, self.history.id_header(), sink) != expected;
         }
         // Only transaction markers and aborted records were between the two.
         offset < self.checkpoint.position.next

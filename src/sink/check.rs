@@ -1,10 +1,12 @@
 //! What `walpost check` verifies in a sink's database and topics.
 
+use super::id_header;
 use super::inbox;
 use super::offset_client::OffsetClient;
 use super::rename::reject_if_renamed;
 use super::store::StoredOffsets;
 use super::targets::durability_warning;
+use super::waiting;
 use crate::common::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -18,6 +20,10 @@ pub(crate) async fn check(db: &Transactional, sink: &SinkConnector, checks: &mut
     let statement = check_statement(db, &sink.statement).await;
     checks.add(Subject::ApplyStatement, statement);
     checks.add(Subject::Inbox, check_inbox(db, sink).await);
+    if !checks.has_failed(Subject::Inbox) {
+        checks.warn_if_found(Subject::Inbox, id_header::change_warning(db, sink).await);
+        checks.warn_if_found(Subject::Inbox, waiting::warning(db, sink).await);
+    }
     checks.warn_if_found(Subject::ReadModel, durability_warning(db, sink).await);
     checks.add(Subject::TimeZone, check_time_zone(db).await);
     if let Some(warning) = read_only_warning(db).await.transpose() {

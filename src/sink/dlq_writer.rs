@@ -2,21 +2,24 @@
 
 use std::fmt;
 
-use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Header, Message as _, OwnedHeaders};
+use rdkafka::message::{
+    BorrowedHeaders, BorrowedMessage, Header, Headers as _, Message as _, OwnedHeaders,
+};
 use rdkafka::producer::BaseRecord;
 
 use super::blocks::{Aggregate, Block, LetterPosition};
-use super::event::Event;
+use super::event::{DECODED, Event, ONLY_KEY};
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
 use crate::config::DeadLetters;
-use crate::config::internal::SinkConnector;
+use crate::config::internal::{EventHeaders, SinkConnector};
 use crate::deadletter::{Audit, Cause, LetterId, Log};
 use crate::kafka::{LoggingContext, PolledProducer, RECORD_BYTES, Role, Settings, failed_with};
 
 /// A producer for a sink's dead-letter topic and its audit topic.
 pub(super) struct DlqWriter {
     connector: String,
+    header_names: EventHeaders,
     topics: DeadLetters,
     producer: PolledProducer<LoggingContext>,
 }
@@ -102,6 +105,7 @@ impl DlqWriter {
         settings.default("message.max.bytes", &RECORD_BYTES.to_string());
         Ok(Self {
             connector: sink.name.clone(),
+            header_names: sink.headers.clone(),
             topics: topics.clone(),
             producer: PolledProducer::start(&settings, LoggingContext::default())?,
         })
@@ -120,7 +124,10 @@ impl DlqWriter {
                 LetterContent::Record(record, _) => (record.key(), record.payload()),
                 LetterContent::WaitingEvent(event) => (
                     event.key.as_deref().map(str::as_bytes),
-                    event.payload.as_deref().map(str::as_bytes),
+                    match &event.original {
+                        Some(original) => original.value.as_deref(),
+                        None => event.payload.as_deref().map(str::as_bytes),
+                    },
                 ),
             };
             self.producer.enqueue(|sender| {
@@ -172,25 +179,50 @@ impl DlqWriter {
         Ok(())
     }
 
-    /// The original record's headers, followed by those that describe the error.
-    fn headers(&self, rejected: &RejectedEvent<'_>, database_time_us: Option<i64>) -> OwnedHeaders {
-        let mut headers = match rejected.content {
-            LetterContent::Record(record, key) => {
-                let own = record
+    /// The original record's headers, as far as they are known.
+    fn own_headers(&self, content: &LetterContent<'_>) -> OwnedHeaders {
+        let event = match content {
+            LetterContent::Record(record, _) => {
+                return record
                     .headers()
                     .map_or_else(OwnedHeaders::new, BorrowedHeaders::detach);
-                key.map(|key| ("__walpost.errors.aggregate", key))
-                    .into_iter()
-                    .fold(own, add_header)
             }
-            LetterContent::WaitingEvent(event) => {
-                [("id", "id"), ("eventType", "type"), ("version", "version")]
-                    .into_iter()
-                    .filter_map(|(header, parameter)| Some((header, event.get(parameter)?)))
-                    .chain([(super::event::DECODED, "true")])
-                    .fold(OwnedHeaders::new(), add_header)
-            }
+            LetterContent::WaitingEvent(event) => event,
         };
+        if let Some(original) = &event.original {
+            let headers = original.headers.iter();
+            return headers.fold(OwnedHeaders::new(), |all, (key, value)| {
+                let value = value.as_deref();
+                all.insert(Header { key, value })
+            });
+        }
+        let names = &self.header_names;
+        [
+            (&names.id, "id"),
+            (&names.event_type, "type"),
+            (&names.version, "version"),
+        ]
+        .into_iter()
+        .filter_map(|(header, parameter)| Some((header.as_str(), event.get(parameter)?)))
+        .fold(OwnedHeaders::new(), add_header)
+    }
+
+    /// The original record's headers, followed by those that describe the error.
+    fn headers(&self, rejected: &RejectedEvent<'_>, database_time_us: Option<i64>) -> OwnedHeaders {
+        let mut headers = self.own_headers(&rejected.content);
+        if headers.iter().any(|header| is_error_header(header.key)) {
+            // A replay could not otherwise tell the record's own headers from those below.
+            let count = headers.count().to_string();
+            headers = add_header(headers, ("__walpost.errors.own.headers", &count));
+        }
+        let decoded = match rejected.content {
+            LetterContent::Record(_, key) => key.map(|key| ("__walpost.errors.aggregate", key)),
+            LetterContent::WaitingEvent(event) if event.original.is_some() => {
+                Some((DECODED, ONLY_KEY))
+            }
+            LetterContent::WaitingEvent(_) => Some((DECODED, "true")),
+        };
+        headers = decoded.into_iter().fold(headers, add_header);
         let origin = &rejected.origin;
         let partition = origin.partition.to_string();
         let offset = origin.offset.to_string();
@@ -238,6 +270,11 @@ impl DlqWriter {
         .into_iter()
         .fold(headers, add_header)
     }
+}
+
+/// Whether a dead-letter record adds headers like this one.
+pub(super) fn is_error_header(name: &str) -> bool {
+    name.starts_with("__walpost.errors.") || name.starts_with("__connect.errors.")
 }
 
 fn add_header(headers: OwnedHeaders, (key, value): (&str, &str)) -> OwnedHeaders {

@@ -11,18 +11,23 @@ use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
 use super::history::IdSuffix;
+use super::jsonb;
+use super::original::Original;
 use super::resent::AvroValue;
 use crate::avro::Side;
 use crate::common::error::Failure;
 use crate::common::event_id::{
     EventId, InvalidJson, Wrapping, parse_json_string, strip_envelope, unwrap_scalar,
 };
-use crate::config::internal::SinkConnector;
+use crate::common::text::hex_digits;
+use crate::config::internal::{EventHeaders, SinkConnector};
 use crate::config::{Converter, Converters, JsonConverter, Versions};
 use crate::registry::Reader;
 
 /// Marks a dead-letter record that holds the inbox's text, not the original bytes.
 pub(super) const DECODED: &str = "__walpost.errors.decoded";
+/// The value of [`DECODED`] if the record has its original headers and value.
+pub(super) const ONLY_KEY: &str = "key";
 
 /// The converter that describes Avro after it is decoded to JSON.
 const PLAIN_JSON: Converter = Converter::Json(JsonConverter {
@@ -34,22 +39,28 @@ const PLAIN_JSON: Converter = Converter::Json(JsonConverter {
 /// A decoded event. It borrows from its record where possible.
 #[derive(Debug, Clone)]
 pub(super) struct Event<'r> {
-    /// Header `id`, the CloudEvents source and id, or the record's coordinates.
+    /// The id header, the CloudEvents source and id, or the record's coordinates.
     pub(super) id: Cow<'r, str>,
+    /// Whether the id comes from the record's headers.
+    pub(super) has_own_id: bool,
     /// The id that older versions gave this record, if it differs.
     pub(super) legacy_id: Option<String>,
     /// The record's key, if the sink uses it: the aggregate.
     pub(super) key: Option<Cow<'r, str>>,
     /// Distinguishes events that share an id and a payload.
     pub(super) key_hash: Option<i32>,
-    /// Header `eventType`.
+    /// The type header.
     pub(super) event_type: Option<Cow<'r, str>>,
     /// Without that header, the name of the record in a top-level Avro union.
     pub(super) record_name: Option<String>,
-    /// Header `version`, a whole number.
+    /// The version header, a whole number.
     pub(super) version: Option<Cow<'r, str>>,
-    /// JSON text; `None` for a tombstone.
+    /// JSON text; `None` for a tombstone, and with `value_digest`.
     pub(super) payload: Option<Cow<'r, str>>,
+    /// The SHA-256 of a value that `jsonb` cannot hold, in hexadecimal. It replaces the payload in the inbox.
+    pub(super) value_digest: Option<String>,
+    /// Only if the sink uses it.
+    pub(super) original: Option<Box<Original>>,
     pub(super) avro: Option<AvroValue>,
     pub(super) topic: Cow<'r, str>,
 }
@@ -80,6 +91,9 @@ pub(super) struct Decoder {
     converters: Converters,
     avro_key: Option<Reader>,
     avro_value: Option<Reader>,
+    headers: EventHeaders,
+    needs_payload: bool,
+    uses_original: bool,
     uses_key: bool,
     uses_version: bool,
     /// An event that waits for an earlier version keeps only what is part of its digest.
@@ -101,6 +115,9 @@ impl Decoder {
                 .value
                 .avro()
                 .map(|options| Reader::new(Side::Value, options)),
+            headers: sink.headers.clone(),
+            needs_payload: sink.needs_payload(),
+            uses_original: sink.uses_original(),
             uses_key: versioned || sink.uses("key"),
             uses_version: versioned || sink.uses("version"),
             digests_record_name: sink.versions == Versions::Delta && sink.uses("type"),
@@ -132,8 +149,22 @@ impl Decoder {
 
     /// The event's version, if the sink uses it. Needs no schema.
     pub(super) fn version(&self, record: &impl Message) -> Option<i64> {
-        let version = header(record, "version", &self.converters.header).ok()??;
+        let version = self.version_header(record).ok()??;
         version.parse().ok().filter(|_| self.uses_version)
+    }
+
+    fn version_header<'r>(&self, record: &'r impl Message) -> DecodedText<'r> {
+        self.header(record, &self.headers.version, EventHeaders::DEFAULT_VERSION)
+    }
+
+    /// The text of the header `name`. A dead-letter record that was rebuilt from the inbox before that
+    /// name was configured has the `default` one.
+    fn header<'r>(&self, record: &'r impl Message, name: &str, default: &str) -> DecodedText<'r> {
+        let mut value = raw_header(record, name);
+        if value.is_none() && name != default && is_decoded(record, Side::Value) {
+            value = raw_header(record, default);
+        }
+        value.map_or(Ok(None), |it| decode_scalar(it, &self.converters.header))
     }
 
     /// Decodes the record's key or value with `interpret`, converting Avro to JSON first.
@@ -144,7 +175,7 @@ impl Decoder {
         interpret: impl for<'b> Fn(&'b [u8], &Converter) -> DecodedText<'b>,
     ) -> Result<(Option<Cow<'r, str>>, Option<AvroValue>), DecodeError> {
         let avro = side.pick(&self.avro_key, &self.avro_value).as_ref();
-        let Some(reader) = avro.filter(|_| raw_header(record, DECODED).is_none()) else {
+        let Some(reader) = avro.filter(|_| !is_decoded(record, side)) else {
             let converter = side.pick(&self.converters.key, &self.converters.value);
             return side
                 .pick(record.key(), record.payload())
@@ -183,9 +214,9 @@ impl Decoder {
         record: &'r impl Message,
         suffix: IdSuffix,
     ) -> Result<Event<'r>, DecodeError> {
-        let converters = &self.converters;
+        let converter = &self.converters.header;
         let version = if self.uses_version {
-            header(record, "version", &converters.header)?
+            self.version_header(record)?
         } else {
             None
         };
@@ -193,7 +224,8 @@ impl Decoder {
             .as_ref()
             .is_some_and(|version| version.parse::<i64>().is_err())
         {
-            return Err(DecodeError("header version is not an integer".into()));
+            let reason = format!("header {} is not an integer", self.headers.version);
+            return Err(DecodeError(reason.into()));
         }
         let key = self
             .decode_part(Side::Key, record, decode_scalar)
@@ -202,10 +234,20 @@ impl Decoder {
             .as_ref()
             .map_or(record.key(), |key| key.as_deref().map(str::as_bytes));
         let key_hash = hashed.map(hash_key);
-        let (id, legacy_id) = self.event_ids(record, suffix);
+        let own_id = id_from_headers(record, &self.headers.id, converter);
+        let has_own_id = own_id.is_some();
+        let (id, legacy_id) = inbox_ids(own_id, record, suffix);
         let key = if self.uses_key { key? } else { None };
-        let event_type = header(record, "eventType", &converters.header)?;
-        let (payload, avro) = self.decode_part(Side::Value, record, decode_json)?;
+        let event_type =
+            self.header(record, &self.headers.event_type, EventHeaders::DEFAULT_TYPE)?;
+        let decoded = self.decode_part(Side::Value, record, decode_json);
+        // JSON is digested as JSON whatever the statement uses, so that a new statement knows old events.
+        let has_payload = self.needs_payload
+            || decoded
+                .as_ref()
+                .is_ok_and(|(json, _)| json.as_deref().is_none_or(jsonb::accepts));
+        let (payload, avro) = if has_payload { decoded? } else { (None, None) };
+        let opaque_value = record.payload().filter(|_| !has_payload);
         let record_name = avro
             .as_ref()
             .filter(|_| event_type.is_none())
@@ -213,6 +255,7 @@ impl Decoder {
         let digested_name = record_name.filter(|_| self.digests_record_name);
         Ok(Event {
             id,
+            has_own_id,
             legacy_id,
             key,
             key_hash,
@@ -220,6 +263,10 @@ impl Decoder {
             record_name: record_name.map(str::to_owned),
             version,
             payload,
+            value_digest: opaque_value.map(|value| hex_digits(&Sha256::digest(value))),
+            original: self
+                .uses_original
+                .then(|| Box::new(Original::of(record, wrapping_of(converter)))),
             avro,
             topic: Cow::Borrowed(record.topic()),
         })
@@ -231,24 +278,34 @@ impl Decoder {
         record: &'r impl Message,
         suffix: IdSuffix,
     ) -> (Cow<'r, str>, Option<String>) {
-        let id = match id_from_headers(record, &self.converters.header) {
-            Some(EventId::Text(id)) => return (id, None),
-            Some(EventId::Binary(id)) => Some(id),
-            None => None,
-        };
-        let coordinates = format!(
-            "{}-{}-{}",
-            record.topic(),
-            record.partition(),
-            record.offset()
-        );
-        match id {
-            Some(id) => (
-                id.into(),
-                (suffix == IdSuffix::default()).then_some(coordinates),
-            ),
-            None => (format!("{coordinates}{suffix}").into(), None),
-        }
+        let own_id = id_from_headers(record, &self.headers.id, &self.converters.header);
+        inbox_ids(own_id, record, suffix)
+    }
+}
+
+/// The id and the legacy id of a record that carries `own_id`.
+pub(super) fn inbox_ids<'r>(
+    own_id: Option<EventId<'r>>,
+    record: &impl Message,
+    suffix: IdSuffix,
+) -> (Cow<'r, str>, Option<String>) {
+    let id = match own_id {
+        Some(EventId::Text(id)) => return (id, None),
+        Some(EventId::Binary(id)) => Some(id),
+        None => None,
+    };
+    let coordinates = format!(
+        "{}-{}-{}",
+        record.topic(),
+        record.partition(),
+        record.offset()
+    );
+    match id {
+        Some(id) => (
+            id.into(),
+            (suffix == IdSuffix::default()).then_some(coordinates),
+        ),
+        None => (format!("{coordinates}{suffix}").into(), None),
     }
 }
 
@@ -256,10 +313,11 @@ impl Decoder {
 /// counts as binary.
 pub(super) fn id_from_headers<'r>(
     record: &'r impl Message,
+    id_header: &str,
     converter: &Converter,
 ) -> Option<EventId<'r>> {
-    let read = |name| EventId::decode(raw_header(record, name)?, wrapping_of(converter));
-    read("id").or_else(|| {
+    let read = |name: &str| EventId::decode(raw_header(record, name)?, wrapping_of(converter));
+    read(id_header).or_else(|| {
         let text = |name| read(name).map(EventId::into_text);
         // A source is a URI reference, and so has no space.
         Some(EventId::Binary(format!(
@@ -276,11 +334,14 @@ impl Event<'_> {
         let owned = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
         Event {
             id: owned(self.id),
+            has_own_id: self.has_own_id,
             legacy_id: self.legacy_id,
             key: self.key.map(owned),
             key_hash: self.key_hash,
             event_type: self.event_type.map(owned),
             record_name: self.record_name,
+            value_digest: self.value_digest,
+            original: self.original,
             avro: self.avro,
             version: self.version.map(owned),
             payload: self.payload.map(owned),
@@ -288,13 +349,27 @@ impl Event<'_> {
         }
     }
 
-    /// The total size in bytes of the id, key, type and payload.
+    /// The total size in bytes of the id, key, type, payload and original.
     pub(super) fn size(&self) -> usize {
         let parts = [&self.key, &self.event_type, &self.payload].into_iter();
-        self.id.len() + parts.flatten().map(|text| text.len()).sum::<usize>()
+        let original = self.original.as_deref().map_or(0, Original::size);
+        self.id.len() + original + parts.flatten().map(|text| text.len()).sum::<usize>()
+    }
+
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.payload.is_none() && self.value_digest.is_none()
     }
 
     /// The value of the `apply.statement` parameter with this name.
+    pub(super) fn parameter(&self, name: &str) -> Option<Cow<'_, str>> {
+        match name {
+            "headers" => Some(self.original.as_ref()?.headers_parameter().into()),
+            "value" => self.original.as_ref()?.value_parameter().map(Cow::Owned),
+            _ => self.get(name).map(Cow::Borrowed),
+        }
+    }
+
+    /// As [`Event::parameter`], for the decoded parts.
     pub(super) fn get(&self, parameter: &str) -> Option<&str> {
         match parameter {
             "id" => Some(&self.id),
@@ -315,8 +390,10 @@ fn raw_header<'r>(record: &'r impl Message, name: &str) -> Option<&'r [u8]> {
     all.find(|header| header.key == name)?.value
 }
 
-fn header<'r>(record: &'r impl Message, name: &str, converter: &Converter) -> DecodedText<'r> {
-    raw_header(record, name).map_or(Ok(None), |value| decode_scalar(value, converter))
+/// Whether this side of a dead-letter record holds the inbox's text.
+fn is_decoded(record: &impl Message, side: Side) -> bool {
+    raw_header(record, DECODED)
+        .is_some_and(|parts| side == Side::Key || parts != ONLY_KEY.as_bytes())
 }
 
 /// Decodes a key or header as text, removing JsonConverter's quotes and envelope.
@@ -324,7 +401,7 @@ fn decode_scalar<'r>(bytes: &'r [u8], converter: &Converter) -> DecodedText<'r> 
     Ok(unwrap_scalar(utf8(bytes)?, wrapping_of(converter))?)
 }
 
-fn wrapping_of(converter: &Converter) -> Wrapping {
+pub(super) fn wrapping_of(converter: &Converter) -> Wrapping {
     match converter {
         Converter::Json(json) if json.schemas => Wrapping::JsonWithSchema,
         Converter::Json(_) => Wrapping::Json,

@@ -19,7 +19,7 @@ use sha2::{Digest as _, Sha256};
 use super::event::id_from_headers;
 use super::position::TopicId;
 use crate::common::foreign::leader_epoch;
-use crate::config::internal::SinkConnector;
+use crate::config::internal::{EventHeaders, SinkConnector};
 
 /// Records with ids only show how far to rewind. Without ids, the match must be unique.
 const RECORDS_WITH_IDS: usize = 3;
@@ -56,8 +56,9 @@ impl From<Fingerprint> for CompactFingerprint {
 }
 
 impl Fingerprint {
-    pub(super) fn of(record: &impl Message, sink: &SinkConnector) -> Self {
-        let id = id_from_headers(record, &sink.converters.header).map(|id| id.into_text());
+    pub(super) fn of(record: &impl Message, id_header: &str, sink: &SinkConnector) -> Self {
+        let id =
+            id_from_headers(record, id_header, &sink.converters.header).map(|id| id.into_text());
         Self {
             offset: record.offset(),
             time_ms: time_ms(record),
@@ -104,9 +105,20 @@ pub(super) struct History {
     pub(super) has_predecessors: bool,
     /// The last leader epoch before the log was first truncated. Later epochs reuse offsets.
     pub(super) truncated_after: Option<i32>,
+    /// `apply.id.header` when the records were applied, unless it was the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) custom_id_header: Option<String>,
 }
 
 impl History {
+    /// The header with which a record must be read to compare it with this history. With any other, the
+    /// log would seem to have been truncated.
+    pub(super) fn id_header(&self) -> &str {
+        self.custom_id_header
+            .as_deref()
+            .unwrap_or(EventHeaders::DEFAULT_ID)
+    }
+
     pub(super) fn has_ids(&self) -> bool {
         !self.records.is_empty() && self.records.iter().all(|record| record.has_id)
     }
@@ -120,15 +132,21 @@ impl History {
     ) -> Self {
         let mut history = self.clone();
         let mut records = records.peekable();
-        if let Some(first) = records.peek().filter(|_| self.records.is_empty()) {
-            let first = Fingerprint::of(*first, sink);
+        let id_header = sink.headers.id.as_str();
+        let begins = self.records.is_empty() || self.id_header() != id_header;
+        if let Some(first) = records.peek().filter(|_| begins) {
+            history.records.clear();
+            history.custom_id_header = sink.headers.custom_id().map(str::to_owned);
+            let first = Fingerprint::of(*first, id_header, sink);
             history.first_ms = first.time_ms;
             history.first_hash = first.hash;
             history.has_predecessors = from > 0;
         }
         let skipped = records.len().saturating_sub(RECORDS_WITHOUT_IDS);
         for record in records.skip(skipped) {
-            history.records.push(Fingerprint::of(record, sink));
+            history
+                .records
+                .push(Fingerprint::of(record, id_header, sink));
             history.epoch = leader_epoch(record);
         }
         history.trim();

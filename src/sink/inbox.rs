@@ -36,9 +36,12 @@ pub(super) fn encode_batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Resul
     }
     let (key, version) = key_and_version_members(sink);
     let uses_topic = sink.uses("topic");
+    // A sink whose events can wait passes these parameters to each statement instead.
+    let is_in_batch = |name| sink.uses(name) && sink.versions != Versions::Delta;
+    let has_headers = is_in_batch("headers");
+    let has_value = is_in_batch("value");
     // Growing by doubling would take several times the memory.
-    let size =
-        |event: &&Event<'_>| event.payload.as_deref().map_or(0, str::len) + EVENT_OVERHEAD_BYTES;
+    let size = |event: &&Event<'_>| event.size() + EVENT_OVERHEAD_BYTES;
     let mut json = Vec::with_capacity(events.iter().map(size).sum());
     json.push(b'[');
     let written = events.iter().try_for_each(|event| {
@@ -50,11 +53,18 @@ pub(super) fn encode_batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Resul
         member(json, version, event.version.as_ref())?;
         member(json, ":topic", uses_topic.then_some(&event.topic))?;
         member(json, ":type", event.record_name.as_ref())?;
+        if has_headers {
+            member(json, ":headers", event.parameter("headers"))?;
+        }
+        if has_value {
+            member(json, ":value", event.parameter("value"))?;
+        }
         json.extend_from_slice(br#","event":{"#);
         // The decoder has validated it.
         if let Some(payload) = &event.payload {
             write!(json, "\"payload\":{payload}")?;
         }
+        member(json, "sha256", event.value_digest.as_ref())?;
         member(json, "type", event.event_type.as_ref())?;
         json.write_all(b"}}")
     });
@@ -91,7 +101,9 @@ pub(super) fn accept(sink: &SinkConnector) -> Statement {
 /// As [`accept`], and applies each event through `pg_temp.apply`.
 pub(super) fn accept_and_apply(sink: &SinkConnector) -> Statement {
     let (key, version) = key_and_version_members(sink);
-    let values = sink.statement.parameters.iter().map(|it| match it.name {
+    let values =
+        sink.statement.parameters.iter().map(|it| {
+            match it.bare_name() {
         "id" => "event_id".to_owned(),
         "key" => format!("item ->> '{key}'"),
         "version" => format!("coalesce(version, (item ->> '{version}')::bigint)"),
@@ -101,8 +113,11 @@ pub(super) fn accept_and_apply(sink: &SinkConnector) -> Statement {
                 .to_owned()
         }
         "payload" => "coalesce(event::jsonb, item -> 'event') -> 'payload'".to_owned(),
+        "headers" => "(item ->> ':headers')::jsonb".to_owned(),
+        "value" => "(item ->> ':value')::bytea".to_owned(),
         _ => "item ->> ':topic'".to_owned(),
-    });
+    }
+        });
     // OFFSET keeps the server from extracting the item once for each value.
     with_json_parameter(format!(
         "SELECT place, event_id, version, event, pg_temp.apply({}) \
@@ -249,7 +264,7 @@ pub(super) fn differing_keys(sink: &SinkConnector) -> Statement {
     ))
 }
 
-fn with_json_parameter(sql: String) -> Statement {
+pub(super) fn with_json_parameter(sql: String) -> Statement {
     Statement {
         sql,
         parameters: vec![Parameter::new("events", SqlType::Jsonb)],
@@ -267,6 +282,7 @@ pub(super) fn waiting_event<'e>(
     #[derive(Deserialize)]
     struct Content<'e> {
         r#type: Option<String>,
+        sha256: Option<String>,
         #[serde(borrow)]
         payload: Option<&'e RawValue>,
     }
@@ -275,11 +291,14 @@ pub(super) fn waiting_event<'e>(
     })?;
     Ok(Event {
         id: id.into(),
+        has_own_id: true,
         legacy_id: None,
         key: key.map(Cow::Borrowed),
         key_hash: None,
         event_type: content.r#type.map(Cow::Owned),
         record_name: None,
+        value_digest: content.sha256,
+        original: None,
         avro: None,
         version: version.map(Cow::Owned),
         payload: content.payload.map(|payload| payload.get().into()),

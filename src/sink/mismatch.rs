@@ -37,6 +37,8 @@ pub(super) struct Mismatches {
     topics: BTreeMap<String, Vec<Tally>>,
     /// Of `targets::durability_warning`.
     pub(super) durability: Option<String>,
+    /// Of `id_header::change_warning`.
+    pub(super) id_header: Option<String>,
 }
 
 /// How the records of one topic have met one need.
@@ -70,6 +72,7 @@ impl Mismatches {
             needs: needs::of(sink).into_iter().map(|it| (it, false)).collect(),
             topics: BTreeMap::new(),
             durability: None,
+            id_header: None,
         }
     }
 
@@ -85,7 +88,7 @@ impl Mismatches {
                 .or_insert_with(|| vec![Tally::default(); self.needs.len()]);
             for ((need, _), tally) in self.needs.iter_mut().zip(tallies) {
                 let before = tally.is_unmet(need.is_strict);
-                for event in run.iter().filter(|event| event.payload.is_some()) {
+                for event in run.iter().filter(|event| !event.is_tombstone()) {
                     if let Some(is_met) = need.is_met_by(event) {
                         tally.add(is_met, need.is_strict);
                     }
@@ -114,16 +117,16 @@ impl Mismatches {
     /// The warnings that apply now.
     pub(super) fn current(&self) -> Vec<String> {
         let of_records = (0..self.needs.len()).filter_map(|index| self.warning(index));
-        of_records.chain(self.durability.clone()).collect()
+        of_records
+            .chain(self.durability.clone())
+            .chain(self.id_header.clone())
+            .collect()
     }
 }
 
 /// The warnings for the latest records of the sink's topics.
 pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<Outcome>, Failure> {
     let mut mismatches = Mismatches::new(sink);
-    if mismatches.needs.is_empty() {
-        return Ok(Vec::new());
-    }
     let cancel = CancellationToken::new();
     let _stops_reading = cancel.clone().drop_guard();
     let checking = async {
@@ -136,7 +139,7 @@ pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<Outcome>, 
         let mut undecodable = 0_usize;
         for record in &records {
             decoder.fetch_schemas(sink, record).await?;
-            // A record that cannot be decoded is poison, which the sink reports itself.
+            // `trial` decides whether a record that cannot be decoded would stop the sink.
             if let Ok(event) = decoder.read(record, IdSuffix::default()) {
                 // Avro can expand many times over.
                 bytes += event.size();
@@ -151,8 +154,10 @@ pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<Outcome>, 
         mismatches.observe(&Vec::from_iter(&events));
         let mut outcomes = Vec::from_iter(mismatches.current().into_iter().map(Outcome::Warning));
         if undecodable > 0 {
-            outcomes.push(Outcome::NotChecked(format!(
-                "{undecodable} of the latest records, which the sink's converters cannot decode"
+            outcomes.push(Outcome::Warning(format!(
+                "{undecodable} of the latest records cannot be decoded, which makes an event poison; \
+                 check the converters and apply.version.header, and read a value that is not JSON \
+                 with :value instead of :payload"
             )));
         }
         Ok(outcomes)

@@ -28,6 +28,7 @@ pub(super) struct Need {
 
 enum Test {
     HasKey,
+    HasOwnId,
     /// This parameter is not NULL.
     Has(&'static str),
     /// This parameter is not a JSON string with its quotes.
@@ -44,6 +45,7 @@ impl Need {
         Some(match &mut self.test {
             // The key itself is decoded only for some of its uses.
             Test::HasKey => event.key_hash.is_some(),
+            Test::HasOwnId => event.has_own_id,
             Test::Has(name) => event.get(name).is_some(),
             Test::Unquoted(name) => !event.get(name).is_some_and(is_json_string),
             Test::Unwrapped(name) => !event.get(name).is_some_and(is_envelope),
@@ -54,7 +56,7 @@ impl Need {
                 let hasher = FixedState::default();
                 let key = hasher.hash_one((&event.topic, event.key.as_ref()?));
                 let version = hasher.hash_one(event.version.as_ref()?);
-                let payload = hasher.hash_one(&event.payload);
+                let payload = hasher.hash_one((&event.payload, &event.value_digest));
                 let before = last.insert(key, (version, payload))?;
                 // A duplicate repeats its version.
                 (before.1 != payload).then_some(before.0 != version)?
@@ -66,6 +68,13 @@ impl Need {
 pub(super) fn of(sink: &SinkConnector) -> Vec<Need> {
     let mut needs = presence(sink);
     needs.extend(changing_versions(sink));
+    needs.extend(sink.headers.custom_id().map(|name| Need {
+        test: Test::HasOwnId,
+        is_strict: false,
+        problem: format!(
+            "have no header {name}, so a duplicate is applied again; correct apply.id.header"
+        ),
+    }));
     let converters = &sink.converters;
     for (name, converter, property) in [
         ("key", &converters.key, "key.converter"),
@@ -77,7 +86,8 @@ pub(super) fn of(sink: &SinkConnector) -> Vec<Need> {
             Converter::Json(json) => Some(json.schemas),
             _ => None,
         };
-        if !sink.uses(name) && !is_payload || converter.avro().is_some() || schemas == Some(true) {
+        let is_used = sink.uses(name) || is_payload && sink.needs_payload();
+        if !is_used || converter.avro().is_some() || schemas == Some(true) {
             continue;
         }
         let remedy = format!("set {property}={JSON_CONVERTER} with {property}.schemas.enable");
@@ -121,17 +131,31 @@ fn presence(sink: &SinkConnector) -> Vec<Need> {
         .letters_in_use()
         .is_some_and(|letters| letters.by_aggregate);
     let blocks = blocks.then_some("errors.deadletterqueue.order=aggregate cannot keep their order");
-    let placed = |what| format!("add {what} to the source's table.fields.additional.placement");
+    let placed =
+        |what: String| format!("add {what} to the source's table.fields.additional.placement");
+    let names = &sink.headers;
     let version = format!(
-        "{}, set the version in every outbox row, and repair the rows that were written without one",
-        placed("version:header:version")
+        "{}, set the version in every outbox row, and repair the rows that were written without one; \
+         if another header has the version, set apply.version.header",
+        placed(format!("version:header:{}", names.version))
     );
-    let event_type = placed("type:header:eventType") + ", or read the type from :payload";
+    let event_type = placed(format!("type:header:{}", names.event_type))
+        + ", set apply.type.header, or read the type from :payload";
     let key = "set the column of the source's table.field.event.key in every outbox row".to_owned();
     let parts = [
-        ("key", "key", [versions, blocks], key),
-        ("type", "header eventType", [None, None], event_type),
-        ("version", "header version", [versions, None], version),
+        ("key", "key".to_owned(), [versions, blocks], key),
+        (
+            "type",
+            format!("header {}", names.event_type),
+            [None, None],
+            event_type,
+        ),
+        (
+            "version",
+            format!("header {}", names.version),
+            [versions, None],
+            version,
+        ),
     ];
     let needs = parts.into_iter().filter_map(|(name, part, modes, remedy)| {
         let null = format!("apply.statement uses :{name}, which is NULL");

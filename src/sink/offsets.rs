@@ -262,8 +262,9 @@ pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<Stri
     }
     let consumer = literal(&sink.name);
     let offsets = store::consumer(sink);
+    let originals = super::waiting::consumer(sink);
     let mut delete = format!(
-        "DELETE FROM inbox WHERE consumer = {offsets}; \
+        "DELETE FROM inbox WHERE consumer IN ({offsets}, {originals}); \
          WITH deleted AS (DELETE FROM inbox WHERE consumer = {consumer} RETURNING 1) SELECT count(*) FROM deleted;"
     );
     for table in &inbox_tables(&db, sink).await?[1..] {

@@ -4,12 +4,13 @@
 //! Each statement ends with Sync, so that `idle_in_transaction_session_timeout` applies.
 //!
 //! A temporary function applies a whole batch. Events get individual statements in a session's
-//! first transaction, after a slow or failed one, and without the `TEMPORARY` privilege.
+//! first transaction, after a slow or failed one, and without the `TEMPORARY` privilege. So do the
+//! events of a sink that keeps the headers and value of waiting events.
 //!
 //! COMMIT is sent only after every statement has succeeded.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,7 @@ use super::inbox::{self, ATTEMPT};
 use super::resent;
 use super::store::{self, OffsetChanges, OffsetWriter};
 use super::targets;
+use super::waiting;
 use crate::common::error::{Class, Failure};
 use crate::config::Versions;
 use crate::config::internal::SinkConnector;
@@ -31,7 +33,7 @@ use crate::postgres::{Query, Transactional, is_refusal, sqlstate};
 const TIMEOUT_DIVISOR: u32 = 8;
 
 /// The inbox's SQLSTATE for an id or version that it has with other content.
-const COLLISION: &str = "WP001";
+pub(super) const COLLISION: &str = "WP001";
 
 /// A connection to the read model's database.
 pub(super) struct ReadModel {
@@ -53,6 +55,18 @@ struct DueEvent<'e> {
     /// It had waited for an earlier version.
     waited: bool,
     event: Cow<'e, Event<'e>>,
+}
+
+impl DueEvent<'_> {
+    fn rejection(&self, failure: Failure) -> Box<Rejection> {
+        Box::new(Rejection {
+            failure,
+            index: Some(self.index),
+            waited: self
+                .waited
+                .then(|| Box::new(Event::clone(&self.event).into_owned())),
+        })
+    }
 }
 
 /// What a transaction did.
@@ -108,7 +122,7 @@ impl ReadModel {
             info!(
                 "connected through a pooler or proxy; events are applied one by one, which is slower"
             );
-        } else {
+        } else if !waiting::keeps_originals(sink) {
             match db
                 .transact(db.session().define("apply", &sink.statement))
                 .await
@@ -267,7 +281,11 @@ impl ReadModel {
                 return Err(Failure::retriable("the connection was lost").into());
             }
         }
-        let due = due_events(&rows, events)?;
+        let mut due = due_events(&rows, events)?;
+        if self.sink.versions != Versions::None {
+            self.complete_released(events, &mut due).await?;
+            self.keep_waiting(events, &due).await?;
+        }
         if combined.is_none() {
             self.apply_each(&due).await?;
         }
@@ -289,25 +307,84 @@ impl ReadModel {
         })
     }
 
+    /// Passes `events` through the inbox without applying them, and rolls back.
+    pub(super) async fn try_accept(&self, events: &[&Event<'_>]) -> Result<(), Failure> {
+        // In a conflict with the running sink, this transaction ends before a deadlock is detected.
+        const TIMEOUTS: &str =
+            "SET LOCAL lock_timeout = '200ms'; SET LOCAL statement_timeout = '5s'";
+        let batch = inbox::encode_batch(&self.sink, events)?;
+        let accepting = async {
+            self.db.session().run(ATTEMPT, TIMEOUTS).await?;
+            self.adopt_legacy_ids(events).await?;
+            self.accept.rows(&[Some(&batch)]).await
+        };
+        let accepted = self.db.begin(accepting).await?;
+        self.db.rollback().await?;
+        accepted.map(drop).map_err(explain_collision)
+    }
+
+    /// Gives the events that have waited their headers and value.
+    async fn complete_released(
+        &self,
+        events: &[&Event<'_>],
+        due: &mut [DueEvent<'_>],
+    ) -> Result<(), Box<Rejection>> {
+        let mut released = Vec::new();
+        for due in due.iter_mut().filter(|due| due.waited) {
+            released.push(due.event.to_mut());
+        }
+        waiting::restore(&self.db, &self.sink, released).await?;
+        // Nothing was stored for an event that has waited for a later one of the same batch.
+        let mut in_batch = HashMap::new();
+        for event in events {
+            if let Some(original) = &event.original {
+                in_batch.entry(&*event.id).or_insert(original);
+            }
+        }
+        for due in due {
+            if due.event.original.is_none()
+                && let Some(&original) = in_batch.get(&*due.event.id)
+            {
+                due.event.to_mut().original = Some(original.clone());
+            }
+            waiting::require_parameters(&self.sink, &due.event).map_err(|it| due.rejection(it))?;
+        }
+        Ok(())
+    }
+
+    /// Stores the headers and value of the events that have to wait.
+    async fn keep_waiting(
+        &self,
+        events: &[&Event<'_>],
+        due: &[DueEvent<'_>],
+    ) -> Result<(), Failure> {
+        if !waiting::keeps_originals(&self.sink) {
+            return Ok(());
+        }
+        let applied: HashSet<&str> = due.iter().map(|due| &*due.event.id).collect();
+        let mut rest = events.to_vec();
+        rest.retain(|event| !applied.contains(&*event.id));
+        waiting::store(&self.db, &self.sink, &rest).await
+    }
+
     async fn apply_each(&self, due: &[DueEvent<'_>]) -> Result<(), Box<Rejection>> {
-        let values = due.iter().map(|due| {
-            let values = self
-                .sink
-                .statement
-                .parameters
-                .iter()
-                .map(|it| due.event.get(it.name));
-            values.collect::<smallvec::SmallVec<[_; 6]>>()
+        let parameters = &self.sink.statement.parameters;
+        let mut texts = Vec::with_capacity(due.len() * parameters.len());
+        for due in due {
+            texts.extend(
+                parameters
+                    .iter()
+                    .map(|it| due.event.parameter(it.bare_name())),
+            );
+        }
+        let count = parameters.len();
+        let values = (0..due.len()).map(|index| {
+            let values = texts[index * count..][..count].iter().map(Option::as_deref);
+            values.collect::<smallvec::SmallVec<[_; 8]>>()
         });
         for (due, result) in due.iter().zip(self.apply.run_each(values).await) {
             // The first error causes all later ones.
-            result.map_err(|failure| Rejection {
-                failure,
-                index: Some(due.index),
-                waited: due
-                    .waited
-                    .then(|| Box::new(Event::clone(&due.event).into_owned())),
-            })?;
+            result.map_err(|failure| due.rejection(failure))?;
         }
         Ok(())
     }
@@ -384,7 +461,12 @@ impl ReadModel {
             )
             .map(Event::into_owned)
         });
-        events.collect()
+        let mut events = events.collect::<Result<Vec<_>, _>>()?;
+        if !events.is_empty() {
+            let restoring = waiting::restore(&self.db, &self.sink, events.iter_mut().collect());
+            self.db.transact(restoring).await?;
+        }
+        Ok(events)
     }
 }
 

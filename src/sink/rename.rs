@@ -11,6 +11,7 @@ use super::dlq::letters;
 use super::offsets::{inbox_tables, require_empty_group};
 use super::position::{PartitionLog, TopicPartition};
 use super::store::{self, StoredOffsets};
+use super::waiting;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::SinkConnector;
@@ -119,6 +120,7 @@ pub(crate) async fn adopt(sink: &SinkConnector, from: &str) -> Result<String, Fa
         format!("UPDATE {table} SET consumer = {to} WHERE consumer = {from};")
     };
     let mut sql = rename("inbox", &store::consumer(&old), &store::consumer(sink));
+    sql += &rename("inbox", &waiting::consumer(&old), &waiting::consumer(sink));
     for table in inbox_tables(&db, sink).await? {
         sql += &rename(table, &literal(from), &literal(&sink.name));
     }

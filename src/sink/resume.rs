@@ -45,17 +45,8 @@ pub(super) async fn first_start(
         .run_once(sink, OffsetClient::all_logs)
         .await?;
     reject_if_renamed(sink, read_model.db(), &stored, &logs).await?;
-    let has_run = logs.values().any(|log| {
-        matches!(
-            log.commit,
-            Some(Commit::Checkpointed(_) | Commit::Legacy(..))
-        )
-    });
     let mut changes = OffsetChanges::first_start();
-    for (topic_partition, log) in logs
-        .iter()
-        .filter(|(_, log)| !has_run && log.commit.is_none())
-    {
+    for (topic_partition, log) in starting_at_end(sink, &stored, &logs) {
         changes.replace(
             &stored,
             topic_partition,
@@ -65,6 +56,26 @@ pub(super) async fn first_start(
     }
     // A conflict means that another task was first.
     read_model.store(&changes).await.map(drop)
+}
+
+/// The partitions whose records [`first_start`] skips.
+pub(super) fn starting_at_end<'l>(
+    sink: &SinkConnector,
+    stored: &StoredOffsets,
+    logs: &'l BTreeMap<TopicPartition, PartitionLog>,
+) -> Vec<(&'l TopicPartition, &'l PartitionLog)> {
+    let has_run = logs.values().any(|log| {
+        matches!(
+            log.commit,
+            Some(Commit::Checkpointed(_) | Commit::Legacy(..))
+        )
+    });
+    if has_run || !stored.is_empty() || !resets_to(sink, "latest") {
+        return Vec::new();
+    }
+    logs.iter()
+        .filter(|(_, log)| log.commit.is_none())
+        .collect()
 }
 
 /// The partitions whose stored offset is in doubt, and that remember records to search for. The
@@ -201,6 +212,7 @@ pub(super) async fn store(
 ) -> Result<bool, Failure> {
     let mut changes = OffsetChanges::default();
     changes.track_group(stored, sink.group());
+    changes.track_id_header(stored, &sink.headers.id);
     for ((topic_partition, resumption), log) in resumptions.iter().zip(logs.values()) {
         changes.track_topic(stored, topic_partition, log);
         changes.replace(

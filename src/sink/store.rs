@@ -8,6 +8,7 @@
 //! describe, because older versions advance the position without them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -20,7 +21,7 @@ use super::position::{Checkpoint, PartitionLog, Position, TopicPartition};
 use super::retention::RETENTION_MARGIN;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SinkConnector;
+use crate::config::internal::{EventHeaders, SinkConnector};
 use crate::config::{Parameter, SqlType, Statement, Versions};
 use crate::postgres::{Query, Transactional, literal, number};
 
@@ -31,6 +32,13 @@ const STARTED: &str = "started";
 
 /// The key of the row that names the sink's consumer group.
 const GROUP: &str = "group";
+
+/// The key of the row with the last `apply.id.header`. A sink that has only used the default has no such row.
+pub(super) const ID_HEADER: &str = "id.header";
+
+/// Follows the position of a history with a custom id header. Versions without `apply.id.header` then take
+/// the history for outdated, instead of rewinding because no record matches it.
+const CUSTOM_IDS: &str = " custom-ids";
 
 const HISTORY: &str = ":history";
 const BLOCKED: &str = ":blocked";
@@ -128,7 +136,7 @@ impl StoredOffsets {
         let (described, json) = text.split_at(text.find('{')?);
         Some((
             serde_json::from_str(json).ok()?,
-            described.trim_end() == position,
+            described.trim_end().trim_end_matches(CUSTOM_IDS) == position,
         ))
     }
 
@@ -211,7 +219,7 @@ impl OffsetChanges {
             key(topic_partition),
             (Some(from.to_string()), to.to_string(), false),
         );
-        self.annotate(key(topic_partition) + HISTORY, to, history);
+        self.set_history(topic_partition, to, history);
     }
 
     /// Tells other tasks that the record at `position` waits for its parent.
@@ -224,7 +232,21 @@ impl OffsetChanges {
         self.annotate(key(topic_partition) + BLOCKED, position, violation);
     }
 
-    fn annotate(&mut self, key: String, position: Position, value: &impl Serialize) {
+    fn set_history(
+        &mut self,
+        topic_partition: &TopicPartition,
+        position: Position,
+        history: &History,
+    ) {
+        let marker = history.custom_id_header.as_ref().map_or("", |_| CUSTOM_IDS);
+        self.annotate(
+            key(topic_partition) + HISTORY,
+            format!("{position}{marker}"),
+            history,
+        );
+    }
+
+    fn annotate(&mut self, key: String, position: impl Display, value: &impl Serialize) {
         let json = serde_json::to_string(value).unwrap_or_default();
         self.rows
             .insert(key, (None, format!("{position} {json}"), true));
@@ -234,6 +256,14 @@ impl OffsetChanges {
         if stored.group() != Some(group) {
             self.rows
                 .insert(GROUP.to_owned(), (None, group.to_owned(), true));
+        }
+    }
+
+    pub(super) fn track_id_header(&mut self, stored: &StoredOffsets, name: &str) {
+        let last = stored.0.get(ID_HEADER);
+        if last.map_or(EventHeaders::DEFAULT_ID, String::as_str) != name {
+            self.rows
+                .insert(ID_HEADER.to_owned(), (None, name.to_owned(), true));
         }
     }
 
@@ -270,7 +300,7 @@ impl OffsetChanges {
                     false,
                 ),
             );
-            self.annotate(key(topic_partition) + HISTORY, with.position, history);
+            self.set_history(topic_partition, with.position, history);
         }
         let key = start_key(topic_partition);
         let start = with.start.to_string();

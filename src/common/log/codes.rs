@@ -336,6 +336,8 @@ log_codes! {
     SinkTopicReplaced = "sink_topic_replaced", "sink-reference.md#mirrors-and-truncated-logs";
     /// The records lack a key, a header or the format that the sink expects.
     SinkRecordsMismatch = "sink_records_mismatch", "sink-reference.md#warnings";
+    /// The inbox has ids from another header than `apply.id.header`.
+    SinkIdHeaderChanged = "sink_id_header_changed", "sink-reference.md#event-ids";
     /// A crash of Postgres would empty a table of the sink.
     SinkTableUnlogged = "sink_table_unlogged", "sink-reference.md#warnings";
     /// The topics may not have every event that a reset should apply again.

@@ -20,6 +20,8 @@ pub(crate) struct SinkConnector {
     pub(crate) statement: Statement,
     /// `apply.versions`.
     pub(crate) versions: Versions,
+    /// `apply.*.header`.
+    pub(crate) headers: EventHeaders,
     /// `apply.inbox.keep.ms`; `None` follows the topics.
     pub(crate) inbox_keep: Option<Duration>,
     /// `apply.foreign.key.timeout.ms`.
@@ -39,6 +41,44 @@ pub(crate) struct SinkConnector {
     pub(crate) producer: KafkaProperties,
     /// `errors.*`.
     pub(crate) errors: ErrorPolicy,
+}
+
+/// The names of the headers with an event's id, type and version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct EventHeaders {
+    pub(crate) id: String,
+    pub(crate) event_type: String,
+    pub(crate) version: String,
+}
+
+impl EventHeaders {
+    pub(crate) const DEFAULT_ID: &str = "id";
+    pub(crate) const DEFAULT_TYPE: &str = "eventType";
+    pub(crate) const DEFAULT_VERSION: &str = "version";
+
+    /// Each name with the property that sets it.
+    pub(crate) fn by_property(&mut self) -> [(&'static str, &mut String); 3] {
+        [
+            ("apply.id.header", &mut self.id),
+            ("apply.type.header", &mut self.event_type),
+            ("apply.version.header", &mut self.version),
+        ]
+    }
+
+    /// The id header, unless it is the default.
+    pub(crate) fn custom_id(&self) -> Option<&str> {
+        (self.id != Self::DEFAULT_ID).then_some(self.id.as_str())
+    }
+}
+
+impl Default for EventHeaders {
+    fn default() -> Self {
+        Self {
+            id: Self::DEFAULT_ID.to_owned(),
+            event_type: Self::DEFAULT_TYPE.to_owned(),
+            version: Self::DEFAULT_VERSION.to_owned(),
+        }
+    }
 }
 
 /// Which topics a sink reads.
@@ -79,7 +119,17 @@ impl SinkConnector {
         self.statement
             .parameters
             .iter()
-            .any(|it| it.name == parameter)
+            .any(|it| it.bare_name() == parameter)
+    }
+
+    /// Whether a record's value must be JSON or Avro.
+    pub(crate) fn needs_payload(&self) -> bool {
+        self.uses("payload") || !self.uses("value") || self.converters.value.avro().is_some()
+    }
+
+    /// Whether `apply.statement` reads a record's headers or undecoded value.
+    pub(crate) fn uses_original(&self) -> bool {
+        self.uses("headers") || self.uses("value")
     }
 
     /// The consumer group.

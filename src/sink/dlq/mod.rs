@@ -19,7 +19,7 @@ use rdkafka::message::{BorrowedMessage, Headers as _, Message, OwnedMessage};
 use tokio::time::timeout;
 
 use super::blocks::Aggregate;
-use super::dlq_writer::{DlqWriter, Origin};
+use super::dlq_writer::{DlqWriter, Origin, is_error_header};
 use super::event::{Decoder, Event};
 use super::history::IdSuffix;
 use super::{inbox, store};
@@ -107,7 +107,15 @@ impl SinkLetter {
 
     fn event(&self, decoder: &Decoder) -> Result<Event<'_>, Failure> {
         let event = decoder.read(&self.record, IdSuffix::default());
-        let event = event.map_err(|unreadable| Failure::poison(unreadable.to_string()))?;
+        let mut event = event.map_err(|unreadable| Failure::poison(unreadable.to_string()))?;
+        if let Some(original) = &mut event.original {
+            match self.get("own.headers") {
+                Some(_) => original
+                    .headers
+                    .truncate(self.numeric_header("own.headers")),
+                None => original.headers.retain(|(name, _)| !is_error_header(name)),
+            }
+        }
         Ok(Event {
             // A fallback id comes from the record's original offset, not from its offset in the DLQ.
             id: self.get("event.id").map_or(event.id, Cow::Borrowed),

@@ -22,7 +22,7 @@ use rdkafka::message::BorrowedMessage;
 use rdkafka::topic_partition_list::Offset;
 use tokio_util::sync::CancellationToken;
 
-use super::event::Decoder;
+use super::event::{id_from_headers, inbox_ids};
 use super::group::settings;
 use super::history::{Fingerprint, History, time_ms};
 use super::inbox;
@@ -191,22 +191,19 @@ impl Search {
         self.is_same_topic() || self.history.has_ids()
     }
 
-    fn visit(
-        &mut self,
-        record: &BorrowedMessage<'_>,
-        decoder: &Decoder,
-        sink: &SinkConnector,
-    ) -> ControlFlow<()> {
+    fn visit(&mut self, record: &BorrowedMessage<'_>, sink: &SinkConnector) -> ControlFlow<()> {
         if !self.may_keep(record.offset(), time_ms(record)) {
             self.count += 1;
             return ControlFlow::Continue(());
         }
-        let fingerprint = Fingerprint::of(record, sink);
+        let id_header = self.history.id_header();
+        let fingerprint = Fingerprint::of(record, id_header, sink);
         let is_verifiable =
             record.offset() < self.candidate && (fingerprint.has_id || self.is_same_topic());
         let id = is_verifiable.then(|| {
             let suffix = self.history.id_suffix(record, self.stored.recreated_as());
-            decoder.event_ids(record, suffix).0.into_owned()
+            let own_id = id_from_headers(record, id_header, &sink.converters.header);
+            inbox_ids(own_id, record, suffix).0.into_owned()
         });
         self.add(fingerprint, leader_epoch(record), id)
     }
@@ -307,7 +304,6 @@ pub(super) fn scan(
         starts.insert(topic_partition.clone(), search.start());
         ends.insert(topic_partition.clone(), search.end());
     }
-    let decoder = Decoder::new(sink);
     let mut key = TopicPartition::default();
     scan_ranges(
         &settings(sink, "search")?,
@@ -319,9 +315,7 @@ pub(super) fn scan(
             key.1 = record.partition();
             searches
                 .get_mut(&key)
-                .map_or(ControlFlow::Break(()), |search| {
-                    search.visit(record, &decoder, sink)
-                })
+                .map_or(ControlFlow::Break(()), |search| search.visit(record, sink))
         },
     )
 }

@@ -21,6 +21,7 @@ use crate::sink::event::Event;
 use crate::sink::history::History;
 use crate::sink::read_model::{Applied, Rejection};
 use crate::sink::store::OffsetChanges;
+use crate::sink::waiting;
 
 /// Batches grow towards `batch.size` while a transaction, and so its locks, lasts less than this.
 const TRANSACTION_TIME: Duration = Duration::from_millis(400);
@@ -332,6 +333,12 @@ impl Task {
         else {
             return Ok(());
         };
+        if waiting::keeps_originals(&self.context.sink) {
+            self.block_on(waiting::delete_released(
+                self.read_model()?.db(),
+                &self.context.sink,
+            ))?;
+        }
         for event in self.block_on(self.read_model()?.repaired(topic))? {
             let mut events = vec![&event];
             let mut removed = vec![event.clone()];

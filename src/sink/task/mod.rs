@@ -257,6 +257,7 @@ impl Task {
             self.context.telemetry.reconnected();
         } else {
             self.block_on(crate::registry::verify_access(&sink.converters))?;
+            self.warn_of_changed_id_header(read_model.db())?;
             self.block_on(resume::first_start(&sink, &read_model))?;
         }
         self.reconcile_blocks(&read_model)?;

@@ -7,8 +7,9 @@ use tracing::debug;
 use super::Task;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::postgres::is_refusal;
+use crate::postgres::{Transactional, is_refusal};
 use crate::sink::event::Event;
+use crate::sink::id_header;
 use crate::sink::mismatch::Mismatches;
 use crate::sink::targets::durability_warning;
 
@@ -40,6 +41,17 @@ impl Task {
                 warn!(LogCode::SinkTableUnlogged, "{warning}");
             }
             mismatches.durability = warning;
+            self.context.telemetry.warnings(mismatches.current());
+        }
+        Ok(())
+    }
+
+    pub(super) fn warn_of_changed_id_header(&self, db: &Transactional) -> Result<(), Failure> {
+        let warning = self.block_on(id_header::change_warning(db, &self.context.sink))?;
+        let mut mismatches = self.mismatches();
+        if let Some(warning) = warning.filter(|_| mismatches.id_header.is_none()) {
+            warn!(LogCode::SinkIdHeaderChanged, "{warning}");
+            mismatches.id_header = Some(warning);
             self.context.telemetry.warnings(mismatches.current());
         }
         Ok(())

@@ -247,6 +247,31 @@ fn an_event_that_waited_in_the_inbox_can_be_replayed() {
     expect_view(&mut scene, &json!({"k": {"n": 2}}));
 }
 
+#[test]
+fn a_replayed_event_that_waited_has_its_avro_bytes_and_its_payload() {
+    let registry = Registry::shared();
+    let mut scene = scene("avro_value");
+    let id = registry.register(&subject(&scene, "value"), &json!("long"));
+    send(&scene, "order", "k", &[("version", "2")], id, &[4]);
+    send(&scene, "order", "k", &[("version", "1")], id, &[2]);
+    let statement = "insert into order_view values (:key, jsonb_build_array(:payload, get_byte(:value, 5), :headers))";
+    let sink = with_dead_letters(sink(&scene).confluent_avro(registry.port))
+        .set(
+            "key.converter",
+            "org.apache.kafka.connect.storage.StringConverter",
+        )
+        .without("key.converter.schema.registry.url")
+        .set("apply.statement", statement)
+        .set("apply.versions", "delta");
+    let mut walpost = Walpost::start(&scene.worker(), &[&sink]).allowing("dead");
+    // Version 2 violates the primary key.
+    expect_view(&mut scene, &json!({"k": [1, 2, {"version": "1"}]}));
+    walpost.stop();
+    scene.sql("delete from order_view");
+    run_files(&["dlq", "replay", "--all"], &scene.worker(), &[&sink]).expect(0);
+    expect_view(&mut scene, &json!({"k": [2, 4, {"version": "2"}]}));
+}
+
 /// Each record has 5 kB, and its JSON 180 kB.
 #[test]
 fn batches_are_bounded_by_their_decoded_size() {

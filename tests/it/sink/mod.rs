@@ -4,6 +4,7 @@ mod blocks;
 mod dlq;
 mod events;
 mod foreign_keys;
+mod headers;
 mod offsets;
 mod poison_messages;
 mod pooler;
