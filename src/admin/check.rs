@@ -208,4 +208,7 @@ async fn check_sink(sink: &SinkConnector, checks: &mut Checks) {
         }
     }
     sink::check(&db, sink, checks).await;
+    if checks.results.iter().all(|(_, it)| it.failure().is_none()) {
+        sink::check_backlog(sink, checks).await;
+    }
 }

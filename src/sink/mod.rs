@@ -55,6 +55,7 @@ mod store;
 mod targets;
 mod task;
 mod topics;
+mod trial;
 mod waiting;
 
 use std::pin::pin;
@@ -92,6 +93,7 @@ use progress::Progress;
 pub(crate) use rename::adopt as adopt_offsets;
 pub(crate) use retention::check_inbox_retention;
 use task::Task;
+pub(crate) use trial::check_backlog;
 
 /// What the tasks of a sink and its background jobs share.
 #[derive(Clone)]

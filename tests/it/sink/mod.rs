@@ -13,6 +13,7 @@ mod races;
 mod refusals;
 pub(crate) mod restores;
 mod topics;
+mod trial;
 mod versions;
 mod warnings;
 

@@ -121,7 +121,11 @@ fn quoted_or_missing_keys_are_reported() {
     assert_eq!(warnings(&scene, &keyless), "");
     writer.raw(&[("version", &b"first"[..])], |record| record);
     run_files(&["check"], &scene.worker(), &[&sink(&scene, UPSERT)])
-        .says(&["not checked: 1 of the latest records"]);
+        .expect(4)
+        .says(&[
+            "1 of the latest records",
+            "header version is not an integer",
+        ]);
 }
 
 #[test]
