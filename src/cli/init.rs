@@ -13,6 +13,7 @@ Examples:
   walpost init
   walpost init --url postgresql://postgres@localhost/shop --bootstrap-servers localhost:9092 --install
   walpost init --table public.outbox --topic orders --sent-value SENT
+  walpost init --topic orders --computed 'json.value={\"eventId\":${id},\"data\":${payload}}'
   walpost init --change-events --table public.orders --table public.customers --install
   walpost init --change-events --schema public --install
   walpost init --sample --yes --url postgresql://postgres@localhost/shop

@@ -95,6 +95,7 @@ pub use definition::LoadRequest;
 pub(crate) use definition::{load_unwritten, load_with};
 pub(crate) use effective::EffectiveConfig;
 pub use java::RegexError;
+pub(crate) use placeholder::replace_placeholders;
 pub use plugins::{Plugin, plugins};
 pub use problem::Problem;
 pub(crate) use problem::{printable, write_line};

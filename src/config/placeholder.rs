@@ -223,6 +223,11 @@ impl Placeholders {
     }
 }
 
+/// Replaces each placeholder with `value`, without calling its provider.
+pub(crate) fn replace_placeholders(text: &str, value: &str) -> String {
+    substitute(text, |_, _, _, _| value.to_owned())
+}
+
 /// Replaces each placeholder with `replace(whole, provider, path, key)`.
 fn substitute(text: &str, mut replace: impl FnMut(&str, &str, &str, &str) -> String) -> String {
     let mut resolved = String::with_capacity(text.len());

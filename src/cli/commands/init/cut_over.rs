@@ -21,6 +21,13 @@ pub(crate) struct CutOverOptions {
     /// Publish only the rows that meet this SQL condition. Needs Postgres 15.
     #[arg(long = "where", value_name = "CONDITION", conflicts_with_all = ["sample", "print_sql"])]
     pub(super) filter: Option<String>,
+    /// Build a column from a template, for a relay that makes or unpacks an envelope. Can be repeated.
+    ///
+    /// KIND is text, json or base64. Use single quotes: `'text.key=${payload.orderId}'`. A column named
+    /// value, key, topic or headers becomes that part of the record. Give any other name to an option
+    /// such as --header.
+    #[arg(long, value_name = "KIND.NAME=TEMPLATE", conflicts_with_all = ["sample", "print_sql"])]
+    pub(super) computed: Vec<String>,
     /// Write the file even if the old relay's records have other values, or Kafka lacks its sent rows.
     #[arg(long)]
     accept_differences: bool,
@@ -46,6 +53,11 @@ pub(super) async fn sample(
 }
 
 impl CutOverOptions {
+    /// Whether any option describes a relay.
+    pub(super) fn describe_relay(&self) -> bool {
+        self.filter.is_some() || !self.computed.is_empty()
+    }
+
     /// Explains an installation that failed because a row filter allows less than a query.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         const FEATURE_NOT_SUPPORTED: &str = "0A000";
@@ -83,8 +95,8 @@ impl CutOverOptions {
         let (doubt, options, is_answered) = match comparison.marker {
             Some(doubt @ MarkerDoubt::Lacking(_)) => (
                 doubt.to_string(),
-                "--sent-value, --sent-column, --delete-sent or --topic to correct that, or \
-                 --accept-differences",
+                "--sent-value, --sent-column, --delete-sent, --topic or --computed to correct \
+                 that, or --accept-differences",
                 self.accept_differences,
             ),
             _ if polled.is_marker_ambiguous && is_unproven => (

@@ -121,9 +121,8 @@ pub(crate) async fn init_cut_over(
     if let Some(problem) = Server::new(&session).wal_level_problem().await? {
         return Err(problem.within("nothing was changed"));
     }
-    let filter = cut_over.filter.as_deref();
     let database = &login.database.dbname;
-    let outbox = outbox::find(&session, request, (relay, filter), database, dialogue).await?;
+    let outbox = outbox::find(&session, request, (relay, cut_over), database, dialogue).await?;
     let stream = survey::stream(&session, request, dialogue, &outbox).await?;
     tell_found(dialogue, &outbox, &stream);
     let Outbox {
@@ -150,10 +149,12 @@ pub(crate) async fn init_cut_over(
             None,
         ));
         let (sample, probe) = cut_over::sample(request, pairs, &login, polled).await?;
+        // Only the sampled rows show the topics of a computed column.
+        let has_no_topic = polled.topics.is_empty() && sample.keys.is_empty() && probe.is_ok();
         probed = Some(probe);
         if !polled.table.columns.aggregate_id.is_empty() {
             (chosen, explanation) = partitioner::choose(&sample.keys, chosen);
-            if polled.topics.is_empty() && chosen.is_none() {
+            if has_no_topic && chosen.is_none() {
                 explanation.push(partitioner::NOT_SAMPLED.to_owned());
             }
         }

@@ -7,7 +7,7 @@
 
 use super::dialogue::Dialogue;
 use super::polled::{self, Polled, RelayOptions, Signs};
-use super::{InitRequest, survey};
+use super::{CutOverOptions, InitRequest, survey};
 use crate::common::error::Failure;
 use crate::common::shell::quoted;
 use crate::postgres::Session;
@@ -27,11 +27,11 @@ pub(super) struct Outbox {
 pub(super) async fn find(
     session: &Session,
     request: &InitRequest,
-    (relay, filter): (&RelayOptions, Option<&str>),
+    (relay, cut_over): (&RelayOptions, &CutOverOptions),
     database: &str,
     dialogue: &mut Dialogue,
 ) -> Result<Outbox, Failure> {
-    let is_described = relay.describe_relay() || filter.is_some();
+    let is_described = relay.describe_relay() || cut_over.describe_relay();
     let routed = OutboxTable::find_all(session).await?;
     let mut labels = candidates(session, request, &routed).await?;
     let mut outbox = Outbox {
@@ -110,7 +110,7 @@ pub(super) async fn find(
              relay; use an empty database for the sample"
         )));
     }
-    let polled = polled::examine(session, &label, (relay, filter), dialogue).await?;
+    let polled = polled::examine(session, &label, (relay, cut_over), dialogue).await?;
     if let Some(filter) = &polled.filter {
         outbox.name = survey::tagged(&outbox.name, &filter.tag);
     }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use serde::Deserialize;
 
+use super::computed::Computed;
 use crate::common::error::Failure;
 use crate::postgres::Session;
 use crate::source::Catalog;
@@ -34,6 +35,8 @@ pub(super) struct Column {
     /// The name, quoted if SQL needs that.
     pub(super) sql: String,
     pub(super) kind: Kind,
+    /// It comes from `--computed`, so it has no name in SQL.
+    pub(super) computed: bool,
     /// The type is `integer`, the only one that the router accepts for a partition.
     pub(super) int4: bool,
     pub(super) date: bool,
@@ -106,6 +109,7 @@ pub(super) struct Table {
     pub(super) sql: String,
     /// Without generated columns, which Postgres neither publishes nor updates.
     pub(super) columns: Vec<Column>,
+    pub(super) computed: Vec<Computed>,
     /// `--where`, in parentheses.
     pub(super) filter: Option<String>,
 }
@@ -140,8 +144,32 @@ impl Table {
             .find_map(|name| fitting.clone().find(|it| it.plain() == name))
     }
 
-    /// The column that the user gave for `option`.
+    pub(super) fn computed_column(&self, name: &str) -> Option<&Column> {
+        let mut columns = self.computed.iter().map(|it| &it.column);
+        columns.find(|column| column.name == name)
+    }
+
+    /// Whether a template reads this stored column.
+    pub(super) fn is_referenced(&self, column: &Column) -> bool {
+        let mut computed = self.computed.iter();
+        computed.any(|it| it.references.contains(&column.name))
+    }
+
+    /// The stored or computed column that the user gave for `option`.
+    pub(super) fn record_column(&self, option: &str, name: &str) -> Result<&Column, Failure> {
+        match self.computed_column(name) {
+            Some(column) => Ok(column),
+            None => self.column(option, name),
+        }
+    }
+
+    /// The stored column that the user gave for `option`.
     pub(super) fn column(&self, option: &str, name: &str) -> Result<&Column, Failure> {
+        if self.computed_column(name).is_some() {
+            return Err(Failure::config(format!(
+                "{option}: {name} is computed; name a stored column"
+            )));
+        }
         let found = self.columns.iter().find(|column| column.name == name);
         found.ok_or_else(|| {
             Failure::config(format!(
@@ -236,6 +264,7 @@ async fn tables(session: &Session, found: Vec<catalog::Table>) -> Result<Vec<Tab
             schema: table.name.0,
             name: table.name.1,
             sql: table.sql,
+            computed: Vec::new(),
             filter: None,
         })
     });

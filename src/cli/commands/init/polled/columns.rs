@@ -123,7 +123,7 @@ pub(super) async fn key<'t>(
         return Ok(Some(None));
     }
     if let Some(name) = &options.key_column {
-        return Ok(Some(Some(table.column(OPTION, name)?)));
+        return Ok(Some(Some(table.record_column(OPTION, name)?)));
     }
     if let Some(column) = named_key(session, table, questions).await? {
         return Ok(Some(Some(column)));
@@ -147,7 +147,7 @@ pub(super) async fn key<'t>(
     let options = "--key-column or --no-key";
     questions.ask((&doubt, question, options), |answer| match answer {
         "-" => Ok(None),
-        name => table.column(OPTION, name).map(Some),
+        name => table.record_column(OPTION, name).map(Some),
     })
 }
 
@@ -167,7 +167,9 @@ impl<'t> Topic<'t> {
             Some((prefix, Some(name), suffix))
         });
         let (prefix, name, suffix) = parts.unwrap_or((template, None, ""));
-        let column = name.map(|name| table.column("--topic", name)).transpose()?;
+        let column = name
+            .map(|name| table.record_column("--topic", name))
+            .transpose()?;
         if let Some(column) = column.filter(|column| !NAMES.contains(&column.kind)) {
             return Err(Failure::config(format!(
                 "--topic: column {} is neither text nor an enum",
@@ -221,7 +223,8 @@ pub(super) fn topic<'t>(
         return Topic::new(table, "outbox.event.{aggregatetype}").map(Some);
     }
     let question = "Topic (a name, which may contain a {column})";
-    let options = "--topic NAME, or a pattern such as --topic 'shop.{column}'";
+    let options = "--topic NAME, or a pattern such as --topic 'shop.{column}'; for a JSON member, \
+                   --computed 'text.topic=${column.member}'";
     questions.ask(
         ("no column is clearly the topic", question, options),
         |it| Topic::new(table, it),
@@ -238,7 +241,7 @@ pub(super) async fn headers<'t>(
     const KINDS: &[Kind] = &[Kind::Json, Kind::Text];
     let read = |name: &str| match name {
         "-" => Ok(None),
-        name => match table.column("--headers-column", name)? {
+        name => match table.record_column("--headers-column", name)? {
             column if KINDS.contains(&column.kind) => Ok(Some(column)),
             _ => Err(Failure::config(format!(
                 "--headers-column: column {name} is neither json, jsonb nor text"

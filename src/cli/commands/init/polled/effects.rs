@@ -34,7 +34,7 @@ pub(super) async fn warn(
             ));
         }
     }
-    if let Some(Column { name, sql, .. }) = layout.headers {
+    if let Some(Column { name, sql, .. }) = layout.headers.filter(|it| !it.computed) {
         // A text column may hold invalid JSON, so it is not cast.
         let member = format!(r#"substring({sql}::text from '"id"\s*:\s*"?([^",}}]*)')"#);
         if any(session, table, &format!("{member} <> {}::text", id.sql)).await? {

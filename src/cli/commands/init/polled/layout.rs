@@ -12,6 +12,9 @@ use crate::dry_run::relay::RelayRows;
 use crate::postgres::Session;
 use crate::records::is_topic;
 
+const PAYLOAD_OPTIONS: &str = "--payload-column, or --computed 'json.value=TEMPLATE' if the relay \
+    builds the value from several columns";
+
 pub(super) struct Layout<'t> {
     pub(super) table: &'t Table,
     pub(super) id: &'t Column,
@@ -34,10 +37,15 @@ impl<'t> Layout<'t> {
     ) -> Result<Self, Failure> {
         let given = options.id_column.as_deref();
         let found = columns::id(table);
-        let id = questions.column(table, ("event id", "--id-column"), given, found)?;
+        let id = questions.column(table, ("event id", "--id-column"), given, found, |name| {
+            table.column("--id-column", name)
+        })?;
         let given = options.payload_column.as_deref();
         let found = columns::certain_payload(table);
-        let payload = questions.column(table, ("payload", "--payload-column"), given, found)?;
+        let payload =
+            questions.column(table, ("payload", PAYLOAD_OPTIONS), given, found, |name| {
+                table.record_column("--payload-column", name)
+            })?;
         if let Some(column) = payload.filter(|column| column.kind == Kind::Oid) {
             return Err(Failure::config(format!(
                 "the payload column {} has the type oid, and Postgres does not replicate large \
@@ -67,7 +75,7 @@ impl<'t> Layout<'t> {
         let mut placed = Vec::new();
         for header in &options.header {
             let (column, name) = header.split_once(':').unwrap_or((header, header));
-            placed.push((table.column("--header", column)?, name));
+            placed.push((table.record_column("--header", column)?, name));
         }
         Ok(Self {
             table,
@@ -101,7 +109,7 @@ impl<'t> Layout<'t> {
         }
     }
 
-    /// The columns that a record is made of.
+    /// The columns that a record is made of, including those that templates read.
     pub(super) fn record_columns(&self) -> impl Iterator<Item = &'t Column> {
         let optional = [
             self.key,
@@ -111,7 +119,17 @@ impl<'t> Layout<'t> {
         ];
         let placed = self.placed.iter().map(|(column, _)| *column);
         let required = [self.id, self.payload].into_iter();
-        required.chain(optional.into_iter().flatten()).chain(placed)
+        let table = self.table;
+        let mut all: Vec<&Column> = required
+            .chain(optional.into_iter().flatten())
+            .chain(placed)
+            .collect();
+        for column in table.columns.iter().filter(|it| table.is_referenced(it)) {
+            if all.iter().all(|it| it.name != column.name) {
+                all.push(column);
+            }
+        }
+        all.into_iter()
     }
 
     /// What happens to a sent row, for the user.
@@ -157,14 +175,16 @@ impl<'t> Layout<'t> {
         }
     }
 
-    /// The valid topics of the first rows. Warns about unsent rows without a topic.
+    /// The valid topics of the first rows, unless they are computed. Warns about rows without a topic.
     pub(super) async fn topics(
         &self,
         session: &Session,
         questions: &mut Questions<'_>,
     ) -> Result<Vec<String>, Failure> {
-        let Some(Column { name, sql, .. }) = self.topic.column else {
-            return Ok(vec![self.topic.with("")]);
+        let Column { name, sql, .. } = match self.topic.column {
+            None => return Ok(vec![self.topic.with("")]),
+            Some(column) if column.computed => return Ok(Vec::new()),
+            Some(column) => column,
         };
         let query = format!(
             "SELECT DISTINCT {sql}::text FROM (SELECT {sql} FROM {} LIMIT 100000) r ORDER BY 1 LIMIT 20",
@@ -256,7 +276,11 @@ impl<'t> Layout<'t> {
             ("sent", self.marking()),
         ];
         let lines = lines.into_iter().filter(|(_, value)| !value.is_empty());
-        lines
+        let computed = self.table.computed.iter();
+        let computed =
+            computed.map(|it| ("computed", format!("{} = {}", it.column.name, it.template)));
+        computed
+            .chain(lines)
             .map(|(role, value)| format!("  {role:<9} {value}"))
             .collect()
     }
@@ -337,6 +361,8 @@ impl<'t> Layout<'t> {
         let given = pairs
             .into_iter()
             .filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        given.collect()
+        let computed = self.table.computed.iter();
+        let computed = computed.map(|it| (it.property.clone(), it.template.clone()));
+        computed.chain(given).collect()
     }
 }

@@ -261,6 +261,12 @@ async fn choose<'t>(
         format!("{} disagree on which rows are sent", names(columns))
     } else if columns.windows(2).any(compete) {
         format!("any of {} may mark sent rows", names(columns))
+    } else if let Some(column) = columns.iter().find(|it| table.is_referenced(it)) {
+        // Marking must not overwrite the application's data.
+        format!(
+            "{} is named like a marker, but a template reads it",
+            column.name
+        )
     } else {
         return Ok(Some(Choice::Columns(columns)));
     };

@@ -4,6 +4,7 @@
 
 mod catalog;
 mod columns;
+mod computed;
 mod discovery;
 mod effects;
 mod filter;
@@ -17,9 +18,11 @@ mod status;
 pub(super) use self::discovery::candidates;
 
 use self::catalog::{Column, names};
+use self::computed::Computed;
 use self::filter::Filter;
 use self::layout::Layout;
 use self::questions::Questions;
+use super::CutOverOptions;
 use super::dialogue::Dialogue;
 use super::files::Pairs;
 use crate::common::error::Failure;
@@ -184,17 +187,23 @@ pub(super) async fn possible_markers(session: &Session, table: &str) -> Result<S
 pub(super) async fn examine(
     session: &Session,
     table: &str,
-    (options, filter): (&RelayOptions, Option<&str>),
+    (options, cut_over): (&RelayOptions, &CutOverOptions),
     dialogue: &mut Dialogue,
 ) -> Result<Polled, Failure> {
     let mut table = catalog::named(session, table).await?;
-    let filter = match filter {
+    for argument in &cut_over.computed {
+        let column = Computed::parse(&table, argument)?;
+        table.computed.push(column);
+    }
+    let options = &computed::with_defaults(&table, options);
+    let filter = match &cut_over.filter {
         Some(text) => Some(Filter::new(session, &table.sql, text).await?),
         None => None,
     };
     table.filter = filter.as_ref().map(|it| it.sql.clone());
     let mut questions = Questions::new(dialogue);
     let layout = Layout::find(session, &table, options, &mut questions).await?;
+    computed::reject_unused(&table, &Vec::from_iter(layout.record_columns()))?;
     let unsent = catalog::count(session, &table, layout.unsent()).await?;
     let topics = layout.topics(session, &mut questions).await?;
     layout.warn(&mut questions);

@@ -46,21 +46,23 @@ impl<'d> Questions<'d> {
         }
     }
 
-    /// The column for a role that every outbox has: the one `given` with `option`, or else the one `found`.
+    /// The column for a role that every outbox has: the one `given`, or else the one `found`. `read` looks
+    /// up a name.
     pub(super) fn column<'t>(
         &mut self,
         table: &'t Table,
-        (role, option): (&str, &str),
+        (role, options): (&str, &str),
         given: Option<&str>,
         found: Option<&'t Column>,
+        read: impl Fn(&str) -> Result<&'t Column, Failure>,
     ) -> Result<Option<&'t Column>, Failure> {
         match (given, found) {
-            (Some(name), _) => table.column(option, name).map(Some),
+            (Some(name), _) => read(name).map(Some),
             (None, Some(column)) => Ok(Some(column)),
             (None, None) => {
                 let doubt = format!("none of {} is clearly the {role}", names(&table.columns));
                 let question = format!("Column with the {role}");
-                self.ask((&doubt, &question, option), |it| table.column(option, it))
+                self.ask((&doubt, &question, options), read)
             }
         }
     }
