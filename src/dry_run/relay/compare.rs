@@ -85,7 +85,7 @@ pub(crate) struct Comparison {
     pub(crate) marker: Option<MarkerDoubt>,
     /// The relay's records were found, so no header of theirs is unknown.
     pub(crate) is_conclusive: bool,
-    remarks: Vec<String>,
+    pub(super) remarks: Vec<String>,
 }
 
 impl Comparison {
@@ -356,7 +356,10 @@ impl Evidence {
                 && !self.unsent.iter().all(|it| is_null(&it))
             {
                 let (theirs, ours) = kinds(&best);
-                let text = format!("the relay's value is {theirs}, and walpost's would be {ours}");
+                let text = format!(
+                    "the relay's value is {theirs}, and walpost's would be {ours}; see \
+                     --payload-column and --computed"
+                );
                 comparison.likeness = Likeness::Different(vec![(Part::Value, text)]);
             }
             return comparison;

@@ -111,9 +111,18 @@ pub(super) fn differences(
 pub(super) fn value_difference(pairs: &[Pair<'_>]) -> Option<(Part, String)> {
     let different = || pairs.iter().filter(|it| !it.has_equal_value());
     let cause = match different().map(|it| it.relation).min()? {
-        Relation::Wrapped => "the relay wraps the payload, and walpost would send it bare",
-        Relation::Unwrapped => "the relay sends only a part of the payload, and walpost all of it",
-        _ => "the relay converts the payload, or sends another column (see --payload-column)",
+        Relation::Wrapped => {
+            "the relay wraps the payload, and walpost would send it bare; describe the envelope \
+             with an option such as --computed 'json.value={\"data\":${payload}}'"
+        }
+        Relation::Unwrapped => {
+            "the relay sends only a part of the payload, and walpost all of it; select the part \
+             with an option such as --computed 'json.value=${payload.data}'"
+        }
+        _ => {
+            "the relay converts the payload, builds another envelope (see --computed), or sends \
+             another column (see --payload-column)"
+        }
     };
     let text = format!("{} values differ: {cause}", different().count());
     Some((Part::Value, text))
@@ -138,7 +147,8 @@ pub(super) fn lost_headers<'a>(
     };
     let options: String = lost.iter().filter_map(option).collect();
     let advice = if options.is_empty() {
-        "no column can supply them with --header; for a JSON column, see --headers-column"
+        "no column can supply them with --header; for a JSON column, see --headers-column, and for \
+         a constant or a JSON member, --computed"
             .to_owned()
     } else {
         format!("give{options}")
@@ -188,6 +198,9 @@ pub(super) fn key_advice(rows: &[&Row], is_key: impl Fn(usize, &[u8]) -> bool) -
                 .to_owned()
         }
         Some((name, _)) => format!("they have {name}, so give --key-column {}", quoted(name)),
-        None => "give --key-column if the relay uses another column".to_owned(),
+        None => {
+            "give --key-column if the relay uses another column, or --computed if it builds the key"
+                .to_owned()
+        }
     }
 }

@@ -7,6 +7,7 @@
 mod compare;
 mod differences;
 mod pairs;
+mod poison;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -20,6 +21,7 @@ pub(crate) use self::compare::{Comparison, Likeness, MarkerDoubt};
 
 use self::compare::Evidence;
 use self::pairs::{Message, Row, Topic};
+use self::poison::PoisonRows;
 use super::{Prediction, Router};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -28,9 +30,9 @@ use crate::config::internal::SourceConnector;
 use crate::kafka::KeyPartitioner;
 use crate::kafka::sample::{KeySample, Samples, sample_records, topic_names};
 use crate::postgres::row::Cell;
-use crate::records::Item;
+use crate::records::{Item, Poison};
 use crate::source::row::{Change, Details, Event, Operation};
-use crate::source::{ComparedTable, OutboxReader, ReplicationSlot, RowEvent};
+use crate::source::{OutboxReader, ReplicationSlot, RowEvent};
 
 /// Of the sent and of the unsent rows of each table.
 const ROWS: usize = 200;
@@ -71,6 +73,7 @@ impl RelayRows {
 #[derive(Debug, Default)]
 pub(crate) struct RelaySample {
     evidence: Evidence,
+    poison: PoisonRows,
     /// The keys in each topic, or why it could not be read.
     pub(crate) keys: Samples,
     /// Why nothing can be compared.
@@ -95,7 +98,9 @@ impl RelaySample {
         sample.evidence.deletes = rows.sent.is_none();
         sample.evidence.is_unmarked = rows.unsent.is_none();
         // Kafka is read last, so that it has every row that was sent by then.
-        if let Err(failure) = read_rows(connector, rows, &mut sample.evidence).await {
+        if let Err(failure) =
+            read_rows(connector, rows, &mut sample.evidence, &mut sample.poison).await
+        {
             sample.obstacle = Some(failure.to_string());
         }
         let rows = sample.evidence.sent.iter().chain(&sample.evidence.unsent);
@@ -112,6 +117,12 @@ impl RelaySample {
     }
 
     pub(crate) fn compare(&self, partitioner: KeyPartitioner) -> Comparison {
+        let mut comparison = self.compare_records(partitioner);
+        self.poison.report(&mut comparison);
+        comparison
+    }
+
+    fn compare_records(&self, partitioner: KeyPartitioner) -> Comparison {
         if let Some(reason) = &self.obstacle {
             return Comparison::not_proven(reason.as_str());
         }
@@ -129,6 +140,7 @@ async fn read_rows(
     connector: &SourceConnector,
     rows: &RelayRows,
     evidence: &mut Evidence,
+    poison: &mut PoisonRows,
 ) -> Result<(), Failure> {
     let mut router = Router::connect(connector, "relay comparison", Duration::ZERO).await?;
     let connector = connector.at(router.session.host());
@@ -140,25 +152,34 @@ async fn read_rows(
     let mut reader = OutboxReader::open(&connector.database, None, at).await?;
     for table in outbox_tables(&router.session, &connector).await? {
         let table = Arc::new(table);
-        for (condition, found) in [
-            (&rows.sent, &mut evidence.sent),
-            (&rows.unsent, &mut evidence.unsent),
+        let mut has_records = false;
+        for (condition, found, poison) in [
+            (&rows.sent, &mut evidence.sent, &mut poison.sent),
+            (&rows.unsent, &mut evidence.unsent, &mut poison.unsent),
         ] {
             if let Some(condition) = condition {
                 reader.select_latest(&table, condition, ROWS);
-                found.extend(route_rows(&mut reader, &mut router, &table).await?);
+                let (routed, read) = route_rows(&mut reader, &mut router, poison).await?;
+                has_records |= !routed.is_empty();
+                if read > 0 && !has_records {
+                    return Err(Failure::config(format!(
+                        "the latest rows of {} become no records; walpost preview shows why",
+                        table.label
+                    )));
+                }
+                found.extend(routed);
             }
         }
     }
     Ok(())
 }
 
-/// Leaves out rows that become no record, and fails if that holds for all.
+/// Returns the rows that become a record, and the number of all rows.
 async fn route_rows(
     reader: &mut OutboxReader,
     router: &mut Router,
-    table: &ComparedTable,
-) -> Result<Vec<Row>, Failure> {
+    poison: &mut Vec<Poison>,
+) -> Result<(Vec<Row>, usize), Failure> {
     let mut rows = Vec::new();
     let mut read = 0;
     while reader.ask().await? {
@@ -170,26 +191,19 @@ async fn route_rows(
             ),
             Some(RowEvent::Row(change, _)) => {
                 read += 1;
-                if let Some(Prediction::Publish(record, ..)) =
-                    router.outbox_event(Item::Change(change)).await?
-                {
-                    rows.push(Row {
+                match router.outbox_event(Item::Change(change)).await? {
+                    Some(Prediction::Publish(record, ..)) => rows.push(Row {
                         record: Message::new(&record),
                         columns: columns(&change),
-                    });
+                    }),
+                    Some(Prediction::Poison(event)) => poison.push(event),
+                    _ => {}
                 }
             }
             None => reader.fill().await?,
         }
     }
-    if read > 0 && rows.is_empty() {
-        Err(Failure::config(format!(
-            "the latest rows of {} become no records; walpost preview shows why",
-            table.label
-        )))
-    } else {
-        Ok(rows)
-    }
+    Ok((rows, read))
 }
 
 fn columns(change: &Change<'_>) -> BTreeMap<String, Vec<u8>> {

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::value::{Relation, Value, hash};
+use super::value::{Relation, Shape, Value, hash};
 use crate::common::record::Record;
 
 /// Shorter ids, such as serial numbers, occur in unrelated records.
@@ -57,6 +57,23 @@ pub(super) struct Row {
 }
 
 impl Row {
+    /// The columns that the record's value contains, which another envelope of this row would contain too.
+    /// Empty unless the id or a JSON object is among them, since other rows may share the remaining ones.
+    fn embedded_columns(&self) -> Vec<Value> {
+        let id = self.record.id.as_deref().map(str::as_bytes);
+        let mut embedded = Vec::new();
+        let mut identifies_row = false;
+        for bytes in self.columns.values().map(Vec::as_slice) {
+            let column = Value::new(Some(bytes));
+            if self.record.value.contains(&column) {
+                let is_document = column.is_distinctive && matches!(column.shape, Shape::Object(_));
+                identifies_row |= is_document || id == Some(bytes);
+                embedded.push(column);
+            }
+        }
+        if identifies_row { embedded } else { Vec::new() }
+    }
+
     fn has(&self, bytes: &[u8]) -> bool {
         let mut values = self.columns.values().map(Vec::as_slice);
         values.any(|it| it == bytes) || self.record.header_values().any(|it| it == bytes)
@@ -111,8 +128,8 @@ impl Pair<'_> {
         self.record.id.is_some() && self.record.id == self.row.record.id
     }
 
-    /// Whether more than a coincidence connects the record with the row.
-    fn is_plausible(&self) -> bool {
+    /// Whether more than a coincidence connects the record with the row, which has these `embedded` columns.
+    fn is_plausible(&self, embedded: &[Value]) -> bool {
         let ours = &self.row.record;
         let theirs = self.record;
         let shares_key = self.has_equal_key() && ours.key.is_some();
@@ -127,9 +144,13 @@ impl Pair<'_> {
                 }
                 Relation::Wrapped => shares_key || ours.value.is_distinctive,
                 Relation::Unwrapped => shares_key || theirs.value.is_distinctive,
-                // The relay has added or renamed members.
+                // The relay has added or renamed members, or its envelope differs from the template.
                 Relation::Other => {
-                    shares_key && !scalars.is_empty() && scalars.is_subset(&theirs.value.scalars)
+                    let has_scalars =
+                        !scalars.is_empty() && scalars.is_subset(&theirs.value.scalars);
+                    let has_columns =
+                        !embedded.is_empty() && embedded.iter().all(|it| theirs.value.contains(it));
+                    (shares_key && has_scalars) || (self.has_equal_key() && has_columns)
                 }
             }
     }
@@ -154,6 +175,7 @@ pub(super) fn find<'a>(rows: &[(usize, &'a Row)], topic: &'a Topic) -> Vec<Pair<
             .iter()
             .filter(|(_, it)| value.relation(&it.record.value) == Relation::Same);
         let is_unique = twins.count() == 1;
+        let embedded = row.embedded_columns();
         for (place, record) in topic.records.iter().enumerate().rev() {
             let pair = Pair {
                 index,
@@ -167,7 +189,7 @@ pub(super) fn find<'a>(rows: &[(usize, &'a Row)], topic: &'a Topic) -> Vec<Pair<
                 let id = record.id.as_ref().filter(|_| !is_unique);
                 id.is_none_or(|id| row.has(id.as_bytes()))
             };
-            if pair.is_plausible() && fits_id() {
+            if pair.is_plausible(&embedded) && fits_id() {
                 candidates.push((place, pair));
             }
         }

@@ -199,9 +199,43 @@ fn each_part_of_a_record_is_compared() {
 #[test]
 fn an_envelope_in_the_row_or_in_base64_is_a_difference() {
     let envelope = ("key-#", WRAPPED.1, &[ID][..]);
-    expect(&evidence(envelope, &[BARE]), &["sends only a part"]);
+    expect(
+        &evidence(envelope, &[BARE]),
+        &["sends only a part", "--computed"],
+    );
     let encoded = ("", r#"{"payload": "c2VjcmV0IQ=="}"#, &[][..]);
-    expect(&evidence(("", "secret!", &[]), &[encoded]), &["wraps"]);
+    expect(
+        &evidence(("", "secret!", &[]), &[encoded]),
+        &["wraps", "--computed"],
+    );
+}
+
+#[test]
+fn another_envelope_of_the_same_columns_is_a_difference_even_with_short_ids() {
+    let compare = |ours: &str, theirs: &str| {
+        let mut evidence = evidence(("k", ours, &[("id", "e#")]), &[("k", theirs, &[])]);
+        for (row, n) in evidence.sent.iter_mut().zip(EVENTS.rev()) {
+            let payload = format!(r#"{{"secret": {n}}}"#);
+            row.columns.remove("parity");
+            row.columns
+                .insert("id".to_owned(), format!("e{n}").into_bytes());
+            row.columns
+                .insert("payload".to_owned(), payload.into_bytes());
+        }
+        expect(&evidence, &[])
+    };
+    for (ours, identifies_row) in [
+        (r#"{"v": "new", "data": {"secret":#}}"#, true),
+        (r#"{"v": "new", "id": "e#", "type": "Placed"}"#, true),
+        (r#"{"v": "new", "type": "Placed"}"#, false),
+    ] {
+        let comparison = compare(ours, &ours.replace("new", "old"));
+        assert_eq!(comparison.changes_values(), identifies_row, "{ours}");
+        let names_option = comparison.warnings().any(|it| it.contains("--computed"));
+        assert_eq!(names_option, identifies_row, "{ours}");
+        let other_events = compare(ours, &ours.replace('#', "10#"));
+        assert!(!other_events.changes_values(), "{ours}");
+    }
 }
 
 #[test]

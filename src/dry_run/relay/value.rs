@@ -176,6 +176,11 @@ impl Value {
         scalar
     }
 
+    /// Whether `part` is this value or a member of it, in any spelling.
+    pub(super) fn contains(&self, part: &Self) -> bool {
+        part.relation(self) <= Relation::Wrapped
+    }
+
     /// How the `relay`'s value relates to this one.
     pub(super) fn relation(&self, relay: &Self) -> Relation {
         match () {

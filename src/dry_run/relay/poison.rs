@@ -1,0 +1,33 @@
+//! The sampled rows that are poison events. They have no record to compare, so they are reported separately.
+
+use super::compare::{Comparison, Likeness};
+use crate::common::text::counted;
+use crate::records::Poison;
+
+#[derive(Debug, Default)]
+pub(super) struct PoisonRows {
+    pub(super) sent: Vec<Poison>,
+    pub(super) unsent: Vec<Poison>,
+}
+
+impl PoisonRows {
+    /// Adds a warning. The records are not identical if the relay has sent a row that walpost cannot send.
+    pub(super) fn report(&self, comparison: &mut Comparison) {
+        let Some(example) = self.sent.first().or(self.unsent.first()) else {
+            return;
+        };
+        let column = example.column.as_ref().map(|it| format!("column {it:?}: "));
+        comparison.remarks.push(format!(
+            "walpost cannot publish {} of the latest rows: {}{}",
+            self.sent.len() + self.unsent.len(),
+            column.unwrap_or_default(),
+            example.reason
+        ));
+        if !self.sent.is_empty() && matches!(comparison.likeness, Likeness::Identical(_)) {
+            comparison.likeness = Likeness::NotProven(format!(
+                "{} would be poison",
+                counted(self.sent.len(), "sent row", "sent rows")
+            ));
+        }
+    }
+}
