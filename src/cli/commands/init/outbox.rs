@@ -95,6 +95,9 @@ pub(super) async fn find(
                      relay reads this table, give --delete-sent, or --topic {}", quoted(&format!("{{{topic}}}"))
                 ));
             }
+            if let Some(warning) = polled::event_id_warning(session, &table).await? {
+                dialogue.tell(format!("warning: {warning}"));
+            }
             // Offsets are stored under the name, so a polled table elsewhere must not change it.
             if is_alone {
                 outbox.name = own;

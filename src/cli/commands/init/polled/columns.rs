@@ -48,6 +48,27 @@ pub(super) fn id(table: &Table) -> Option<&Column> {
     primary.or_else(|| table.find(ID, SCALARS))
 }
 
+/// A unique column such as `event_id` beside an `id` that only numbers the rows, and a warning that lacks
+/// only its remedy.
+pub(super) fn other_event_id<'t>(table: &'t Table, id: &Column) -> Option<(&'t Column, String)> {
+    if id.kind != Kind::Integer {
+        return None;
+    }
+    let mut named = ID.split(' ').filter_map(|name| table.find(name, SCALARS));
+    let other = named.find(|it| it.name != id.name && it.identifies_row)?;
+    let condition = if other.nullable {
+        " and is never NULL"
+    } else {
+        ""
+    };
+    let text = format!(
+        "the header id will have the number in {}, but {} is unique too; if that is the event's \
+         id{condition}",
+        id.name, other.name
+    );
+    Some((other, text))
+}
+
 pub(super) fn payload(table: &Table) -> Option<&Column> {
     table.find(PAYLOAD, DOCUMENTS)
 }

@@ -1,5 +1,10 @@
 //! `--where`: the rows that belong to the connector.
 
+use fancy_regex::Regex;
+
+use super::catalog::names;
+use super::marker::Marker;
+use super::questions::Questions;
 use crate::common::error::Failure;
 use crate::kafka::murmur2;
 use crate::postgres::Session;
@@ -34,6 +39,18 @@ fn tag(table: &str, plan: &[String]) -> String {
     format!("{hash:08x}")
 }
 
+/// Whether the condition of `plan` reads a column, whose name is quoted where SQL needs that.
+fn reads(plan: &[String], column: &str) -> bool {
+    // A constant keeps its quotes, a type its `::` and a function its `(`, so none equals a column's name.
+    let token = Regex::new(r#"'[^']*'|(::)?(("[^"]*")+|[\w$]+)\(?"#);
+    let text = plan.join("\n");
+    let mut tokens = token
+        .iter()
+        .flat_map(|it| it.find_iter(text.as_str()))
+        .flatten();
+    tokens.any(|it| it.as_str() == column)
+}
+
 impl Filter {
     /// `table` is its name in SQL.
     pub(super) async fn new(session: &Session, table: &str, text: &str) -> Result<Self, Failure> {
@@ -48,6 +65,22 @@ impl Filter {
             plan,
             sql: format!("({text})"),
         })
+    }
+
+    /// Verification reads only the rows that meet the condition now, which a marked row may not.
+    pub(super) fn warn_of_marker(&self, marker: &Marker<'_>, questions: &mut Questions<'_>) {
+        let Marker::Update { set, .. } = marker else {
+            return;
+        };
+        let columns = set.iter().map(|(column, _)| *column);
+        let read = names(columns.filter(|it| reads(&self.plan, &it.sql)));
+        if !read.is_empty() {
+            questions.warn(format!(
+                "--where reads the sent marker ({read}), which blinds verification: a marked row that \
+                 no longer meets the condition is never compared with Kafka. Leave the marker out of \
+                 --where; the snapshot skips sent rows anyway"
+            ));
+        }
     }
 
     /// A publication of the table with this row filter and every column. It must publish only inserts:
@@ -82,6 +115,24 @@ impl Filter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_reference_reads_a_column() {
+        for (condition, column, expected) in [
+            ("((state)::text = 'NEW'::text)", "state", true),
+            ("(NOT outbox.sent)", "sent", true),
+            (r#"("it's ""sent""" IS NULL)"#, r#""it's ""sent""""#, true),
+            ("(kind = 'it''s state'::state)", "state", false),
+            ("(state(order_state) > 0)", "state", false),
+            (r#"("old state" > 0)"#, "state", false),
+        ] {
+            assert_eq!(
+                reads(&[condition.to_owned()], column),
+                expected,
+                "{condition}"
+            );
+        }
+    }
 
     #[test]
     fn the_tag_has_its_released_value() {

@@ -8,6 +8,7 @@ use super::marker::{self, Marker};
 use super::order::{self, Order};
 use super::questions::Questions;
 use crate::common::error::Failure;
+use crate::common::shell::quoted;
 use crate::dry_run::relay::RelayRows;
 use crate::postgres::Session;
 use crate::records::is_topic;
@@ -40,6 +41,11 @@ impl<'t> Layout<'t> {
         let id = questions.column(table, ("event id", "--id-column"), given, found, |name| {
             table.column("--id-column", name)
         })?;
+        if given.is_none()
+            && let Some((other, text)) = id.and_then(|id| columns::other_event_id(table, id))
+        {
+            questions.warn(format!("{text}, give --id-column {}", quoted(&other.name)));
+        }
         let given = options.payload_column.as_deref();
         let found = columns::certain_payload(table);
         let payload =

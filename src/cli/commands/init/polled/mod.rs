@@ -184,6 +184,22 @@ pub(super) async fn possible_markers(session: &Session, table: &str) -> Result<S
     }
 }
 
+/// A warning if a table that no relay polls has a likelier event id than the chosen one.
+pub(super) async fn event_id_warning(
+    session: &Session,
+    outbox: &OutboxTable,
+) -> Result<Option<String>, Failure> {
+    let table = catalog::named(session, &outbox.label()).await?;
+    let id = table.columns.iter().find(|it| it.name == outbox.columns.id);
+    let other = id.and_then(|id| columns::other_event_id(&table, id));
+    Ok(other.map(|(other, text)| {
+        format!(
+            "{text}, set transforms.outbox.table.field.event.id={}",
+            other.name
+        )
+    }))
+}
+
 pub(super) async fn examine(
     session: &Session,
     table: &str,
@@ -207,6 +223,9 @@ pub(super) async fn examine(
     let unsent = catalog::count(session, &table, layout.unsent()).await?;
     let topics = layout.topics(session, &mut questions).await?;
     layout.warn(&mut questions);
+    if let Some(filter) = &filter {
+        filter.warn_of_marker(&layout.marker, &mut questions);
+    }
     effects::warn(session, &layout, &mut questions).await?;
     if let Some(exhausted) = columns::exhausted(&table) {
         let condition = format!("({}) AND {exhausted}", layout.unsent());
