@@ -25,6 +25,7 @@ pub(super) struct Case {
     pub(super) topic: &'static str,
     /// The length of the schema id in front of key and value.
     pub(super) framing: usize,
+    /// Empty for a record without a key.
     pub(super) key: &'static [u8],
     pub(super) value: &'static [u8],
     pub(super) headers: &'static str,
@@ -115,6 +116,38 @@ pub(super) const ALL: &[Case] = &[
         names: &["accounts"],
         setup: "alter table outbox add tenant text default 'acme'",
         value: br#"{"payload":{"days":3,"status":"paid"},"eventType":"Paid","tenant":"acme"}"#,
+        ..PLAIN
+    },
+    Case {
+        files: &["computed-envelope.json"],
+        write: r#"insert into outbox (id, aggregatetype, aggregateid, type, payload)
+                  values ('$ID', '$NAME', '4711', 'Paid', '{"total": 19.90}')"#,
+        value: br#"{"eventId":"$ID","eventType":"Paid","eventVersion":2,"aggregateId":"4711","data":{"total": 19.90}}"#,
+        ..PLAIN
+    },
+    Case {
+        files: &["eventuate.json"],
+        setup: "create schema eventuate;
+                create table eventuate.message (id varchar(1000) primary key, destination text not null, headers text not null,
+                    payload text not null, published smallint default 0, message_partition smallint, creation_time bigint)",
+        write: r#"insert into eventuate.message values ('$ID', '$NAME.Order', '{"PARTITION_ID":"4711"}', '{"total":19.90}')"#,
+        topic: "$NAME.Order",
+        value: br#"{"payload":"{\"total\":19.90}","headers":{"PARTITION_ID":"4711"}}"#,
+        row: Some(("select id from eventuate.message where published = 1", "$ID")),
+        ..PLAIN
+    },
+    Case {
+        files: &["watermill.json"],
+        setup: r#"create table watermill_forwarder_topic ("offset" bigserial, uuid varchar(36) not null,
+                      created_at timestamp not null default now(), payload json, metadata json,
+                      transaction_id xid8 not null, primary key (transaction_id, "offset"))"#,
+        write: r#"insert into watermill_forwarder_topic (uuid, payload, metadata, transaction_id) values ('$ID',
+                      '{"destination_topic":"$NAME.events","uuid":"m-1","payload":"AP8=","metadata":{"team":"R\u0026D"}}',
+                      '{}', pg_current_xact_id())"#,
+        topic: "$NAME.events",
+        key: b"",
+        value: b"\x00\xff",
+        headers: "id=$ID _watermill_message_uuid=m-1 team=R&D",
         ..PLAIN
     },
     Case {

@@ -132,10 +132,14 @@ impl Site {
                 .escape_ascii()
                 .to_string()
         };
-        assert_eq!(unframed(&record.key), case.key.escape_ascii().to_string());
+        if case.key.is_empty() {
+            assert_eq!(record.key, None);
+        } else {
+            assert_eq!(unframed(&record.key), case.key.escape_ascii().to_string());
+        }
         assert_eq!(
             unframed(&record.value),
-            case.value.escape_ascii().to_string()
+            case.value.escape_ascii().to_string().replace("$ID", ID)
         );
         // These hold the ids of the run and of the schemas.
         let is_fixed =
