@@ -21,7 +21,7 @@
 #       prometheus           Prometheus and promtool
 #       drivers              for Postgres, Kafka and Connect, in Python, Go, Node and Java
 #       collector            what the OpenTelemetry Collector receives spans with; needs Go
-#       watermill            an application with Watermill's outbox, relay and consumer; needs Go
+#       watermill            an application with Watermill's outbox, relay, forwarder and consumer; needs Go
 #       wagtail              a Django application with a long history of migrations; needs Python
 #       browser              Chromium with its WebDriver, and an accessibility checker
 #       pngquant             shrinks the screenshots

@@ -1,10 +1,15 @@
-// An application that uses Watermill's Postgres queue schema as its outbox.
+// An application that has its outbox in Watermill's Postgres tables. With the queue schema:
 //
 //	watermill write   TOPIC DATABASE_URL           inserts messages, and prints each after its commit
 //	watermill relay   TOPIC DATABASE_URL BROKER    sends the unsent rows to Kafka, and marks them
 //	watermill consume TOPIC BROKER                 prints each message that it receives
 //
-// A message is printed as one line of JSON. The writer and the relay stop cleanly on SIGTERM.
+// With the forwarder and the default schema, which has no sent marker:
+//
+//	watermill wrap    TOPIC DATABASE_URL           as write, with each message in the forwarder's envelope
+//	watermill forward TOPIC DATABASE_URL BROKER    runs the forwarder, which takes the topic from the envelope
+//
+// A message is printed as one line of JSON. All but the consumer stop cleanly on SIGTERM.
 package main
 
 import (
@@ -22,6 +27,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/ThreeDotsLabs/watermill-sql/v4/pkg/sql"
+	"github.com/ThreeDotsLabs/watermill/components/forwarder"
 	"github.com/ThreeDotsLabs/watermill/message"
 	_ "github.com/lib/pq"
 )
@@ -31,7 +37,12 @@ var logger = watermill.NewStdLogger(false, false)
 func main() {
 	switch topic := os.Args[2]; os.Args[1] {
 	case "write":
-		write(topic, connect(os.Args[3]))
+		write(topic, outbox(os.Args[3], sql.PostgreSQLQueueSchema{}), jsonPayload)
+	case "wrap":
+		table := outbox(os.Args[3], sql.DefaultPostgreSQLSchema{})
+		write(topic, forwarder.NewPublisher(table, forwarder.PublisherConfig{}), anyPayload)
+	case "forward":
+		forward(connect(os.Args[3]), os.Args[4:])
 	case "relay":
 		relay(topic, connect(os.Args[3]), os.Args[4:])
 	case "consume":
@@ -41,14 +52,34 @@ func main() {
 	}
 }
 
-func write(topic string, database sql.Beginner) {
+func outbox(url string, schema sql.SchemaAdapter) message.Publisher {
+	config := sql.PublisherConfig{SchemaAdapter: schema, AutoInitializeSchema: true}
+	return must(sql.NewPublisher(connect(url), config, logger))
+}
+
+// Parsing and printing this JSON again would change its spacing, order, escapes and number.
+func jsonPayload(n int) []byte {
+	return fmt.Appendf(nil, `{"n":%d,  "city": "Köln \u0026 Bonn", "amount": 1.10}`, n)
+}
+
+// An envelope can also hold binary, empty and null payloads.
+func anyPayload(n int) []byte {
+	switch n % 10 {
+	case 1:
+		return fmt.Appendf(nil, "\x00\xff\xfe\xfb ${uuid} %d", n)
+	case 2:
+		return []byte{}
+	case 3:
+		return nil
+	default:
+		return jsonPayload(n)
+	}
+}
+
+func write(topic string, publisher message.Publisher, payload func(int) []byte) {
 	stop := terminated()
-	config := sql.PublisherConfig{SchemaAdapter: sql.PostgreSQLQueueSchema{}, AutoInitializeSchema: true}
-	publisher := must(sql.NewPublisher(database, config, logger))
 	for n := 0; stop.Err() == nil; n++ {
-		// Parsing and printing this JSON again would change its spacing, order, escapes and number.
-		payload := fmt.Appendf(nil, `{"n":%d,  "city": "Köln \u0026 Bonn", "amount": 1.10}`, n)
-		event := message.NewMessage(watermill.NewUUID(), payload)
+		event := message.NewMessage(watermill.NewUUID(), payload(n))
 		// Every third message has no metadata.
 		if n%3 != 0 {
 			event.Metadata.Set("correlation_id", watermill.NewUUID())
@@ -76,14 +107,27 @@ func relay(topic string, database sql.Beginner, brokers []string) {
 		OffsetsAdapter: sql.PostgreSQLQueueOffsetsAdapter{},
 		PollInterval:   50 * time.Millisecond,
 	}, logger))
-	publisher := must(kafka.NewPublisher(kafka.PublisherConfig{
-		Brokers:   brokers,
-		Marshaler: kafka.DefaultMarshaler{},
-	}, logger))
+	publisher := producer(brokers)
 	for event := range must(subscriber.Subscribe(context.Background(), topic)) {
 		check(publisher.Publish(topic, event))
 		event.Ack()
 	}
+}
+
+func forward(database sql.Beginner, brokers []string) {
+	stop := terminated()
+	subscriber := must(sql.NewSubscriber(database, sql.SubscriberConfig{
+		SchemaAdapter:    sql.DefaultPostgreSQLSchema{},
+		OffsetsAdapter:   sql.DefaultPostgreSQLOffsetsAdapter{},
+		InitializeSchema: true,
+		PollInterval:     50 * time.Millisecond,
+	}, logger))
+	check(must(forwarder.NewForwarder(subscriber, producer(brokers), logger, forwarder.Config{})).Run(stop))
+}
+
+func producer(brokers []string) message.Publisher {
+	config := kafka.PublisherConfig{Brokers: brokers, Marshaler: kafka.DefaultMarshaler{}}
+	return must(kafka.NewPublisher(config, logger))
 }
 
 func consume(topic string, brokers []string) {
@@ -102,7 +146,8 @@ func consume(topic string, brokers []string) {
 }
 
 func show(event *message.Message) {
-	line := map[string]any{"uuid": event.UUID, "payload": string(event.Payload), "metadata": event.Metadata}
+	// The payload is printed in base64, which keeps bytes that are not UTF-8.
+	line := map[string]any{"uuid": event.UUID, "payload": event.Payload, "metadata": event.Metadata}
 	check(json.NewEncoder(os.Stdout).Encode(line))
 }
 

@@ -1,14 +1,15 @@
-//! The cut-over from Watermill's relay and the rollback, as Watermill's consumer sees them.
+//! The cut-over from Watermill's relay or forwarder, and the rollback, as Watermill's consumer sees them.
 //!
 //! The application is `tests/services/watermill.go`.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use serde_json::Value;
 
 use crate::commands::init::{PASSWORD, file, fresh, init, start, url};
+use crate::manual::read;
 use crate::support::cleanup::{self, Service, Signal};
 use crate::support::command::run_with;
 use crate::support::plain::plain;
@@ -16,6 +17,22 @@ use crate::support::{consumer, postgres as server, random, services, wait};
 
 /// The least number of messages in each phase.
 const PHASE: usize = 50;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sender {
+    Forwarder,
+    Walpost,
+}
+
+impl Sender {
+    /// Watermill presents walpost's `id` header as metadata.
+    fn of(message: &Value) -> Self {
+        match message["metadata"].get("id") {
+            Some(_) => Self::Walpost,
+            None => Self::Forwarder,
+        }
+    }
+}
 
 /// The application's writer, relay or consumer.
 struct Watermill {
@@ -54,6 +71,13 @@ impl Watermill {
 
     fn wait_for_more(&mut self) {
         self.wait_for(self.messages().len() + PHASE);
+    }
+
+    fn wait_for_message(&self, written: &Value, sender: Sender) {
+        let is_wanted = |it: &Value| it["uuid"] == written["uuid"] && Sender::of(it) == sender;
+        wait::until("Watermill receives the message", wait::SOON, || {
+            self.messages().iter().any(is_wanted)
+        });
     }
 
     fn stop(&mut self) {
@@ -138,4 +162,75 @@ fn its_consumer_receives_each_message_once_across_a_cut_over_and_a_rollback() {
     for (received, expected) in received.iter().zip(&expected) {
         assert_eq!(received, expected);
     }
+}
+
+/// The options of the guide's command for the forwarder.
+fn forwarder_options(guide: &str) -> Vec<&str> {
+    let start = guide.find("--table watermill_forwarder_topic").unwrap();
+    let (command, _) = guide[start..].split_once("```").unwrap();
+    let words = command.split_whitespace().filter(|word| *word != "\\");
+    words.map(|word| word.trim_matches('\'')).collect()
+}
+
+fn skip_snapshot(path: &Path) {
+    let mut connector: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
+    connector["config"]["snapshot.mode"] = "no_data".into();
+    fs::write(path, connector.to_string()).unwrap();
+}
+
+#[test]
+fn its_consumer_receives_every_message_unchanged_across_a_cut_over_from_the_forwarder() {
+    let scene = fresh();
+    scene.postgres.use_default_scram_iterations();
+    let (topic, kafka) = (scene.name.clone(), scene.kafka.bootstrap());
+    let login = format!("{}:{}", server::USER, server::PASSWORD);
+    let database = url(&scene, &login) + "?sslmode=disable";
+    scene.kafka.create_topic(&topic, 1, &[]);
+    let mut writer = Watermill::start(&["wrap", &topic, &database]);
+    writer.wait_for(1);
+    let mut forwarder = Watermill::start(&["forward", &topic, &database, &kafka]);
+    let mut receiver = Watermill::start(&["consume", &topic, &kafka]);
+    receiver.wait_for(PHASE);
+
+    // `init` compares the latest rows, so a forwarder that lags far behind would prove nothing.
+    writer.service.signal(Signal::STOP);
+    receiver.wait_for(writer.messages().len());
+    let guide = read("docs/replacing-a-polling-relay.md");
+    let options = forwarder_options(&guide);
+    let bare = [
+        &options[..2],
+        &["--no-marker", "--no-key", "--topic", &topic],
+    ]
+    .concat();
+    init(&scene, &bare)
+        .expect(2)
+        .says(&["sends only a part", "--computed"]);
+    init(&scene, &[&options[..], &["--install"]].concat())
+        .expect(0)
+        .says(&["identical for", "Keep the polling relay running"]);
+    skip_snapshot(&file(&scene));
+    writer.service.signal(Signal::CONT);
+
+    let mut walpost = start(&scene);
+    writer.wait_for_more();
+    receiver.wait_for_message(writer.messages().last().unwrap(), Sender::Forwarder);
+    forwarder.stop();
+    writer.wait_for_more();
+    writer.stop();
+    let written = writer.messages();
+    receiver.wait_for_message(written.last().unwrap(), Sender::Walpost);
+    walpost.stop();
+
+    let (forwarded, mut streamed): (Vec<_>, Vec<_>) = receiver
+        .messages()
+        .into_iter()
+        .partition(|message| Sender::of(message) == Sender::Forwarder);
+    for message in &mut streamed {
+        message["metadata"].as_object_mut().unwrap().remove("id");
+    }
+    // The forwarder has sent the first messages and walpost the last ones, with an overlap.
+    assert_eq!(forwarded, written[..forwarded.len()]);
+    assert_eq!(streamed, written[written.len() - streamed.len()..]);
+    assert!(forwarded.len() + streamed.len() > written.len());
+    assert!(forwarded.len() < written.len() && streamed.len() < written.len());
 }
