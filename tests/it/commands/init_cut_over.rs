@@ -123,7 +123,11 @@ fn a_payload_that_the_relay_wraps_is_rejected_with_and_without_sent_rows() {
         "select headers::json ->> 'PARTITION_ID', json_build_object('payload', payload, 'headers',
            headers::json), '{}' from message",
     );
-    let causes = ["the relay wraps the payload", "--accept-differences"];
+    let causes = [
+        "the relay wraps the payload",
+        "--computed",
+        "--accept-differences",
+    ];
     is_rejected(&mut scene, &["--table", "message"], &causes);
     scene.sql(
         r#"truncate message; insert into message values ('m9', 'orders', '{}', '{"order": 9, "note": ""}')"#,
@@ -133,6 +137,53 @@ fn a_payload_that_the_relay_wraps_is_rejected_with_and_without_sent_rows() {
         &["--table", "message", "--delete-sent"],
         &causes,
     );
+}
+
+#[test]
+fn computed_columns_are_compared_with_the_envelope_and_written_unchanged() {
+    const TEMPLATE: &str = r#"{"id":${id},"source":"a=\"b\"\\ \u00e9 é,","user":"${env:PGPASSWORD}","status":${status}}"#;
+    let mut scene = with_table(
+        fresh(),
+        "create table outbox (id int primary key, context json, status text, sent bool);
+         insert into outbox select n, json_build_object('key', key), 'confidential', true from events",
+    );
+    let envelope = TEMPLATE
+        .replace("${env:PGPASSWORD}", server::PASSWORD)
+        .replace("${status}", "\"confidential\"");
+    relay(
+        &mut scene,
+        &format!("select key, replace('{envelope}', '${{id}}', n::text), '{{}}' from events"),
+    );
+    let (marker, key) = ("--sent-column=sent", "--computed=text.key=${context.key}");
+    let value = format!("--computed=json.value={TEMPLATE}");
+    let wrong = value.replace("a=", "c=");
+    is_rejected(
+        &mut scene,
+        &[marker, key, &wrong],
+        &["8 values differ", "--computed"],
+    );
+    let done = install(&scene, &[marker, key, &value]).expect(0);
+    assert!(!done.stderr.contains("another spelling"), "{done:?}");
+    done.says(&["identical for 8 records"]);
+    let written = property(&scene, "transforms.outbox.computed.json.value");
+    assert_eq!(written.as_deref(), Some(TEMPLATE));
+
+    let mut running = start(&scene);
+    scene.sql(r#"insert into outbox values (9, '{"key": "k"}', 'confidential', false)"#);
+    let mut tail = scene.follow(&[&scene.name]);
+    let record = &tail.exactly(9)[8];
+    assert_eq!(record.key_text(), "k");
+    assert_eq!(record.value_text(), envelope.replace("${id}", "9"));
+    running.stop();
+
+    // The only unsent row is poison, and then a sent row is too.
+    scene.sql("update outbox set context = '{}', sent = false where id = 9");
+    install(&scene, &[marker, key, &value]).says(&["identical for 8", "cannot publish 1 of"]);
+    scene.sql("update outbox set context = '{}' where id = 4");
+    install(&scene, &[marker, key, &value]).says(&[
+        "not proven: 1 sent row would be poison",
+        "cannot publish 2 of",
+    ]);
 }
 
 #[test]
@@ -226,6 +277,11 @@ fn each_condition_has_its_own_name_slot_and_publication() {
     );
     let list = ["--no-key", "--where", "h IN ('a', 'c')"];
     is_rejected(&mut scene, &list, &["no enums", "instead of IN"]);
+    let blind = "reads the sent marker (sent), which blinds verification";
+    for (condition, is_blind) in [("h = 'a' and not SENT", true), ("h = 'sent'", false)] {
+        let done = init(&scene, &["--topic", &scene.name, "--where", condition]);
+        assert_eq!(done.stderr.contains(blind), is_blind, "{done:?}");
+    }
     let mut names = |options: &[&str]| {
         install(&scene, options).expect(0);
         let written = std::fs::read_to_string(file(&scene)).unwrap();

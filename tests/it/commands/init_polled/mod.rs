@@ -117,7 +117,7 @@ fn tables_of_public_projects_are_recognized() {
 
 #[test]
 fn each_rule_concludes_asks_or_rejects() {
-    assert_eq!(run_cases(include_str!("rules.sql")).0, 50);
+    assert_eq!(run_cases(include_str!("rules.sql")).0, 54);
 }
 
 /// Fills the topic as a relay with librdkafka's default partitioner would: the keys `k0` to `k39`.
@@ -316,6 +316,18 @@ fn columns_that_could_be_a_marker_cause_a_warning_once_there_are_rows() {
         .says(&[WARNING, "in shipped, left_at, give --sent-column"]);
     scene.sql("truncate outbox");
     assert!(is_silent(&scene));
+}
+
+#[test]
+fn a_unique_event_id_is_pointed_out_in_a_table_without_a_relay() {
+    const ADVICE: &str = "set transforms.outbox.table.field.event.id=event_id";
+    let mut scene = Scene::new("init");
+    scene.sql("alter table outbox drop id cascade; alter table outbox add id serial primary key, add event_id uuid");
+    assert!(!init(&scene, &[]).expect(0).stderr.contains(ADVICE));
+    scene.sql("create unique index on outbox (event_id)");
+    init(&scene, &["--force"])
+        .expect(0)
+        .says(&["is never NULL", ADVICE]);
 }
 
 #[test]

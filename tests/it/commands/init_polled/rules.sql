@@ -317,3 +317,33 @@ create table outbox (tenant_id int, id serial, topic text, payload text, sent bo
 -- says: id has no unique index of its own
 create table outbox (tenant_id int, id int, topic text, payload text, sent bool, primary key (tenant_id, id));
 create index on outbox (id);
+
+-- case: a unique event id beside a serial id
+-- says: id id key | give --id-column event_id
+create table outbox (id serial primary key, event_id uuid not null unique, topic text, payload text, sent bool);
+
+-- case: a value that is computed, without a payload column
+-- asks: clearly the payload: give --payload-column, or --computed
+-- with: --computed json.v={"id":${id},"loan":${loan}} --payload-column v
+-- says: computed v = {"id":${id},"loan":${loan}} | payload v
+-- rejects: --computed json.value | expected KIND.NAME=TEMPLATE
+-- rejects: --computed json.value={ | --computed json.value:
+-- rejects: --computed text.value=${absent} | has no column "absent"
+-- rejects: --computed text.loan=a | already named loan
+-- rejects: --computed text.value=a --computed json.value=1 | already named value
+-- rejects: --computed text.value=a --id-column value | value is computed
+-- rejects: --computed text.value=a --computed text.k=b | no part of the record uses k
+create table outbox (id serial primary key, topic text, loan int, sent bool);
+
+-- case: a status that a template reads
+-- options: --computed json.value={"status":${status}}
+-- asks: status is named like a marker, but a template reads it
+-- with: --delete-sent
+-- says: payload value | sent deleted
+create table outbox (id serial primary key, topic text, status text check (status in ('NEW', 'DONE')));
+
+-- case: computed columns named after the parts of a record precede the stored ones
+-- options: --computed text.topic=${payload.to} --computed text.key=${payload.k} --computed json.headers=${payload.h}
+-- says: key key | topic {topic} | headers headers | cannot publish 1 of the latest rows: column
+create table outbox (id serial primary key, destination text, kafka_key text, payload json, sent bool);
+insert into outbox (payload, sent) values ('{}', true);
