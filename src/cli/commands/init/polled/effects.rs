@@ -103,6 +103,7 @@ async fn left_empty<'t>(
     {
         let is_null = |rows: &str| format!("({rows}) AND {} IS NULL", column.sql);
         if known.iter().any(|it| it.name == column.name)
+            || table.is_referenced(column)
             || any(session, table, &is_null(sent)).await?
         {
             continue;

@@ -115,7 +115,7 @@ impl<'t> Layout<'t> {
         }
     }
 
-    /// The columns that a record is made of, including those that templates read.
+    /// The columns that a record is made of, without those that only templates read.
     pub(super) fn record_columns(&self) -> impl Iterator<Item = &'t Column> {
         let optional = [
             self.key,
@@ -125,17 +125,7 @@ impl<'t> Layout<'t> {
         ];
         let placed = self.placed.iter().map(|(column, _)| *column);
         let required = [self.id, self.payload].into_iter();
-        let table = self.table;
-        let mut all: Vec<&Column> = required
-            .chain(optional.into_iter().flatten())
-            .chain(placed)
-            .collect();
-        for column in table.columns.iter().filter(|it| table.is_referenced(it)) {
-            if all.iter().all(|it| it.name != column.name) {
-                all.push(column);
-            }
-        }
-        all.into_iter()
+        required.chain(optional.into_iter().flatten()).chain(placed)
     }
 
     /// What happens to a sent row, for the user.
@@ -225,7 +215,10 @@ impl<'t> Layout<'t> {
                 "the unsent condition ignores {failures}, so it may include rows that the relay abandoned"
             ));
         }
-        let is_unused = |column: &&Column| self.record_columns().all(|it| it.name != column.name);
+        let is_unused = |column: &&Column| {
+            !self.table.is_referenced(column)
+                && self.record_columns().all(|it| it.name != column.name)
+        };
         let unused = names(
             all.iter()
                 .filter(is_unused)
