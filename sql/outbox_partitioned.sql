@@ -12,7 +12,7 @@
 DO $install$
 BEGIN
 
--- An existing table must have this file's layout.
+-- An existing table must have this file's layout, unless an earlier run has set it up.
 DECLARE
     existing regclass := to_regclass(quote_ident(current_schema()) || '.outbox');
     lacking  text := string_agg(name, ', ')
@@ -23,9 +23,14 @@ DECLARE
                          WHEN 'created_at' THEN atttypid NOT IN ('timestamptz'::regtype, 'timestamp'::regtype)
                          WHEN 'resend' THEN atttypid <> 'boolean'::regtype
                      END;
+    is_new   boolean := NOT EXISTS (
+                         SELECT FROM pg_attribute, pg_proc
+                         WHERE attrelid = existing AND attname = 'resend' AND proname = 'outbox_resend'
+                           AND pronamespace = quote_ident(current_schema())::regnamespace
+                     );
     problem  text := CASE
-                         WHEN lacking IS NOT NULL THEN 'has no column ' || lacking
-                         WHEN mistyped IS NOT NULL THEN 'has an unsupported type in column ' || mistyped
+                         WHEN is_new AND lacking IS NOT NULL THEN 'has no column ' || lacking
+                         WHEN is_new AND mistyped IS NOT NULL THEN 'has an unsupported type in column ' || mistyped
                          WHEN pg_get_partkeydef(existing) IS DISTINCT FROM 'RANGE (created_at)'
                              THEN 'is not partitioned by a range of created_at'
                      END;

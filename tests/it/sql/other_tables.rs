@@ -56,6 +56,29 @@ fn no_file_changes_a_table_that_it_does_not_fit() {
 }
 
 #[test]
+fn a_released_outbox_with_renamed_columns_is_upgraded() {
+    let plain = include_str!("../../releases/b6df2ad/sql/outbox.sql");
+    let partitioned = include_str!("../../releases/b6df2ad/sql/outbox_partitioned.sql");
+    for (name, released) in [
+        ("outbox.sql", plain),
+        ("outbox_partitioned.sql", partitioned),
+    ] {
+        let mut scene = scene(&[]);
+        scene.sql(released);
+        scene.sql("alter table outbox drop type; alter table outbox rename payload to body");
+        scene.sql(&file(name));
+        scene.sql(
+            "insert into outbox (aggregatetype, aggregateid) values ('order', 'k');
+             select outbox_resend(id) from outbox",
+        );
+        assert_eq!(
+            scene.number("select count(*) from outbox where resend"),
+            Some(1)
+        );
+    }
+}
+
+#[test]
 fn a_report_of_a_missing_event_draws_a_serial_id() {
     let mut scene = scene(&["outbox.sql", "guards.sql"]);
     scene.sql(
