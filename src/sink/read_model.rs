@@ -307,7 +307,7 @@ impl ReadModel {
         })
     }
 
-    /// Passes `events` through the inbox without applying them, and rolls back.
+    /// Passes `events` through the inbox, plans `apply.statement` for the first due one, and rolls back.
     pub(super) async fn try_accept(&self, events: &[&Event<'_>]) -> Result<(), Failure> {
         // In a conflict with the running sink, this transaction ends before a deadlock is detected.
         const TIMEOUTS: &str =
@@ -316,11 +316,34 @@ impl ReadModel {
         let accepting = async {
             self.db.session().run(ATTEMPT, TIMEOUTS).await?;
             self.adopt_legacy_ids(events).await?;
-            self.accept.rows(&[Some(&batch)]).await
+            let rows = self.accept.rows(&[Some(&batch)]).await?;
+            let due = due_events(&rows, events)?;
+            match due.first() {
+                Some(first) if !first.waited => self.plan_for(&first.event).await,
+                _ => Ok(()),
+            }
         };
         let accepted = self.db.begin(accepting).await?;
         self.db.rollback().await?;
-        accepted.map(drop).map_err(explain_collision)
+        accepted.map_err(explain_collision)
+    }
+
+    /// Fails if the planner rejects a value of `event`, as in a cast. That predicts only a session's first
+    /// event: later ones can get a generic plan, which may never evaluate the expression.
+    async fn plan_for(&self, event: &Event<'_>) -> Result<(), Failure> {
+        let mut explain = self.sink.statement.clone();
+        explain.sql.insert_str(0, "EXPLAIN (ANALYZE false) ");
+        let parameters = self.sink.statement.parameters.iter();
+        let texts: Vec<_> = parameters
+            .map(|it| event.parameter(it.bare_name()))
+            .collect();
+        let values: Vec<Option<&str>> = texts.iter().map(Option::as_deref).collect();
+        let query = self.db.unnamed("apply.statement", explain);
+        match query.rows(&values).await {
+            Err(failure) if failure.class() == Class::Poison => Err(failure),
+            // A statement without a plan, such as CALL, has its own finding.
+            _ => Ok(()),
+        }
     }
 
     /// Gives the events that have waited their headers and value.

@@ -1,8 +1,8 @@
 //! Finds where a start of the sink would stop, for `walpost check`.
 //!
 //! It takes a task's steps: `resume` decides on the offsets, the decoder reads the records, and the inbox
-//! accepts them in a transaction that is rolled back. `apply.statement` does not run, because it would lock
-//! the application's rows, and a rollback does not undo every effect.
+//! accepts them in a transaction that is rolled back. `apply.statement` is only planned, because it would
+//! lock the application's rows, and a rollback does not undo every effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -34,14 +34,24 @@ const MAX_BYTES: usize = 8 << 20;
 /// The end of a longer backlog is read too, since a producer may have changed its format.
 const LAST_OFFSETS: i64 = 20;
 
+/// How much was examined of the records that could stop the sink.
+enum Examined {
+    NoRecords,
+    Part,
+    All,
+}
+
 /// Fails where the sink would stop at its offsets, or at a record that it has yet to apply.
 pub(crate) async fn check_backlog(sink: &SinkConnector, checks: &mut Checks) {
     let cancel = CancellationToken::new();
     let _stops_reading = cancel.clone().drop_guard();
     let tried = tokio::time::timeout(TIMEOUT, try_start(sink, &cancel)).await;
     let outcome = match tried.unwrap_or_else(|_| Err(Failure::retriable("timed out"))) {
-        Ok(true) => return,
-        Ok(false) => Outcome::NotChecked("a part of the backlog".to_owned()),
+        Ok(Examined::NoRecords) => return,
+        Ok(Examined::All) => Outcome::Passed(
+            "the inbox accepts the backlog; apply.statement was not run, so a constraint can still reject an event".to_owned(),
+        ),
+        Ok(Examined::Part) => Outcome::NotChecked("a part of the backlog".to_owned()),
         Err(failure) if failure.class() == Class::Retriable => {
             Outcome::NotChecked(format!("the backlog: {failure}"))
         }
@@ -53,12 +63,11 @@ pub(crate) async fn check_backlog(sink: &SinkConnector, checks: &mut Checks) {
     checks.add(Subject::Records, outcome);
 }
 
-/// Returns whether every record that could stop the sink was examined.
-async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<bool, Failure> {
+async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<Examined, Failure> {
     let read_model = ReadModel::open(sink).await?;
     let resumptions = resumptions(sink, &read_model, cancel.clone()).await?;
     if sink.errors.tolerate || resumptions.is_empty() {
-        return Ok(true);
+        return Ok(Examined::NoRecords);
     }
     let cancel = cancel.clone();
     let read = move |client: &OffsetClient, sink: &SinkConnector| {
@@ -67,14 +76,21 @@ async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<b
     let backlog = OffsetClient::with_isolation(sink)?
         .run_once(sink, read)
         .await?;
+    if backlog.records.is_empty() {
+        return Ok(Examined::NoRecords);
+    }
     let mut decoder = Decoder::new(sink);
     let mut events = Vec::new();
     let mut bytes = 0;
-    let mut outcome = Ok(backlog.is_whole);
+    let mut outcome = Ok(if backlog.is_whole {
+        Examined::All
+    } else {
+        Examined::Part
+    });
     for (record, suffix) in &backlog.records {
         // Avro can expand many times over.
         if bytes > 8 * MAX_BYTES {
-            outcome = Ok(false);
+            outcome = Ok(Examined::Part);
             break;
         }
         decoder.fetch_schemas(sink, record).await?;
@@ -95,7 +111,7 @@ async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<b
         Ok(Some((index, failure)))
             if events[index].avro.is_some() && sqlstate(&failure) == Some(COLLISION) =>
         {
-            outcome.map(|_| false)
+            outcome.map(|_| Examined::Part)
         }
         Ok(Some((index, failure))) => Err(poison(
             &backlog.records[index].0,
@@ -136,7 +152,7 @@ async fn resumptions(
     Ok(resumptions)
 }
 
-/// The index of the first event that the inbox rejects. Tries prefixes, because two events can collide.
+/// The index of the first event that the database rejects. Tries prefixes, because two events can collide.
 async fn first_rejected(
     read_model: &ReadModel,
     events: &[&Event<'_>],

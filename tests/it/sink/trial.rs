@@ -1,8 +1,8 @@
 //! `walpost check` fails where the sink would stop, and only there.
 
-use super::{EFFECT, Writer, scene, sink};
-use crate::support::Connector;
+use super::{EFFECT, Writer, expect_effects, scene, sink};
 use crate::support::command::run_files;
+use crate::support::{Connector, Walpost};
 
 #[test]
 fn check_fails_at_a_record_that_the_sink_has_yet_to_pass() {
@@ -50,4 +50,37 @@ fn check_fails_at_a_record_that_the_inbox_rejects() {
     let applying = format!("begin; select inbox_accept('{name}', 'E1')");
     running.batch_execute(&applying).unwrap();
     check().expect(0).says(&["not checked: the backlog"]);
+}
+
+#[test]
+fn check_fails_at_a_cast_or_a_gap_without_running_the_statement() {
+    let mut scene = scene("trial");
+    let (writer, worker) = (Writer::new(&scene, 1), scene.worker());
+    let check = |connector: &Connector| run_files(&["check"], &worker, &[connector]);
+    scene
+        .sql("create procedure apply(text) language sql as 'insert into effect (key) values ($1)'");
+    let [fitting, call, cast] = [
+        EFFECT,
+        "call apply(:key)",
+        "insert into effect (version) values ((:payload->>'status')::bigint)",
+    ]
+    .map(|statement| sink(&scene, statement));
+    writer.events(1, 3);
+    let failed = check(&cast).expect(4).says(&["offset 0", "22P02"]);
+    assert!(!failed.text().contains("ON_LOAN"));
+    check(&fitting)
+        .expect(0)
+        .says(&["apply.statement was not run"]);
+    check(&call).expect(0);
+    let drawn = "select count(*) from effect_place_seq where is_called";
+    assert_eq!(scene.number(drawn), Some(0));
+
+    let mut walpost = Walpost::start(&worker, &[&fitting]);
+    expect_effects(&mut scene, 3);
+    walpost.stop();
+    // The statement never sees a duplicate.
+    writer.events(1, 3);
+    check(&cast).expect(0);
+    scene.kafka.delete_records(&writer.topic, 0, 5);
+    check(&fitting).expect(3).says(&["the sink would stop"]);
 }
