@@ -84,6 +84,12 @@ fn rows_are_resent_unchanged_unless_the_stream_owes_one() {
 #[test]
 fn a_compacted_topic_needs_a_stopped_connector_and_the_newest_event_of_a_key() {
     let mut outbox = numbered("compact");
+    // No stored column has the key, and transaction markers lie between the records.
+    outbox.worker = outbox.scene.worker_for(true);
+    outbox.connector = outbox
+        .connector
+        .router("computed.text.key", "${type}-${aggregateid}")
+        .router("table.field.event.key", "key");
     let mut walpost = outbox.start();
     outbox.insert(1..=4);
     outbox.catch_up();
@@ -101,7 +107,9 @@ fn a_compacted_topic_needs_a_stopped_connector_and_the_newest_event_of_a_key() {
         resend(&outbox, &["2", "4"]).expect(0).stdout,
         "resent 2 events\n"
     );
-    assert_eq!(numbers(&outbox.scene.records("order")), [1, 2, 3, 4, 2, 4]);
+    let records = outbox.scene.records("order");
+    assert_eq!(numbers(&records), [1, 2, 3, 4, 2, 4]);
+    assert_eq!(records[5].key_text(), "T-k1");
 
     // Without its row, the key's last record may be earlier or later.
     outbox.scene.sql("delete from outbox where id = 4");
