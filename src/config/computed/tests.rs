@@ -83,6 +83,18 @@ fn an_unsupported_combination_is_rejected_by_name() {
         ("~computed.text.id=x", "event.id: names the computed column"),
         ("~table.field.event.timestamp=v", "needs a stored column"),
         (
+            "~table.field.event.key=a;~table.field.event.payload.id=v",
+            "needs a stored column",
+        ),
+        (
+            "~table.field.event.key=v;~table.field.event.payload.id=a",
+            "together with table.field.event.payload.id",
+        ),
+        (
+            "tracing.propagate=true;~tracing.span.context.field=v",
+            "needs a stored column",
+        ),
+        (
             "~table.field.event.schema.version=v",
             "needs a stored column",
         ),
