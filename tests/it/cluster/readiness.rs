@@ -93,6 +93,9 @@ fn a_cluster_reports_running_only_for_the_slot_of_the_current_configuration() {
         walpost.wait_ready();
         walpost
     });
+    // Records of different keys have an order only within a partition.
+    let topic = changes::topic(&scene, "other");
+    scene.kafka.create_topic(&topic, 1, &[]);
     // The snapshot lasts until this lock is released.
     scene.sql("insert into other default values; select pg_advisory_lock(1)");
     let connector = changes::connector(&scene)

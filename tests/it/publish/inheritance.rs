@@ -115,6 +115,8 @@ fn change_events_keep_their_marks_and_fill_new_topics() {
     for file in [without_snapshot, with_same_topics] {
         run_files(&["check"], &worker, &[&file]).says(&["would resume from"]);
     }
+    let new_topic = scene.topic("new.public.orders");
+    scene.kafka.create_topic(&new_topic, 1, &[]);
     scene.sql("insert into orders values (2); delete from orders where id = 2");
     let mut walpost = start(&worker, &prefixed);
     assert!(connector(&mut walpost)["loss_causes"][0].is_null());
