@@ -49,8 +49,8 @@ pub(crate) struct Setup {
     pub(crate) secure: bool,
     /// `BENCH_BASELINE` in place of this build.
     pub(crate) baseline: bool,
-    /// The batching transport in place of the default one.
-    pub(crate) batching: bool,
+    /// A transport in place of the default one.
+    pub(crate) transport: Option<&'static str>,
 }
 
 impl From<Delivery> for Setup {
@@ -309,8 +309,8 @@ impl Stage {
             .fold(connector, |connector, (name, value)| {
                 connector.set(name, value)
             });
-        if setup.batching {
-            connector = connector.set("producer.override.transport", "batching");
+        if let Some(transport) = setup.transport {
+            connector = connector.set("producer.override.transport", transport);
         }
         let baseline = self.baseline.clone().filter(|_| setup.baseline);
         let binary = baseline.unwrap_or_else(command::binary);

@@ -17,21 +17,18 @@ pub(crate) struct Results {
 
 /// One round.
 #[derive(Debug, Clone, Copy)]
-struct Round {
-    plain: Pass,
-    batched: Pass,
-    at_least: Run,
-    exactly: Run,
+pub(crate) struct Round {
+    pub(crate) plain: Pass,
+    pub(crate) batched: Pass,
+    pub(crate) at_least: Run,
+    /// At least once, with `transport=auto`.
+    pub(crate) auto: Run,
+    pub(crate) exactly: Run,
 }
 
 impl Results {
-    pub(crate) fn add(&mut self, plain: Pass, batched: Pass, at_least: Run, exactly: Run) {
-        self.rounds.push(Round {
-            plain,
-            batched,
-            at_least,
-            exactly,
-        });
+    pub(crate) fn add(&mut self, round: Round) {
+        self.rounds.push(round);
     }
 
     /// The median of each figure of a run over the rounds.
@@ -90,18 +87,19 @@ pub(crate) fn backlog(rows: u64, per_transaction: u64, payload: i32, time: Durat
     );
 }
 
-pub(crate) fn round(number: usize, plain: Pass, batched: Pass, run: Run, exactly: Run) {
+pub(crate) fn round(number: usize, round: &Round) {
+    let pass = |pass: Pass| format!("{}/s ({} reads)", thousands(pass.rate), pass.reads);
+    let run = |run: Run| {
+        let ratio = run.rate / round.batched.rate;
+        format!("{}/s ({ratio:.2})", thousands(run.rate))
+    };
     println!(
-        "round {number}: discard plain {}/s ({} reads), batched {}/s ({} reads); walpost {}/s, \
-         {:.2} of batched; exactly once {}/s, {:.2} of that",
-        thousands(plain.rate),
-        plain.reads,
-        thousands(batched.rate),
-        batched.reads,
-        thousands(run.rate),
-        run.rate / batched.rate,
-        thousands(exactly.rate),
-        exactly.rate / run.rate,
+        "round {number}: discard plain {}, batched {}; walpost {}, auto {}, exactly once {}",
+        pass(round.plain),
+        pass(round.batched),
+        run(round.at_least),
+        run(round.auto),
+        run(round.exactly),
     );
 }
 
@@ -130,6 +128,8 @@ pub(crate) fn table(results: &Results, debezium: Option<Run>) {
     let exactly = results.run(|round| &round.exactly);
     let ratio = results.median(|round| round.at_least.rate / round.batched.rate);
     contender("walpost", &walpost, ratio);
+    let ratio = results.median(|round| round.auto.rate / round.batched.rate);
+    contender("walpost, auto", &results.run(|round| &round.auto), ratio);
     let ratio = results.median(|round| round.exactly.rate / round.batched.rate);
     contender("walpost, exactly once", &exactly, ratio);
     let kept = results.median(|round| round.exactly.rate / round.at_least.rate);
@@ -144,6 +144,18 @@ pub(crate) fn table(results: &Results, debezium: Option<Run>) {
             debezium.peak as f64 / walpost.peak as f64
         );
     }
+}
+
+/// Judges the rate with `transport=auto`, as a share of the batched ceiling.
+pub(crate) fn auto_target(results: &Results, least: f64) {
+    let ratio = |round: &Round| round.auto.rate / round.batched.rate;
+    let range = median_and_range(&Vec::from_iter(results.rounds.iter().map(ratio)));
+    let verdict = if results.median(ratio) >= least {
+        "met"
+    } else {
+        "MISSED"
+    };
+    println!("target auto / batched ceiling >= {least}: {range}, {verdict}");
 }
 
 /// The ratios of this build's runs to the baseline's: their median and range.

@@ -4,8 +4,11 @@ use crate::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
 use crate::ceiling::{self, Gear, Pass, Stream};
 use crate::contender::{self, Run};
 use crate::options::Options;
-use crate::report::{self, Results};
+use crate::report::{self, Results, Round};
 use crate::workload::{FORMATS, PLAIN, Workload};
+
+/// The share of the batched ceiling that a plain backlog should reach with `transport=auto`.
+const AUTO_TARGET: f64 = 0.9;
 
 /// jsonb payload, string key, the router's defaults, at one and at a hundred rows a transaction; the
 /// latter also into a topic with one partition, which takes one request at a time.
@@ -16,7 +19,8 @@ pub(crate) fn plain(stage: &Stage, options: &Options) {
         (100, 1, 400_000),
     ] {
         let shape = (per_transaction, partitions);
-        compare(stage, options, &PLAIN, options.rows(rows), shape);
+        let results = compare(stage, options, &PLAIN, options.rows(rows), shape);
+        report::auto_target(&results, AUTO_TARGET);
     }
 }
 
@@ -36,7 +40,7 @@ fn compare(
     workload: &Workload,
     rows: u64,
     (per_transaction, partitions): (u64, i32),
-) {
+) -> Results {
     report::headline(&format!(
         "{}, {per_transaction} row{} a transaction, {partitions} partition{}",
         workload.name,
@@ -44,15 +48,20 @@ fn compare(
         if partitions == 1 { "" } else { "s" }
     ));
     // The discarding readers confirm nothing and share a slot.
-    let slots = 2 + 3 * options.rounds;
+    let slots = 2 + 4 * options.rounds;
     let backlog = Backlog::write(stage, workload, rows, per_transaction, partitions, slots);
     let (mut results, mut pairs) = (Results::default(), Vec::new());
     for round in 0..options.rounds {
         let plain = discard(&backlog, Gear::Plain);
         let batched = discard(&backlog, Gear::Batched);
         let run = |slot: usize, setup: Setup| {
-            contender::walpost(&backlog, backlog.slot(2 + 3 * round + slot), setup)
+            contender::walpost(&backlog, backlog.slot(2 + 4 * round + slot), setup)
         };
+        let with_auto = Setup {
+            transport: Some("auto"),
+            ..Setup::default()
+        };
+        let auto = run(3, with_auto);
         let (at_least, baseline) = options.paired(round, |baseline| {
             let setup = Setup {
                 baseline,
@@ -62,8 +71,15 @@ fn compare(
         });
         pairs.extend(baseline.map(|baseline| (at_least, baseline)));
         let exactly = run(2, Delivery::ExactlyOnce.into());
-        results.add(plain, batched, at_least, exactly);
-        report::round(round + 1, plain, batched, at_least, exactly);
+        let figures = Round {
+            plain,
+            batched,
+            at_least,
+            auto,
+            exactly,
+        };
+        report::round(round + 1, &figures);
+        results.add(figures);
     }
     let debezium: Option<Run> = options
         .debezium
@@ -72,6 +88,7 @@ fn compare(
     if !pairs.is_empty() {
         report::against_baseline(&pairs);
     }
+    results
 }
 
 pub(crate) fn discard(backlog: &Backlog<'_>, gear: Gear) -> Pass {

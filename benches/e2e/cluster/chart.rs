@@ -3,11 +3,12 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::results::{BATCHING, DEBEZIUM, Results, WALPOST};
+use super::results::{BATCHING, DEBEZIUM, LIBRDKAFKA, Results, WALPOST};
 
-const CONTENDERS: [(&str, &str); 3] = [
+const CONTENDERS: [(&str, &str); 4] = [
     (WALPOST, "#0072b2"),
     (BATCHING, "#009e73"),
+    (LIBRDKAFKA, "#cc79a7"),
     (DEBEZIUM, "#d55e00"),
 ];
 

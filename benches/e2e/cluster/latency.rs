@@ -90,9 +90,7 @@ pub(super) fn compare(
         for turn in turns(options, has_debezium) {
             match turn.contender {
                 Contender::Debezium => row.debezium(debezium, turn, results),
-                Contender::Walpost | Contender::Batching | Contender::Baseline => {
-                    row.walpost(turn, results)
-                }
+                _ => row.walpost(turn.for_delivery(load.setup.delivery), results),
             }
         }
     };

@@ -10,6 +10,7 @@ use crate::report::{median, median_and_range};
 
 pub(super) const WALPOST: &str = "walpost";
 pub(super) const BATCHING: &str = "walpost, batching";
+pub(super) const LIBRDKAFKA: &str = "walpost, librdkafka";
 pub(super) const DEBEZIUM: &str = "Debezium";
 pub(super) const BASELINE: &str = "baseline";
 pub(super) const BARE: &str = "bare librdkafka";
@@ -44,6 +45,7 @@ const CHANGES: &[&str] = &[
     "changes-5ms",
     "changes-memory",
 ];
+const EXACTLY_ONCE: &[&str] = &["exactly-once", "3-brokers-exactly-once"];
 const INCREMENTAL: &[&str] = &["incremental-default", "incremental-tuned"];
 
 /// Rows, the default transport's figure, the contender whose figure divides it, and the bound.
@@ -51,7 +53,7 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     (&["5ms", "5ms-3000"], "p50_ms", Some(DEBEZIUM), AtMost(1.0)),
     (&["5ms", "5ms-3000"], "p99_ms", Some(DEBEZIUM), AtMost(1.0)),
     (&["3-brokers"], "p50_ms", Some(DEBEZIUM), AtMost(1.5)),
-    (&["exactly-once"], "p50_ms", Some(DEBEZIUM), AtMost(2.0)),
+    (EXACTLY_ONCE, "p50_ms", Some(DEBEZIUM), AtMost(0.75)),
     (LATENCIES, "p50_ms", Some(BASELINE), AtMost(1.05)),
     (BACKLOGS, "events_per_s", Some(BASELINE), AtLeast(0.95)),
     (
@@ -132,8 +134,6 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
 const BATCHING_TO_DEBEZIUM: &[(&str, &str, Bound)] = &[
     ("5ms-3000", "p50_ms", AtMost(0.75)),
     ("5ms-3000", "p99_ms", AtMost(1.0)),
-    ("3-brokers-exactly-once", "p50_ms", AtMost(0.75)),
-    ("exactly-once", "p50_ms", AtMost(1.5)),
 ];
 
 /// In every other row, the bounds of its ratios to the default transport's figures.

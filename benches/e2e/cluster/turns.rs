@@ -3,15 +3,17 @@
 //! The JVMs keep getting faster, and a shared machine drifts. So every contender gets the same number of
 //! rounds, and each round reverses the order of the previous one.
 
-use super::results::{BASELINE, BATCHING, DEBEZIUM, WALPOST};
-use crate::backlog::Setup;
+use super::results::{BASELINE, BATCHING, DEBEZIUM, LIBRDKAFKA, WALPOST};
+use crate::backlog::{Delivery, Setup};
 use crate::options::{Options, Step};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Contender {
     Walpost,
-    /// The same binary with the batching transport.
+    /// The same binary with `transport=auto`, which chooses the batching transport.
     Batching,
+    /// The same binary with `transport=librdkafka`.
+    Librdkafka,
     Baseline,
     Debezium,
 }
@@ -30,6 +32,7 @@ impl Turn {
         let name = match self.contender {
             Contender::Walpost => WALPOST,
             Contender::Batching => BATCHING,
+            Contender::Librdkafka => LIBRDKAFKA,
             Contender::Baseline => BASELINE,
             Contender::Debezium => DEBEZIUM,
         };
@@ -40,11 +43,23 @@ impl Turn {
         }
     }
 
+    /// Exactly once, batching is the default, so librdkafka takes its turn.
+    pub(super) fn for_delivery(mut self, delivery: Delivery) -> Self {
+        if delivery == Delivery::ExactlyOnce && self.contender == Contender::Batching {
+            self.contender = Contender::Librdkafka;
+        }
+        self
+    }
+
     /// `setup` with the binary and transport of this turn.
     pub(super) fn setup(self, setup: Setup) -> Setup {
         Setup {
             baseline: self.contender == Contender::Baseline,
-            batching: self.contender == Contender::Batching,
+            transport: match self.contender {
+                Contender::Batching => Some("auto"),
+                Contender::Librdkafka => Some("librdkafka"),
+                Contender::Walpost | Contender::Baseline | Contender::Debezium => None,
+            },
             ..setup
         }
     }
