@@ -222,7 +222,12 @@ impl Settings {
 
     /// Enables librdkafka's debug lines about connections: at other levels it suppresses repeats.
     pub(crate) fn log_every_disconnect(&mut self) {
-        let contexts = format!("broker,{}", self.get("debug").unwrap_or_default());
+        self.enable_debug("broker");
+    }
+
+    /// Enables the lines of one of librdkafka's debug contexts, in addition to the user's.
+    pub(crate) fn enable_debug(&mut self, context: &str) {
+        let contexts = format!("{context},{}", self.get("debug").unwrap_or_default());
         self.force("debug", contexts.trim_end_matches(','));
         self.config.set_log_level(RDKafkaLogLevel::Debug);
     }

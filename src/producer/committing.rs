@@ -157,10 +157,14 @@ impl Producer {
             outcome = self.progressed().await.map(drop);
         }
         self.abandon().await;
-        outcome
+        outcome?;
+        match &self.transactions {
+            Some(transactions) => transactions.require_unbroken(&self.client),
+            None => Ok(()),
+        }
     }
 
-    /// Whether the producer is still usable: no client and no commit has failed.
+    /// Whether the producer is still usable: no client, commit or abort has failed.
     pub fn is_sound(&self) -> bool {
         let broken = self
             .transactions

@@ -26,6 +26,7 @@ mod client;
 mod committing;
 mod disconnects;
 mod dispatcher;
+mod end_txn;
 mod limits;
 mod pacing;
 mod partitioner;

@@ -13,6 +13,7 @@ use rdkafka::message::{Headers, Message};
 use rdkafka::producer::{DeliveryResult, ProducerContext};
 
 use super::ack::{Acks, LAST};
+use super::end_txn::EndTxnLog;
 use super::rejection::{Rejection, Rejections};
 use super::spans::Spans;
 use crate::common::event_id::decode_event_id;
@@ -26,6 +27,7 @@ pub(super) struct Reports {
     rejections: Mutex<Rejections>,
     /// Established connections that were lost.
     pub(super) disconnects: AtomicU64,
+    pub(super) end_txn: EndTxnLog,
     /// The poll thread has stopped.
     pub(super) ended: AtomicBool,
     rebootstrap: Rebootstrap,
@@ -52,6 +54,7 @@ impl Reports {
             failed: AtomicBool::new(false),
             rejections: Mutex::default(),
             disconnects: AtomicU64::new(0),
+            end_txn: EndTxnLog::default(),
             ended: AtomicBool::new(false),
             rebootstrap: Rebootstrap::default(),
             spans,
@@ -107,6 +110,7 @@ impl Reports {
 impl ClientContext for Reports {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         if matches!(level, RDKafkaLogLevel::Debug) {
+            self.end_txn.on_debug_line(facility, message);
             if facility == "FAIL"
                 && message.contains("in state UP")
                 && message.contains("(_TRANSPORT)")

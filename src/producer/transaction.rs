@@ -40,6 +40,8 @@ const REPORT_POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// The timeout for aborting a transaction. After it, the next producer or the coordinator's timeout
 /// aborts it, and `read_committed` consumers wait until then.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the poll thread gets to read the debug lines of a commit or abort.
+const DEBUG_LINES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Proof that Kafka has committed a transaction that contains an offset record. Only this module
 /// creates one.
@@ -71,6 +73,8 @@ pub(super) fn apply_settings(settings: &mut Settings, options: &ExactlyOnce) {
     let timeout = options.timeout.as_millis().to_string();
     settings.force("transactional.id", &options.transactional_id);
     settings.force("transaction.timeout.ms", &timeout);
+    // `EndTxnLog` reads these lines.
+    settings.enable_debug("eos");
     // The message timeout must not exceed the transaction's. A timed-out record is not lost: the
     // transaction fails with it, and all of it is produced again.
     settings.force("message.timeout.ms", &timeout);
@@ -92,7 +96,7 @@ pub(super) struct Transactions {
     is_open: bool,
     /// When the last transaction began, unless it was committed.
     began: Option<Instant>,
-    /// A commit has failed.
+    /// A commit or abort has failed, or one of its requests may still arrive.
     is_broken: bool,
     /// Records in the open transaction, without the offset record.
     records: u64,
@@ -115,7 +119,7 @@ pub(super) enum CommitError {
     Undelivered,
     /// Kafka rejected the commit, and the transaction is still open.
     Rejected(Failure),
-    /// The commit may have succeeded.
+    /// The commit may have succeeded, or a request for it may still arrive.
     Unknown(Failure),
 }
 
@@ -205,6 +209,7 @@ impl Transactions {
         if self.is_open {
             return Ok(());
         }
+        self.require_unbroken(producer)?;
         begin_transaction(producer).map_err(|error| {
             self.failure_for(
                 "begin a Kafka transaction",
@@ -215,6 +220,18 @@ impl Transactions {
         self.is_open = true;
         self.began = Some(Instant::now());
         Ok(())
+    }
+
+    /// Fails if no further transaction may begin under this producer's epoch.
+    pub(super) fn require_unbroken(&self, producer: &Client) -> Result<(), Failure> {
+        if !self.is_broken {
+            return Ok(());
+        }
+        let attempt = "end a Kafka transaction";
+        Err(match producer.fatal() {
+            Some((code, words)) => self.failure_for(attempt, code, &words),
+            None => unconfirmed_failure(attempt),
+        })
     }
 
     /// Counts a record in the open transaction.
@@ -231,7 +248,7 @@ impl Transactions {
         self.records
     }
 
-    /// Whether a commit has failed.
+    /// Whether a commit or abort has failed.
     pub(super) fn is_broken(&self) -> bool {
         self.is_broken
     }
@@ -302,10 +319,10 @@ impl Transactions {
     ) -> JoinHandle<Result<(), CommitError>> {
         let client = Arc::clone(producer.client());
         tokio::task::spawn_blocking(move || {
+            let attempt = "commit a Kafka transaction";
             commit_blocking(&client).map_err(|error| match error {
                 None => CommitError::Undelivered,
                 Some(error) => {
-                    let attempt = "commit a Kafka transaction";
                     let failure =
                         failure_for(&id, timeout, attempt, code_of(&error), &error_text(&error));
                     match error {
@@ -315,7 +332,12 @@ impl Transactions {
                         _ => CommitError::Unknown(failure),
                     }
                 }
-            })
+            })?;
+            if confirm_all_answered(&client) {
+                Ok(())
+            } else {
+                Err(CommitError::Unknown(unconfirmed_failure(attempt)))
+            }
         })
     }
 
@@ -380,7 +402,10 @@ impl Transactions {
         }
         self.records = 0;
         self.complete_records = 0;
+        // The producer also stays broken if this future is dropped.
+        let was_broken = std::mem::replace(&mut self.is_broken, true);
         if abort_transaction(producer).await {
+            self.is_broken = was_broken;
             tracing::debug!("aborted the open Kafka transaction");
         } else {
             tracing::debug!("left the open Kafka transaction to time out");
@@ -413,16 +438,18 @@ fn begin_transaction(producer: &Client) -> Result<(), KafkaError> {
     }
 }
 
-/// Discards the unacknowledged records. Returns whether Kafka has aborted the transaction.
+/// Discards the unacknowledged records. Returns whether Kafka has aborted the transaction, and no
+/// request to abort it can end a later one.
 async fn abort_transaction(producer: &Client) -> bool {
     match &producer.transport {
         Transport::Librdkafka => {
             producer.purge();
             let client = Arc::clone(producer.client());
-            let abort =
-                tokio::task::spawn_blocking(move || client.abort_transaction(ABORT_TIMEOUT));
+            let abort = tokio::task::spawn_blocking(move || {
+                client.abort_transaction(ABORT_TIMEOUT).is_ok() && confirm_all_answered(&client)
+            });
             let outcome = tokio::time::timeout(ABORT_TIMEOUT * 2, abort).await;
-            matches!(outcome, Ok(Ok(Ok(()))))
+            matches!(outcome, Ok(Ok(true)))
         }
         Transport::Batching(batching) => {
             // A purge is final, and a sound client has no unacknowledged records.
@@ -439,6 +466,20 @@ async fn abort_transaction(producer: &Client) -> bool {
             is_aborted
         }
     }
+}
+
+/// Whether all of librdkafka's EndTxn requests have had a response. Blocks.
+fn confirm_all_answered(client: &BaseProducer<Reports>) -> bool {
+    let reports = client.client().context();
+    reports.end_txn.confirm_all_answered(DEBUG_LINES_TIMEOUT)
+}
+
+fn unconfirmed_failure(attempt: &str) -> Failure {
+    Failure::retriable(format!(
+        "{attempt}: the transaction coordinator has not confirmed a request, which could still end \
+         the next transaction; a new producer resumes from the stored offset"
+    ))
+    .coded(LogCode::KafkaError)
 }
 
 fn failure_for(id: &str, timeout: Duration, attempt: &str, code: Code, words: &str) -> Failure {

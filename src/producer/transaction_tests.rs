@@ -17,7 +17,7 @@ fn mock() -> Mock {
 }
 
 fn open(mock: &Mock) -> Producer {
-    let mut options = options(mock, &[]);
+    let mut options = options(mock, &[("transport", "librdkafka")]);
     options.delivery.exactly_once = Some(ExactlyOnce {
         transactional_id: "group-connector-0".to_owned(),
         boundary: crate::config::Boundary::Poll,
@@ -112,6 +112,42 @@ async fn an_end_that_may_be_repeated_is_repeated() {
         commit(&mut producer, 1).await.unwrap().resume_point(),
         position(1).at
     );
+}
+
+/// The mock broker closes the connection for this error, and librdkafka repeats the request.
+const DISCONNECT: Answer = Answer::RD_KAFKA_RESP_ERR__TRANSPORT;
+
+fn assert_no_transaction_follows(producer: &mut Producer, failure: &Failure, cause: &str) {
+    assert_eq!(failure.class(), Class::Retriable, "{failure}");
+    assert!(failure.to_string().contains(cause), "{failure}");
+    assert!(!producer.is_sound());
+    assert!(enqueue(producer, 2).is_err());
+    assert!(producer.commit(&position(2)).is_err());
+}
+
+#[tokio::test]
+async fn no_transaction_follows_a_commit_without_a_response() {
+    let mock = mock();
+    let mut producer = fenced(&mock).await;
+    mock.request_errors(Api::EndTxn, &[DISCONNECT]);
+    let failure = commit(&mut producer, 1).await.unwrap_err();
+    assert_no_transaction_follows(&mut producer, &failure, "not confirmed");
+}
+
+#[tokio::test]
+async fn no_transaction_follows_an_unconfirmed_abort() {
+    for (answer, cause) in [
+        (DISCONNECT, "not confirmed"),
+        (Answer::RD_KAFKA_RESP_ERR_PRODUCER_FENCED, "fenced"),
+    ] {
+        let mock = mock();
+        let mut producer = fenced(&mock).await;
+        enqueue(&mut producer, 1).unwrap();
+        producer.seal(None);
+        mock.request_errors(Api::EndTxn, &[answer]);
+        let failure = producer.abort_when_acknowledged().await.unwrap_err();
+        assert_no_transaction_follows(&mut producer, &failure, cause);
+    }
 }
 
 #[tokio::test]

@@ -3,13 +3,12 @@
 use std::sync::{Arc, mpsc};
 
 use crate::recovery::known_limits::assert_named;
-use crate::support::gateway::{Action, Gateway};
+use crate::support::gateway::{Action, END_TXN, Gateway};
 use crate::support::kafka::Options;
 use crate::support::outbox::{Outbox, counts};
 use crate::support::{Kafka, Postgres, Scene, ports, wait};
 
 const ADD_PARTITIONS_TO_TXN: i16 = 24;
-const END_TXN: i16 = 26;
 
 /// Calls `on_commit` for each EndTxn request, from the next transaction that writes to `topic` on.
 fn intercept_commits(

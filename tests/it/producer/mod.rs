@@ -3,6 +3,7 @@
 mod acknowledgements;
 pub(crate) mod batching;
 mod exactly_once;
+mod late_commit;
 mod many_partitions;
 mod partitioners;
 mod progress;

@@ -24,6 +24,7 @@ pub(crate) const METADATA: i16 = 3;
 const FIND_COORDINATOR: i16 = 10;
 pub(crate) const API_VERSIONS: i16 = 18;
 pub(crate) const CREATE_TOPICS: i16 = 19;
+pub(crate) const END_TXN: i16 = 26;
 pub(crate) const DESCRIBE_CONFIGS: i16 = 32;
 
 /// The end of a response, in which a leader's address can be.
@@ -33,6 +34,8 @@ const LEADER_HINT_BYTES: usize = 64;
 pub(crate) enum Action {
     Forward,
     Disconnect,
+    /// Neither forwards nor responds, so that the request times out.
+    Ignore,
     /// Responds with an error code for this topic. Produce, Metadata and CreateTopics only.
     Reject(String, i16),
     /// Leaves this topic out of a Metadata response, although the request names it.
@@ -52,6 +55,7 @@ pub(crate) enum Action {
 pub(crate) const POLICY_MESSAGE: &str = "Topic replication factor must be 3";
 
 /// A request without its length.
+#[derive(Clone)]
 pub(crate) struct Request(Vec<u8>);
 
 impl Request {
@@ -61,6 +65,13 @@ impl Request {
 
     pub(crate) fn len(&self) -> usize {
         self.0.len()
+    }
+
+    /// Sends it to the broker on a new connection, and waits for the response.
+    pub(crate) fn send_to(&self, port: u16) {
+        let broker = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        write_frame(&broker, &self.0).unwrap();
+        read_frame(&broker).unwrap();
     }
 
     pub(crate) fn contains(&self, text: &str) -> bool {
@@ -150,6 +161,7 @@ fn serve(
         let mut response = match action.unwrap_or(Action::Disconnect) {
             Action::Forward => forward()?,
             Action::Disconnect => return client.shutdown(Shutdown::Both),
+            Action::Ignore => continue,
             Action::Reject(topic, code) => match request.api() {
                 METADATA => without_partitions(&request, &forward()?, &topic, code),
                 PRODUCE => produce::fail(&request, &request.rejecting(&topic, code), exchange)?,
