@@ -31,7 +31,9 @@ use crate::support::consumer::{self, Tail};
 use crate::support::{Kafka, random, wait};
 
 const PRODUCE_VERSION: i16 = 9;
-/// Of all requests to the coordinator. It selects transaction protocol V1.
+/// The first version that reports `PRODUCER_FENCED`.
+const INIT_PRODUCER_ID_VERSION: i16 = 4;
+/// Of all other requests to the coordinator. It selects transaction protocol V1.
 const COORDINATOR_VERSION: i16 = 3;
 const TRANSACTION_KEY_TYPE: i8 = 1;
 const TIMEOUT_MS: i32 = 60_000;
@@ -84,8 +86,13 @@ impl RawClient {
         request: &R,
         error_of: impl Fn(&R::Response) -> i16,
     ) -> Result<R::Response, ErrorCode> {
+        let version = if R::KEY == InitProducerIdRequest::KEY {
+            INIT_PRODUCER_ID_VERSION
+        } else {
+            COORDINATOR_VERSION
+        };
         wait::value("the coordinator is ready", wait::SOON, || {
-            let response = self.call(request, COORDINATOR_VERSION);
+            let response = self.call(request, version);
             match ResponseError::try_from_code(error_of(&response)) {
                 None => Some(Ok(response)),
                 Some(
@@ -123,6 +130,20 @@ impl Broker for RawClient {
             epoch: response.producer_epoch,
             mode,
         }
+    }
+
+    fn bump_epoch(&mut self, current: Producer) -> Result<Producer, ErrorCode> {
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(self.transactional_id(current.mode))
+            .with_transaction_timeout_ms(TIMEOUT_MS)
+            .with_producer_id(current.id.into())
+            .with_producer_epoch(current.epoch);
+        let response = self.call_coordinator(&request, |response| response.error_code)?;
+        Ok(Producer {
+            id: response.producer_id.0,
+            epoch: response.producer_epoch,
+            mode: current.mode,
+        })
     }
 
     fn add_partition(&mut self, producer: Producer, partition: usize) -> Result<(), ErrorCode> {

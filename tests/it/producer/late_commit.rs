@@ -92,3 +92,23 @@ fn a_late_commit_loses_no_event_with_librdkafka() {
 fn a_late_commit_loses_no_event_with_batching() {
     assert_late_commit_loses_nothing(Transport::Batching);
 }
+
+#[test]
+fn a_lost_commit_response_does_not_repeat_a_snapshot_with_batching() {
+    let mut scene = Scene::new("late_commit");
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
+    scene.events("order", "k", 1, 300);
+    let gateway = Gateway::to(&scene.kafka);
+    let intercepted = intercept_commit(&scene, &gateway, Action::LoseResponse);
+    let connector = scene
+        .connector()
+        .transport(Transport::Batching)
+        .set("transaction.max.records", "100");
+    let mut walpost =
+        Walpost::start(&worker(&scene, &gateway), &[&connector]).allowing_codes(KAFKA_OUTAGE);
+    intercepted.recv_timeout(wait::SOON).unwrap();
+    walpost.wait_code("snapshot_committed_in_parts");
+    walpost.wait_streaming();
+    let mut tail = scene.tail("order");
+    assert_eq!(numbers(tail.exactly(300)), (1..=300).collect::<Vec<_>>());
+}

@@ -36,6 +36,8 @@ pub(crate) enum Action {
     Disconnect,
     /// Neither forwards nor responds, so that the request times out.
     Ignore,
+    /// Forwards the request, and disconnects instead of responding.
+    LoseResponse,
     /// Responds with an error code for this topic. Produce, Metadata and CreateTopics only.
     Reject(String, i16),
     /// Leaves this topic out of a Metadata response, although the request names it.
@@ -162,6 +164,7 @@ fn serve(
             Action::Forward => forward()?,
             Action::Disconnect => return client.shutdown(Shutdown::Both),
             Action::Ignore => continue,
+            Action::LoseResponse => return forward().and_then(|_| client.shutdown(Shutdown::Both)),
             Action::Reject(topic, code) => match request.api() {
                 METADATA => without_partitions(&request, &forward()?, &topic, code),
                 PRODUCE => produce::fail(&request, &request.rejecting(&topic, code), exchange)?,

@@ -124,7 +124,6 @@ impl<R: Record> Batcher<R> {
         first
     }
 
-    #[cfg(test)]
     pub(super) fn restart_sequences(&mut self) {
         self.next_sequence = 0;
     }

@@ -18,8 +18,12 @@ pub(crate) enum Bug {
     IgnoreTimestampExpiry,
     /// A commit does not wait for the responses to its batches.
     CommitUnacknowledged,
-    /// EndTxn is repeated after its response was lost.
+    /// EndTxn is repeated after its response was lost, and the next transaction has the same epoch.
     RepeatEndTxn,
+    /// An epoch bump does not name the current producer id and epoch.
+    AnonymousBump,
+    /// Sequence numbers continue after an epoch bump.
+    ContinueSequences,
     /// A partition has more than five unacknowledged batches. Needs `max_in_flight` above five.
     SixthBatch,
     /// The entries of a Produce response are matched by position.

@@ -66,6 +66,7 @@ impl<R: Record> Machine<R> {
             let request = Request::InitProducerId {
                 transactional_id: None,
                 transaction_timeout_ms: -1,
+                current: None,
             };
             channel.send(request, Query::ProducerId, effects, now);
         }

@@ -32,6 +32,7 @@ mod channel;
 mod cluster;
 mod discover;
 mod effects;
+mod epoch;
 mod errors;
 mod interface;
 mod leader;
@@ -59,13 +60,13 @@ use self::leader::Leader;
 use self::linger::Linger;
 use self::lookup::Lookup;
 use self::partitions::{PartitionIndex, Partitions};
-use self::transaction::Transaction;
+use self::transaction::{Call, Transaction};
 use super::wire::{Compressor, ProducerId, Response};
 
 /// The partition in the report of a record that never got one.
 const NO_PARTITION: i32 = -1;
 
-/// The producer id is obtained once. Another epoch would fence the producer that has replaced this one.
+/// The producer id is obtained once. A second such request would fence this producer's successor.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Identity {
     Unrequested,
@@ -203,8 +204,8 @@ impl<R: Record> Machine<R> {
         if self.lookup.channel.has(connection) {
             self.on_lookup_lost(now);
         } else if let Some(transaction) = self.transaction_on(connection) {
-            if let Err(error) = transaction.on_disconnected(now) {
-                self.finish_transaction(Err(error));
+            if let Some(Call::End) = transaction.on_disconnected(now) {
+                self.on_end_unanswered();
             }
         } else if let Some(leader) = self.leader_on(connection) {
             for index in leader.channel.on_disconnected(now).into_iter().flatten() {

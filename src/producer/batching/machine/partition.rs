@@ -70,6 +70,14 @@ impl<R: Record> Partition<R> {
         }
     }
 
+    /// Sequence numbers start at zero in each epoch. There must be no unacknowledged batch.
+    pub(super) fn on_new_epoch(&mut self) {
+        if !bug!(ContinueSequences) {
+            self.batcher.restart_sequences();
+        }
+        self.acknowledgement = None;
+    }
+
     pub(super) fn has_records(&self) -> bool {
         !self.batches.is_empty() || self.batcher.first().is_some()
     }

@@ -12,6 +12,7 @@ pub(super) enum Step {
     Init,
     Add(ProducerId),
     End(ProducerId, Decision),
+    BumpEpoch(ProducerId),
 }
 
 impl<R: Record> Machine<R> {
@@ -50,6 +51,7 @@ impl<R: Record> Machine<R> {
                     decision,
                     deadline,
                     requests: 0,
+                    needs_new_epoch: false,
                 });
                 return;
             }
@@ -108,6 +110,9 @@ impl<R: Record> Machine<R> {
         // The coordinator would also commit a transaction with a rejected or missing batch.
         let is_complete = self.effects.pending_since().is_none() || bug!(CommitUnacknowledged);
         let ending = transaction.ending.as_ref()?;
+        if ending.needs_new_epoch && !transaction.is_open() {
+            return Some(Step::BumpEpoch(producer));
+        }
         is_complete.then_some(Step::End(producer, ending.decision))
     }
 
@@ -131,8 +136,17 @@ impl<R: Record> Machine<R> {
                 let request = Request::InitProducerId {
                     transactional_id: Some(transactional_id),
                     transaction_timeout_ms: timeout_ms(transaction.settings.timeout),
+                    current: None,
                 };
                 (request, Call::Init)
+            }
+            Step::BumpEpoch(producer) => {
+                let request = Request::InitProducerId {
+                    transactional_id: Some(transactional_id),
+                    transaction_timeout_ms: timeout_ms(transaction.settings.timeout),
+                    current: (!bug!(AnonymousBump)).then_some(producer),
+                };
+                (request, Call::BumpEpoch(producer))
             }
             Step::Add(producer) => {
                 let missing: Vec<_> = transaction.missing().iter().copied().collect();
@@ -203,6 +217,9 @@ impl<R: Record> Machine<R> {
                 if let Some(result) = transaction.on_end_response(response.error, now) {
                     self.finish_transaction(result);
                 }
+            }
+            (Call::BumpEpoch(current), Response::InitProducerId(response)) => {
+                self.on_bump_response(current, &response, now);
             }
             _ => self.fail_transaction(Fault::new(
                 "call the transaction coordinator",

@@ -1,17 +1,14 @@
 //! What the coordinator knows of the current transaction, and what its responses mean.
-//!
-//! In protocol V1 all transactions of a producer have the same epoch. An EndTxn request that arrives
-//! late would therefore end the next transaction. So after a lost response there is no next one.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::super::wire::code;
+use super::super::wire::{ProducerId, code};
 use super::backoff::Backoff;
 use super::channel::Channel;
 use super::errors::{has_coordinator_moved, rejects_end, retries_end, transactional_error};
 use super::partitions::PartitionIndex;
-use super::{Address, Config, Error, Fault, Now, Output, TransactionConfig, TransactionError};
+use super::{Address, Config, Fault, Now, Output, TransactionConfig, TransactionError};
 
 /// The backoff while the coordinator writes the previous transaction's markers, which delays most
 /// transactions of a busy producer.
@@ -27,6 +24,7 @@ pub(super) enum Call {
     Init,
     Add(Vec<PartitionIndex>),
     End,
+    BumpEpoch(ProducerId),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,6 +48,8 @@ pub(super) struct Ending {
     pub(super) deadline: Instant,
     /// EndTxn requests sent so far.
     pub(super) requests: u32,
+    /// One of the requests has had no response, and may still arrive.
+    pub(super) needs_new_epoch: bool,
 }
 
 pub(super) struct Transaction {
@@ -143,7 +143,7 @@ impl Transaction {
         }
     }
 
-    /// The result of the commit or abort, unless EndTxn is to be repeated.
+    /// The result of the commit or abort, unless EndTxn is to be repeated or an epoch bump follows.
     pub(super) fn on_end_response(
         &mut self,
         code: i16,
@@ -153,7 +153,8 @@ impl Transaction {
             self.on_success();
             self.is_open = false;
             self.added.clear();
-            return Some(Ok(()));
+            let needs_new_epoch = self.ending.as_ref()?.needs_new_epoch;
+            return (!needs_new_epoch).then_some(Ok(()));
         }
         if retries_end(code) {
             self.retry(code, now);
@@ -168,18 +169,12 @@ impl Transaction {
         }
     }
 
-    /// Fails if the request in flight cannot be repeated.
-    pub(super) fn on_disconnected(&mut self, now: Now) -> Result<(), TransactionError> {
+    /// Returns the request that was in flight.
+    pub(super) fn on_disconnected(&mut self, now: Now) -> Option<Call> {
         self.coordinator = None;
-        match self.channel.on_disconnected(now).pop() {
-            Some(Call::End) if !bug!(RepeatEndTxn) => {
-                let fault = Fault::new(END_TRANSACTION, Error::Disconnected);
-                return Err(TransactionError::Unknown(fault));
-            }
-            Some(Call::Add(_)) => self.is_open = true,
-            _ => {}
-        }
-        Ok(())
+        let call = self.channel.on_disconnected(now).pop();
+        self.is_open |= matches!(call, Some(Call::Add(_)));
+        call
     }
 
     /// Adds all partitions again, under a new epoch.

@@ -217,9 +217,9 @@ impl Application {
     }
 
     pub(super) fn on_failure(&mut self, error: Error, faults: &Faults) -> Verdict {
-        // Transient faults can lose the response to EndTxn, or use up the transaction's time.
+        // Transient faults can use up the transaction's time.
         let is_interrupted = self.plan.mode == Mode::Transactional
-            && matches!(error, Error::Disconnected | Error::TimedOut)
+            && error == Error::TimedOut
             && faults.any_occurred();
         if !self.has_failed && !is_interrupted && !faults.explain_failure(self.plan.mode) {
             return Err(format!("the producer failed needlessly with {error:?}"));

@@ -50,6 +50,9 @@ pub(super) enum Answer {
 pub(super) trait Broker {
     fn init_producer_id(&mut self, mode: Mode) -> Producer;
 
+    /// InitProducerId with the producer's current id and epoch.
+    fn bump_epoch(&mut self, current: Producer) -> Result<Producer, ErrorCode>;
+
     fn add_partition(&mut self, producer: Producer, partition: usize) -> Result<(), ErrorCode>;
 
     /// Sends one request, and returns the entries of its response in partition order.

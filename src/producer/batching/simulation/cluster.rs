@@ -132,10 +132,15 @@ impl Cluster {
                 })
             }
             Request::InitProducerId {
-                transactional_id, ..
+                transactional_id,
+                current,
+                ..
             } => {
                 let mode = mode_of(transactional_id.is_some());
-                let result = self.coordinate(node, faults, |model| model.on_init_producer_id(mode));
+                let result = self.coordinate(node, faults, |model| match current {
+                    Some(current) => model.on_bump_epoch(producer_of(*current, mode)),
+                    None => model.on_init_producer_id(mode),
+                });
                 let (id, epoch) = result.map_or((-1, -1), |producer| (producer.id, producer.epoch));
                 Response::InitProducerId(InitProducerIdResponse {
                     throttle_time_ms,

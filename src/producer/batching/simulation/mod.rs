@@ -44,6 +44,8 @@ const BUGS: &[Bug] = &[
     Bug::IgnoreTimestampExpiry,
     Bug::CommitUnacknowledged,
     Bug::RepeatEndTxn,
+    Bug::AnonymousBump,
+    Bug::ContinueSequences,
     Bug::SixthBatch,
     Bug::MatchByPosition,
     Bug::MissingEntrySucceeds,

@@ -23,6 +23,8 @@ pub(super) struct Model {
     last_producer_id: i64,
     /// The current owner of the transactional id.
     owner: Producer,
+    /// The owner before its own epoch bump, by which a repeated request is recognized.
+    bumped_from: Option<Producer>,
     transaction: Transaction,
     added: BTreeSet<usize>,
 }
@@ -38,6 +40,7 @@ impl Model {
                 epoch,
                 mode: Mode::Transactional,
             },
+            bumped_from: None,
             transaction: Transaction::Empty,
             added: BTreeSet::new(),
         }
@@ -52,21 +55,41 @@ impl Model {
         }
     }
 
-    pub(super) fn on_init_producer_id(&mut self, mode: Mode) -> Result<Producer, ErrorCode> {
-        if mode == Mode::Idempotent {
-            return Ok(self.new_producer(mode));
-        }
+    /// Aborts an open transaction, and fences its producer. Fails until the markers are written.
+    fn require_no_transaction(&mut self) -> Result<(), ErrorCode> {
         if self.transaction == Transaction::Ongoing {
+            self.bumped_from = None;
             self.owner.epoch += 1;
             self.transaction = Transaction::Prepared(Outcome::Abort);
         }
         if matches!(self.transaction, Transaction::Prepared(_)) {
             return Err(code::CONCURRENT_TRANSACTIONS);
         }
+        Ok(())
+    }
+
+    pub(super) fn on_init_producer_id(&mut self, mode: Mode) -> Result<Producer, ErrorCode> {
+        if mode == Mode::Idempotent {
+            return Ok(self.new_producer(mode));
+        }
+        self.require_no_transaction()?;
+        self.bumped_from = None;
         if self.owner.epoch >= LAST_EPOCH {
             self.owner = self.new_producer(mode);
         } else {
             self.owner.epoch += 1;
+        }
+        self.transaction = Transaction::Empty;
+        Ok(self.owner)
+    }
+
+    pub(super) fn on_bump_epoch(&mut self, current: Producer) -> Result<Producer, ErrorCode> {
+        self.require_no_transaction()?;
+        if current == self.owner {
+            self.on_init_producer_id(current.mode)?;
+            self.bumped_from = Some(current);
+        } else if self.bumped_from != Some(current) {
+            return Err(code::PRODUCER_FENCED);
         }
         self.transaction = Transaction::Empty;
         Ok(self.owner)
@@ -164,6 +187,13 @@ impl Broker for Model {
         self.on_init_producer_id(mode).unwrap_or_else(|_| {
             self.write_markers();
             self.on_init_producer_id(mode).unwrap()
+        })
+    }
+
+    fn bump_epoch(&mut self, current: Producer) -> Result<Producer, ErrorCode> {
+        self.on_bump_epoch(current).or_else(|_| {
+            self.write_markers();
+            self.on_bump_epoch(current)
         })
     }
 

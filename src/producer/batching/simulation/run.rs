@@ -305,7 +305,7 @@ impl Run {
 
     fn check_allowed(&self, request: &Request) -> Verdict {
         match request {
-            Request::InitProducerId { .. } if self.has_producer_id => {
+            Request::InitProducerId { current: None, .. } if self.has_producer_id => {
                 Err("a second InitProducerId would fence the producer's successor".to_owned())
             }
             Request::Produce { .. } if self.is_purged => {

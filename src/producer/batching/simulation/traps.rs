@@ -28,6 +28,8 @@ pub(super) const TRAPS: &[fn(&mut dyn Broker)] = &[
     a_repeated_commit_ends_the_next_transaction,
     only_an_open_transaction_can_be_ended,
     a_new_epoch_fences_the_producer_and_aborts_its_transaction,
+    an_epoch_bump_fences_a_late_commit,
+    a_replaced_producer_cannot_bump_its_epoch,
 ];
 
 fn batch(producer: Producer, partition: usize, sequence: i32, values: &[Value]) -> Batch {
@@ -172,4 +174,31 @@ fn a_new_epoch_fences_the_producer_and_aborts_its_transaction(broker: &mut dyn B
     assert_eq!(send(broker, new, 0, &[3]), Offset(2));
     assert_eq!(broker.end_transaction(new, Commit), Ok(()));
     assert_eq!(broker.committed(0), [3]);
+}
+
+fn an_epoch_bump_fences_a_late_commit(broker: &mut dyn Broker) {
+    let old = broker.init_producer_id(Transactional);
+    assert_eq!(broker.add_partition(old, 0), Ok(()));
+    assert_eq!(send(broker, old, 0, &[1]), Offset(0));
+    assert_eq!(broker.end_transaction(old, Commit), Ok(()));
+
+    let new = broker.bump_epoch(old).unwrap();
+    assert_eq!((new.id, new.epoch), (old.id, old.epoch + 1));
+    assert_eq!(broker.bump_epoch(old), Ok(new), "a repeated request");
+    assert_eq!(broker.add_partition(new, 0), Ok(()));
+    assert_eq!(send(broker, new, 0, &[2]), Offset(2));
+    assert_eq!(broker.end_transaction(old, Commit), Err(PRODUCER_FENCED));
+    assert_eq!(broker.end_transaction(new, Commit), Ok(()));
+    assert_eq!(broker.committed(0), [1, 2]);
+}
+
+fn a_replaced_producer_cannot_bump_its_epoch(broker: &mut dyn Broker) {
+    let old = broker.init_producer_id(Transactional);
+    let successor = broker.init_producer_id(Transactional);
+    assert_eq!(broker.bump_epoch(old), Err(PRODUCER_FENCED));
+    assert_eq!(broker.add_partition(successor, 0), Ok(()));
+
+    // The coordinator aborts an open transaction before it checks the request's epoch.
+    assert_eq!(broker.bump_epoch(old), Err(PRODUCER_FENCED));
+    assert_eq!(broker.add_partition(successor, 1), Err(PRODUCER_FENCED));
 }

@@ -53,10 +53,13 @@ impl Request {
             Self::InitProducerId {
                 transactional_id,
                 transaction_timeout_ms,
+                current,
             } => frame.write(
                 kafka::InitProducerIdRequest::default()
                     .with_transactional_id(transactional_id.as_deref().map(text))
-                    .with_transaction_timeout_ms(*transaction_timeout_ms),
+                    .with_transaction_timeout_ms(*transaction_timeout_ms)
+                    .with_producer_id(kafka::ProducerId(current.map_or(-1, |it| it.id)))
+                    .with_producer_epoch(current.map_or(-1, |it| it.epoch)),
             ),
             Self::AddPartitionsToTxn {
                 transactional_id,

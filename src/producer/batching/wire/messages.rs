@@ -42,6 +42,8 @@ pub(crate) enum Request {
     InitProducerId {
         transactional_id: Option<String>,
         transaction_timeout_ms: i32,
+        /// Set by a producer that bumps its own epoch, and must not replace its successor (KIP-360).
+        current: Option<ProducerId>,
     },
     AddPartitionsToTxn {
         transactional_id: String,

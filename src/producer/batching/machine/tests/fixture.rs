@@ -273,11 +273,16 @@ fn success(request: Request) -> Response {
             error,
             coordinator: broker(0),
         }),
-        Request::InitProducerId { .. } => Response::InitProducerId(InitProducerIdResponse {
-            throttle_time_ms,
-            error,
-            producer: ProducerId { id: 1, epoch: 0 },
-        }),
+        Request::InitProducerId { current, .. } => {
+            Response::InitProducerId(InitProducerIdResponse {
+                throttle_time_ms,
+                error,
+                producer: ProducerId {
+                    id: 1,
+                    epoch: current.map_or(0, |it| it.epoch + 1),
+                },
+            })
+        }
         Request::AddPartitionsToTxn { topics, .. } => {
             Response::AddPartitionsToTxn(AddPartitionsToTxnResponse {
                 throttle_time_ms,

@@ -1,5 +1,6 @@
 //! Which requests the machine sends, and which errors it reports. The simulation checks its guarantees.
 
+mod epoch;
 mod fixture;
 
 use std::iter::repeat;

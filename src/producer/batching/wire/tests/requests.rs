@@ -29,6 +29,7 @@ fn request(api: Api) -> Request {
         Api::InitProducerId => Request::InitProducerId {
             transactional_id: None,
             transaction_timeout_ms: 60_000,
+            current: None,
         },
         Api::AddPartitionsToTxn => Request::AddPartitionsToTxn {
             transactional_id,
@@ -124,4 +125,16 @@ fn an_overlong_client_id_is_truncated() {
 fn debug_output_hides_credentials_and_records() {
     assert_eq!(format!("{:?}", SaslBytes("secret".into())), "SaslBytes(..)");
     assert_eq!(format!("{:?}", batch().batch), "SealedBatch(93 bytes)");
+}
+
+#[test]
+fn an_epoch_bump_ends_with_the_current_id_and_epoch() {
+    let request = Request::InitProducerId {
+        transactional_id: Some("txn".to_owned()),
+        transaction_timeout_ms: 60_000,
+        current: Some(PRODUCER),
+    };
+    let mut frame = BytesMut::new();
+    request.encode(CORRELATION_ID, "app", &mut frame);
+    assert!(frame.ends_with(&[0, 0, 0, 0, 0, 0, 0, 5, 0, 6, 0]));
 }
