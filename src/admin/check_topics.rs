@@ -10,15 +10,17 @@ use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{ChangeTransform, OffsetStorage, Place, Worker};
 use crate::kafka::sample::{Evidence, KeySample, Samples, sample_keys};
 use crate::kafka::{
-    Inspector, KeyPartitioner, Leaders, RequestError, TransportKind, spawn_detached,
+    Inspector, KeyPartitioner, Leaders, RequestError, TransportKind, TransportMode, spawn_detached,
 };
 use crate::postgres::Session;
+use crate::producer::{BatchSize, probe_transport};
 use crate::publish::check::broker::{check_creation_allowed, settings, topic_creation_warning};
+use crate::publish::producer_options;
 use crate::records::{routed_topic, router_of};
 use crate::source::ComparedTable;
 
 const MAX_SAMPLED_TOPICS: usize = 20;
-/// Beyond this, the round trips of a transaction to one broker dominate its latency.
+/// Beyond this, librdkafka's requests to one broker dominate the latency.
 const MANY_PARTITIONS_PER_BROKER: usize = 16;
 
 /// No result is a failure, because the connector would start. Events have `named` some topics, and
@@ -52,8 +54,13 @@ pub(super) async fn check_topics(
     for outcome in topics.partitioner_findings(connector, sampled).await {
         checks.add(Subject::Partitioner, outcome);
     }
-    if let Some(text) = topics.transaction_latency(connector) {
-        checks.add(Subject::Transactions, text);
+    if let Some(text) = topics.latency_advice(worker, connector).await {
+        let subject = if is_exactly_once {
+            Subject::Transactions
+        } else {
+            Subject::Topics
+        };
+        checks.add(subject, text);
     }
 }
 
@@ -261,28 +268,38 @@ impl Topics {
         findings.chain(omitted).collect()
     }
 
-    fn transaction_latency(&self, connector: &SourceConnector) -> Option<String> {
-        connector.delivery.exactly_once.as_ref()?;
-        if TransportKind::of(&connector.delivery.producer) == TransportKind::Batching {
-            return None;
-        }
+    /// Advice for a connector that would send to many partitions with librdkafka.
+    async fn latency_advice(&self, worker: &Worker, connector: &SourceConnector) -> Option<String> {
         let mut by_broker = BTreeMap::<i32, usize>::new();
         for leader in self.leaders.values().flatten() {
             *by_broker.entry(*leader).or_default() += 1;
         }
         let most = by_broker.into_values().max()?;
-        let remedy = match connector.change_events {
-            Some(_) => "deliver at least once",
-            None => "deliver at least once and deduplicate with the inbox, or split the outbox",
+        let mode = TransportMode::of(&connector.delivery);
+        if most <= MANY_PARTITIONS_PER_BROKER
+            || mode == TransportMode::Fixed(TransportKind::Batching)
+        {
+            return None;
+        }
+        let mut with_auto = producer_options(worker, connector, BatchSize::default());
+        let properties = &mut with_auto.delivery.producer.0;
+        properties.insert("transport".to_owned(), "auto".to_owned());
+        let remedy = match Box::pin(probe_transport(&with_auto)).await.ok()?.kind {
+            TransportKind::Batching if mode == TransportMode::Auto => return None,
+            TransportKind::Batching => "set producer.override.transport=auto",
+            TransportKind::Librdkafka if connector.delivery.exactly_once.is_none() => return None,
+            TransportKind::Librdkafka if connector.change_events.is_some() => {
+                "deliver at least once"
+            }
+            TransportKind::Librdkafka => {
+                "deliver at least once and deduplicate with the inbox, or split the outbox"
+            }
         };
-        (most > MANY_PARTITIONS_PER_BROKER).then(|| {
-            format!(
-                "one broker leads {most} partitions of the topics, and exactly-once latency grows \
-                 with each partition that a transaction writes; for lower latency, set \
-                 producer.override.transport=batching, or {remedy}{}",
-                self.caveat()
-            )
-        })
+        Some(format!(
+            "one broker leads {most} partitions of the topics, and librdkafka sends a request for \
+             each; for lower latency, {remedy}{}",
+            self.caveat()
+        ))
     }
 }
 

@@ -69,7 +69,7 @@ pub(crate) use rebootstrap::{
 };
 pub(crate) use resolved::ResolvedSettings;
 pub(crate) use storage::{StorageKind, storage_producer};
-pub(crate) use transport::TransportKind;
+pub(crate) use transport::{Fallback, TransportKind, TransportMode, USE_LIBRDKAFKA};
 pub(crate) use unreachable::fail_fast_if_unreachable;
 pub(crate) use written_ends::{TopicEnds, WrittenEnds, short_topic_id};
 
@@ -144,6 +144,7 @@ pub(crate) struct Settings {
     notices: Vec<String>,
     key_partitioner: KeyPartitioner,
     transport: TransportKind,
+    fallback: Option<Fallback>,
 }
 
 impl Settings {
@@ -218,6 +219,17 @@ impl Settings {
     /// The client that sends a source's records.
     pub(crate) fn transport(&self) -> TransportKind {
         self.transport
+    }
+
+    /// Resolves `transport=auto` to the batching transport. Without this call, it means librdkafka.
+    pub(crate) fn use_batching(&mut self, fallback: Fallback) {
+        self.transport = TransportKind::Batching;
+        self.fallback = Some(fallback);
+    }
+
+    /// Where the batching transport reports an incompatible broker, if it may fall back.
+    pub(crate) fn fallback(&self) -> Option<&Fallback> {
+        self.fallback.as_ref()
     }
 
     /// Enables librdkafka's debug lines about connections: at other levels it suppresses repeats.
@@ -348,6 +360,7 @@ impl Translation {
             notices: self.notices,
             key_partitioner: self.key_partitioner,
             transport: self.transport,
+            fallback: None,
         })
     }
 }

@@ -401,7 +401,9 @@ fn partitioner(name: &str, value: &str, out: &mut Translation) {
 fn transport(name: &str, value: &str, out: &mut Translation) {
     match TransportKind::named(value) {
         Some(transport) => out.transport = transport,
-        None => out.problem(format!("{name} must be librdkafka or batching")),
+        // See `Settings::use_batching`.
+        None if value == "auto" => {}
+        None => out.problem(format!("{name} must be auto, librdkafka or batching")),
     }
 }
 

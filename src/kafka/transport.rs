@@ -1,6 +1,31 @@
 //! The producer property `transport`, which librdkafka never gets.
 
-use crate::config::KafkaProperties;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use crate::config::Delivery;
+
+/// Ends a message about something that the batching transport does not support.
+pub(crate) const USE_LIBRDKAFKA: &str = "; set producer.override.transport=librdkafka";
+
+/// What a connector's configuration asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TransportMode {
+    /// librdkafka, because the property is unset and delivery is at least once.
+    Default,
+    Fixed(TransportKind),
+    Auto,
+}
+
+impl TransportMode {
+    pub(crate) fn of(delivery: &Delivery) -> Self {
+        match delivery.producer.get("transport") {
+            Some(name) => TransportKind::named(name).map_or(Self::Auto, Self::Fixed),
+            None if delivery.exactly_once.is_some() => Self::Auto,
+            None => Self::Default,
+        }
+    }
+}
 
 /// Which client sends a source's records. All other requests always use librdkafka.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -13,12 +38,6 @@ pub(crate) enum TransportKind {
 }
 
 impl TransportKind {
-    /// The transport of a producer with these validated properties.
-    pub(crate) fn of(producer: &KafkaProperties) -> Self {
-        let name = producer.get("transport");
-        name.and_then(Self::named).unwrap_or_default()
-    }
-
     pub(super) fn named(name: &str) -> Option<Self> {
         let all = [Self::Librdkafka, Self::Batching];
         all.into_iter().find(|kind| kind.name() == name)
@@ -32,10 +51,44 @@ impl TransportKind {
     }
 }
 
+/// Why a connector with `auto` can no longer use the batching transport. Clones share their state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Fallback(Arc<FallbackState>);
+
+#[derive(Debug, Default)]
+struct FallbackState {
+    reason: OnceLock<String>,
+    needs_restart: AtomicBool,
+}
+
+impl Fallback {
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.0.reason.get().map(String::as_str)
+    }
+
+    /// Makes later producers use librdkafka. Only the first reason is kept.
+    pub(crate) fn require(&self, reason: &str) {
+        self.0.reason.get_or_init(|| reason.to_owned());
+    }
+
+    /// As [`Fallback::require`], for a running transport that is about to fail its producer.
+    pub(crate) fn require_restart(&self, reason: &str) {
+        if self.0.reason.set(reason.to_owned()).is_ok() {
+            self.0.needs_restart.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether the fallback has failed a producer. It is true at most once.
+    pub(crate) fn take_restart(&self) -> bool {
+        self.0.needs_restart.swap(false, Ordering::AcqRel)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::common::error::{Class, Failure};
+    use crate::config::KafkaProperties;
     use crate::kafka::{Role, Settings};
 
     fn translate(transport: &str, role: Role) -> Result<Settings, Failure> {

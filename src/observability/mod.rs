@@ -74,6 +74,7 @@ pub use reports::{
     SnapshotView, State, Trouble,
 };
 pub(crate) use role::SlotRole;
+pub(crate) use source::TransportStatus;
 pub use source_board::Stage;
 pub(crate) use stalls::SinkStall;
 pub(crate) use status::{ConnectorStatus, DeadLetterStatus, ProcessStatus};

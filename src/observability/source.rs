@@ -25,6 +25,8 @@ const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 pub(crate) struct SourceFigures {
     /// The number of outbox tables that `table.include.list` names under a former name.
     pub(crate) renamed_tables: usize,
+    /// `None` until the connector has started a producer.
+    pub(crate) transport: Option<TransportStatus>,
     /// Whether `synchronous_standby_names` matches the replication connection.
     #[serde(skip)]
     pub(crate) synchronous_standby: bool,
@@ -45,6 +47,13 @@ pub(crate) struct SourceFigures {
     /// lists them among the counters that every connector has.
     #[serde(skip)]
     pub(crate) replaced: BTreeMap<&'static str, u64>,
+}
+
+/// The transport of a source's latest producer, and why it was chosen.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct TransportStatus {
+    pub(crate) name: String,
+    pub(crate) reason: String,
 }
 
 /// The state of a source's initial snapshot, and the results of its recoveries and verifications.

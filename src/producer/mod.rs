@@ -22,6 +22,7 @@ mod backlog;
 mod batch_size;
 mod batching;
 mod bulk_creation;
+mod choice;
 mod client;
 mod committing;
 mod disconnects;
@@ -60,6 +61,8 @@ pub use batch_size::BatchSize;
 use batch_size::Suspects;
 #[cfg(feature = "fuzzing")]
 pub(crate) use batching::check_responses;
+use choice::TransportChoice;
+pub(crate) use choice::{probe_transport, probe_transport_at_start};
 use client::Client;
 use dispatcher::{Dispatcher, Urgency};
 pub(crate) use limits::RecordLimits;
@@ -70,7 +73,7 @@ use topics::Topics;
 pub(crate) use topics::creation_group;
 use transaction::{CommitError, Transactions};
 pub use transaction::{Committed, PositionRecord};
-pub(crate) use transport::{probe_transport, reject_unsupported_transport, validate_transport};
+pub(crate) use transport::validate_transport;
 use window::Window;
 
 use crate::common::error::Failure;
@@ -78,7 +81,7 @@ use crate::common::log::LogCode;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
 use crate::config::{Delivery, KafkaProperties};
-use crate::kafka::{self, Role, Settings};
+use crate::kafka::{self, Fallback, Role, Settings};
 
 /// Proof that Kafka has acknowledged every record up to a resume point. Only this module creates
 /// one.
@@ -148,13 +151,36 @@ pub struct Producer {
 
 impl Producer {
     /// Creates the producer. It connects in the background; [`Producer::prepare`] and
-    /// [`Producer::probe`] report connection errors.
+    /// [`Producer::probe`] report connection errors. `transport=auto` means librdkafka here, because
+    /// a fallback needs a caller that starts again.
     ///
     /// # Errors
     /// `Config`, naming the invalid property.
     pub fn open(options: &ProducerOptions) -> Result<Self, Failure> {
         let settings = client_settings(options)?;
         let transport = settings.transport().name();
+        let producer = Self::start(options, settings)?;
+        tracing::info!(transport, "started the Kafka producer");
+        Ok(producer)
+    }
+
+    /// As [`Producer::open`], for a caller that starts again if [`Fallback::take_restart`] is true.
+    pub(crate) fn open_with_fallback(
+        options: &ProducerOptions,
+        fallback: &Fallback,
+    ) -> Result<(Self, TransportChoice), Failure> {
+        let mut settings = client_settings(options)?;
+        let choice = TransportChoice::apply(&mut settings, &options.delivery, fallback);
+        let producer = Self::start(options, settings)?;
+        tracing::info!(
+            transport = choice.kind.name(),
+            reason = choice.reason,
+            "started the Kafka producer"
+        );
+        Ok((producer, choice))
+    }
+
+    fn start(options: &ProducerOptions, settings: Settings) -> Result<Self, Failure> {
         let record_limit = settings.number("message.max.bytes");
         let tracker = Tracker::new(options.delivery.limits);
         let topics = Topics::new(
@@ -170,7 +196,6 @@ impl Producer {
             tracker.acks().clone(),
             options.batch_size.clone(),
         )?;
-        tracing::info!(transport, "started the Kafka producer");
         let learned = &options.batch_size;
         Ok(Self {
             client: Arc::clone(dispatcher.pool.client(0)),

@@ -1,15 +1,10 @@
-//! The choice of the client that sends records and runs transactions.
+//! The client that sends records and runs transactions.
 
-use std::time::Duration;
-
-use super::batching::{self, Batching, TransportSettings};
-use super::{Producer, ProducerOptions, translate_settings};
+use super::Producer;
+use super::batching::{Batching, TransportSettings};
 use crate::common::error::{Class, Failure};
 use crate::config::KafkaProperties;
 use crate::kafka::{Role, Settings, TransportKind};
-
-/// How long a start waits to learn whether the transport supports the brokers.
-const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What sends a client's records. Topics are looked up by its librdkafka handle in either case.
 pub(super) enum Transport {
@@ -41,24 +36,6 @@ pub(super) fn lookup_settings(settings: &Settings) -> Settings {
     settings
 }
 
-/// Checks that the batching transport, if it is chosen, can use the brokers. Fences no producer.
-pub(crate) async fn probe_transport(options: &ProducerOptions) -> Result<(), Failure> {
-    match TransportKind::of(&options.delivery.producer) {
-        TransportKind::Librdkafka => Ok(()),
-        TransportKind::Batching => {
-            let settings = TransportSettings::new(&translate_settings(options)?)?;
-            batching::probe(&settings).await
-        }
-    }
-}
-
-/// Reports an unsupported setting or broker at a start, instead of at a takeover or the first event.
-/// Outages and rejected credentials are left to the producer.
-pub(crate) async fn reject_unsupported_transport(options: &ProducerOptions) -> Result<(), Failure> {
-    let probe = tokio::time::timeout(STARTUP_PROBE_TIMEOUT, probe_transport(options));
-    permanent_only(probe.await.unwrap_or(Ok(())))
-}
-
 /// Checks a source's producer properties against its transport, offline. Key stores may be missing.
 pub(crate) fn validate_transport(producer: &KafkaProperties) -> Result<(), Failure> {
     let settings = Settings::translate(producer, Role::Producer, "walpost")?;
@@ -66,7 +43,7 @@ pub(crate) fn validate_transport(producer: &KafkaProperties) -> Result<(), Failu
 }
 
 /// Ignores a failure that a retry or other credentials could resolve.
-fn permanent_only(outcome: Result<(), Failure>) -> Result<(), Failure> {
+pub(super) fn permanent_only(outcome: Result<(), Failure>) -> Result<(), Failure> {
     match outcome.map_err(Failure::once_worked) {
         Err(failure) if failure.class() == Class::Config => Err(failure),
         _ => Ok(()),
@@ -105,6 +82,7 @@ mod tests {
     fn validation_names_a_setting_that_only_librdkafka_supports() {
         let level = [("compression.type", "lz4"), ("compression.lz4.level", "3")];
         validate_transport(&properties("librdkafka", &level)).unwrap();
+        validate_transport(&properties("auto", &level)).unwrap();
         let failure = validate_transport(&properties("batching", &level)).unwrap_err();
         assert!(failure.to_string().contains("compression.lz4.level"));
     }

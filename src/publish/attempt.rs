@@ -17,7 +17,7 @@ use super::startup::{Prepared, Start, prepare};
 use super::stream::RunningStream;
 use super::table_wait::{self, deleted_rows};
 use super::{Recovered, catch_up, drift, publication, slot_creation, snapshot, wal_check};
-use crate::common::error::Failure;
+use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::losses;
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -26,6 +26,7 @@ use crate::comparison::{
 };
 use crate::config::internal::SourceConnector;
 use crate::config::{Slot, SnapshotMode, Worker};
+use crate::observability::TransportStatus;
 use crate::offset::{
     Decision, DecodingOptions, DriftCause, Horizon, MUST_VERIFY, Mode, Partial, RowScope, SlotFate,
     Stored,
@@ -78,6 +79,7 @@ pub(super) async fn run(context: &mut Context, learned: &mut Learned) -> Attempt
         Ok(Started::Finished(recovered)) => return AttemptEnd::Finished(recovered),
         Err(failure) => (failure, None),
     };
+    let failure = restart_after_fallback(learned, failure);
     let failure = with_kafka_user(context, classify_access_failure(context, learned, failure));
     let failure = context.snapshot_handover.on_failure(failure);
     learned.lacked_publication |= is_missing_publication(&failure);
@@ -85,6 +87,19 @@ pub(super) async fn run(context: &mut Context, learned: &mut Learned) -> Attempt
         reason: Reason::of(&failure, context.observers.horizon.current().0),
         failure,
         aborted,
+    }
+}
+
+/// Turns the failure into a restart if the batching transport has met an incompatible broker. That can
+/// surface in any call of the producer. An unrelated failure recurs, but a gap is never hidden.
+fn restart_after_fallback(learned: &Learned, failure: Failure) -> Failure {
+    if learned.transport_fallback.take_restart() && failure.class() != Class::Gap {
+        Failure::reread(
+            "falling back to librdkafka",
+            "the batching transport does not support a broker",
+        )
+    } else {
+        failure
     }
 }
 
@@ -610,9 +625,18 @@ pub(crate) fn producer_options(
 }
 
 pub(super) fn open_producer(context: &Context, learned: &Learned) -> Result<Producer, Failure> {
-    Producer::open(&producer_options(
+    let options = producer_options(
         &context.worker,
         &context.connector,
         learned.batch_size.clone(),
-    ))
+    );
+    let (producer, choice) = Producer::open_with_fallback(&options, &learned.transport_fallback)?;
+    let status = TransportStatus {
+        name: choice.kind.name().to_owned(),
+        reason: choice.reason,
+    };
+    context
+        .telemetry
+        .update_source(|figures| figures.transport = Some(status));
+    Ok(producer)
 }

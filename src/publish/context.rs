@@ -19,6 +19,7 @@ use crate::comparison::recovery::RecoverOptions;
 use crate::comparison::recovery::horizon::LateTables;
 use crate::config::Worker;
 use crate::config::internal::{Definition, SourceConnector};
+use crate::kafka::Fallback;
 use crate::observability::Telemetry;
 use crate::offset::{Ownership, TableWait};
 use crate::outbound::credentials::{CredentialSource, Credentials};
@@ -76,6 +77,7 @@ pub(super) struct Learned {
     pub(super) stored: Option<Lsn>,
     /// The largest batch that the brokers accept.
     pub(super) batch_size: BatchSize,
+    pub(super) transport_fallback: Fallback,
     pub(super) streaming: Streaming,
     pub(super) plan: RetryPlan,
 }
@@ -99,6 +101,7 @@ impl Context {
             has_loaded_offset: false,
             stored: None,
             batch_size: BatchSize::default(),
+            transport_fallback: Fallback::default(),
             streaming: Streaming::new(connector.streaming),
             plan: RetryPlan::default(),
         };

@@ -33,7 +33,7 @@ use crate::offset::{
     SnapshotState, StoredOffset, decide_in_mode,
 };
 use crate::postgres::{ServerIdentity, Session};
-use crate::producer::{BatchSize, reject_unsupported_transport};
+use crate::producer::{BatchSize, probe_transport_at_start};
 use crate::source::{
     Catalog, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock, SlotState,
     has_waited_for_tables,
@@ -96,7 +96,11 @@ pub(super) async fn prepare(
     if !learned.has_streamed {
         crate::registry::verify_access(&context.configured.routing.converters).await?;
         let options = producer_options(&context.worker, &context.configured, BatchSize::default());
-        Box::pin(reject_unsupported_transport(&options)).await?;
+        Box::pin(probe_transport_at_start(
+            &options,
+            &learned.transport_fallback,
+        ))
+        .await?;
     }
     let session = Session::open(&context.configured.database, "setup").await?;
     // Pin all further connections of the attempt to this server.

@@ -23,7 +23,7 @@ pub(in super::super) static KAFKA: Family = Family {
         works("enable.idempotence", Kind::Flag, "true", "Idempotence; `false` is rejected, or ignored with `allow.reordering=true`."),
         works("max.in.flight.requests.per.connection", Kind::Number(1, 1_000_000), "5", "Maximum unacknowledged requests per broker connection. More than 5 is rejected, or capped with `allow.reordering=true`."),
         works("pool.max.clients", Kind::Number(1, 32), "8", "Maximum Kafka clients of a source connector, each with its own broker connections. Clients are added while many partitions are busy. Exactly-once delivery and the batching transport use one. Specific to walpost."),
-        works("transport", Kind::Choice(&["librdkafka", "batching"]), "librdkafka", "Client that sends a source connector's records. `batching` sends all partitions of a broker in one request, which lowers latency. Sinks always use librdkafka. Specific to walpost."),
+        works("transport", Kind::Choice(&["librdkafka", "batching", "auto"]), "librdkafka", "Client that sends a source connector's records. `batching` sends all partitions of a broker in one request, which lowers latency. `auto` uses it where the settings and brokers allow, and is the default with exactly-once delivery. Sinks always use librdkafka. Specific to walpost."),
         no_effect("retries", Kind::Number(0, i32::MAX as i64), "2147483647", "Maximum send retries.", "a record is retried until it is delivered or rejected"),
         works("retry.backoff.ms", Kind::Millis(1), "100", "Initial retry backoff."),
         works("retry.backoff.max.ms", Kind::Millis(1), "250", "Maximum retry backoff."),

@@ -10,7 +10,10 @@ use super::link::{AddressFamily, LinkSettings, Login, SocketOptions, Tls, random
 use super::machine::{Address, BackoffRange, Config, TransactionConfig};
 use super::wire::Compression;
 use crate::common::error::Failure;
-use crate::kafka::{BATCH_BYTES, RECORD_BYTES, REQUEST_OVERHEAD, ResolvedSettings, Settings};
+use crate::kafka::{
+    BATCH_BYTES, Fallback, RECORD_BYTES, REQUEST_OVERHEAD, ResolvedSettings, Settings,
+    USE_LIBRDKAFKA,
+};
 
 const DEFAULT_PORT: u16 = 9092;
 
@@ -96,6 +99,8 @@ const TOKEN_PREFIXES: [&str; 3] = ["sasl.oauthbearer.", "enable.sasl.oauthbearer
 pub(crate) struct TransportSettings {
     pub(super) machine: Config,
     pub(super) link: Arc<LinkSettings>,
+    /// `None` if the configuration insists on this transport.
+    pub(super) fallback: Option<Fallback>,
 }
 
 impl TransportSettings {
@@ -119,13 +124,17 @@ impl TransportSettings {
         }
         let machine = machine_config(&properties)?;
         let link = Arc::new(link_settings(&properties, &machine)?);
-        Ok(Self { machine, link })
+        Ok(Self {
+            machine,
+            link,
+            fallback: settings.fallback().cloned(),
+        })
     }
 }
 
 fn unsupported(what: &str) -> Failure {
     Failure::config(format!(
-        "transport=batching does not support {what}; set producer.override.transport=librdkafka"
+        "transport=batching does not support {what}{USE_LIBRDKAFKA}"
     ))
 }
 

@@ -117,7 +117,7 @@ fn msk_iam_is_accepted_beside_properties_that_do_not_apply() {
 
 #[test]
 fn java_properties_reach_the_machine_and_the_links() {
-    let TransportSettings { machine, link } = translate(&[
+    let TransportSettings { machine, link, .. } = translate(&[
         ("compression.type", "gzip"),
         ("compression.gzip.level", "2"),
         ("max.in.flight.requests.per.connection", "3"),

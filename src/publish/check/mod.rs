@@ -19,7 +19,7 @@ use crate::comparison::{Comparison, RowState};
 use crate::config::internal::SourceConnector;
 use crate::config::{DeadLetters, SnapshotMode, Worker};
 use crate::deadletter::Log;
-use crate::kafka::Inspector;
+use crate::kafka::{Inspector, TransportMode};
 use crate::offset::{Decision, OffsetStore, Policy};
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits, probe_transport};
@@ -294,8 +294,11 @@ pub(crate) async fn probe(worker: &Worker, connector: &SourceConnector) -> Resul
     RecordLimits::new(&options)?;
     let inspector = Inspector::open(&connector.delivery.producer)?;
     inspector.check_brokers().await?;
-    probe_transport(&options).await?;
-    Ok("connected to a broker".to_owned())
+    if TransportMode::of(&connector.delivery) == TransportMode::Default {
+        return Ok("connected to a broker".to_owned());
+    }
+    let choice = Box::pin(probe_transport(&options)).await?;
+    Ok(format!("connected to a broker with transport {choice}"))
 }
 
 /// Whether the dead-letter topic, and the audit topic if `audited`, can be used; nothing is created.

@@ -84,7 +84,7 @@ fn another_worker_reads_the_figures_that_a_connector_sets() {
 
 #[test]
 fn each_kind_of_connector_has_its_released_members_in_order() {
-    let with_slot = "positions lag slot queue snapshot renamed_tables recoveries verification \
+    let with_slot = "positions lag slot queue snapshot renamed_tables transport recoveries verification \
                      loss_causes marking";
     let of_sink =
         "lag_records waiting_events oldest_waiting_seconds duplicate_events stalls warnings";

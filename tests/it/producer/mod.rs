@@ -3,6 +3,7 @@
 mod acknowledgements;
 pub(crate) mod batching;
 mod exactly_once;
+mod fallback;
 mod late_commit;
 mod many_partitions;
 mod partitioners;

@@ -42,6 +42,8 @@ pub(crate) enum Action {
     Reject(String, i16),
     /// Leaves this topic out of a Metadata response, although the request names it.
     OmitTopic(String),
+    /// Cuts the response off after its correlation id.
+    TruncateResponse,
     /// Leaves this API out of an ApiVersions response.
     HideApi(i16),
     /// Lowers the highest version of an API in an ApiVersions response.
@@ -171,6 +173,7 @@ fn serve(
                 _ => rejected_creation(&request, &topic, code),
             },
             Action::OmitTopic(topic) => exchange(&without_topic(&request, &topic))?,
+            Action::TruncateResponse => forward()?[..4].to_vec(),
             Action::HideApi(api) => without_api(&request, &forward()?, api),
             Action::LimitVersion { api, max } => with_max_version(&request, &forward()?, api, max),
             Action::FailProduce(outcomes, delay) => {

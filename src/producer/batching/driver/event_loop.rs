@@ -16,9 +16,10 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::super::link::{Cause, Event, Link, LinkSettings, WriteGate};
 use super::super::machine::{ConnectionId, Error, Machine, Now, Output, Record};
 use super::super::settings::TransportSettings;
-use super::status::{StatusWriter, code_of};
+use super::status::{StatusWriter, code_of, incompatibility};
 use super::{Call, Command, Operation, TransactionError, TransactionResult};
 use crate::common::record::wall_clock_ms;
+use crate::kafka::Fallback;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -36,6 +37,7 @@ pub(super) struct EventLoop<R: Record + 'static> {
     state: State,
     machine: Machine<R>,
     link_settings: Arc<LinkSettings>,
+    fallback: Option<Fallback>,
     gate: WriteGate,
     links: BTreeMap<ConnectionId, Link>,
     /// A link or a request was added since the links were last polled.
@@ -64,6 +66,7 @@ impl<R: Record + 'static> EventLoop<R> {
             state: State::Running,
             machine: Machine::new(settings.machine),
             link_settings: settings.link,
+            fallback: settings.fallback,
             gate,
             links: BTreeMap::new(),
             has_new_io: false,
@@ -222,7 +225,10 @@ impl<R: Record + 'static> EventLoop<R> {
                         self.machine.on_connected(id);
                     }
                     Ok(Event::Response(response)) => self.machine.on_response(id, response, now),
-                    Err(error) if error.cause == Cause::Unsupported => {
+                    Err(error)
+                        if error.cause == Cause::Unsupported
+                            || (self.fallback.is_some() && error.is_incompatibility()) =>
+                    {
                         unsupported = Some(error);
                         return false;
                     }
@@ -236,6 +242,9 @@ impl<R: Record + 'static> EventLoop<R> {
             true
         });
         if let Some(error) = unsupported {
+            if let Some(fallback) = &self.fallback {
+                fallback.require_restart(&error.message);
+            }
             self.status.fail(error.code(), error.message.clone());
             self.stop(error.code(), &error.message);
         }
@@ -243,6 +252,11 @@ impl<R: Record + 'static> EventLoop<R> {
 
     fn apply_outputs(&mut self) {
         while let Some(output) = self.machine.next_output() {
+            if let Some(fallback) = &self.fallback
+                && let Some(reason) = incompatibility(&output)
+            {
+                fallback.require_restart(reason);
+            }
             match output {
                 Output::Connect {
                     connection,

@@ -10,7 +10,8 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::types::RDKafkaRespErr;
 
 use super::super::link::{Cause, LinkError};
-use super::super::machine::{self, Address, Error, Fault};
+use super::super::machine::{self, Address, Error, Fault, Output};
+use super::super::wire::code;
 use super::{Reporter, TransactionError};
 use crate::kafka::{UNCONFIRMED, describe};
 
@@ -112,6 +113,27 @@ impl<R: 'static> Drop for StatusWriter<R> {
         if std::thread::panicking() {
             self.fail(Code::Fail, THREAD_ENDED.to_owned());
         }
+    }
+}
+
+/// Describes an output that fails the producer because the broker and this transport disagree on the
+/// protocol.
+pub(super) fn incompatibility<R>(output: &Output<R>) -> Option<&'static str> {
+    use machine::TransactionError::{Rejected, Unknown};
+    let error = match output {
+        Output::Rejected { error, .. } => *error,
+        Output::Fatal(fault)
+        | Output::Initialized(Err(Rejected(fault) | Unknown(fault)))
+        | Output::Committed(Err(Rejected(fault) | Unknown(fault)))
+        | Output::Aborted(Err(Rejected(fault) | Unknown(fault))) => fault.error,
+        _ => return None,
+    };
+    match error {
+        Error::BadResponse => Some("a broker's response does not match its request"),
+        Error::Broker(code::UNSUPPORTED_VERSION) => {
+            Some("a broker has responded with UNSUPPORTED_VERSION")
+        }
+        _ => None,
     }
 }
 

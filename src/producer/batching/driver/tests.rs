@@ -5,6 +5,7 @@ use super::super::link::peer::{Action, PATIENCE, Peer, versions_up_to, wait_unti
 use super::super::machine::Error;
 use super::super::wire::{self, Api};
 use super::*;
+use crate::kafka::Fallback;
 
 const TRANSACTIONAL: &[(&str, &str)] = &[("transactional.id", "test")];
 
@@ -171,6 +172,32 @@ async fn a_broker_without_the_needed_versions_is_fatal() {
     let (code, message) = client.driver.fatal().unwrap();
     assert_eq!(code, Code::InvalidConfig);
     assert!(message.contains("Produce v9"), "{message}");
+}
+
+#[tokio::test]
+async fn an_incompatible_response_asks_for_one_restart_with_librdkafka() {
+    let without_topics = vec![0, 1, 0, 0, 0, 0, 0];
+    // Tagged fields, throttle time and error code, then producer id, epoch and tagged fields.
+    let unsupported_version = [&[0_u8, 0, 0, 0, 0, 0, 35][..], &[0; 11]].concat();
+    for (api, response, expected) in [
+        (Api::ApiVersions, versions_up_to(8), "Produce v9"),
+        (Api::Metadata, vec![0], "malformed"),
+        (Api::Produce, without_topics, "does not match"),
+        (Api::InitProducerId, unsupported_version, "UNSUPPORTED"),
+    ] {
+        let peer = Peer::on(api, Action::Respond(response));
+        let (fallback, reports) = (Fallback::default(), Arc::new(Reports::default()));
+        let mut settings = peer.settings(&[]);
+        settings.fallback = Some(fallback.clone());
+        let driver = Driver::start(settings, Arc::clone(&reports)).unwrap();
+        let client = Client { driver, reports };
+        client.send(TestRecord::Ordinary);
+        wait_until(|| client.driver.fatal().is_some() || client.driver.pending() == 0).await;
+        let reason = fallback.reason().unwrap();
+        assert!(reason.contains(expected), "{reason}");
+        assert!(fallback.take_restart());
+        assert!(!fallback.take_restart());
+    }
 }
 
 #[tokio::test]

@@ -69,6 +69,11 @@ impl LinkError {
         self
     }
 
+    /// Whether the broker and this transport disagree on the protocol, so that librdkafka may work.
+    pub(crate) fn is_incompatibility(&self) -> bool {
+        matches!(self.cause, Cause::Unsupported | Cause::BadResponse)
+    }
+
     /// The code that determines the error's class.
     pub(crate) fn code(&self) -> Code {
         match self.cause {

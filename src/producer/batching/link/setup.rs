@@ -13,7 +13,7 @@ use super::connection::{Connection, Stream};
 use super::socket::Socket;
 use super::{Cause, LinkError, LinkSettings, WriteGate};
 use crate::common::error::{Class, Failure};
-use crate::kafka::failed_with;
+use crate::kafka::{USE_LIBRDKAFKA, failed_with};
 
 /// How long a probe tries one server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -94,14 +94,14 @@ async fn require_versions(
         return Ok(());
     }
     let message = format!(
-        "the broker does not offer {}, which transport=batching needs; set \
-         producer.override.transport=librdkafka",
+        "the broker does not offer {}, which transport=batching needs{USE_LIBRDKAFKA}",
         missing.join(", ")
     );
     Err(LinkError::new(Cause::Unsupported, message))
 }
 
-/// Checks that a bootstrap server accepts the credentials and offers the needed API versions.
+/// Checks that a bootstrap server accepts the credentials and offers the needed API versions. An
+/// incompatible server is also reported to the fallback.
 ///
 /// # Errors
 /// `Config` if a server does not, and `Retriable` if none responds.
@@ -118,6 +118,11 @@ pub(crate) async fn probe(settings: &TransportSettings) -> Result<(), Failure> {
     }
     let mut failure = Failure::internal(attempt);
     while let Some(outcome) = servers.join_next().await {
+        if let (Ok(Err(error)), Some(fallback)) = (&outcome, &settings.fallback)
+            && error.is_incompatibility()
+        {
+            fallback.require(&error.message);
+        }
         failure = match outcome {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => failed_with(&format!("{attempt}: {}", error.message), error.code()),
