@@ -25,7 +25,7 @@ INSTALL = @tests/services/install.sh
 FOR_EXTENDED = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus watermill wagtail browser patroni pg_upgrade postgis pgvector 14 17 18 19
 FOR_TESTS = $(FOR_EXTENDED) debian drivers collector image helm kafka-3.4.1 13
 
-# The producer, security, poison and exactly-once tests, which `make test-batching` repeats.
+# The producer, security, poison and exactly-once tests, which `make test-batching` and `make test-librdkafka` repeat.
 TRANSPORT_TESTS = producer:: kafka:: tls:: credentials:: deadletter:: publish::outage:: postgres::oldest:: exactly_once \
     $(addprefix --skip ,::postgres_ credentials::kube::)
 
@@ -41,10 +41,10 @@ export TESTS ROUNDS SEED FROM MODE DELIVERY JOBS TRANSPORT BROKERS BROKER_FAULTS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check sbom release services services-ci clean
+.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-librdkafka test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check sbom release services services-ci clean
 
 help:
-	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 ##@ Demos
 
@@ -100,8 +100,8 @@ test-all: ## the tests of all three tiers, and semver; installs several GB of to
 	@tests/run all $(TEST)
 	@$(MAKE) --no-print-directory semver
 
-test-long: ## hours: test-batching, 200 torture rounds per mode, the injected bugs, fuzzing and mutants
-	$(MAKE) test-batching
+test-long: ## hours: both transports, 200 torture rounds per mode, the injected bugs, fuzzing and mutants
+	$(MAKE) test-batching test-librdkafka
 	WALPOST_SIMULATION_SEEDS=0..20000 $(TEST) --lib batching::simulation
 	$(MAKE) torture ROUNDS=200
 	$(MAKE) torture ROUNDS=200 BROKERS=3 TAKEOVERS=0
@@ -119,6 +119,10 @@ test-long: ## hours: test-batching, 200 torture rounds per mode, the injected bu
 test-batching: ## the producer, security, poison and exactly-once tests on the batching transport
 	$(INSTALL) $(FOR_TESTS)
 	@WALPOST_TEST_TRANSPORT=batching $(TEST) --test it -- $(TRANSPORT_TESTS)
+
+test-librdkafka: ## the same tests on librdkafka, also with exactly-once delivery
+	$(INSTALL) $(FOR_TESTS)
+	@WALPOST_TEST_TRANSPORT=librdkafka $(TEST) --test it -- $(TRANSPORT_TESTS)
 
 torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, changes, operator or reconcile
 	$(INSTALL) torture_kafka faketime debezium pgbouncer $(WALPOST_TEST_KAFKA:%=kafka-%)

@@ -105,7 +105,7 @@ impl Scene {
 
     /// The worker of this scene, with an offsets topic of its own.
     pub(crate) fn worker(&self) -> Worker {
-        Worker::new(&[
+        let worker = Worker::new(&[
             ("bootstrap.servers", &self.kafka.bootstrap()),
             ("group.id", &self.name),
             ("key.converter", STRING_CONVERTER),
@@ -114,8 +114,11 @@ impl Scene {
             ("offset.storage.topic", &self.offset_topic()),
             ("offset.storage.partitions", "1"),
             ("offset.storage.replication.factor", "1"),
-        ])
-        .transport(Transport::of_run())
+        ]);
+        match Transport::of_run() {
+            Some(transport) => worker.transport(transport),
+            None => worker,
+        }
     }
 
     /// [`Scene::worker`], delivering exactly once or at least once.

@@ -11,9 +11,9 @@ pub(crate) enum Transport {
 impl Transport {
     pub(crate) const ALL: [Self; 2] = [Self::Librdkafka, Self::Batching];
 
-    /// The transport of tests that do not choose one.
-    pub(super) fn of_run() -> Self {
-        Self::from_variable("WALPOST_TEST_TRANSPORT").unwrap_or(Self::Librdkafka)
+    /// The transport of tests that do not choose one; `None` leaves walpost's default.
+    pub(super) fn of_run() -> Option<Self> {
+        Self::from_variable("WALPOST_TEST_TRANSPORT")
     }
 
     /// `None` if the environment variable is unset or empty.
@@ -36,13 +36,15 @@ impl Transport {
 }
 
 impl Worker {
-    /// Omits the default, so that older releases accept the file.
     #[must_use]
     pub(crate) fn transport(self, transport: Transport) -> Self {
-        match transport {
-            Transport::Librdkafka => self.without("producer.transport"),
-            Transport::Batching => self.set("producer.transport", transport.name()),
-        }
+        self.set("producer.transport", transport.name())
+    }
+
+    /// For a test of a hazard in librdkafka. `WALPOST_TEST_TRANSPORT` still overrides it.
+    #[must_use]
+    pub(crate) fn preferring_librdkafka(self) -> Self {
+        self.transport(Transport::of_run().unwrap_or(Transport::Librdkafka))
     }
 }
 

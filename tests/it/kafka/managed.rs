@@ -9,7 +9,7 @@ use crate::support::gateway::{self, Action, Gateway};
 use crate::support::kafka::{Options, PASSWORD, Secure, USER};
 use crate::support::outbox::{Outbox, counts};
 use crate::support::tls::Authority;
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, wait};
+use crate::support::{Connector, Kafka, Postgres, Scene, Transport, Walpost, Worker, wait};
 
 const UNKNOWN_SERVER_ERROR: i16 = -1;
 const UNKNOWN_TOPIC: i16 = 3;
@@ -82,9 +82,16 @@ fn throttling_skips_no_event_and_does_not_stop_the_connector() {
 
 #[test]
 fn only_the_invalid_record_of_a_rejected_batch_is_skipped() {
-    for support in ["disabled", "enabled"] {
+    for (support, transport) in [
+        ("disabled", None),
+        ("enabled", None),
+        ("enabled", Some(Transport::Librdkafka)),
+    ] {
         let (mut scene, gateway, worker) = stage();
-        let worker = worker.set("exactly.once.source.support", support);
+        let mut worker = worker.set("exactly.once.source.support", support);
+        if let Some(transport) = transport {
+            worker = worker.transport(transport);
+        }
         let _walpost = start(&worker, &tolerant(&scene));
         let rule = (gateway::PRODUCE, scene.topic("order"), INVALID_RECORD);
         reject(&gateway, rule, |request| request.contains(r#"{"n": 5}"#));
@@ -92,7 +99,7 @@ fn only_the_invalid_record_of_a_rejected_batch_is_skipped() {
         assert_eq!(
             delivered(&mut scene),
             [1, 2, 3, 4, 6, 7].into(),
-            "{support}"
+            "{support} with {transport:?}"
         );
     }
 }

@@ -12,7 +12,7 @@ use crate::support::gateway::produce::{
 };
 use crate::support::gateway::{Action, Gateway, METADATA};
 use crate::support::kafka::Options;
-use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait, weight};
+use crate::support::{Kafka, Postgres, Scene, Transport, Walpost, Worker, consumer, wait, weight};
 
 const UNCONFIRMED: &str = "a record was not acknowledged with an offset";
 const OUT_OF_ORDER: &str = "records may be out of order";
@@ -33,12 +33,21 @@ struct Stage {
 
 impl Stage {
     fn start(scene: Scene, exactly_once: bool) -> Self {
+        let worker = scene.worker_for(exactly_once).preferring_librdkafka();
+        Self::start_with(scene, worker)
+    }
+
+    fn exactly_once(transport: Transport) -> Self {
+        let scene = Scene::new("acks");
+        let worker = scene.worker_for(true).transport(transport);
+        Self::start_with(scene, worker)
+    }
+
+    fn start_with(scene: Scene, worker: Worker) -> Self {
         let topic = scene.topic("order");
         scene.kafka.create_topic(&topic, 1, &[]);
         let gateway = Gateway::to(&scene.kafka);
-        let worker = scene
-            .worker_for(exactly_once)
-            .set("bootstrap.servers", &gateway.bootstrap());
+        let worker = worker.set("bootstrap.servers", &gateway.bootstrap());
         let connector = scene
             .connector()
             .set("retriable.restart.connector.wait.ms", "100")
@@ -100,13 +109,15 @@ impl Stage {
 
 #[test]
 fn a_rejected_first_request_of_a_transaction_loses_nothing() {
-    let mut stage = Stage::start(Scene::new("acks"), true);
-    // The first event of an attempt is always sent alone.
-    stage.scene.events("earlier", "k", 1, 1);
-    stage.scene.tail("earlier").at_least(1);
-    stage.deliver_two_with(NOT_LEADER);
-    assert_eq!(stage.numbers(), [1, 2]);
-    assert!(!stage.has_warned(UNCONFIRMED), "nothing was aborted");
+    for transport in Transport::ALL {
+        let mut stage = Stage::exactly_once(transport);
+        // The first event of an attempt is always sent alone.
+        stage.scene.events("earlier", "k", 1, 1);
+        stage.scene.tail("earlier").at_least(1);
+        stage.deliver_two_with(NOT_LEADER);
+        assert_eq!(stage.numbers(), [1, 2]);
+        assert!(!stage.has_warned(UNCONFIRMED), "nothing was aborted");
+    }
 }
 
 #[test]
@@ -210,7 +221,8 @@ fn topics_that_the_connector_creates_lose_nothing() {
         .set("topic.creation.default.replication.factor", "1")
         .set("transaction.boundary", "interval")
         .set("transaction.boundary.interval.ms", "200");
-    let mut walpost = Walpost::start(&scene.worker_for(true), &[&connector]).allowing(UNCONFIRMED);
+    let worker = scene.worker_for(true).preferring_librdkafka();
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing(UNCONFIRMED);
     walpost.wait_streaming();
     scene.sql("set synchronous_commit = off");
     let topics: Vec<String> = (0..TOPICS).map(|n| scene.topic(&n.to_string())).collect();

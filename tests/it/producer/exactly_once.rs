@@ -12,7 +12,7 @@ use crate::publish::restart::{Load, wait_delivered};
 use crate::support::cleanup::Signal;
 use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::command::run_files;
-use crate::support::connector::{Connector, Worker};
+use crate::support::connector::{Connector, Worker, write_files};
 use crate::support::consumer::{self, Isolation, Record, numbers};
 use crate::support::process::Walpost;
 use crate::support::relay::Weather;
@@ -165,7 +165,8 @@ fn kills_under_load_double_nothing() {
             "confirmed before stored"
         );
         walpost.allow("active");
-        walpost = walpost.again();
+        let next = connector(&scene).transport(rng.choice(Transport::ALL).unwrap());
+        walpost = walpost.again_with(write_files(&worker(&scene), &[&next]));
     }
     walpost.wait_ready();
     let committed = load.finish();
@@ -215,33 +216,35 @@ fn a_zombie_writes_nothing_and_waits_as_standby() {
 
 #[test]
 fn another_producer_with_the_same_transactional_id_fences_and_is_told_of() {
-    let mut scene = Scene::new("once");
-    let mut walpost = start(&scene);
-    walpost.allow("fenced");
-    walpost.allow("kafka:");
-    scene.event("k", 1);
-    scene.tail("order").at_least(1);
-    let rival = rival(&scene);
-    rival.begin_transaction().unwrap();
-    rival
-        .send(
-            BaseRecord::to(&scene.topic("order"))
-                .key("k")
-                .payload("{\"n\": 99}"),
-        )
-        .map_err(|(error, _)| error)
-        .unwrap();
-    rival.flush(wait::SOON).unwrap();
-    scene.event("k", 2);
-    let told = walpost.wait_log("transactional id");
-    assert!(told.contains("releasing the slot"), "{told}");
-    // Nobody took the slot, so it goes on, and the rival's open transaction is aborted.
-    scene.event("k", 3);
-    let mut tail = scene.tail("order");
-    let records = tail.exactly(3);
-    assert_eq!(numbers(records), [1, 2, 3]);
-    assert!(rival.commit_transaction(Duration::from_secs(10)).is_err());
-    tail.exactly(3);
+    for transport in Transport::ALL {
+        let mut scene = Scene::new("once");
+        let mut walpost = start_with(&scene, &connector(&scene).transport(transport));
+        walpost.allow("fenced");
+        walpost.allow("kafka:");
+        scene.event("k", 1);
+        scene.tail("order").at_least(1);
+        let rival = rival(&scene);
+        rival.begin_transaction().unwrap();
+        rival
+            .send(
+                BaseRecord::to(&scene.topic("order"))
+                    .key("k")
+                    .payload("{\"n\": 99}"),
+            )
+            .map_err(|(error, _)| error)
+            .unwrap();
+        rival.flush(wait::SOON).unwrap();
+        scene.event("k", 2);
+        let told = walpost.wait_log("transactional id");
+        assert!(told.contains("releasing the slot"), "{told}");
+        // Nobody took the slot, so it goes on, and the rival's open transaction is aborted.
+        scene.event("k", 3);
+        let mut tail = scene.tail("order");
+        let records = tail.exactly(3);
+        assert_eq!(numbers(records), [1, 2, 3]);
+        assert!(rival.commit_transaction(Duration::from_secs(10)).is_err());
+        tail.exactly(3);
+    }
 }
 
 /// f10: frozen for longer than the transaction may be open, and thawed.
@@ -410,22 +413,25 @@ fn a_snapshot_whose_query_pauses_for_longer_than_a_transaction_may_last_ends() {
 
 #[test]
 fn a_poison_event_holds_back_only_its_own_transaction() {
-    let mut scene = Scene::new("once");
-    let connector = connector(&scene)
-        .set("transaction.boundary", "interval")
-        .set("transaction.boundary.interval.ms", "20000");
-    let mut walpost = start_with(&scene, &connector);
-    for n in 1..=20 {
-        scene.event("k", n);
-    }
-    // The router needs an aggregate id for the key, and a topic that Kafka accepts.
-    scene.sql(
+    for transport in Transport::ALL {
+        let mut scene = Scene::new("once");
+        let connector = connector(&scene)
+            .transport(transport)
+            .set("transaction.boundary", "interval")
+            .set("transaction.boundary.interval.ms", "20000");
+        let mut walpost = start_with(&scene, &connector);
+        for n in 1..=20 {
+            scene.event("k", n);
+        }
+        // The router needs an aggregate id for the key, and a topic that Kafka accepts.
+        scene.sql(
         "begin; insert into outbox (aggregatetype, aggregateid, payload) values ('order', 'k', '{\"n\": 21}');
          insert into outbox (aggregatetype, aggregateid, payload) values ('not a topic', 'k', '{\"n\": 22}'); commit;",
     );
-    walpost.expect_exit(4, &["topic"]);
-    let records = scene.records("order");
-    assert_eq!(numbers(&records), (1..=20).collect::<Vec<_>>());
+        walpost.expect_exit(4, &["topic"]);
+        let records = scene.records("order");
+        assert_eq!(numbers(&records), (1..=20).collect::<Vec<_>>());
+    }
 }
 
 /// Each start would produce what is before the event, and take it back.

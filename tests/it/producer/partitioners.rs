@@ -78,7 +78,11 @@ fn findings(worker: &Worker, connector: &Connector, subject: &str) -> Vec<String
 
 #[test]
 fn keys_go_where_librdkafka_puts_them_and_offsets_where_java_does() {
-    for partitioner in [MURMUR2, CRC32, FNV1A] {
+    for (partitioner, transport) in [
+        (MURMUR2, Transport::Librdkafka),
+        (CRC32, Transport::Librdkafka),
+        (FNV1A, Transport::Batching),
+    ] {
         let mut scene = Scene::new("partitioners");
         let [ours, theirs, offsets] =
             ["order", "theirs", "offsets"].map(|name| create(&scene, name, PARTITIONS));
@@ -86,6 +90,7 @@ fn keys_go_where_librdkafka_puts_them_and_offsets_where_java_does() {
         write(&scene, &theirs, partitioner, &keys);
         // The offset record of a transaction passes through the producer of events.
         let worker = (scene.worker_for(true))
+            .transport(transport)
             .set("offset.storage.partitions", "7")
             .set("producer.partitioner", partitioner);
         insert(&mut scene, "order", &keys);
@@ -256,27 +261,28 @@ fn check_names_the_partitioner_only_with_evidence() {
 }
 
 #[test]
-fn check_mentions_many_partitions_per_broker_with_exactly_once_delivery() {
+fn check_mentions_many_partitions_per_broker_with_librdkafka() {
     let scene = Scene::new("partitioners");
-    let notices_with = |transport, exactly_once| {
-        findings(
-            &scene.worker_for(exactly_once),
-            &scene.connector().transport(transport),
-            "one broker leads",
-        )
+    let advice = |connector: &Connector, exactly_once| {
+        let worker = scene.worker_for(exactly_once).without("producer.transport");
+        findings(&worker, connector, "one broker leads").concat()
     };
-    let notices = |exactly_once| notices_with(Transport::Librdkafka, exactly_once);
+    let [librdkafka, batching] = Transport::ALL.map(|it| scene.connector().transport(it));
     create(&scene, "order", 16);
-    assert_eq!(notices(true), [""; 0]);
+    assert_eq!(advice(&librdkafka, true), "");
     create(&scene, "invoice", 1);
-    let lines = notices(true);
-    assert!(
-        lines[0].contains("17 partitions") && lines[0].contains("inbox"),
-        "{lines:?}"
-    );
-    assert!(lines[0].contains("producer.override.transport=batching"));
-    assert_eq!(notices_with(Transport::Batching, true), [""; 0]);
-    assert_eq!(notices(false), [""; 0]);
+    for line in [advice(&librdkafka, true), advice(&scene.connector(), false)] {
+        assert!(line.contains("17 partitions"), "{line}");
+        assert!(line.contains("producer.override.transport=auto"), "{line}");
+    }
+    assert_eq!(advice(&scene.connector(), true), "");
+    assert_eq!(advice(&batching, true), "");
+    let unsupported = scene
+        .connector()
+        .set("producer.override.compression.type", "lz4")
+        .set("producer.override.compression.lz4.level", "3");
+    assert!(advice(&unsupported, true).contains("inbox"));
+    assert_eq!(advice(&unsupported, false), "");
 
     let topics = Vec::from_iter((0..21).map(|n| (scene.topic(&n.to_string()), 2)));
     scene.kafka.create_topics(&topics, &[]);

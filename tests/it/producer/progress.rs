@@ -6,7 +6,7 @@ use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::consumer::{self, Isolation};
 use crate::support::gateway::{Action, Gateway, METADATA, PRODUCE};
 use crate::support::kafka::Options;
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::{Connector, Kafka, Postgres, Scene, Transport, Walpost, wait};
 
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 
@@ -54,7 +54,7 @@ fn transactions_fit_into_their_timeout_under_a_quota() {
 
 /// Writes 20 transactions, then one with `last`, whose event for topic `blocked` cannot be delivered
 /// until the 20 are visible.
-fn earlier_transactions_become_visible(last: &str, api: i16, code: i16) {
+fn earlier_transactions_become_visible(transport: Transport, last: &str, api: i16, code: i16) {
     let mut scene = Scene::new("progress");
     let (order, blocked) = (scene.topic("order"), scene.topic("blocked"));
     let connector = streaming(&mut scene)
@@ -78,6 +78,7 @@ fn earlier_transactions_become_visible(last: &str, api: i16, code: i16) {
     });
     let worker = scene
         .worker_for(true)
+        .transport(transport)
         .set("bootstrap.servers", &gateway.bootstrap());
     let _walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
     let mut tail = scene.tail("order");
@@ -95,18 +96,37 @@ fn earlier_transactions_become_visible(last: &str, api: i16, code: i16) {
 #[test]
 fn complete_transactions_are_committed_before_waiting_for_a_topic() {
     const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
-    earlier_transactions_become_visible("'blocked', 'order'", METADATA, UNKNOWN_TOPIC_OR_PARTITION);
+    earlier_transactions_become_visible(
+        Transport::Batching,
+        "'blocked', 'order'",
+        METADATA,
+        UNKNOWN_TOPIC_OR_PARTITION,
+    );
 }
 
 #[test]
 fn complete_transactions_are_committed_before_waiting_inside_a_transaction() {
     const LEADER_NOT_AVAILABLE: i16 = 5;
-    earlier_transactions_become_visible("'order', 'blocked'", METADATA, LEADER_NOT_AVAILABLE);
+    for transport in Transport::ALL {
+        earlier_transactions_become_visible(
+            transport,
+            "'order', 'blocked'",
+            METADATA,
+            LEADER_NOT_AVAILABLE,
+        );
+    }
 }
 
 #[test]
 fn complete_transactions_are_committed_if_kafka_keeps_rejecting_a_later_one() {
-    earlier_transactions_become_visible("'order', 'blocked'", PRODUCE, TOPIC_AUTHORIZATION_FAILED);
+    for transport in Transport::ALL {
+        earlier_transactions_become_visible(
+            transport,
+            "'order', 'blocked'",
+            PRODUCE,
+            TOPIC_AUTHORIZATION_FAILED,
+        );
+    }
 }
 
 /// With compression only the broker can tell that a record is too large.
