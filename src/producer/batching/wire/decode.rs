@@ -69,7 +69,13 @@ impl Response {
 }
 
 fn body<T: Decodable>(api: Api, mut bytes: &[u8]) -> Result<T, Malformed> {
-    match T::decode(&mut bytes, api.version()) {
+    // kafka-protocol skips unknown tags, but rejects those that it knows from a later version. Only
+    // Produce has any, and they are all that v10 adds.
+    let version = match api {
+        Api::Produce => api.version().max(10),
+        _ => api.version(),
+    };
+    match T::decode(&mut bytes, version) {
         // Leftover bytes mean another layout, in which a zero need not stand for success.
         Ok(body) if bytes.is_empty() => Ok(body),
         _ => Err(Malformed::Content(api)),

@@ -118,6 +118,33 @@ fn a_truncated_extended_or_unrelated_response_is_rejected() {
 }
 
 #[test]
+fn tagged_fields_of_newer_versions_are_skipped() {
+    // The position of a count of tagged fields, from the end of the frame, and the value of tag 0.
+    let current_leader: &[u8] = &[0, 0, 0, 1, 0, 0, 0, 4, 0];
+    let node_endpoints: &[u8] = &[2, 0, 0, 0, 1, 2, b'k', 0, 0, 0, 9, 0, 0];
+    let unknown: &[u8] = &[255];
+    for (api, from_end, value) in [
+        (Api::Produce, 7, current_leader),
+        (Api::Produce, 6, unknown),
+        (Api::Produce, 1, node_endpoints),
+        (Api::Metadata, 1, unknown),
+        (Api::FindCoordinator, 1, unknown),
+        (Api::InitProducerId, 1, unknown),
+        (Api::AddPartitionsToTxn, 1, unknown),
+        (Api::EndTxn, 1, unknown),
+    ] {
+        let mut fields = vec![2, 0, value.len() as u8];
+        fields.extend(value);
+        fields.extend([99, 1, 255]);
+        let mut frame = java_frame(api);
+        let at = frame.len() - from_end;
+        frame.splice(at..=at, fields);
+        let decoded = Response::decode(api, CORRELATION_ID, &frame);
+        assert_eq!(decoded, Ok(response(api)), "{api} {from_end}");
+    }
+}
+
+#[test]
 fn an_array_longer_than_its_frame_is_rejected() {
     let frame = b"\0\0\0\x07\0\xff\xff\xff\xff\x0f";
     let error = Response::decode(Api::Produce, CORRELATION_ID, frame).unwrap_err();
