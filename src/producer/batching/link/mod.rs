@@ -6,6 +6,7 @@
 //! Before a SASL session expires, the link opens a new connection, drains the old one and switches.
 //! Reauthenticating would fail if the principal has changed, as it does with an AWS role's session.
 
+mod addresses;
 mod connection;
 mod error;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Opens a connection: TCP, TLS, the comparison of API versions, and authentication.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::super::machine::Address;
 use super::super::settings::TransportSettings;
 use super::super::wire::{Api, Request, Response, code};
+use super::addresses::first_to_succeed;
 use super::connection::{Connection, Stream};
 use super::socket::Socket;
 use super::{Cause, LinkError, LinkSettings, WriteGate};
@@ -50,16 +52,44 @@ async fn establish(
         Some(login) => Some(login.credential().await?),
         None => None,
     };
-    let socket = Socket::connect(address, &settings.socket, settings.setup_timeout, gate).await?;
+    let candidates = Socket::resolve(address, &settings.socket).await?;
+    let mut connection = reach_any(&address.host, candidates, settings, gate).await?;
+    if let Some(credential) = credential {
+        credential.authenticate(&mut connection).await?;
+    }
+    Ok(connection)
+}
+
+/// Connects to the first IP address at which a broker responds. A proxy accepts TCP connections even
+/// if no broker is behind it.
+pub(super) async fn reach_any(
+    host: &str,
+    candidates: Vec<SocketAddr>,
+    settings: &Arc<LinkSettings>,
+    gate: WriteGate,
+) -> Result<Connection, LinkError> {
+    let attempts = candidates
+        .into_iter()
+        .map(|candidate| reach(host, candidate, settings, gate.clone()))
+        .collect();
+    first_to_succeed(attempts).await
+}
+
+async fn reach(
+    host: &str,
+    candidate: SocketAddr,
+    settings: &Arc<LinkSettings>,
+    gate: WriteGate,
+) -> Result<Connection, LinkError> {
+    // An address that drops packets is reported as unreachable before the whole setup times out.
+    let limit = settings.setup_timeout / 2;
+    let socket = Socket::connect(candidate, &settings.socket, limit, gate).await?;
     let stream: Box<dyn Stream> = match &settings.tls {
-        Some(tls) => Box::new(tls.connect(&address.host, socket).await?),
+        Some(tls) => Box::new(tls.connect(host, socket).await?),
         None => Box::new(socket),
     };
     let mut connection = Connection::new(stream, Arc::clone(settings));
     require_versions(&mut connection, settings).await?;
-    if let Some(credential) = credential {
-        credential.authenticate(&mut connection).await?;
-    }
     Ok(connection)
 }
 

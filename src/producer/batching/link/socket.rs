@@ -59,13 +59,11 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// Tries each of the host's IP addresses in turn.
-    pub(super) async fn connect(
+    /// The host's IP addresses, of which there is at least one.
+    pub(super) async fn resolve(
         address: &Address,
         options: &SocketOptions,
-        timeout: Duration,
-        gate: WriteGate,
-    ) -> Result<Self, LinkError> {
+    ) -> Result<Vec<SocketAddr>, LinkError> {
         let candidates: Vec<SocketAddr> = lookup_host((address.host.as_str(), address.port))
             .await
             .map_err(|error| {
@@ -84,17 +82,23 @@ impl Socket {
             let message = "the host has no address of broker.address.family";
             return Err(LinkError::new(Cause::Unreachable, message));
         }
-        // An address that drops packets must leave time for the others, and for the handshakes.
-        let share = timeout / (candidates.len() as u32 + 1);
-        let mut failures = Vec::new();
-        for candidate in candidates {
-            let connected = tokio::time::timeout(share, connect_to(candidate, options)).await;
-            match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                Ok(tcp) => return Ok(Self { tcp, gate }),
-                Err(error) => failures.push(format!("connect to {candidate}: {error}")),
+        Ok(candidates)
+    }
+
+    pub(super) async fn connect(
+        candidate: SocketAddr,
+        options: &SocketOptions,
+        timeout: Duration,
+        gate: WriteGate,
+    ) -> Result<Self, LinkError> {
+        let connected = tokio::time::timeout(timeout, connect_to(candidate, options)).await;
+        match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(tcp) => Ok(Self { tcp, gate }),
+            Err(error) => {
+                let message = format!("connect to {candidate}: {error}");
+                Err(LinkError::new(Cause::Unreachable, message))
             }
         }
-        Err(LinkError::new(Cause::Unreachable, failures.join(", ")))
     }
 
     /// Otherwise the kernel keeps sending after the socket is closed, for minutes if the network is down.

@@ -181,6 +181,29 @@ async fn an_unreachable_address_is_retriable_and_gets_a_hint_if_it_was_advertise
 }
 
 #[tokio::test]
+async fn every_address_of_a_name_is_tried_until_a_broker_responds() {
+    use Action::{Close, Ignore, Respond, Succeed, Write};
+    let http = || Write(b"HTTP/1.1".to_vec());
+    let too_old = Respond(versions_up_to(8));
+    let settings = translate(&[("api.version.request.timeout.ms", "300000")]).unwrap();
+    for (actions, cause) in [
+        (vec![Close, Succeed], None),
+        (vec![http(), Ignore, Succeed], None),
+        (vec![Close, http(), Close], Some(Cause::BadResponse)),
+        (vec![too_old, Ignore], Some(Cause::Unsupported)),
+    ] {
+        let candidates = actions
+            .into_iter()
+            .map(|action| Peer::on(Api::ApiVersions, action).port)
+            .map(|port| std::net::SocketAddr::from(([127, 0, 0, 1], port)))
+            .collect();
+        let opening = setup::reach_any("kafka", candidates, &settings.link, WriteGate::default());
+        let outcome = tokio::time::timeout(PATIENCE, opening).await.unwrap();
+        assert_eq!(outcome.err().map(|error| error.cause), cause);
+    }
+}
+
+#[tokio::test]
 async fn scram_rejects_a_broker_that_does_not_know_the_password() {
     let peer = Peer::start(None, |request| {
         match String::from_utf8_lossy(&request.frame).split_once("n,,n=user,") {
