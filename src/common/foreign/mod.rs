@@ -1,6 +1,7 @@
 //! Calls into C that their crates offer no safe form of: all the `unsafe` code of the library.
 
 mod admin;
+mod client_certificate;
 mod headers;
 mod leader_epoch;
 mod partial_chains;
@@ -28,6 +29,7 @@ use rdkafka::types::RDKafkaRespErr;
 pub(crate) use admin::{
     ANY_TOPIC, ConfigEntries, NewTopic, Resource, create_topics, delete_group, describe_configs,
 };
+pub(crate) use client_certificate::withhold_unaccepted_certificate;
 pub(crate) use headers::with_utf8_header_names;
 pub(crate) use leader_epoch::leader_epoch;
 pub(crate) use partial_chains::allow_partial_chains;

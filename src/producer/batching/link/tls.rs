@@ -11,6 +11,7 @@ use openssl::x509::X509VerifyResult;
 use super::socket::Socket;
 use super::{Cause, LinkError};
 use crate::common::error::Failure;
+use crate::common::foreign::withhold_unaccepted_certificate;
 use crate::common::log::LogCode;
 use crate::common::tls::{self, TlsStream};
 use crate::common::{file, keystore};
@@ -44,6 +45,7 @@ impl Tls {
         }
         set_trust(&mut builder, properties)?;
         set_identity(&mut builder, properties)?;
+        withhold_unaccepted_certificate(&mut builder);
         let identification = properties.get("ssl.endpoint.identification.algorithm");
         Ok(Self {
             context: builder.build(),

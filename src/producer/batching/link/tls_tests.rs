@@ -1,9 +1,12 @@
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use openssl::asn1::Asn1Time;
 use openssl::ec::{EcGroup, EcKey};
 use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
 use openssl::pkey::{PKey, Private};
-use openssl::ssl::{SslAcceptor, SslAcceptorBuilder, SslMethod, SslVerifyMode};
+use openssl::ssl::{SslAcceptor, SslAcceptorBuilder, SslMethod, SslVerifyMode, SslVersion};
 use openssl::symm::Cipher;
 use openssl::x509::{X509, X509Name};
 
@@ -13,7 +16,7 @@ use super::peer::{Action, Peer};
 use super::tests::open;
 use crate::common::foreign::allow_partial_chains;
 
-/// A key with a self-signed certificate for `localhost`.
+/// A key with a self-signed certificate.
 struct Identity {
     key: PKey<Private>,
     certificate: X509,
@@ -21,11 +24,15 @@ struct Identity {
 
 impl Identity {
     fn new() -> Self {
+        Self::named("localhost")
+    }
+
+    fn named(common_name: &str) -> Self {
         allow_partial_chains().unwrap();
         let curve = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1).unwrap();
         let key = PKey::from_ec_key(EcKey::generate(&curve).unwrap()).unwrap();
         let mut name = X509Name::builder().unwrap();
-        name.append_entry_by_text("CN", "localhost").unwrap();
+        name.append_entry_by_text("CN", common_name).unwrap();
         let name = name.build();
         let mut builder = X509::builder().unwrap();
         builder.set_subject_name(&name).unwrap();
@@ -144,6 +151,37 @@ async fn a_client_certificate_is_presented_from_every_source() {
         );
     }
     assert!(failure(&peer, "localhost", &common).await.is_some());
+}
+
+#[tokio::test]
+async fn a_client_certificate_is_withheld_unless_the_broker_names_an_issuer_of_its_chain() {
+    let [broker, leaf, parent] = ["localhost", "leaf", "parent"].map(Identity::named);
+    let (trust, key) = (broker.certificate_pem(), leaf.key_pem());
+    let chain = leaf.certificate_pem() + &parent.certificate_pem();
+    let properties = [
+        ("ssl.ca.pem", trust.as_str()),
+        ("ssl.certificate.pem", chain.as_str()),
+        ("ssl.key.pem", key.as_str()),
+        ("ssl.key.password", "planted"),
+    ];
+    for version in [SslVersion::TLS1_2, SslVersion::TLS1_3] {
+        for (named, expected) in [(&broker, false), (&leaf, true), (&parent, true)] {
+            let is_presented = Arc::new(AtomicBool::new(false));
+            let seen = Arc::clone(&is_presented);
+            let mut acceptor = broker.acceptor();
+            acceptor.set_max_proto_version(Some(version)).unwrap();
+            acceptor.set_session_id_context(b"test").unwrap();
+            acceptor.add_client_ca(&named.certificate).unwrap();
+            acceptor.set_verify_callback(SslVerifyMode::PEER, move |_, _| {
+                seen.store(true, Ordering::SeqCst);
+                true
+            });
+            let peer = Peer::start(Some(acceptor.build()), |_| Action::Succeed);
+            assert_eq!(failure(&peer, "localhost", &properties[..1]).await, None);
+            assert_eq!(failure(&peer, "localhost", &properties).await, None);
+            assert_eq!(is_presented.load(Ordering::SeqCst), expected);
+        }
+    }
 }
 
 #[tokio::test]
