@@ -170,6 +170,13 @@ impl Client {
         }
     }
 
+    /// Passes a change of leader, which the librdkafka handle has seen, to the transport; never blocks.
+    pub(super) fn move_leader(&self, topic: &Arc<str>, partition: i32, broker: i32) {
+        if let Transport::Batching(batching) = &self.transport {
+            batching.driver.move_leader(topic, partition, broker);
+        }
+    }
+
     /// How many established connections it has lost.
     pub(super) fn disconnects(&self) -> u64 {
         match &self.transport {

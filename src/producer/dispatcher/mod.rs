@@ -177,7 +177,9 @@ impl Dispatcher {
                 self.brokers.len() - 1
             });
             if let Some(&queue) = topic.queues.get(partition) {
-                self.queues[queue].leader = leader;
+                if std::mem::replace(&mut self.queues[queue].leader, leader) != leader {
+                    self.pool.client(0).move_leader(&name, partition as i32, id);
+                }
             } else {
                 topic.queues.push(self.queues.len());
                 let queue = PartitionQueue::new(

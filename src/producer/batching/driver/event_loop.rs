@@ -106,6 +106,11 @@ impl<R: Record + 'static> EventLoop<R> {
         match command {
             Command::AddTopic(topic) if is_running => self.machine.add_topic(&topic),
             Command::AddTopic(_) => {}
+            Command::MoveLeader {
+                topic,
+                partition,
+                broker,
+            } => self.machine.move_leader(&topic, partition, broker, now),
             Command::Send {
                 topic,
                 partition,

@@ -69,6 +69,11 @@ struct Call {
 
 enum Command<R> {
     AddTopic(FoundTopic),
+    MoveLeader {
+        topic: Arc<str>,
+        partition: i32,
+        broker: i32,
+    },
     Send {
         topic: Arc<str>,
         partition: i32,
@@ -123,6 +128,16 @@ impl<R: Record + Send + 'static> Driver<R> {
     /// Adds a topic to the round, ahead of its first records.
     pub(crate) fn add_topic(&self, topic: FoundTopic) {
         self.round().push(Command::AddTopic(topic));
+    }
+
+    /// Ends the round with a change of leader that another client has seen.
+    pub(crate) fn move_leader(&self, topic: &Arc<str>, partition: i32, broker: i32) {
+        let topic = Arc::clone(topic);
+        self.submit(Command::MoveLeader {
+            topic,
+            partition,
+            broker,
+        });
     }
 
     /// Adds records to the round, behind the earlier ones of their partition.

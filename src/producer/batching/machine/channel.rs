@@ -50,6 +50,11 @@ impl<T> Channel<T> {
         Some(&self.connection.as_ref()?.address)
     }
 
+    pub(super) fn connection_to(&self, address: &Address) -> Option<ConnectionId> {
+        let connection = self.connection.as_ref()?;
+        (connection.address == *address).then_some(connection.id)
+    }
+
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight.len()
     }

@@ -33,6 +33,7 @@ pub(super) struct Cluster {
     topics: BTreeMap<Arc<str>, Topic>,
     stale: BTreeSet<Arc<str>>,
     is_all_stale: bool,
+    are_brokers_stale: bool,
     /// A topic's first request does not wait for the interval.
     has_new_topic: bool,
     interval: Duration,
@@ -55,6 +56,7 @@ impl Cluster {
             topics: BTreeMap::new(),
             stale: BTreeSet::new(),
             is_all_stale: false,
+            are_brokers_stale: false,
             has_new_topic: false,
             interval: config.retry_backoff.initial.max(MIN_REFRESH_INTERVAL),
             answered_at: None,
@@ -102,6 +104,18 @@ impl Cluster {
         }
     }
 
+    /// Takes a leader that has no epoch, so that any response that is not outdated replaces it.
+    pub(super) fn assume_leader(&mut self, topic: &str, partition: i32, broker: i32) {
+        if let Some(topic) = self.topics.get_mut(topic)
+            && let Some(known) = topic.partitions.get_mut(&partition)
+            && known.broker != broker
+        {
+            known.broker = broker;
+            // The cause of the move probably affects other topics too.
+            self.refresh_all();
+        }
+    }
+
     pub(super) fn refresh(&mut self, topic: &Arc<str>) {
         self.stale.insert(Arc::clone(topic));
         if !self.topics.contains_key(topic) {
@@ -112,6 +126,11 @@ impl Cluster {
 
     pub(super) fn refresh_all(&mut self) {
         self.is_all_stale = true;
+    }
+
+    /// Requests the list of brokers, which is cheap however many topics there are.
+    pub(super) fn refresh_brokers(&mut self) {
+        self.are_brokers_stale = true;
     }
 
     pub(super) fn refresh_if_old(&mut self, now: Now) {
@@ -125,7 +144,7 @@ impl Cluster {
 
     /// Whether a metadata request is due.
     pub(super) fn poll_refresh<R>(&self, effects: &mut Effects<R>, now: Now) -> bool {
-        if self.stale.is_empty() && !self.is_all_stale {
+        if self.stale.is_empty() && !self.is_all_stale && !self.are_brokers_stale {
             return false;
         }
         self.has_new_topic
@@ -137,6 +156,7 @@ impl Cluster {
     /// The topics for the next metadata request.
     pub(super) fn take_stale(&mut self, now: Now) -> Vec<Arc<str>> {
         self.has_new_topic = false;
+        self.are_brokers_stale = false;
         if std::mem::take(&mut self.is_all_stale) {
             self.all_requested_at = Some(now.instant);
             self.stale.extend(self.topics.keys().cloned());
@@ -149,11 +169,16 @@ impl Cluster {
         self.answered_at = Some(now.instant);
     }
 
-    pub(super) fn set_brokers(&mut self, brokers: Vec<Broker>) {
-        self.brokers = brokers
+    /// Returns the addresses that are no longer listed.
+    pub(super) fn set_brokers(&mut self, brokers: Vec<Broker>) -> Vec<Address> {
+        let listed = brokers
             .into_iter()
             .map(|broker| (broker.id, broker.into()))
             .collect();
+        std::mem::replace(&mut self.brokers, listed)
+            .into_values()
+            .filter(|known| self.addresses().all(|listed| listed != known))
+            .collect()
     }
 
     /// Takes the leaders of a topic, except those that are older than the known ones.

@@ -128,7 +128,9 @@ impl<R: Record> Machine<R> {
         if let Err(fault) = self.check_cluster(response.cluster_id.as_deref()) {
             return self.fail_transaction(fault);
         }
-        self.cluster.set_brokers(response.brokers);
+        for departed in self.cluster.set_brokers(response.brokers) {
+            self.disconnect_from(&departed, now);
+        }
         let mut topics = BTreeMap::new();
         for topic in &response.topics {
             topics.insert(topic.name.as_str(), topic);

@@ -34,6 +34,7 @@ mod discover;
 mod effects;
 mod epoch;
 mod errors;
+mod failover;
 mod interface;
 mod leader;
 mod linger;
@@ -90,6 +91,8 @@ pub(crate) struct Machine<R> {
     identity_backoff: Backoff,
     cluster: Cluster,
     lookup: Lookup,
+    /// When a silent connection last caused a request for the list of brokers.
+    silence_checked_at: Option<Instant>,
     unassigned: Vec<Unassigned<R>>,
     partitions: Partitions<R>,
     linger: Linger,
@@ -112,6 +115,7 @@ impl<R: Record> Machine<R> {
             identity_backoff: Backoff::new(config.retry_backoff),
             cluster: Cluster::new(&config),
             lookup: Lookup::new(&config),
+            silence_checked_at: None,
             unassigned: Vec::new(),
             partitions: Partitions::new(),
             linger: Linger::new(&config),
@@ -222,6 +226,7 @@ impl<R: Record> Machine<R> {
             self.poll_leaders(now);
         }
         self.poll_coordinator(now);
+        self.poll_silence(now);
         self.poll_lookup(now);
         self.effects.take_deadline()
     }

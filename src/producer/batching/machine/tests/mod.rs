@@ -1,6 +1,7 @@
 //! Which requests the machine sends, and which errors it reports. The simulation checks its guarantees.
 
 mod epoch;
+mod failover;
 mod fixture;
 
 use std::iter::repeat;
