@@ -42,7 +42,7 @@ pub(super) struct Batching {
 }
 
 impl Batching {
-    /// Starts the thread. Nothing connects before the first record or transaction.
+    /// Starts the thread, which connects in the background.
     pub(super) fn start(
         settings: TransportSettings,
         reports: Arc<Reports>,

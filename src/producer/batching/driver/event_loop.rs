@@ -76,6 +76,9 @@ impl<R: Record + 'static> EventLoop<R> {
 
     /// Runs until the handle is dropped.
     pub(super) async fn run(mut self) {
+        if !self.link_settings.is_transactional {
+            self.machine.connect();
+        }
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         poll_fn(|context| {
             while let Poll::Ready(round) = self.rounds.poll_recv(context) {
@@ -154,7 +157,10 @@ impl<R: Record + 'static> EventLoop<R> {
             return;
         }
         match (self.state, operation) {
-            (State::Running, Operation::Init) => self.machine.init_transactions(),
+            (State::Running, Operation::Init) => {
+                self.machine.connect();
+                self.machine.init_transactions();
+            }
             (State::Running, Operation::Commit) => self.machine.commit_transaction(now),
             (State::Running | State::Purged, Operation::Abort) => {
                 self.state = State::Running;

@@ -101,7 +101,7 @@ pub(crate) struct Driver<R> {
 }
 
 impl<R: Record + Send + 'static> Driver<R> {
-    /// Starts the thread. It connects at the first record or transaction call.
+    /// Starts the thread. It connects at once or, with transactions, when they are initialized.
     pub(crate) fn start(
         settings: TransportSettings,
         reporter: Arc<impl Reporter<R>>,

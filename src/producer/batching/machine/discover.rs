@@ -13,6 +13,15 @@ use super::{Error, Fault, FoundTopic, Identity, Machine, NO_PARTITION, Now, Outp
 pub(super) const GET_PRODUCER_ID: &str = "get a producer id";
 
 impl<R: Record> Machine<R> {
+    /// Connects before the first record. The request for a producer id reveals missing ACLs, and the
+    /// metadata shows which cluster and brokers that id belongs to.
+    pub(crate) fn connect(&mut self) {
+        self.cluster.refresh_brokers();
+        if self.transaction.is_none() && self.identity == Identity::Unrequested {
+            self.identity = Identity::Requested;
+        }
+    }
+
     /// Takes the result of another client's lookup, so that the topic's first records go to the same
     /// cluster and need no second lookup.
     pub(crate) fn add_topic(&mut self, topic: &FoundTopic) {

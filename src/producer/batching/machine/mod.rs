@@ -105,7 +105,7 @@ pub(crate) struct Machine<R> {
 }
 
 impl<R: Record> Machine<R> {
-    /// Nothing connects before the first record or [`Machine::init_transactions`].
+    /// Nothing connects before the first record, [`Machine::connect`] or [`Machine::init_transactions`].
     pub(crate) fn new(config: Config) -> Self {
         let transactions = config.transactions.clone();
         Self {
