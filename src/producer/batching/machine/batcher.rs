@@ -1,7 +1,7 @@
 //! Turns a partition's waiting records into batches with consecutive sequence numbers.
 //!
 //! A broker recognizes a duplicate by its sequence numbers alone, and reports success for it. So a
-//! sealed batch never changes, and its numbers are not used again.
+//! record keeps its number, also if its batch is split, and no other record gets that number.
 
 use std::collections::VecDeque;
 
@@ -26,6 +26,27 @@ pub(super) struct Batch<R> {
     pub(super) last_timestamp_ms: i64,
     /// The offset at which a later batch was stored while this one was unacknowledged.
     pub(super) overtaken_at: Option<i64>,
+    /// How often a broker has closed the connection instead of responding to it.
+    pub(super) disconnects: u32,
+    /// It has not been sent, or is taken to be too large for the broker.
+    pub(super) may_split: bool,
+    base_sequence: i32,
+}
+
+impl<R: Record> Batch<R> {
+    /// Encodes the records again in smaller batches. A broker that has stored the whole batch rejects
+    /// them as out of order, which fails the producer.
+    pub(super) fn split(self, max_bytes: usize, sealer: &mut Sealer<'_>, now: Now) -> Vec<Self> {
+        let mut batcher = Batcher::new(self.base_sequence);
+        batcher.push(self.records);
+        let mut parts = Vec::new();
+        while batcher.first().is_some() {
+            let mut part = batcher.seal(max_bytes, sealer, now);
+            part.overtaken_at = self.overtaken_at;
+            parts.push(part);
+        }
+        parts
+    }
 }
 
 pub(super) struct Batcher<R> {
@@ -103,10 +124,13 @@ impl<R: Record> Batcher<R> {
             self.waiting.drain(..length).collect()
         };
         Batch {
+            base_sequence: identity.base_sequence,
             sealed: builder.seal(identity, sealer.compressor),
             records,
             last_timestamp_ms,
             overtaken_at: None,
+            disconnects: 0,
+            may_split: true,
         }
     }
 

@@ -59,6 +59,17 @@ impl<T> Channel<T> {
         self.in_flight.len()
     }
 
+    /// The context of the request that the next response belongs to, and when it was sent.
+    pub(super) fn oldest_in_flight(&self) -> Option<(&T, Instant)> {
+        let request = self.in_flight.front()?;
+        Some((&request.context, request.sent_at))
+    }
+
+    /// Whether a connection has failed since the last response.
+    pub(super) fn is_failing(&self) -> bool {
+        self.backoff.is_failing()
+    }
+
     /// Whether a connection has failed, and no other is established yet.
     pub(super) fn is_down(&self) -> bool {
         let connection = self.connection.as_ref();

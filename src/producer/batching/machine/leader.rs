@@ -7,6 +7,7 @@ use super::batcher::Sealer;
 use super::channel::Channel;
 use super::effects::Effects;
 use super::partitions::{PartitionIndex, Partitions};
+use super::request_limit::RequestLimit;
 use super::{Config, Now, Record, timeout_ms};
 
 /// A broker serves a connection's requests one at a time, and this many keep it busy. If it is the
@@ -49,6 +50,7 @@ pub(super) struct Leader {
     id: i32,
     pub(super) channel: Channel<Vec<PartitionIndex>>,
     pub(super) ready: ReadyQueue,
+    pub(super) limit: RequestLimit,
 }
 
 impl Leader {
@@ -57,6 +59,7 @@ impl Leader {
             id,
             channel: Channel::new(config),
             ready: ReadyQueue::default(),
+            limit: RequestLimit::default(),
         }
     }
 
@@ -79,6 +82,10 @@ impl Leader {
     /// Whether another request may be in flight.
     pub(super) fn has_room(&self, config: &Config, now: Now) -> bool {
         let in_flight = self.channel.in_flight();
+        // If a second request closed the connection again, the first could be taken for the cause.
+        if self.channel.is_failing() {
+            return in_flight == 0;
+        }
         let backlog_bytes = BACKLOG_BYTES
             .min(config.batch_bytes)
             .min(config.request_bytes);
@@ -103,7 +110,7 @@ impl Leader {
     ) {
         let transactional_id = config.transactions.as_ref().map(|it| it.id.clone());
         let overhead = produce_overhead(&config.client_id, transactional_id.as_deref());
-        let capacity = config.request_bytes.saturating_sub(overhead);
+        let capacity = self.limit.bytes(config, now).saturating_sub(overhead);
         let mut bytes = 0;
         let mut included = Vec::new();
         let mut batches = Vec::new();

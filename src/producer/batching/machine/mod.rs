@@ -42,6 +42,7 @@ mod lookup;
 mod partition;
 mod partitions;
 mod produce;
+mod request_limit;
 #[cfg(test)]
 mod tests;
 mod transact;
@@ -205,6 +206,7 @@ impl<R: Record> Machine<R> {
 
     /// The connection was lost or could not be opened. Its requests may still take effect.
     pub(crate) fn on_disconnected(&mut self, connection: ConnectionId, now: Now) {
+        self.suspect_request_size(connection, now);
         if self.lookup.channel.has(connection) {
             self.on_lookup_lost(now);
         } else if let Some(transaction) = self.transaction_on(connection) {

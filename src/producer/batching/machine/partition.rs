@@ -137,12 +137,28 @@ impl<R: Record> Partition<R> {
             self.batches
                 .push_back(self.batcher.seal(max_bytes, sealer, now));
         }
+        let next = &self.batches[self.in_flight];
+        if next.may_split
+            && next.records.len() > 1
+            && next.sealed.size() > max_bytes
+            && let Some(batch) = self.batches.remove(self.in_flight)
+        {
+            for part in batch.split(max_bytes, sealer, now).into_iter().rev() {
+                self.batches.insert(self.in_flight, part);
+            }
+        }
         self.batches[self.in_flight].sealed.clone()
     }
 
     pub(super) fn on_sent(&mut self) {
+        self.batches[self.in_flight].may_split = false;
         self.in_flight += 1;
         self.sent_to = self.leader;
+    }
+
+    /// There must be a batch in flight.
+    pub(super) fn oldest_in_flight(&mut self) -> &mut Batch<R> {
+        &mut self.batches[self.failed]
     }
 
     /// Whether the batches in flight are behind one that has failed.

@@ -246,7 +246,7 @@ fn map_entries<P, Q>(topics: Vec<Topic<P>>, entry: impl Fn(P) -> Q) -> Vec<Topic
     topics.into_iter().map(map).collect()
 }
 
-fn success(request: Request) -> Response {
+pub(super) fn success(request: Request) -> Response {
     let (error, throttle_time_ms) = (code::NONE, 0);
     match request {
         Request::Metadata { topics } => {

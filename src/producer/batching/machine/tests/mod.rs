@@ -3,6 +3,7 @@
 mod epoch;
 mod failover;
 mod fixture;
+mod request_limit;
 
 use std::iter::repeat;
 use std::time::Duration;

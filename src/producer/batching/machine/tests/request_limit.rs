@@ -1,0 +1,99 @@
+//! Brokers that close the connection on a large request.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::super::{Config, Error};
+use super::fixture::{Fixture, at_least_once, exactly_once, failing, success};
+use crate::producer::batching::wire::{Api, Request, code};
+
+/// Serves requests of up to `limit` bytes, and returns how many records each partition has stored.
+fn serve(fixture: &mut Fixture, limit: usize) -> Vec<usize> {
+    let mut stored: BTreeMap<i32, usize> = BTreeMap::new();
+    let end = fixture.now.instant + Duration::from_secs(60);
+    loop {
+        let deadline = fixture.poll();
+        let Some((connection, request)) = fixture.unanswered.pop_front() else {
+            match deadline {
+                Some(deadline) if deadline < end => fixture.now.instant = deadline,
+                _ => return stored.into_values().collect(),
+            }
+            continue;
+        };
+        if let Request::Produce { topics, .. } = &request {
+            let entries = &topics[0].partitions;
+            if entries.iter().map(|it| it.batch.size()).sum::<usize>() > limit {
+                fixture.unanswered.retain(|(id, _)| *id != connection);
+                fixture.machine.on_disconnected(connection, fixture.now);
+                continue;
+            }
+            for entry in entries {
+                let batch = entry.batch.read();
+                let length = stored.entry(entry.partition).or_default();
+                assert_eq!(batch.identity.base_sequence as usize, *length);
+                *length += batch.records.len();
+            }
+        }
+        fixture
+            .machine
+            .on_response(connection, success(request), fixture.now);
+    }
+}
+
+#[test]
+fn requests_shrink_until_they_are_accepted_and_records_keep_their_sequence_numbers() {
+    for config in [at_least_once(), exactly_once()] {
+        for (partitions, records) in [(1, 20_000), (6, 5000), (200, 100)] {
+            for limit in [512 << 10, 40_000] {
+                let mut fixture = Fixture::new(Config {
+                    batch_records: 100_000,
+                    ..config.clone()
+                });
+                (0..partitions).for_each(|partition| fixture.send(partition, records));
+                assert_eq!(
+                    serve(&mut fixture, limit),
+                    vec![records; partitions as usize]
+                );
+                assert_eq!(fixture.rejected, []);
+            }
+        }
+    }
+}
+
+/// Sends a batch, whose connection is lost `times` times, each `millis` after the request.
+fn after_disconnects(times: usize, millis: u64) -> Fixture {
+    let mut fixture = Fixture::warm(at_least_once());
+    fixture.send(0, 1000);
+    for _ in 0..times {
+        fixture.poll();
+        let mut requests = fixture.unanswered.iter();
+        let &(connection, _) = requests.rfind(|(_, it)| it.api() == Api::Produce).unwrap();
+        fixture.unanswered.retain(|(id, _)| *id != connection);
+        fixture.now.instant += Duration::from_millis(millis);
+        fixture.machine.on_disconnected(connection, fixture.now);
+        fixture.now.instant += Duration::from_millis(250);
+    }
+    fixture
+}
+
+#[test]
+fn only_repeated_early_disconnects_split_a_batch_and_the_limit_expires() {
+    for (times, millis, is_split) in [(2, 0, false), (3, 30_000, false), (3, 0, true)] {
+        let mut fixture = after_disconnects(times, millis);
+        fixture.run(300_000, |_| {});
+        assert_eq!(fixture.delivered[0].1 < 1000, is_split);
+        fixture.delivered.clear();
+        fixture.send(0, 1000);
+        fixture.run(0, |_| {});
+        assert_eq!(fixture.delivered, [(0, 1000)]);
+    }
+}
+
+#[test]
+fn splitting_a_batch_that_was_stored_fails_the_producer() {
+    let mut fixture = after_disconnects(3, 0);
+    let error = code::OUT_OF_ORDER_SEQUENCE_NUMBER;
+    fixture.run(1000, failing(Api::Produce, [error]));
+    assert_eq!(fixture.fatal, Some(Error::Broker(error)));
+    assert_eq!(fixture.rejected.len(), 1000);
+}
