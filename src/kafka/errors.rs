@@ -135,7 +135,7 @@ pub(crate) fn classify(code: Code) -> (Class, Option<&'static str>) {
 }
 
 /// The cause that the log names for a code.
-pub(super) fn log_code(code: Code) -> LogCode {
+pub(crate) fn log_code(code: Code) -> LogCode {
     match code {
         Code::BrokerTransportFailure
         | Code::AllBrokersDown

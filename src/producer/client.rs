@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
@@ -215,6 +216,16 @@ impl Client {
     /// The errors that librdkafka has reported for this client.
     pub(super) fn errors(&self) -> &ClientErrors {
         &self.reports().errors
+    }
+
+    /// The error that is being retried, and its age. A broker's response explains a stall better than
+    /// a failed connection to another broker.
+    pub(super) fn retried_error(&self) -> Option<(String, Duration)> {
+        let from_broker = match &self.transport {
+            Transport::Librdkafka => None,
+            Transport::Batching(batching) => batching.driver.retried_error(),
+        };
+        from_broker.or_else(|| self.errors().current())
     }
 
     /// Whether a record was rejected or the client has failed for another reason.

@@ -436,7 +436,7 @@ impl Dispatcher {
     pub(super) fn trouble(&self) -> Option<(String, Duration)> {
         let in_use = |&client: &usize| client == 0 || !is_idle(&self.brokers, client);
         let mut clients = (0..self.pool.len()).filter(in_use);
-        clients.find_map(|client| self.pool.client(client).errors().current())
+        clients.find_map(|client| self.pool.client(client).retried_error())
     }
 
     /// Keeps sending while `work` is awaited.

@@ -235,7 +235,10 @@ impl<R: Record + 'static> EventLoop<R> {
                         self.status.connected(link.address());
                         self.machine.on_connected(id);
                     }
-                    Ok(Event::Response(response)) => self.machine.on_response(id, response, now),
+                    Ok(Event::Response(response)) => {
+                        self.status.responded(id, &response, now.instant);
+                        self.machine.on_response(id, response, now);
+                    }
                     Err(error)
                         if error.cause == Cause::Unsupported
                             || (self.fallback.is_some() && error.is_incompatibility()) =>
@@ -245,6 +248,7 @@ impl<R: Record + 'static> EventLoop<R> {
                     }
                     Err(error) => {
                         self.status.link_ended(link.address(), &error, now.instant);
+                        self.status.forget_responses(id);
                         self.machine.on_disconnected(id, now);
                         return false;
                     }

@@ -4,12 +4,14 @@
 //! The handle therefore collects records, and passes a whole round of them to the thread with one wakeup.
 
 mod event_loop;
+mod retried;
 mod status;
 #[cfg(test)]
 mod tests;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::sync::{mpsc, oneshot};
@@ -216,6 +218,12 @@ impl<R: Record + Send + 'static> Driver<R> {
     /// The error that has ended the producer, unless a record caused it.
     pub(crate) fn fatal(&self) -> Option<(Code, String)> {
         self.status.fatal.get().cloned()
+    }
+
+    /// An error with which a broker keeps responding, and for how long.
+    pub(crate) fn retried_error(&self) -> Option<(String, Duration)> {
+        let (message, since) = self.status.retried().current()?;
+        Some((message, since.elapsed()))
     }
 
     /// How many established connections were lost.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use rdkafka::config::RDKafkaLogLevel;
@@ -10,10 +10,12 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::types::RDKafkaRespErr;
 
 use super::super::link::{Cause, LinkError};
-use super::super::machine::{self, Address, Error, Fault, Output};
-use super::super::wire::code;
+use super::super::machine::{self, Address, ConnectionId, Error, Fault, Output};
+use super::super::wire::{Response, code};
+use super::retried::RetriedErrors;
 use super::{Reporter, TransactionError};
-use crate::kafka::{UNCONFIRMED, describe};
+use crate::common::log::warn;
+use crate::kafka::{UNCONFIRMED, describe, log_code};
 
 pub(super) const THREAD_ENDED: &str = "the thread of the batching transport has ended";
 
@@ -24,9 +26,16 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// What the handle reads.
 #[derive(Default)]
 pub(super) struct Status {
+    retried: Mutex<RetriedErrors>,
     pub(super) pending: AtomicUsize,
     pub(super) disconnects: AtomicU64,
     pub(super) fatal: OnceLock<(Code, String)>,
+}
+
+impl Status {
+    pub(super) fn retried(&self) -> MutexGuard<'_, RetriedErrors> {
+        self.retried.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 struct Recorded {
@@ -83,6 +92,20 @@ impl<R: 'static> StatusWriter<R> {
             let errors = self.reporter.errors();
             errors.record_disconnect(RDKafkaLogLevel::Info, "FAIL", &message);
         }
+    }
+
+    pub(super) fn responded(&self, connection: ConnectionId, response: &Response, now: Instant) {
+        let warnings = self.status.retried().on_response(connection, response, now);
+        for (code, message) in warnings {
+            warn!(log_code(code), "kafka: {message}; retrying");
+            // The failure of a stalled attempt quotes it.
+            let errors = self.reporter.errors();
+            errors.record_disconnect(RDKafkaLogLevel::Info, "FAIL", &message);
+        }
+    }
+
+    pub(super) fn forget_responses(&self, connection: ConnectionId) {
+        self.status.retried().on_disconnected(connection);
     }
 
     pub(super) fn connected(&mut self, address: &Address) {
