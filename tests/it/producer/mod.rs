@@ -2,6 +2,7 @@
 
 mod acknowledgements;
 pub(crate) mod batching;
+mod batching_faults;
 mod exactly_once;
 mod fallback;
 mod late_commit;

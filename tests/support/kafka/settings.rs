@@ -30,6 +30,9 @@ pub(super) fn write(nodes: &[Node], options: &Options<'_>) {
         if let (Some(secure), Some(identity)) = (options.secure, &identity) {
             text.push_str(&secure_properties(secure, identity, options.users));
         }
+        for (name, value) in options.properties {
+            writeln!(text, "{name}={value}").unwrap();
+        }
         std::fs::write(node.folder.join("server.properties"), text).unwrap();
         copy_formatted(node, index);
     }
@@ -145,9 +148,6 @@ controlled.shutdown.max.retries=1
 super.users=User:ANONYMOUS
 ",
         );
-    }
-    for (name, value) in options.properties {
-        writeln!(text, "{name}={value}").unwrap();
     }
     text
 }
