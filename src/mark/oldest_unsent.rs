@@ -95,7 +95,8 @@ async fn age_seconds(session: &Session, table: &ComparedTable) -> Result<u64, Fa
     let label = &table.label;
     let Some(time) = table.columns.time.as_deref() else {
         return Err(Failure::config(format!(
-            "table {label} has no known timestamp column; set outbox.time.column"
+            "table {label} has no known timestamp column; if it has one of type timestamptz or timestamp, \
+             set outbox.time.column"
         )));
     };
     let mut condition = table
