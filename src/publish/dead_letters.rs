@@ -238,9 +238,10 @@ impl DeadLetterQueue {
                 error = letter.reason,
                 "{} goes to the dead-letter topic{}",
                 letter.describe(),
-                match self.order {
-                    Some(_) => ", and later events of its aggregate follow it",
-                    None => "",
+                match (&self.order, &letter.aggregate) {
+                    (Some(_), Some(_)) => ", and later events of its aggregate follow it",
+                    (Some(_), None) => ", and blocks no later event, because it has no key",
+                    (None, _) => "",
                 }
             ),
             Cause::Order => debug!("{} is dead-lettered to keep order", letter.describe()),

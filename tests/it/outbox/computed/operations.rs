@@ -76,6 +76,7 @@ fn recovery_repair_locate_and_check_use_the_computed_key_and_topic() {
 
 #[test]
 fn a_poison_value_blocks_its_computed_key_and_stays_unsent_until_its_replay() {
+    const KEYLESS: &str = "7b1c0e52-3a41-4c6e-9d10-5f2a8e4b6c01";
     let outbox = outbox();
     let letters = outbox.scene.topic("dead");
     let mut outbox = outbox
@@ -98,19 +99,30 @@ fn a_poison_value_blocks_its_computed_key_and_stays_unsent_until_its_replay() {
         });
     };
     let mut walpost = outbox.start();
+    outbox
+        .scene
+        .sql(&format!("insert into outbox (id) values ('{KEYLESS}')"));
     insert(&mut outbox, "order", &[1], PAYLOAD_MARKER);
     insert(&mut outbox, "order", &[4, 2], "1");
-    wait_unsent(&mut outbox, 2);
+    wait_unsent(&mut outbox, 3);
     let verified = verification::through_now(&mut walpost);
     assert_eq!(verified["missing_events"], 0, "{verified}");
     walpost.stop();
-    assert!(!walpost.log().contains(PAYLOAD_MARKER));
+    let log = walpost.log();
+    assert!(!log.contains(PAYLOAD_MARKER));
+    for consequence in ["blocks no later event", "its aggregate follow it"] {
+        assert_eq!(log.matches(consequence).count(), 1, "{log}");
+    }
     outbox.assert_exactly([2]);
     assert_eq!(states_of_key(&outbox, "k1"), "dead_lettered dead_lettered");
-    // The first row with the routing value is the poison one.
+    // The first row with the routing value is poison.
     outbox.run(&["check"]).says(&["with their 1 topic"]);
 
     let mut outbox = outbox.set("transforms.outbox.computed.json.v", r#"{"n":${meta.n}}"#);
+    outbox.scene.sql("delete from outbox where body is null");
+    outbox
+        .run(&["dlq", "discard", "--event", KEYLESS])
+        .expect(0);
     outbox.run(&["dlq", "replay", "--all"]).expect(0);
     outbox.assert_exactly([1, 4, 2]);
     wait_unsent(&mut outbox, 0);
