@@ -237,9 +237,9 @@ impl Settings {
         self.enable_debug("broker");
     }
 
-    /// Enables the lines of one of librdkafka's debug contexts, in addition to the user's.
-    pub(crate) fn enable_debug(&mut self, context: &str) {
-        let contexts = format!("{context},{}", self.get("debug").unwrap_or_default());
+    /// Enables the lines of these comma-separated librdkafka debug contexts, in addition to the user's.
+    pub(crate) fn enable_debug(&mut self, contexts: &str) {
+        let contexts = format!("{contexts},{}", self.get("debug").unwrap_or_default());
         self.force("debug", contexts.trim_end_matches(','));
         self.config.set_log_level(RDKafkaLogLevel::Debug);
     }

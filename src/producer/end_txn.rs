@@ -5,13 +5,16 @@
 //! transaction may follow under that epoch.
 //!
 //! librdkafka repeats the request after a timeout or a closed connection, and then reports success.
-//! Only its `eos` debug lines have the result of each request. A line that is missing or not
-//! recognized counts as a request without a response.
+//! Only its debug lines show each request and response, so they are counted. Its errors would not do:
+//! when the coordinator moves, it also reports a closed connection for a request that it never sent.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The results of one client's EndTxn requests.
+/// The debug contexts that have the lines.
+pub(super) const DEBUG_CONTEXTS: &str = "eos,protocol";
+
+/// Counts one client's EndTxn requests and their responses.
 #[derive(Default)]
 pub(super) struct EndTxnLog {
     state: Mutex<State>,
@@ -20,8 +23,8 @@ pub(super) struct EndTxnLog {
 
 #[derive(Default)]
 struct State {
-    /// Never reset, because the request can arrive at any time.
-    has_unanswered: bool,
+    requests: u64,
+    responses: u64,
     /// All lines of the latest commit or abort have been read.
     is_complete: bool,
 }
@@ -33,7 +36,8 @@ impl EndTxnLog {
 
     pub(super) fn on_debug_line(&self, facility: &str, message: &str) {
         match facility {
-            "ENDTXN" if !is_broker_response(message) => self.state().has_unanswered = true,
+            "SEND" if message.contains(" EndTxnRequest ") => self.state().requests += 1,
+            "ENDTXN" if is_broker_response(message) => self.state().responses += 1,
             "TXNCOMPLETE" => {
                 self.state().is_complete = true;
                 self.completed.notify_one();
@@ -49,7 +53,7 @@ impl EndTxnLog {
             .completed
             .wait_timeout_while(self.state(), timeout, |state| !state.is_complete)
             .unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut state.is_complete) && !state.has_unanswered
+        std::mem::take(&mut state.is_complete) && state.requests == state.responses
     }
 }
 
@@ -65,20 +69,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_brokers_response_counts_as_one() {
-        for (message, is_answered) in [
-            ("[thrd:main]: EndTxn returned NO_ERROR in state", true),
-            ("EndTxn returned NOT_COORDINATOR in state", true),
-            ("EndTxn returned _TIMED_OUT in state", false),
-            ("EndTxn returned _TRANSPORT in state", false),
-            ("another wording", false),
+    fn each_sent_request_needs_a_brokers_response() {
+        let sent = ("SEND", "TxnCoordinator/1: Sent EndTxnRequest (v1)");
+        let success = ("ENDTXN", "[thrd:main]: EndTxn returned NO_ERROR");
+        let moved = ("ENDTXN", "EndTxn returned NOT_COORDINATOR");
+        let closed = ("ENDTXN", "EndTxn returned _TRANSPORT");
+        for (lines, is_answered) in [
+            (vec![sent, success], true),
+            (vec![sent, moved, closed, sent, success], true),
+            (vec![sent, closed, sent, success], false),
+            (vec![sent, ("ENDTXN", "another wording")], false),
+            (vec![("SEND", "another wording"), success], false),
         ] {
             let log = EndTxnLog::default();
-            log.on_debug_line("ENDTXN", message);
-            log.on_debug_line("ENDTXN", "EndTxn returned NO_ERROR in state");
+            for (facility, message) in &lines {
+                log.on_debug_line(facility, message);
+            }
             log.on_debug_line("TXNCOMPLETE", "");
             let confirmed = log.confirm_all_answered(Duration::ZERO);
-            assert_eq!(confirmed, is_answered, "{message}");
+            assert_eq!(confirmed, is_answered, "{lines:?}");
         }
     }
 

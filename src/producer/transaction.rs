@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::batch_size::BatchSize;
 use super::batching::{Batching, TransactionError};
 use super::client::Client;
+use super::end_txn;
 use super::reports::Reports;
 use super::transport::Transport;
 use super::window::Window;
@@ -73,8 +74,7 @@ pub(super) fn apply_settings(settings: &mut Settings, options: &ExactlyOnce) {
     let timeout = options.timeout.as_millis().to_string();
     settings.force("transactional.id", &options.transactional_id);
     settings.force("transaction.timeout.ms", &timeout);
-    // `EndTxnLog` reads these lines.
-    settings.enable_debug("eos");
+    settings.enable_debug(end_txn::DEBUG_CONTEXTS);
     // The message timeout must not exceed the transaction's. A timed-out record is not lost: the
     // transaction fails with it, and all of it is produced again.
     settings.force("message.timeout.ms", &timeout);

@@ -109,7 +109,7 @@ fn first_seed_for(bug: Bug) -> u64 {
     match bug {
         Bug::IgnoreIdleExpiry => 259,
         Bug::IgnoreTimestampExpiry => 52,
-        Bug::RepeatEndTxn => 788,
+        Bug::RepeatEndTxn => 2068,
         Bug::ImplicitAck => 54,
         _ => 0,
     }
