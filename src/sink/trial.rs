@@ -34,24 +34,14 @@ const MAX_BYTES: usize = 8 << 20;
 /// The end of a longer backlog is read too, since a producer may have changed its format.
 const LAST_OFFSETS: i64 = 20;
 
-/// How much was examined of the records that could stop the sink.
-enum Examined {
-    NoRecords,
-    Part,
-    All,
-}
-
 /// Fails where the sink would stop at its offsets, or at a record that it has yet to apply.
 pub(crate) async fn check_backlog(sink: &SinkConnector, checks: &mut Checks) {
     let cancel = CancellationToken::new();
     let _stops_reading = cancel.clone().drop_guard();
     let tried = tokio::time::timeout(TIMEOUT, try_start(sink, &cancel)).await;
     let outcome = match tried.unwrap_or_else(|_| Err(Failure::retriable("timed out"))) {
-        Ok(Examined::NoRecords) => return,
-        Ok(Examined::All) => Outcome::Passed(
-            "the inbox accepts the backlog; apply.statement was not run, so a constraint can still reject an event".to_owned(),
-        ),
-        Ok(Examined::Part) => Outcome::NotChecked("a part of the backlog".to_owned()),
+        Ok(true) => return,
+        Ok(false) => Outcome::NotChecked("a part of the backlog".to_owned()),
         Err(failure) if failure.class() == Class::Retriable => {
             Outcome::NotChecked(format!("the backlog: {failure}"))
         }
@@ -63,11 +53,12 @@ pub(crate) async fn check_backlog(sink: &SinkConnector, checks: &mut Checks) {
     checks.add(Subject::Records, outcome);
 }
 
-async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<Examined, Failure> {
+/// Returns whether every record that could stop the sink was examined.
+async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<bool, Failure> {
     let read_model = ReadModel::open(sink).await?;
     let resumptions = resumptions(sink, &read_model, cancel.clone()).await?;
     if sink.errors.tolerate || resumptions.is_empty() {
-        return Ok(Examined::NoRecords);
+        return Ok(true);
     }
     let cancel = cancel.clone();
     let read = move |client: &OffsetClient, sink: &SinkConnector| {
@@ -76,21 +67,14 @@ async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<E
     let backlog = OffsetClient::with_isolation(sink)?
         .run_once(sink, read)
         .await?;
-    if backlog.records.is_empty() {
-        return Ok(Examined::NoRecords);
-    }
     let mut decoder = Decoder::new(sink);
     let mut events = Vec::new();
     let mut bytes = 0;
-    let mut outcome = Ok(if backlog.is_whole {
-        Examined::All
-    } else {
-        Examined::Part
-    });
+    let mut outcome = Ok(backlog.is_whole);
     for (record, suffix) in &backlog.records {
         // Avro can expand many times over.
         if bytes > 8 * MAX_BYTES {
-            outcome = Ok(Examined::Part);
+            outcome = Ok(false);
             break;
         }
         decoder.fetch_schemas(sink, record).await?;
@@ -111,7 +95,7 @@ async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<E
         Ok(Some((index, failure)))
             if events[index].avro.is_some() && sqlstate(&failure) == Some(COLLISION) =>
         {
-            outcome.map(|_| Examined::Part)
+            outcome.map(|_| false)
         }
         Ok(Some((index, failure))) => Err(poison(
             &backlog.records[index].0,
