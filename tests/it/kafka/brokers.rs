@@ -44,8 +44,11 @@ fn a_lost_leader_costs_nothing_and_too_few_replicas_are_waited_for() {
 
     scene.events("strict", "k", 1, 3);
     walpost.wait_readiness(503);
-    let reasons = walpost.get("/health/ready").body;
-    assert!(reasons.contains("without an acknowledgement"), "{reasons}");
+    // The batching transport names the broker's error before the wait counts as a stall.
+    wait::until("a readiness reason names the stall", wait::SOON, || {
+        let reasons = walpost.get("/health/ready").body;
+        reasons.contains("without an acknowledgement")
+    });
     scene.kafka.start_node(leader);
     scene.tail("strict").within(3, Duration::from_secs(60));
     let records = scene.records("strict");
