@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use smallvec::{SmallVec, smallvec};
 
 use super::format::{Format, Reason};
-use super::members::Wanted;
+use super::members::{Wanted, check_step};
 use crate::config::computed::{Context, Reference};
 use crate::postgres::row::Tuple;
 use crate::records::columns::Table;
@@ -32,6 +32,8 @@ pub(super) struct Source {
     input: usize,
     /// For a reference that needs its column parsed, the slots of the document and of the value.
     slots: Option<(usize, usize)>,
+    /// For each member on the path to the value, the slot of its parent and its name.
+    steps: Vec<(usize, String)>,
     pub(super) format: Format,
 }
 
@@ -72,6 +74,7 @@ impl Inputs {
             self.columns.len() - 1
         });
         let mut slots = None;
+        let mut steps = Vec::new();
         if is_parsed {
             let document = &mut self.columns[input].document;
             let document = document.get_or_insert_with(|| Wanted::new(&mut self.slots));
@@ -79,10 +82,15 @@ impl Inputs {
                 document.slot,
                 document.add(&reference.members, &mut self.slots),
             ));
+            for (depth, name) in reference.members.iter().enumerate() {
+                let parent = document.add(&reference.members[..depth], &mut self.slots);
+                steps.push((parent, name.clone()));
+            }
         }
         Ok(Source {
             input,
             slots,
+            steps,
             format,
         })
     }
@@ -118,10 +126,20 @@ impl Values<'_> {
         match (&self.columns[source.input], source.slots) {
             (Err(reason), _) => Err(*reason),
             (Ok(Some(_)), Some((document, value))) => match self.json[document] {
+                Some(_) if self.json[value].is_none() => self.check_absent(source).map(|()| None),
                 Some(_) => Ok(self.json[value]),
                 None => Err("the text is not exactly one valid JSON document"),
             },
             (Ok(text), _) => Ok(text.as_deref()),
         }
+    }
+
+    fn check_absent(&self, source: &Source) -> Result<(), Reason> {
+        for (parent, name) in &source.steps {
+            if let Some(parent) = self.json[*parent] {
+                check_step(parent, name)?;
+            }
+        }
+        Ok(())
     }
 }

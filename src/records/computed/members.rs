@@ -6,6 +6,8 @@ use std::fmt;
 use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::format::Reason;
+
 /// A JSON value that is looked for, with the members that are looked for inside it.
 #[derive(Debug)]
 pub(super) struct Wanted {
@@ -59,6 +61,16 @@ impl Wanted {
                 member.find(json, found);
             }
         }
+    }
+}
+
+/// Fails if `parent` may hold what `name` refers to, but in a form that references cannot read. Treating
+/// that as absent would publish a null or a tombstone in place of the data.
+pub(super) fn check_step(parent: &str, name: &str) -> Result<(), Reason> {
+    match parent.trim_ascii_start().bytes().next() {
+        Some(b'[') if name.parse::<i64>().is_ok() => Err("array elements are not supported"),
+        Some(b'"') => Err("a JSON string has no members, even if its content is JSON"),
+        _ => Ok(()),
     }
 }
 

@@ -114,6 +114,7 @@ fn members_are_copied_into_json_and_unescaped_in_text() {
         ("json=${a.nil}", "null"),
         ("json=${a.x}", "NULL"),
         ("text=${a.x}", "NULL"),
+        ("json=[${a.o.0},${a.o.y.x},${a.nil.0}]", "[null,null,null]"),
         ("base64=${a.nil}", "NULL"),
         ("base64=YWJj\r\nZA==", "abcd"),
     ] {
@@ -135,6 +136,10 @@ fn a_poison_message_names_the_column_and_quotes_no_data() {
         (r#"json=["${a}"]"#, "text", Cell::Null, "part of a text"),
         ("text=k${a.nil}", "json", document, "member \"nil\""),
         ("text=${a.bad}", "json", document, "surrogate"),
+        ("json=${a.o.y.0}", "json", document, "array elements"),
+        ("json=[${a.-1.b}]", "text", text(" [1]"), "array elements"),
+        ("json=${a.s.x.y}", "json", document, "has no members"),
+        ("json=${a.b}", "json", text(r#""{}""#), "has no members"),
         (
             "json=[${a|json}]",
             "text",

@@ -91,6 +91,11 @@ const HEADERS: &[(&str, &str, &str)] = &[
     ),
 ];
 
+/// Whether a row is not poison. Postgres gives NULL for a member of a string, which a template rejects.
+const IS_VALID: &str = "case when is_json(doc)
+    then ('string' in (json_typeof(j), json_typeof(j -> 'a'), json_typeof(doc::json))) is not true
+    else false end";
+
 fn pick(random: &mut Rng, choices: &[&'static str]) -> &'static str {
     choices[random.usize(..choices.len())]
 }
@@ -150,7 +155,7 @@ fn templates_agree_with_postgres_on_hostile_text() {
 
     let mut connector = scene.connector().router(PAYLOAD, "type");
     let mut placements = Vec::new();
-    let mut query = "select id::text, is_json(doc)".to_owned();
+    let mut query = format!("select id::text, {IS_VALID}");
     for (index, (kind, template, sql)) in HEADERS.iter().enumerate() {
         connector = connector.router(&format!("computed.{kind}.h{index}"), template);
         placements.push(format!("h{index}:header"));
