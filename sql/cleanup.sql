@@ -14,12 +14,17 @@
 DO $install$
 BEGIN
 
-IF (SELECT count(*) < 2 FROM pg_attribute
+-- A first installation needs the layout of outbox.sql. Another table may have a sent marker, and these
+-- routines delete by age alone.
+IF (SELECT count(*) < 6 FROM pg_attribute
     WHERE attrelid = to_regclass('outbox')
-      AND (attname = 'aggregateid'
+      AND (attname IN ('id', 'aggregatetype', 'aggregateid', 'type', 'payload')
            OR attname = 'created_at' AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)))
+   AND NOT EXISTS (SELECT FROM pg_proc
+                   WHERE proname = 'outbox_drop_partitions_older_than'
+                     AND pronamespace = quote_ident(current_schema())::regnamespace)
 THEN
-    RAISE EXCEPTION 'cleanup.sql needs a table outbox with aggregateid and a timestamp created_at; nothing was changed'
+    RAISE EXCEPTION 'cleanup.sql needs a table outbox with id, aggregatetype, aggregateid, type, payload and a timestamp created_at; nothing was changed'
         USING ERRCODE = 'invalid_table_definition', HINT = 'For another table, fill in recipe_cleanup.sql.';
 END IF;
 

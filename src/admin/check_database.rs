@@ -122,6 +122,16 @@ fn local_time_columns<'t>(connector: &SourceConnector, table: &'t ComparedTable)
         .collect()
 }
 
+/// The columns that a first installation of `sql/cleanup.sql` needs.
+const KIT_COLUMNS: [&str; 6] = [
+    "id",
+    "aggregatetype",
+    "aggregateid",
+    "type",
+    "payload",
+    "created_at",
+];
+
 /// `None` if there is nothing to report.
 async fn cleanup(
     session: &Session,
@@ -147,9 +157,10 @@ async fn cleanup(
         Err(failure) => return Some(Outcome::NotChecked(failure.to_string())),
     };
     let is_polled = marking.is_some() || connector.recovery.unsent_condition.is_some();
-    let has_kit_columns = ["created_at", "aggregateid"].map(|it| state.column(it).is_some());
+    let has_kit_columns = KIT_COLUMNS.iter().all(|it| state.column(it).is_some());
     // The kit deletes by age alone, so it would also delete unsent rows.
-    let fits_kit = state.name.1 == "outbox" && has_kit_columns == [true; 2] && !is_polled;
+    let fits_kit =
+        state.name.1 == "outbox" && (has_kit_columns || signs.is_installed) && !is_polled;
     let has_partitions = state.partitioned || state.has_children;
     match is_cleaned(&signs, has_partitions, fits_kit) {
         Some(true) => return None,

@@ -24,6 +24,7 @@ fn no_file_changes_a_table_that_it_does_not_fit() {
     let mut scene = scene(&[]);
     for (table, files) in [
         (own.to_owned(), ALL),
+        (own.replace("topic", "aggregateid"), ALL),
         (format!("{own} partition by range (created_at)"), ALL),
         (standard(", created_at bigint)"), ALL),
         (standard(")"), "outbox_partitioned cleanup guards"),
@@ -65,8 +66,10 @@ fn a_released_outbox_with_renamed_columns_is_upgraded() {
     ] {
         let mut scene = scene(&[]);
         scene.sql(released);
+        scene.sql(include_str!("../../releases/b6df2ad/sql/cleanup.sql"));
         scene.sql("alter table outbox drop type; alter table outbox rename payload to body");
         scene.sql(&file(name));
+        scene.sql(&file("cleanup.sql"));
         scene.sql(
             "insert into outbox (aggregatetype, aggregateid) values ('order', 'k');
              select outbox_resend(id) from outbox",
