@@ -155,8 +155,12 @@ impl Evidence {
         remarks.extend(gap.clone().filter(|_| !differences.is_empty()));
         if respelled > 0 {
             remarks.push(format!(
-                "{respelled} values are equal JSON in another spelling, such as spacing or the order \
-                 of members; that matters only if consumers hash or sign the bytes"
+                "{} equal JSON in another spelling, such as spacing, the order of members, or 1.5 for \
+                 1.50; that matters if consumers hash or sign the bytes; if a walpost sink gets an event \
+                 from both relays with a number spelled differently, it stops with an id collision, so \
+                 let the old relay finish its batch, or give the sink errors.tolerance=all and \
+                 errors.deadletterqueue.topic.name",
+                counted(respelled, "value is", "values are")
             ));
         }
         let likeness = match () {

@@ -102,7 +102,7 @@ fn expect(evidence: &Evidence, texts: &[&str]) -> Comparison {
 
 #[test]
 fn each_part_of_a_record_is_compared() {
-    let cases: [(Template<'_>, &[Part], &str); 16] = [
+    let cases: [(Template<'_>, &[Part], &str); 17] = [
         (BARE, &[], "identical for 6 records"),
         (
             ("key-#", r#"{"state":"placed","secret":#.0}"#, &[]),
@@ -113,6 +113,11 @@ fn each_part_of_a_record_is_compared() {
             ("key-#", r#"{"state":"placed","secret":#}"#, &[ID]),
             &[],
             "identical for 6",
+        ),
+        (
+            ("key-#", r#"{"secret": #.00, "state": "placed"}"#, &[]),
+            &[],
+            "id collision",
         ),
         (WRAPPED, &[Part::Value], "wraps the payload"),
         (
