@@ -110,7 +110,8 @@ pub(super) fn differences(
 
 pub(super) fn value_difference(pairs: &[Pair<'_>]) -> Option<(Part, String)> {
     let different = || pairs.iter().filter(|it| !it.has_equal_value());
-    let cause = match different().map(|it| it.relation).min()? {
+    let example = different().min_by_key(|it| it.relation)?;
+    let cause = match example.relation {
         Relation::Wrapped => {
             "the relay wraps the payload, and walpost would send it bare; describe the envelope \
              with an option such as --computed 'json.value={\"data\":${payload}}'"
@@ -124,7 +125,21 @@ pub(super) fn value_difference(pairs: &[Pair<'_>]) -> Option<(Part, String)> {
              another column (see --payload-column)"
         }
     };
-    let text = format!("{} values differ: {cause}", different().count());
+    let record = example.record;
+    let place = record
+        .partition
+        .zip(record.offset)
+        .map(|(partition, offset)| {
+            format!(
+                "; compare topic {}, partition {partition}, offset {offset} with walpost preview",
+                record.topic
+            )
+        });
+    let text = format!(
+        "{}: {cause}{}",
+        counted(different().count(), "value differs", "values differ"),
+        place.unwrap_or_default()
+    );
     Some((Part::Value, text))
 }
 

@@ -17,6 +17,8 @@ const MIN_ID_BYTES: usize = 12;
 pub(super) struct Message {
     pub(super) topic: String,
     pub(super) partition: Option<i32>,
+    /// `None` for a record from the router.
+    pub(super) offset: Option<i64>,
     pub(super) key: Option<Vec<u8>>,
     pub(super) value: Value,
     pub(super) headers: BTreeMap<String, Option<Vec<u8>>>,
@@ -31,6 +33,7 @@ impl Message {
         Self {
             topic: record.topic.to_string(),
             partition: record.partition,
+            offset: None,
             key: record.key.as_deref().map(Vec::from),
             value: Value::new(record.value.as_deref()),
             headers: headers.collect(),
@@ -93,7 +96,10 @@ impl Topic {
     /// A partition's records must arrive in order.
     pub(super) fn add(&mut self, record: &Record<'_>, offset: i64) {
         self.starts.entry(record.partition).or_insert(offset);
-        self.records.push(Message::new(record));
+        self.records.push(Message {
+            offset: Some(offset),
+            ..Message::new(record)
+        });
     }
 
     /// Whether the sample starts with the topic's first records.

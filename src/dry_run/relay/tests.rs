@@ -292,7 +292,10 @@ fn records_of_walpost_and_of_other_producers_prove_nothing() {
     // The relay wraps some events, in a topic whose first records are gone.
     let records = EVENTS.map(|n| record(if n == 3 { WRAPPED } else { BARE }, n));
     mixed.topics = [topic("orders", 5000, records)].into();
-    expect(&mixed, &["1 values differ"]);
+    expect(
+        &mixed,
+        &["1 value differs", "topic orders, partition 0, offset 5003"],
+    );
     // It has run with another file.
     let mut rerun = evidence(OURS, &[("key-#", WRAPPED.1, &[ID])]);
     expect(&rerun, &["wraps"]);
