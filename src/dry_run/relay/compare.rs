@@ -85,6 +85,8 @@ pub(crate) struct Comparison {
     pub(crate) marker: Option<MarkerDoubt>,
     /// The relay's records were found, so no header of theirs is unknown.
     pub(crate) is_conclusive: bool,
+    /// The connector has computed columns, and cannot publish a row that the relay has sent.
+    pub(crate) rejects_sent_rows: bool,
     pub(super) remarks: Vec<String>,
 }
 
@@ -94,6 +96,7 @@ impl Comparison {
             likeness: Likeness::NotProven(reason.into()),
             marker: None,
             is_conclusive: false,
+            rejects_sent_rows: false,
             remarks: Vec::new(),
         }
     }
@@ -178,6 +181,7 @@ impl Evidence {
         };
         Comparison {
             is_conclusive: !matches!(likeness, Likeness::NotProven(_)),
+            rejects_sent_rows: false,
             likeness,
             marker: None,
             remarks,
@@ -399,6 +403,7 @@ impl Evidence {
             },
             marker: (!self.deletes && !self.has_run).then_some(MarkerDoubt::Unused),
             is_conclusive: true,
+            rejects_sent_rows: false,
             remarks: Vec::new(),
         }
     }

@@ -152,6 +152,7 @@ async fn read_rows(
     let mut reader = OutboxReader::open(&connector.database, None, at).await?;
     for table in outbox_tables(&router.session, &connector).await? {
         let table = Arc::new(table);
+        poison.has_computed |= table.columns.has_computed;
         let mut has_records = false;
         for (condition, found, poison) in [
             (&rows.sent, &mut evidence.sent, &mut poison.sent),

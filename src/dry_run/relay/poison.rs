@@ -8,6 +8,8 @@ use crate::records::Poison;
 pub(super) struct PoisonRows {
     pub(super) sent: Vec<Poison>,
     pub(super) unsent: Vec<Poison>,
+    /// Without computed columns, poison rows only get a warning, because scripts rely on `init`'s exit code.
+    pub(super) has_computed: bool,
 }
 
 impl PoisonRows {
@@ -23,6 +25,7 @@ impl PoisonRows {
             column.unwrap_or_default(),
             example.reason
         ));
+        comparison.rejects_sent_rows = self.has_computed && !self.sent.is_empty();
         if !self.sent.is_empty() && matches!(comparison.likeness, Likeness::Identical(_)) {
             comparison.likeness = Likeness::NotProven(format!(
                 "{} would be poison",

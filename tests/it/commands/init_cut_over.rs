@@ -162,6 +162,11 @@ fn computed_columns_are_compared_with_the_envelope_and_written_unchanged() {
         &[marker, key, &wrong],
         &["8 values differ", "--computed"],
     );
+    is_rejected(
+        &mut scene,
+        &[marker, "--computed=text.key=${context.typo}", &value],
+        &["would be poison events", "--accept-differences"],
+    );
     let done = install(&scene, &[marker, key, &value]).expect(0);
     assert!(!done.stderr.contains("another spelling"), "{done:?}");
     done.says(&["identical for 8 records"]);
@@ -178,9 +183,11 @@ fn computed_columns_are_compared_with_the_envelope_and_written_unchanged() {
 
     // The only unsent row is poison, and then a sent row is too.
     scene.sql("update outbox set context = '{}', sent = false where id = 9");
-    install(&scene, &[marker, key, &value]).says(&["identical for 8", "cannot publish 1 of"]);
+    install(&scene, &[marker, key, &value])
+        .expect(0)
+        .says(&["identical for 8", "cannot publish 1 of"]);
     scene.sql("update outbox set context = '{}' where id = 4");
-    install(&scene, &[marker, key, &value]).says(&[
+    install(&scene, &[marker, key, &value]).expect(2).says(&[
         "not proven: 1 sent row would be poison",
         "cannot publish 2 of",
     ]);

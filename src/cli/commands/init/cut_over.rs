@@ -28,7 +28,7 @@ pub(crate) struct CutOverOptions {
     /// such as --header.
     #[arg(long, value_name = "KIND.NAME=TEMPLATE", conflicts_with_all = ["sample", "print_sql"])]
     pub(super) computed: Vec<String>,
-    /// Write the file even if the old relay's records have other values, or Kafka lacks its sent rows.
+    /// Write the file even if the old relay's records have other values, or its sent rows are poison or not in Kafka.
     #[arg(long)]
     accept_differences: bool,
 }
@@ -84,6 +84,13 @@ impl CutOverOptions {
             dialogue.tell(format!("warning: {warning}"));
         }
         let refuse = |text| Failure::config(format!("nothing was changed: {text}"));
+        if comparison.rejects_sent_rows && !self.accept_differences {
+            return Err(refuse(
+                "rows that the old relay has sent would be poison events; correct --computed, or give \
+                 --accept-differences if the application no longer writes such rows"
+                    .to_owned(),
+            ));
+        }
         if comparison.changes_values() && !self.accept_differences {
             return Err(refuse(
                 "consumers would get other values than from the old relay; if they can read \

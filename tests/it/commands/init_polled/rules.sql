@@ -343,7 +343,7 @@ create table outbox (id serial primary key, topic text, loan int, sent bool);
 create table outbox (id serial primary key, topic text, status text check (status in ('NEW', 'DONE')));
 
 -- case: computed columns named after the parts of a record precede the stored ones
--- options: --computed text.topic=${payload.to} --computed text.key=${payload.k} --computed json.headers=${payload.h}
+-- options: --computed text.topic=${payload.to} --computed text.key=${payload.k} --computed json.headers=${payload.h} --accept-differences
 -- says: key key | topic {topic} | headers headers | cannot publish 1 of the latest rows: column
 create table outbox (id serial primary key, destination text, kafka_key text, payload json, sent bool);
 insert into outbox (payload, sent) values ('{}', true);
