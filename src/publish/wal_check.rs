@@ -59,7 +59,7 @@ pub(super) async fn on_start(
     Ok(())
 }
 
-/// Gathers evidence for an offset at `to`, with which a recovery or a snapshot passes over a kept slot's
+/// Gathers evidence for an offset at `to`, with which a recovery or a snapshot skips a kept slot's
 /// WAL. Without it, a clone's recovery would leave an offset that the original server accepts.
 ///
 /// The WAL may be undecodable, or no slot may be free. The offset then has no evidence.
@@ -79,6 +79,6 @@ pub(super) async fn before_jump(connector: &SourceConnector, ready: &Prepared, f
             let seen = replayed.seen;
             log.extend(WalEvidence { at, seen, options });
         }
-        Err(error) => debug!(%error, "cannot decode the WAL that the new offset passes over"),
+        Err(error) => debug!(%error, "cannot decode the WAL that the new offset skips"),
     }
 }

@@ -83,7 +83,9 @@ fn an_alarm_is_raised_exactly_if_the_slot_has_other_commits_than_were_streamed()
     for seed in 0..300 {
         let rng = &mut Rng::with_seed(seed);
         let wal = Wal(Vec::new()).forked(0, rng);
-        let (mut at, mut unbroken_since, mut publication) = (1, 1, 0);
+        let mut at = 1;
+        let mut unbroken_since = 1;
+        let mut publication = 0;
         let mut loaded = None;
         for _ in 0..15 {
             let step = rng.u8(..9);
