@@ -182,6 +182,12 @@ impl Failure {
         self.source.as_deref()?.downcast_ref()
     }
 
+    /// Whether a configuration error is the cause, whatever the failure's own class.
+    pub(crate) fn is_caused_by_config(&self) -> bool {
+        self.cause_of_type::<Failure>()
+            .is_some_and(|cause| cause.class == Class::Config)
+    }
+
     /// Names the row it is about, for whoever knows the tables by name.
     #[must_use]
     pub fn at(mut self, origin: Origin) -> Self {

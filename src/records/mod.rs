@@ -57,7 +57,7 @@ pub(crate) use columns::UnchangedToast;
 pub(crate) use computed::fixture::check_template;
 pub(crate) use convert::avro::{Pending, SchemaRequest};
 pub(crate) use exposed::exposed_columns;
-pub(crate) use names::is_topic;
+pub(crate) use names::{field_name, is_topic};
 pub(crate) use omitted::{incomplete_key, omission_warnings, unknown_type_remedy};
 pub use poison::Poison;
 pub(crate) use shared_topics::{shared_default_topics, shared_topics};

@@ -30,7 +30,7 @@ pub(super) fn schema_name(mode: NameAdjustment, name: String) -> String {
 }
 
 /// A member's name under `field.name.adjustment.mode`.
-pub(super) fn field_name(mode: NameAdjustment, name: &str) -> String {
+pub(crate) fn field_name(mode: NameAdjustment, name: &str) -> String {
     match mode {
         NameAdjustment::None => name.to_owned(),
         NameAdjustment::Avro => avro(name, false),

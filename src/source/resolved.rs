@@ -22,6 +22,9 @@ pub(crate) struct ResolvedTable {
     /// For each column of the relation.
     pub(crate) rules: Vec<ColumnRule>,
     pub(crate) unsent: Vec<UnsentColumn>,
+    /// The name and type OID of each column that the table has now. Empty if the table is gone, or if queries
+    /// do not see its migration yet.
+    pub(crate) catalog_columns: Vec<(String, u32)>,
     /// The table or its key is gone, and neither the WAL nor another table says what the key was.
     pub(crate) is_key_unknown: bool,
 }
@@ -138,6 +141,7 @@ impl ResolvedTable {
             facts,
             rules: names.rules(connector, relation),
             unsent: Vec::new(),
+            catalog_columns: Vec::new(),
             is_key_unknown: false,
         }
     }
@@ -184,6 +188,7 @@ impl ResolvedTable {
             name: column.name,
         });
         table.unsent = unsent.collect();
+        table.catalog_columns = description.catalog_columns;
         table.is_key_unknown = description.is_key_unknown;
         table
     }

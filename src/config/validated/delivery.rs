@@ -94,7 +94,7 @@ impl ErrorPolicy {
     /// What `failure` says, and how to go on past an event that nothing about can be put right.
     pub(crate) fn explain(&self, failure: &Failure) -> String {
         let remedy = match failure.class() {
-            Class::Poison if !self.tolerate => {
+            Class::Poison if !self.tolerate && !failure.is_caused_by_config() => {
                 "; to skip the event, set errors.tolerance=all, and \
                  errors.deadletterqueue.topic.name to keep it there"
             }

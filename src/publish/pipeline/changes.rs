@@ -42,6 +42,7 @@ impl Pipeline {
         table: &ResolvedTable,
     ) -> Result<(), Failure> {
         self.warn_of_omissions(relation, table);
+        self.poison.columns.bind(relation, table);
         let before = self.record_builder.change_key(relation.oid);
         self.record_builder.bind_resolved(relation, table)?;
         if let Some((before, now)) = before.zip(self.record_builder.change_key(relation.oid))
@@ -132,7 +133,10 @@ impl Pipeline {
                 .convert_change_event(item, details, now.unix_us)
             {
                 Ok(converted) => converted,
-                Err(poison) => return Ok(RowOutcome::Poison(poison.into())),
+                Err(poison) => {
+                    let failure = self.poison.columns.failure(item, poison);
+                    return Ok(RowOutcome::Poison(failure));
+                }
             };
         if let Some(dropped) = converted.dropped.filter(|_| converted.records.is_empty()) {
             self.drop_reporter.dropped(item, dropped);

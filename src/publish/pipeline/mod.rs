@@ -2,6 +2,7 @@
 
 mod batches;
 mod changes;
+mod columns;
 mod held;
 mod late;
 mod poison;
@@ -281,10 +282,10 @@ impl Pipeline {
                 self.drop_reporter.dropped(item, dropped);
                 return Ok(EventOutcome::Dropped);
             }
-            Err(poison) if self.poison.tolerate => {
+            Err(poison) if self.poison.tolerates_event(item, &poison) => {
                 return Ok(EventOutcome::Unpublishable(Unpublishable::Poison(poison)));
             }
-            Err(poison) => return Err(poison.into()),
+            Err(poison) => return Err(self.poison.columns.failure(item, poison)),
         };
         if is_blocked {
             return Ok(EventOutcome::Unpublishable(Unpublishable::AggregateBlocked));

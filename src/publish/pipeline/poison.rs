@@ -1,9 +1,11 @@
 //! Dead-letters or skips events that cannot be published.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
+use super::columns::UnusableColumns;
 use super::sender::Sender;
 use super::{Pipeline, wall_clock_ms};
 use crate::common::error::{Class, Failure};
@@ -15,7 +17,7 @@ use crate::observability::{Awaited, Telemetry};
 use crate::publish::context::Context;
 use crate::publish::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
 use crate::publish::retry::{RejectedEvent, RetryPlan};
-use crate::records::{Item, RecordBuilder};
+use crate::records::{Item, Poison, RecordBuilder};
 use crate::source::row::Operation;
 
 /// What an attempt does about poison events.
@@ -23,6 +25,7 @@ pub(super) struct PoisonHandler {
     /// `errors.tolerance=all`.
     pub(super) tolerate: bool,
     pub(super) dead_letters: Option<DeadLetterQueue>,
+    pub(super) columns: UnusableColumns,
     rejected_events: HashMap<RejectedEvent, String>,
     has_sent_event: bool,
 }
@@ -32,13 +35,22 @@ impl PoisonHandler {
         Self {
             tolerate: context.connector.errors.tolerate,
             dead_letters: None,
+            columns: UnusableColumns::new(Arc::clone(&context.connector)),
             rejected_events: plan.rejected_events.clone(),
             has_sent_event: false,
         }
     }
 
     pub(super) fn tolerates(&self, failure: &Failure) -> bool {
-        self.tolerate && failure.class() == Class::Poison
+        self.tolerate && failure.class() == Class::Poison && !failure.is_caused_by_config()
+    }
+
+    /// Whether to continue after an event that cannot be converted. If the configuration is at fault, that takes
+    /// a dead-letter queue, from which the event can be replayed.
+    pub(super) fn tolerates_event(&self, item: &Item<'_>, poison: &Poison) -> bool {
+        self.tolerate
+            && (self.dead_letters.is_some()
+                || self.columns.property_at_fault(item, poison).is_none())
     }
 
     /// Whether the event that was just enqueued must be acknowledged before any other is sent. The first

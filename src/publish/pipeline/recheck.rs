@@ -75,6 +75,7 @@ impl Pipeline {
                     );
                     let table = source.with_keepalive(table).await?;
                     self.record_builder.bind_resolved(&relation, &table)?;
+                    self.poison.columns.bind(&relation, &table);
                 }
                 Event::Change(change) => break (Item::Change(change), details),
                 Event::Message(message) => break (Item::Message(message), details),
@@ -83,14 +84,18 @@ impl Pipeline {
         let origin = self.tables.origin(&item);
         let resolver = &mut self.resolver;
         let record_builder = &mut self.record_builder;
+        let columns = &self.poison.columns;
+        let to_failure = |poison| columns.failure(&item, poison);
         let records = if self.publishes_changes {
             let converted =
                 resolver.change_records_of(record_builder, &item, &details, wall_clock_us());
-            Vec::from_iter(converted.await??.records.into_iter().map(|it| it.record))
+            let converted = converted.await?.map_err(to_failure)?;
+            Vec::from_iter(converted.records.into_iter().map(|it| it.record))
         } else {
             match resolver
                 .record_of(record_builder, &item, wall_clock_ms())
-                .await??
+                .await?
+                .map_err(to_failure)?
             {
                 Outcome::Record(record) => vec![record],
                 Outcome::Dropped(_) => Vec::new(),

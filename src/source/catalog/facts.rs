@@ -36,6 +36,8 @@ pub(in crate::source) struct Description {
     /// For each column, the name that Debezium's snapshots have for its type.
     pub(in crate::source) snapshot_types: Vec<String>,
     pub(in crate::source) unsent: Vec<Generated>,
+    /// The name and type OID of each column in the catalog.
+    pub(in crate::source) catalog_columns: Vec<(String, u32)>,
     /// The table is gone, and neither the WAL nor another table says what its key was.
     pub(in crate::source) is_key_unknown: bool,
 }
@@ -276,7 +278,9 @@ impl Origin<'_> {
         let facts = self.facts(types, is_catalog_behind);
         let substituted = (0..types.len()).filter(|index| types[*index].is_substitute);
         let columns = types.iter().zip(&facts.columns);
+        let current = self.table.columns.iter().filter(|_| !is_catalog_behind);
         Description {
+            catalog_columns: current.map(|it| (it.name.clone(), it.type_oid)).collect(),
             substituted: substituted.collect(),
             snapshot_types: Vec::from_iter(columns.map(|(it, facts)| snapshot_type(it, facts))),
             unsent: self.unsent(),

@@ -1,6 +1,6 @@
 //! Which router takes each outbox table, and whether the columns that it needs arrive.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use tokio_postgres::types::{Kind, Type};
 
@@ -31,6 +31,26 @@ pub(crate) enum TableRouting<'c> {
 pub(crate) struct TableRouter<'c> {
     pub(crate) alias: &'c str,
     pub(crate) options: &'c Router,
+}
+
+impl TableRouter<'_> {
+    /// The needed columns that are missing or of a wrong type, each with a property that names it. `types` has
+    /// the type OID of each column of a table.
+    pub(crate) fn unusable_columns(&self, types: &HashMap<String, u32>) -> HashMap<String, String> {
+        let mut unusable = HashMap::new();
+        for (property, name, need) in stored_columns(self.options) {
+            let is_usable = types.get(name).is_some_and(|type_oid| match need {
+                Need::Any => true,
+                Need::Json => may_hold_json(*type_oid),
+                Need::Scalar => may_be_referenced(*type_oid),
+            });
+            if !is_usable {
+                let property = format!("transforms.{}.{property}", self.alias);
+                unusable.insert(name.to_owned(), property);
+            }
+        }
+        unusable
+    }
 }
 
 impl<'a> Check<'a> {
@@ -96,11 +116,11 @@ impl<'a> Check<'a> {
             problems.extend(taken_names(table, router));
             for (property, wanted, need) in stored_columns(router.options) {
                 let problem = match table.column(wanted) {
-                    Some(column) if need == Need::Json && !may_hold_json(column) => {
+                    Some(column) if need == Need::Json && !may_hold_json(column.type_oid) => {
                         let reason = "its type is not json, jsonb or text".to_owned();
                         Some((Severity::Outdated, reason))
                     }
-                    Some(column) if need == Need::Scalar && !may_be_referenced(column) => {
+                    Some(column) if need == Need::Scalar && !may_be_referenced(column.type_oid) => {
                         let reason = "its type is not supported in a template".to_owned();
                         Some((Severity::Outdated, reason))
                     }
@@ -258,7 +278,7 @@ fn router_columns(router: &Router) -> Vec<(&'static str, &str)> {
 }
 
 /// Also true for every user-defined type, which may be a domain over text.
-fn may_hold_json(column: &Column) -> bool {
+fn may_hold_json(type_oid: u32) -> bool {
     const FIRST_NORMAL_OID: u32 = 16_384;
     let types = [
         Type::JSON,
@@ -267,15 +287,15 @@ fn may_hold_json(column: &Column) -> bool {
         Type::VARCHAR,
         Type::BPCHAR,
     ];
-    column.type_oid >= FIRST_NORMAL_OID || types.iter().any(|one| one.oid() == column.type_oid)
+    type_oid >= FIRST_NORMAL_OID || types.iter().any(|one| one.oid() == type_oid)
 }
 
 /// Whether a template can write the column. Also true for every user-defined type, which the router judges.
-fn may_be_referenced(column: &Column) -> bool {
+fn may_be_referenced(type_oid: u32) -> bool {
     const SUPPORTED: &str = "text varchar bpchar char name uuid json jsonb xml tsvector inet cidr \
         macaddr macaddr8 bool int2 int4 int8 oid float4 float8 numeric date time timetz timestamp \
         timestamptz interval bytea";
-    Type::from_oid(column.type_oid).is_none_or(|built_in| {
+    Type::from_oid(type_oid).is_none_or(|built_in| {
         matches!(built_in.kind(), Kind::Range(_))
             || SUPPORTED.split(' ').any(|name| name == built_in.name())
     })

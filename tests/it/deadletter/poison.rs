@@ -228,6 +228,7 @@ fn a_renamed_column_stops_at_the_first_row_without_it() {
     ));
     let mut walpost = walpost.again();
     walpost.expect_exit(4, &[ID, "payload"]);
+    assert!(!walpost.log().contains("set errors.tolerance=all"));
     assert_eq!(numbers(&scene), [1]);
     let changed = scene
         .connector()
@@ -236,6 +237,52 @@ fn a_renamed_column_stops_at_the_first_row_without_it() {
     walpost.wait_streaming();
     scene.tail("order").exactly(2);
     assert_eq!(numbers(&scene), [1, 2]);
+}
+
+#[test]
+fn no_event_is_skipped_for_a_column_that_the_table_cannot_provide() {
+    const PAYLOAD: &str = "table.field.event.payload";
+    const NOT_SKIPPED: &str = "the event is not skipped";
+    let mut scene = Scene::new("poison");
+    let worker = scene.worker();
+    let tolerant = scene.connector().set("errors.tolerance", "all");
+    let mut walpost = Walpost::start(&worker, &[&tolerant]);
+    walpost.wait_streaming();
+    let insert = |column: &str, n: i64| {
+        format!(
+            "insert into outbox (aggregatetype, aggregateid, {column})
+             values ('order', 'k', jsonb_build_object('n', {n}))"
+        )
+    };
+    scene.sql(&format!(
+        "{}; alter table outbox rename payload to body; alter table outbox add amount int; {}",
+        insert("payload", 1),
+        insert("body", 2)
+    ));
+    walpost.expect_exit(4, &[PAYLOAD, NOT_SKIPPED]);
+    for template in ["${bdy}", "${amount.n}"] {
+        let wrong = tolerant
+            .clone()
+            .router("computed.json.v", template)
+            .router(PAYLOAD, "v");
+        let mut walpost = Walpost::start(&worker, &[&wrong]);
+        walpost.expect_exit(4, &["computed.json.v", NOT_SKIPPED]);
+    }
+    let corrected = tolerant.router(PAYLOAD, "body");
+    let mut walpost = Walpost::start(&worker, &[&corrected]);
+    walpost.wait_streaming();
+    scene.tail("order").exactly(2);
+    walpost.stop();
+
+    // A row that is older than a column can still be skipped.
+    scene.sql(&insert("body", 3));
+    scene.sql("alter table outbox add later jsonb");
+    scene.sql(&insert("later", 4));
+    let extended = corrected.router(PAYLOAD, "later");
+    let mut walpost = Walpost::start(&worker, &[&extended]).allowing("skipping an event");
+    walpost.wait_streaming();
+    scene.tail("order").exactly(3);
+    assert_eq!(numbers(&scene), [1, 2, 4]);
 }
 
 /// Good events of one transaction around one that `bad` makes.
