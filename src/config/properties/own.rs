@@ -119,7 +119,7 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Text,
             "",
             "Column that increases with each insert, and orders a recovery without versions and commit \
-             timestamps. By default, an integer id.",
+             timestamps. Text sorts by its collation. By default, an integer id.",
         ),
         works(
             "outbox.time.column",

@@ -318,11 +318,23 @@ pub(super) fn select_in_order(
             .map(|column| format!("{}::text", column_or_null(column, "text"))),
     };
     let rows = format!(
-        "SELECT {}, {route}, {key}, row_number() OVER (ORDER BY {fallback}) FROM {}",
+        "SELECT {}, {route}, {key}, row_number() OVER (ORDER BY {fallback}), {} FROM {}",
         all_columns(table, has_commit_times),
+        sequence_number(table),
         selected(selection),
     );
     ordered_by_version(&rows, table)
+}
+
+/// A number that sorts as the sequence column does, which may be of any sortable type.
+fn sequence_number(table: &ComparedTable) -> String {
+    let sequence = column_or_null(&table.columns.sequence, "bigint");
+    let name = table.columns.sequence.as_deref();
+    let column = name.and_then(|name| table.state.column(name));
+    if column.is_none_or(|column| INTEGERS.contains(&column.type_oid)) {
+        return sequence;
+    }
+    format!("CASE WHEN {sequence} IS NOT NULL THEN rank() OVER (ORDER BY {sequence}) END")
 }
 
 /// The SQL after `FROM` for the selected rows: the table and a `WHERE` clause.
@@ -370,7 +382,7 @@ fn ordered_by_version(rows: &str, table: &ComparedTable) -> String {
     const BY_XID: &str = "min(age(xid)) OVER up_to_version < age(xid)";
     const BY_TIME: &str = "max(inserted) OVER up_to_version > inserted";
     const BY_COMMIT: &str = "max(committed) OVER up_to_version > committed";
-    let drawn = format!("coalesce(seq, {})", epoch_seconds("inserted"));
+    let drawn = format!("coalesce(seq_number, {})", epoch_seconds("inserted"));
     let published = table.published.iter().enumerate();
     let aliases = published.clone().map(|(index, _)| format!("c{index}, "));
     let named = published.map(|(index, name)| format!("c{index} AS {}, ", identifier(name)));
@@ -393,7 +405,7 @@ fn ordered_by_version(rows: &str, table: &ComparedTable) -> String {
          {BY_COMMIT} AND {BY_TIME} AS refuted, \
          committed IS NULL AND inserted IS NULL AND {BY_XID} OR max(cid::text::bigint) \
          OVER (PARTITION BY route, key, age(xid) ORDER BY version) > cid::text::bigint AS suspect \
-         FROM ({rows}) r ({}{EXTRAS}, route, key, place) \
+         FROM ({rows}) r ({}{EXTRAS}, route, key, place, seq_number) \
          WINDOW up_to_version AS (PARTITION BY route, key ORDER BY version)) r \
          WINDOW of_key AS (PARTITION BY route, key)) r \
          ORDER BY CASE WHEN r.unversioned OR r.overruled THEN r.place ELSE r.after_lower_versions END, r.version",

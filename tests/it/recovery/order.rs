@@ -95,6 +95,16 @@ fn one_transaction_agreeing_versions_or_commit_timestamps_show_the_last_event() 
 }
 
 #[test]
+fn a_sequence_column_of_text_orders_a_recovery() {
+    let mut outbox = with_gap(Outbox::new("order"), "delete").set("outbox.sequence.column", "type");
+    for (n, text) in [(12, "'00b0'"), (6, "'00a1'"), (9, "'00a2'")] {
+        outbox.scene.sql(&event(n, "null").replace("'T'", text));
+    }
+    outbox.run(&["recover"]).expect(0);
+    outbox.assert_exactly([3, 6, 9, 12]);
+}
+
+#[test]
 fn a_delete_that_was_rolled_back_does_not_change_the_last_event() {
     let mut outbox = with_gap(Outbox::new("order"), "compact");
     let events = [6, 9, 12].map(|n| event(n, "null"));
