@@ -8,7 +8,8 @@ use zstd_safe::CCtx;
 
 /// The start of a snappy-java stream: its magic number, its version and the oldest compatible one.
 const SNAPPY_HEADER: &[u8] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
-const SNAPPY_BLOCK_BYTES: usize = 32 << 10;
+/// Snappy's own block size, which librdkafka uses too. Smaller blocks compress worse.
+const SNAPPY_BLOCK_BYTES: usize = 64 << 10;
 const MAX_GZIP_LEVEL: u32 = 9;
 
 /// Without a level, a codec uses its default. A level that is too high means the highest.

@@ -96,3 +96,15 @@ fn a_batch_that_would_grow_stays_uncompressed() {
         assert_eq!(seal(codec), seal(Compression::None));
     }
 }
+
+#[test]
+fn the_framing_of_snappy_costs_no_compression() {
+    let mut rng = fastrand::Rng::with_seed(1);
+    let items = (0..1000).map(|_| format!("item={:016x},", rng.u64(..)));
+    let text = items.collect::<String>().repeat(10).into_bytes();
+    let unframed = snap::raw::Encoder::new().compress_vec(&text).unwrap();
+    let framed = Compressor::new(Compression::Snappy)
+        .compress(&text)
+        .unwrap();
+    assert!(framed.len() < unframed.len() + 100, "{}", framed.len());
+}
