@@ -31,21 +31,61 @@ pub(super) struct Batch<R> {
     /// It has not been sent, or is taken to be too large for the broker.
     pub(super) may_split: bool,
     base_sequence: i32,
+    /// The batches of which this is the first part, largest first.
+    originals: Vec<Original>,
+    is_rejoined: bool,
+}
+
+/// A batch that was split after it had been sent, so the broker may have stored it.
+struct Original {
+    sealed: SealedBatch,
+    length: usize,
+    last_timestamp_ms: i64,
 }
 
 impl<R: Record> Batch<R> {
     /// Encodes the records again in smaller batches. A broker that has stored the whole batch rejects
-    /// them as out of order, which fails the producer.
+    /// the first part as out of order, so that part keeps the original for [`Batch::rejoin`].
     pub(super) fn split(self, max_bytes: usize, sealer: &mut Sealer<'_>, now: Now) -> Vec<Self> {
+        let mut originals = self.originals;
+        // A batch that is both too large and out of order must not be split and rejoined forever.
+        if self.disconnects > 0 && !self.is_rejoined {
+            originals.push(Original {
+                sealed: self.sealed,
+                length: self.records.len(),
+                last_timestamp_ms: self.last_timestamp_ms,
+            });
+        }
         let mut batcher = Batcher::new(self.base_sequence);
         batcher.push(self.records);
         let mut parts = Vec::new();
         while batcher.first().is_some() {
             let mut part = batcher.seal(max_bytes, sealer, now);
             part.overtaken_at = self.overtaken_at;
+            part.originals = std::mem::take(&mut originals);
             parts.push(part);
         }
         parts
+    }
+
+    pub(super) fn can_rejoin(&self) -> bool {
+        !self.originals.is_empty()
+    }
+
+    /// Undoes the latest split, taking the other parts from the front of `following`.
+    pub(super) fn rejoin(&mut self, following: &mut VecDeque<Self>) {
+        let Some(original) = self.originals.pop() else {
+            return;
+        };
+        while self.records.len() < original.length
+            && let Some(part) = following.pop_front()
+        {
+            self.records.extend(part.records);
+        }
+        self.sealed = original.sealed;
+        self.last_timestamp_ms = original.last_timestamp_ms;
+        self.disconnects = 0;
+        self.is_rejoined = true;
     }
 }
 
@@ -131,6 +171,8 @@ impl<R: Record> Batcher<R> {
             overtaken_at: None,
             disconnects: 0,
             may_split: true,
+            originals: Vec::new(),
+            is_rejoined: false,
         }
     }
 

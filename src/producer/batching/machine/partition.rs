@@ -105,6 +105,7 @@ impl<R: Record> Partition<R> {
         let previous = &self.batches[self.in_flight - 1];
         if (self.in_flight >= MAX_UNACKNOWLEDGED && !bug!(SixthBatch))
             || self.sent_to != self.leader
+            || previous.can_rejoin()
             || previous.records.first().is_some_and(Record::is_alone)
         {
             return false;
@@ -159,6 +160,19 @@ impl<R: Record> Partition<R> {
     /// There must be a batch in flight.
     pub(super) fn oldest_in_flight(&mut self) -> &mut Batch<R> {
         &mut self.batches[self.failed]
+    }
+
+    /// Whether the oldest batch is the first part of one that the broker may have stored.
+    pub(super) fn can_rejoin_oldest(&self) -> bool {
+        self.batches.front().is_some_and(Batch::can_rejoin)
+    }
+
+    /// Restores the batch that the oldest one was split from. Its other parts are never in flight.
+    pub(super) fn rejoin_oldest(&mut self) {
+        if let Some(mut batch) = self.batches.pop_front() {
+            batch.rejoin(&mut self.batches);
+            self.batches.push_front(batch);
+        }
     }
 
     /// Whether the batches in flight are behind one that has failed.

@@ -170,6 +170,10 @@ impl<R: Record> Machine<R> {
             }
             // This is a consequence of the earlier failure, or it will recur.
             BatchOutcome::Rejected(_) if partition.is_draining() => {}
+            // If the broker has stored the whole batch, it recognizes only that as a duplicate.
+            BatchOutcome::Rejected(OUT_OF_ORDER) if partition.can_rejoin_oldest() => {
+                partition.rejoin_oldest();
+            }
             BatchOutcome::Rejected(OUT_OF_ORDER) if partition.overtaken_at().is_some() => {
                 return Err(Error::Unconfirmed);
             }

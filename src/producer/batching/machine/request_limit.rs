@@ -14,7 +14,7 @@ const MIN_BYTES: usize = 16 << 10;
 /// A bad network causes the same disconnects, so a reduction expires.
 const REDUCED_FOR: Duration = Duration::from_secs(300);
 
-/// Splitting a batch that was stored fails the producer, so it needs more evidence than a reduction.
+/// The split of a stored batch has to be undone, so a split needs more evidence than a reduction.
 const DISCONNECTS_BEFORE_SPLIT: u32 = 3;
 
 #[derive(Default)]

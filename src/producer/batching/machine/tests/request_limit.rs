@@ -64,6 +64,11 @@ fn requests_shrink_until_they_are_accepted_and_records_keep_their_sequence_numbe
 fn after_disconnects(times: usize, millis: u64) -> Fixture {
     let mut fixture = Fixture::warm(at_least_once());
     fixture.send(0, 1000);
+    disconnect(&mut fixture, times, millis);
+    fixture
+}
+
+fn disconnect(fixture: &mut Fixture, times: usize, millis: u64) {
     for _ in 0..times {
         fixture.poll();
         let mut requests = fixture.unanswered.iter();
@@ -73,7 +78,6 @@ fn after_disconnects(times: usize, millis: u64) -> Fixture {
         fixture.machine.on_disconnected(connection, fixture.now);
         fixture.now.instant += Duration::from_millis(250);
     }
-    fixture
 }
 
 #[test]
@@ -90,9 +94,36 @@ fn only_repeated_early_disconnects_split_a_batch_and_the_limit_expires() {
 }
 
 #[test]
-fn splitting_a_batch_that_was_stored_fails_the_producer() {
+fn a_stored_batch_that_was_split_is_sent_whole_again() {
+    // Every third disconnect splits the first part again, and each rejection undoes one split.
+    for (disconnects, rejections, is_whole) in [(3, 1, true), (6, 1, false), (6, 2, true)] {
+        let mut fixture = after_disconnects(disconnects, 0);
+        fixture.send(0, 7);
+        let errors = vec![code::OUT_OF_ORDER_SEQUENCE_NUMBER; rejections];
+        fixture.run(2000, failing(Api::Produce, errors));
+        assert_eq!(fixture.fatal, None);
+        assert_eq!(fixture.delivered.pop(), Some((0, 7)));
+        assert_eq!(fixture.delivered.len() == 1, is_whole);
+        assert_eq!(fixture.delivered.iter().map(|it| it.1).sum::<usize>(), 1000);
+    }
+}
+
+#[test]
+fn a_whole_batch_that_is_out_of_order_too_fails_the_producer() {
     let mut fixture = after_disconnects(3, 0);
     let error = code::OUT_OF_ORDER_SEQUENCE_NUMBER;
+    fixture.run(1000, failing(Api::Produce, [error; 2]));
+    assert_eq!(fixture.fatal, Some(Error::Broker(error)));
+    assert_eq!(fixture.rejected.len(), 1000);
+}
+
+#[test]
+fn a_batch_that_is_too_large_and_out_of_order_fails_the_producer() {
+    let mut fixture = after_disconnects(3, 0);
+    let error = code::OUT_OF_ORDER_SEQUENCE_NUMBER;
+    fixture.run(0, failing(Api::Produce, [error]));
+    fixture.now.instant += Duration::from_millis(250);
+    disconnect(&mut fixture, 3, 0);
     fixture.run(1000, failing(Api::Produce, [error]));
     assert_eq!(fixture.fatal, Some(Error::Broker(error)));
     assert_eq!(fixture.rejected.len(), 1000);
