@@ -310,6 +310,10 @@ impl<R: Record + 'static> EventLoop<R> {
                 } => self.status.rejected(&topic, partition, error, &records),
                 Output::Fatal(fault) => self.status.fail(code_of(fault.error), fault.attempt),
                 Output::Retrying(fault) => self.status.retrying(&fault),
+                Output::RequestsReduced { broker, bytes } => tracing::info!(
+                    "kafka: broker {broker} keeps closing the connection; limiting requests to \
+                     {bytes} bytes, in case they exceed its socket.request.max.bytes"
+                ),
                 Output::Initialized(result) => {
                     self.finish_calls(Operation::Init, result.map_err(Into::into))
                 }

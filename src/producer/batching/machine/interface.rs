@@ -111,6 +111,8 @@ pub(crate) enum Output<R> {
     Fatal(Fault),
     /// A request for metadata, the coordinator or the producer id has failed, and will be repeated.
     Retrying(Fault),
+    /// Repeated disconnects have lowered the size limit of a broker's requests.
+    RequestsReduced { broker: i32, bytes: usize },
     /// The result of `init_transactions`.
     Initialized(Result<(), TransactionError>),
     /// The result of `commit_transaction`.

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use super::super::wire::partition_overhead;
-use super::{Config, ConnectionId, Machine, Now, Record};
+use super::{Config, ConnectionId, Machine, Now, Output, Record};
 
 /// No service limits requests to less than this.
 const MIN_BYTES: usize = 16 << 10;
@@ -40,10 +40,10 @@ impl RequestLimit {
 impl<R: Record> Machine<R> {
     /// Counts a disconnect against the oldest Produce request, since a broker reads one at a time.
     pub(super) fn suspect_request_size(&mut self, connection: ConnectionId, now: Now) {
-        let Some(leader) = self
+        let Some((&broker, leader)) = self
             .leaders
-            .values_mut()
-            .find(|it| it.channel.has(connection))
+            .iter_mut()
+            .find(|(_, it)| it.channel.has(connection))
         else {
             return;
         };
@@ -66,7 +66,12 @@ impl<R: Record> Machine<R> {
             batch.may_split = requested.len() == 1 && batch.disconnects >= DISCONNECTS_BEFORE_SPLIT;
         }
         if is_repeated && bytes > MIN_BYTES {
+            let previous = leader.limit.bytes(&self.config, now);
             leader.limit.reduce_to(bytes / 2, &self.config, now);
+            let bytes = leader.limit.reduced_bytes;
+            if bytes < previous {
+                self.effects.push(Output::RequestsReduced { broker, bytes });
+            }
         }
     }
 }

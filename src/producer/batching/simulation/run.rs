@@ -284,7 +284,7 @@ impl Run {
                 }
             }
             Output::Fatal(fault) => self.application.on_failure(fault.error, &self.faults)?,
-            Output::Retrying(_) => {}
+            Output::Retrying(_) | Output::RequestsReduced { .. } => {}
             Output::Initialized(result) => {
                 self.application
                     .on_result(Phase::Initializing, &result, &self.faults)?

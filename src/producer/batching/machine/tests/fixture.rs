@@ -80,6 +80,7 @@ pub(super) struct Fixture {
     pub(super) now: Now,
     pub(super) is_down: bool,
     pub(super) polls: usize,
+    pub(super) reductions: usize,
     pub(super) connected_ports: Vec<u16>,
     pub(super) unanswered: VecDeque<(ConnectionId, Request)>,
     pub(super) sent: Vec<Api>,
@@ -106,6 +107,7 @@ impl Fixture {
             },
             is_down: false,
             polls: 0,
+            reductions: 0,
             connected_ports: Vec::new(),
             unanswered: VecDeque::new(),
             sent: Vec::new(),
@@ -185,6 +187,7 @@ impl Fixture {
             Output::Initialized(result) | Output::Committed(result) | Output::Aborted(result) => {
                 self.result = Some(result)
             }
+            Output::RequestsReduced { .. } => self.reductions += 1,
             Output::Close { .. } | Output::Retrying(_) => {}
         }
     }

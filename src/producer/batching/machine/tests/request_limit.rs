@@ -128,3 +128,12 @@ fn a_batch_that_is_too_large_and_out_of_order_fails_the_producer() {
     assert_eq!(fixture.fatal, Some(Error::Broker(error)));
     assert_eq!(fixture.rejected.len(), 1000);
 }
+
+#[test]
+fn each_lower_limit_is_reported_once() {
+    for (disconnects, reductions) in [(1, 0), (2, 1), (3, 1), (4, 2)] {
+        let mut fixture = after_disconnects(disconnects, 0);
+        fixture.poll();
+        assert_eq!(fixture.reductions, reductions);
+    }
+}
