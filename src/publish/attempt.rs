@@ -96,7 +96,7 @@ fn restart_after_fallback(learned: &Learned, failure: Failure) -> Failure {
     if learned.transport_fallback.take_restart() && failure.class() != Class::Gap {
         Failure::reread(
             "falling back to librdkafka",
-            "the batching transport does not support a broker",
+            "the batching transport has met an unsupported broker or a malformed response",
         )
     } else {
         failure
