@@ -80,6 +80,7 @@ pub struct Failure {
     server_stopping: bool,
     denied: bool,
     kafka_authentication: bool,
+    producer_id_denied: bool,
     restart: Option<Restart>,
     message: String,
     source: Option<Box<dyn StdError + Send + Sync>>,
@@ -99,6 +100,7 @@ impl Failure {
             server_stopping: false,
             denied: false,
             kafka_authentication: false,
+            producer_id_denied: false,
             restart: None,
             message: message.into(),
             source: None,
@@ -247,6 +249,17 @@ impl Failure {
 
     pub(crate) fn is_about_kafka_authentication(&self) -> bool {
         self.kafka_authentication
+    }
+
+    /// Marks that Kafka denies a producer id, because the principal may write to no topic.
+    #[must_use]
+    pub(crate) fn about_denied_producer_id(mut self) -> Self {
+        self.producer_id_denied = true;
+        self.about_access()
+    }
+
+    pub(crate) fn is_about_denied_producer_id(&self) -> bool {
+        self.producer_id_denied
     }
 
     /// Marks a refusal of access: password, database, right, certificate, folder. Wrong from the start it

@@ -319,7 +319,11 @@ impl Client {
         // A new producer starts without the lost sequence state.
         let reported = fatal.or_else(|| reports.errors.config_error());
         if let Some((code, text)) = reported {
-            return kafka::failed_with(&format!("produce to Kafka: {text}"), code);
+            let failure = kafka::failed_with(&format!("produce to Kafka: {text}"), code);
+            return match code {
+                Code::ClusterAuthorizationFailed => failure.about_denied_producer_id(),
+                _ => failure,
+            };
         }
         if reports.ended.load(Ordering::Acquire) {
             return Failure::retriable("the delivery report thread has ended");

@@ -105,11 +105,13 @@ fn restart_after_fallback(learned: &Learned, failure: Failure) -> Failure {
 
 /// Makes an authentication or permission failure retriable if the connector has worked before,
 /// Kafka has accepted the credentials, or they may have changed since. A standby may have waited
-/// for days. Otherwise it stays a configuration error.
+/// for days. A denied producer id is retried like any missing topic ACL, whether it is noticed before
+/// or after the stream starts. Any other such failure stays a configuration error.
 fn classify_access_failure(context: &Context, learned: &Learned, failure: Failure) -> Failure {
     let was_accepted = learned.kafka_authenticated && failure.is_about_kafka_authentication();
     if learned.has_streamed
         || was_accepted
+        || failure.is_about_denied_producer_id()
         || context
             .credential_source
             .may_differ_from(&context.credentials_in_use)

@@ -113,6 +113,9 @@ fn assert_an_idle_producer_needs_an_acl(scene: &Scene, authority: &Authority, ex
     }
     let mut walpost = spawn(scene, &worker).allowing_any_warning();
     walpost.wait_complaint(&["AuthorizationFailed", "WRITE"]);
+    if !exactly_once {
+        walpost.wait_complaint(&["will start again", "ClusterAuthorizationFailed"]);
+    }
 }
 
 #[test]
