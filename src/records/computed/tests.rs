@@ -281,7 +281,8 @@ fn any_accepted_json_template_gives_one_document() {
     let mut draw =
         || String::from_iter((0..random.usize(..5)).map(|_| pieces[random.usize(..pieces.len())]));
     for _ in 0..500 {
-        let (template, text) = (draw(), draw());
+        let template = draw();
+        let text = draw();
         check_template(&format!("[{template}]"), &text);
         check_template(
             &format!("[\"{template}\"]"),

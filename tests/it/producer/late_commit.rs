@@ -4,10 +4,9 @@ use std::sync::mpsc::{self, Receiver};
 
 use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::consumer::numbers;
+use crate::support::gateway::produce::NOT_ENOUGH_REPLICAS;
 use crate::support::gateway::{Action, END_TXN, Gateway, Request};
 use crate::support::{Scene, Transport, Walpost, Worker, wait};
-
-const NOT_ENOUGH_REPLICAS: i16 = 19;
 
 fn worker(scene: &Scene, gateway: &Gateway) -> Worker {
     scene

@@ -186,7 +186,8 @@ async fn an_incompatible_response_asks_for_one_restart_with_librdkafka() {
         (Api::InitProducerId, unsupported_version, "UNSUPPORTED"),
     ] {
         let peer = Peer::on(api, Action::Respond(response));
-        let (fallback, reports) = (Fallback::default(), Arc::new(Reports::default()));
+        let fallback = Fallback::default();
+        let reports = Arc::new(Reports::default());
         let mut settings = peer.settings(&[]);
         settings.fallback = Some(fallback.clone());
         let driver = Driver::start(settings, Arc::clone(&reports)).unwrap();

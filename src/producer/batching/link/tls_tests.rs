@@ -156,7 +156,8 @@ async fn a_client_certificate_is_presented_from_every_source() {
 #[tokio::test]
 async fn a_client_certificate_is_withheld_unless_the_broker_names_an_issuer_of_its_chain() {
     let [broker, leaf, parent] = ["localhost", "leaf", "parent"].map(Identity::named);
-    let (trust, key) = (broker.certificate_pem(), leaf.key_pem());
+    let trust = broker.certificate_pem();
+    let key = leaf.key_pem();
     let chain = leaf.certificate_pem() + &parent.certificate_pem();
     let properties = [
         ("ssl.ca.pem", trust.as_str()),
