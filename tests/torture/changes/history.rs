@@ -133,6 +133,8 @@ struct KeyHistory<'a> {
     has_arrived: Vec<bool>,
     /// For each snapshot row, the index of the change that wrote it.
     reads: Vec<usize>,
+    /// The change before the slot that a row of an incremental initial snapshot has delivered.
+    loaded: Option<usize>,
 }
 
 impl<'a> KeyHistory<'a> {
@@ -141,6 +143,7 @@ impl<'a> KeyHistory<'a> {
             expected,
             has_arrived: vec![false; expected.len()],
             reads: Vec::new(),
+            loaded: None,
         }
     }
 
@@ -161,7 +164,7 @@ impl<'a> KeyHistory<'a> {
                 return Err((Breach::Reordered, "in two partitions".to_owned()));
             }
             if event.op == Op::Incremental {
-                self.incremental_row(event)?;
+                self.incremental_row(event, allowance)?;
                 continue;
             }
             if event.op != Op::Tombstone {
@@ -196,15 +199,25 @@ impl<'a> KeyHistory<'a> {
     /// The stream has every change after a snapshot row, and whole transactions.
     fn first_after_snapshot(&self, xids: &HashSet<i64>) -> usize {
         let streamed = self.expected.iter().position(|it| xids.contains(&it.xid));
-        let bounds = self.reads.iter().map(|read| read + 1).chain(streamed);
+        let bounds = self
+            .reads
+            .iter()
+            .chain(&self.loaded)
+            .map(|read| read + 1)
+            .chain(streamed);
         bounds.min().unwrap_or(self.expected.len())
     }
 
     /// It must have the key's newest change that has arrived, or be of an earlier round if there is none.
-    fn incremental_row(&self, event: &Event) -> Verdict<()> {
+    /// In the round of the initial snapshot, it may instead have the last change before the slot.
+    fn incremental_row(&mut self, event: &Event, allowance: Allowance) -> Verdict<()> {
         let version = event.after.get("version");
         let written = (self.expected.iter()).position(|it| it.after.get("version") == version);
-        if written != self.has_arrived.iter().rposition(|it| *it) {
+        let streamed = self.has_arrived.iter().rposition(|it| *it);
+        if allowance.has_snapshot && streamed.is_none() {
+            self.loaded = self.loaded.or(written);
+        }
+        if written != streamed.or(self.loaded) {
             let text =
                 format!("a snapshot row has change {written:?}, which is not the last to arrive");
             return Err((Breach::Reordered, text));
@@ -226,7 +239,8 @@ impl<'a> KeyHistory<'a> {
         });
         let index =
             index.ok_or_else(|| (Breach::Ghost, format!("{} is not of this round", what())))?;
-        if self.has_arrived[index + 1..].contains(&true) {
+        let is_overtaken = !is_read && self.loaded.is_some_and(|loaded| index <= loaded);
+        if is_overtaken || self.has_arrived[index + 1..].contains(&true) {
             return Err((
                 Breach::Reordered,
                 format!("{} follows a later change", what()),

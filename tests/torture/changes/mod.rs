@@ -7,6 +7,7 @@ mod harm;
 mod hazards;
 mod hiding;
 mod history;
+mod initial;
 mod load;
 pub(crate) mod marker;
 mod migrations;
@@ -26,6 +27,7 @@ use fold::Fold;
 pub(crate) use hazards::Hazards;
 use hiding::Hiding;
 use history::{Allowance, History};
+use initial::{Method, Snapshot};
 use load::{Load, Transaction};
 use migrations::{Migrated, Migrations};
 pub(crate) use repairs::Repairs;
@@ -42,19 +44,6 @@ use crate::support::{Connector, Tail, Worker, cleanup, wait};
 
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
-/// How the first attempt at a snapshot ends, when it has read some of the tables.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Interruption {
-    Kill,
-    Disconnect,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Snapshot {
-    rows_per_table: u32,
-    interruption: Option<Interruption>,
-}
-
 /// How an act's connector is configured.
 #[derive(Debug, Clone, Copy)]
 struct Setup {
@@ -62,6 +51,7 @@ struct Setup {
     store: Store,
     /// It is taken during the first round.
     snapshot: Option<Snapshot>,
+    method: Method,
     /// A second process is a standby.
     processes: usize,
     /// `logical_decoding_work_mem`. The server streams or spills larger transactions.
@@ -73,17 +63,14 @@ struct Setup {
 
 impl Setup {
     fn draw(rng: &mut fastrand::Rng, act: u64, promise: Promise, store: Store) -> Self {
-        let interruptions = [Interruption::Kill, Interruption::Disconnect];
-        let snapshot = Snapshot {
-            // Only the smaller one fits into a Kafka transaction.
-            rows_per_table: if rng.bool() { 30 } else { 150 },
-            interruption: rng.choice(interruptions).filter(|_| rng.bool()),
-        };
+        let method = Method::draw(act);
+        let snapshot = Snapshot::draw(rng, method);
         let has_standby = rng.u8(..3) == 0 && store == Store::Topic;
         Self {
             promise,
             store,
-            snapshot: (rng.u8(..3) > 0).then_some(snapshot),
+            snapshot: (rng.u8(..3) > 0 || method == Method::Incremental).then_some(snapshot),
+            method,
             processes: if has_standby { 2 } else { 1 },
             decoding_memory: if rng.u8(..4) > 0 { "64kB" } else { "64MB" },
             partition_identity: tables::any_identity(rng),
@@ -124,12 +111,16 @@ impl<'a> Changes<'a> {
         environment: &[(&'a str, &'a str)],
     ) -> Self {
         let mut rng = mixed(seed ^ 0xC4A6, number);
-        let setup = Setup::draw(
+        let mut setup = Setup::draw(
             &mut rng,
             seed.wrapping_add(number),
             promise,
             source::store(seed, number, promise),
         );
+        if !environment.is_empty() {
+            // An injected bug must show as its own kind of breach, not as a misplaced snapshot row.
+            setup.method = Method::Transaction;
+        }
         Self::with_setup(servers, seed, &mut rng, setup, environment)
     }
 
@@ -191,11 +182,13 @@ impl<'a> Changes<'a> {
     }
 
     /// Starts the processes, and returns when the writers should begin.
-    fn start(&mut self, rng: &mut fastrand::Rng) {
+    fn start(&mut self, round: u64, rng: &mut fastrand::Rng) {
         let snapshot = self.pending_snapshot();
         let interruption = snapshot.and_then(|it| it.interruption);
         let relay = self.servers.relay(Link::Postgres);
-        relay.go_silent_at(interruption.map(|_| tables::LAST_ROW).as_slice());
+        let interrupted = snapshot.filter(|it| it.interruption.is_some());
+        let stalling_row = interrupted.map(|it| self.choose_stalling_row(it, rng));
+        relay.go_silent_at(stalling_row.as_slice());
         let (worker, connector) = files(self.servers, &self.stage, self.setup, &self.offset_file);
         (self.stage).spawn(self.setup.processes, &worker, &connector, &self.environment);
         wait::until("the connector starts", wait::SOON, || {
@@ -212,34 +205,13 @@ impl<'a> Changes<'a> {
             }
         });
         if let Some(interruption) = interruption {
-            self.interrupt_snapshot(interruption, rng);
+            self.interrupt_snapshot(interruption, round, rng);
         }
     }
 
-    /// Changes rows that the stalled snapshot has published, and ends it.
-    fn interrupt_snapshot(&mut self, interruption: Interruption, rng: &mut fastrand::Rng) {
-        let scene = &self.stage.scene;
-        load::write(&scene.postgres, &scene.name, &load::writer(rng, 12));
-        let killed = match interruption {
-            Interruption::Kill => 0..self.setup.processes,
-            Interruption::Disconnect => 0..0,
-        };
-        killed
-            .clone()
-            .for_each(|which| self.stage.walposts[which].kill());
-        self.servers.relay(Link::Postgres).cut();
-        for which in killed {
-            if let Err(text) = self.stage.start_again(which) {
-                self.findings.breach(Breach::Stuck, text);
-            }
-        }
-    }
-
-    /// Adds migrations to the writer that has all DDL, or runs them while the connector is down.
-    fn migrate(&mut self, round: u64, load: &mut Load) {
-        let mut rng = mixed(self.seed ^ 0x316A, round);
+    fn draw_migrations(&mut self, round: u64, rng: &mut fastrand::Rng) -> Vec<Transaction> {
         let migrations = Migrations {
-            rng: &mut rng,
+            rng,
             number: u32::try_from(round + 1).unwrap(),
             before: Migrated::read(&mut self.stage),
             hiding: self.setup.hiding,
@@ -249,6 +221,13 @@ impl<'a> Changes<'a> {
         };
         let transactions = migrations.draw();
         self.has_migrations = !transactions.is_empty();
+        transactions
+    }
+
+    /// Adds migrations to the writer that has all DDL, or runs them while the connector is down.
+    fn migrate(&mut self, round: u64, load: &mut Load) {
+        let mut rng = mixed(self.seed ^ 0x316A, round);
+        let transactions = self.draw_migrations(round, &mut rng);
         if self.has_migrations && rng.u8(..5) < 2 {
             self.write_while_down(&transactions);
         } else {
@@ -262,6 +241,10 @@ impl<'a> Changes<'a> {
         self.stage.stop();
         let scene = &self.stage.scene;
         load::write(&scene.postgres, &scene.name, transactions);
+        self.start_all_again();
+    }
+
+    fn start_all_again(&mut self) {
         for which in 0..self.setup.processes {
             if let Err(text) = self.stage.start_again(which) {
                 self.findings.breach(Breach::Stuck, text);
@@ -373,15 +356,18 @@ impl Act for Changes<'_> {
         (load.writers).push(snapshots::writer(&mut rng, !self.stage.walposts.is_empty()));
         load.writers[1].extend(marker::transactions(&mut rng, self.setup.hiding));
         let (snapshot, has_faults) = (self.pending_snapshot(), !plan.faults.is_empty());
+        let interrupts_stream = self.setup.method == Method::Incremental
+            && snapshot.is_some_and(|it| it.interruption.is_some());
         self.allowance = Allowance {
             has_snapshot: snapshot.is_some(),
             // A snapshot also starts over if a table is rewritten before it is read.
             repeats_snapshot: snapshot
                 .is_some_and(|it| it.interruption.is_some() || has_faults || load.has_ddl),
-            repeats_changes: has_faults && self.setup.promise == Promise::AtLeastOnce,
+            repeats_changes: (has_faults || interrupts_stream)
+                && self.setup.promise == Promise::AtLeastOnce,
         };
         if self.stage.walposts.is_empty() {
-            self.start(&mut rng);
+            self.start(plan.round, &mut rng);
         } else {
             self.migrate(plan.round, &mut load);
         }
@@ -448,6 +434,7 @@ impl Act for Changes<'_> {
         let offset_file = (self.setup.store == Store::File).then_some(self.offset_file.as_path());
         marker::search(&self.stage, &topics, offset_file, &mut self.findings);
         self.events += events.len() as u64;
+        self.setup.method.check(&events, &mut self.findings);
         let history = History::new(&self.stage.ask_surely(history::TAKE), self.setup.hiding);
         self.duplicates += history.compare(&events, self.allowance, &mut self.findings);
         if self.findings.is_empty() {
@@ -535,6 +522,7 @@ fn files(
             "snapshot.mode",
             setup.snapshot.map_or("no_data", |_| "initial"),
         )
+        .set("snapshot.method", setup.method.value())
         .set("key.converter", JSON_CONVERTER)
         .set("key.converter.schemas.enable", "false")
         .set("value.converter", JSON_CONVERTER)

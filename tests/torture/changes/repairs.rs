@@ -12,7 +12,7 @@ use super::event::Key;
 use super::harm::Agreement;
 use super::load::{self, NEW_VERSION, Statement, Transaction};
 use super::tables::{ACCOUNTS, DOCUMENTS};
-use super::{Changes, Setup, Snapshot, files, history, marker, mixed};
+use super::{Changes, Setup, Snapshot, files, history, marker, mixed, snapshots};
 use crate::act::Act;
 use crate::plan::{Fault, Plan, Side};
 use crate::recovery::SlotLoss;
@@ -64,6 +64,9 @@ impl<'a> Repairs<'a> {
         let (worker, connector) = files(servers, &changes.stage, setup, &changes.offset_file);
         let connector = connector.set("snapshot.mode", "when_needed");
         changes.stage.start(1, &worker, &connector, environment);
+        wait::until("the initial snapshot is complete", wait::SOON, || {
+            snapshots::completed(&changes.stage, &changes.migrated).is_ok()
+        });
         Self {
             changes,
             loses_always,

@@ -85,6 +85,10 @@ pub(super) fn completed(stage: &Stage, migrated: &Migrated) -> Result<(), String
     let [status] = &active[..] else {
         return Err(format!("{} processes are streaming", active.len()));
     };
+    let load = &status["initial_load"];
+    if !load.is_null() && load["state"] != "completed" {
+        return Err(format!("the initial load is not complete: {load}"));
+    }
     let mut snapshots = status["incremental_snapshots"]
         .as_array()
         .into_iter()

@@ -1,6 +1,7 @@
 //! The captured tables, and the triggers that record their history.
 
 use super::hiding::Hiding;
+use super::load::NEW_VERSION;
 use super::marker::{self, MARKER};
 
 /// The only column whose values are large enough for TOAST.
@@ -22,6 +23,9 @@ pub(super) const SPARE_ROWS: u32 = 10;
 
 /// The `note` of the last row that a snapshot reads.
 pub(super) const LAST_ROW: &str = "the last row of the snapshot";
+
+/// The `note` of a row with others of its table before and after it.
+pub(super) const INNER_ROW: &str = "an inner row of the snapshot";
 
 /// Writers share the rows whose `n` is below this.
 pub(super) const HOT_ROWS: u32 = 40;
@@ -235,4 +239,13 @@ pub(super) fn existing_rows(per_table: u32, hiding: Hiding) -> String {
         sql += &marker::hidden_rows();
     }
     sql
+}
+
+/// Gives one of the [`existing_rows`] the note [`INNER_ROW`].
+pub(super) fn mark_inner_row(table: Table, per_table: u32) -> String {
+    let n = HOT_ROWS / 4 + per_table * 3 / 4;
+    format!(
+        "update {} set note = '{INNER_ROW}', {NEW_VERSION} where n = {n}",
+        table.name
+    )
 }
