@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use super::check_snapshot::check_snapshot_size;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
+use crate::config::ChangeTransform;
 use crate::config::internal::{SourceConnector, TransformKind};
-use crate::config::{ChangeTransform, SnapshotMode};
 use crate::postgres::Session;
 use crate::records::{
     ChangeColumns, UnchangedToast, fixed_change_topic, null_defaults, route_table,
@@ -13,11 +14,9 @@ use crate::records::{
 };
 use crate::source::catalog::{Key, Publication, Storage, Table};
 use crate::source::{
-    Catalog, ReplicationSlot, RuleNames, SelectedTables, TableRouting, full_identity_conflict,
+    Catalog, RuleNames, SelectedTables, TableRouting, full_identity_conflict,
     instead_of_full_identity, with_planned_identities,
 };
-
-const MEGABYTE: u64 = 1024 * 1024;
 
 /// How many tables a finding names.
 const NAMED_TABLES: usize = 20;
@@ -93,10 +92,7 @@ pub(super) async fn check_change_events(
     for ((surprise, conflict), tables) in found {
         checks.add(Subject::Records, surprise.outcome(tables, conflict));
     }
-    let bytes = storage.values().map(|it| it.bytes + it.toast_bytes).sum();
-    if let Some(outcome) = snapshot_size(session, connector, bytes).await? {
-        checks.add(Subject::WalRetention, outcome);
-    }
+    check_snapshot_size(session, connector, &selected, &storage, checks).await?;
     Ok(topics)
 }
 
@@ -334,36 +330,4 @@ impl Surprise {
             }
         })
     }
-}
-
-/// `None` if a start takes no snapshot, or the slot's WAL has no limit. The WAL that is written during a
-/// snapshot cannot be known, so the size of the tables stands for its duration.
-async fn snapshot_size(
-    session: &Session,
-    connector: &SourceConnector,
-    bytes: u64,
-) -> Result<Option<Outcome>, Failure> {
-    const LIMIT: &str = "SELECT setting FROM pg_settings WHERE name = 'max_slot_wal_keep_size'";
-    let takes_snapshot = match connector.snapshot.mode {
-        SnapshotMode::NoData | SnapshotMode::InitialOnly => false,
-        SnapshotMode::Always => true,
-        SnapshotMode::Initial | SnapshotMode::WhenNeeded => {
-            let slot = ReplicationSlot::of(session, connector).state().await?;
-            slot.is_none()
-        }
-    };
-    let rows = session.rows("read max_slot_wal_keep_size", LIMIT).await?;
-    let limit = rows.first().and_then(|row| row.get(0)?.parse::<u64>().ok());
-    Ok(limit.filter(|_| takes_snapshot).map(|limit| {
-        let size = bytes.div_ceil(MEGABYTE);
-        let text = format!("the snapshot reads about {size} MB, and max_slot_wal_keep_size is {limit} MB");
-        if size > limit {
-            Outcome::Warning(format!(
-                "{text}; if the server writes more WAL than that during the snapshot, Postgres invalidates \
-                 the slot; raise the limit until the snapshot is complete, or start at a quiet time"
-            ))
-        } else {
-            Outcome::Passed(text)
-        }
-    }))
 }

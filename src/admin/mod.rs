@@ -7,6 +7,7 @@ pub(crate) mod check;
 mod check_changes;
 mod check_database;
 pub(crate) mod check_order;
+pub(crate) mod check_snapshot;
 mod check_topics;
 pub(crate) mod dlq;
 pub(crate) mod findings;

@@ -2,8 +2,8 @@
 //!
 //! Reading the model takes no lock on a user's table, so it never waits behind a migration. That rules
 //! out `pg_publication_tables`, `pg_partition_tree`, and `pg_get_expr` with a table; what they return is
-//! derived here. The exceptions are [`Catalog::row_filters`], [`Catalog::may_have_missed_rows`] and
-//! [`Catalog::storage`].
+//! derived here. The exceptions are [`Catalog::row_filters`], [`Catalog::may_have_missed_rows`],
+//! [`Catalog::estimated_rows`] and [`Catalog::storage`].
 //!
 //! Postgres itself says whether a table can be published at all (`pg_relation_is_publishable`).
 //! `pg_publication_tables` is only the oracle of a test; it also lists unlogged and foreign partitions.
@@ -15,6 +15,7 @@ mod former_roots;
 mod late_tables;
 pub(crate) mod locked;
 mod publication;
+mod row_estimate;
 mod selection;
 mod storage;
 mod table;

@@ -22,9 +22,10 @@ pub(crate) use comparison::{
 pub(crate) use known::KnownTables;
 pub(crate) use known::published::{PublishedTable, PublishedTables};
 pub(crate) use known::verification::{ComparisonResult, Evidence, TableResult, TableVersion};
+pub(super) use listing::Exposure;
 pub(crate) use listing::{
     CapturedTable, CapturedTables, PartitionedTable, RecordShape, ShapeOf, captured_tables,
+    usable_key,
 };
-pub(super) use listing::{Exposure, usable_key};
 pub(crate) use restrictions::{Hiding, LastListing, LostRestriction};
 pub(super) use restrictions::{ProbeChain, Restrictions};

@@ -15,6 +15,26 @@ const TABLES: &str = "CREATE SCHEMA s; CREATE TABLE plain (id int PRIMARY KEY, n
     ALTER TABLE outbox ENABLE ROW LEVEL SECURITY; CREATE POLICY few ON outbox USING (id > 0)";
 
 #[tokio::test]
+async fn rows_are_estimated_without_statistics_and_beside_a_migration() {
+    let server = Server::start(&[]);
+    let sql = server.session().await;
+    sql.execute("SET track_counts = off").await.unwrap();
+    let fill = "CREATE TABLE numbers WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 2000) AS id";
+    sql.execute(fill).await.unwrap();
+    let catalog = Catalog::new(&sql);
+    let oids = [catalog.table_named("numbers").await.unwrap().unwrap().oid];
+    let by_size = catalog.estimated_rows(&oids).await.unwrap();
+    assert!((2000..5000).contains(&by_size), "{by_size}");
+
+    sql.execute("ANALYZE numbers").await.unwrap();
+    assert_eq!(catalog.estimated_rows(&oids).await.unwrap(), 2000);
+    let migration = server.session().await;
+    migration.execute("BEGIN; LOCK numbers").await.unwrap();
+    assert_eq!(catalog.estimated_rows(&oids).await.unwrap(), 2000);
+    assert_eq!(catalog.estimated_rows(&[]).await.unwrap(), 0);
+}
+
+#[tokio::test]
 async fn the_model_publishes_what_the_server_lists() {
     let server = Server::start(&[]);
     let sql = server.session().await;

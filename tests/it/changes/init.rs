@@ -5,7 +5,8 @@ use std::fs;
 use serde_json::json;
 
 use super::{ORDERS, json, summary};
-use crate::commands::init::{file, fresh, init, start};
+use crate::commands::init::{PASSWORD, file, fresh, init, start};
+use crate::support::command::run_with;
 
 #[test]
 fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
@@ -183,4 +184,47 @@ fn a_schema_is_selected_with_its_future_tables() {
         ".changes_2.SCHEMA",
         "it is unlogged",
     ]);
+}
+
+#[test]
+fn over_a_million_rows_get_the_incremental_method() {
+    let mut scene = fresh();
+    scene.sql(
+        "create table parts (id int primary key) partition by range (id);
+         create table parts_1 partition of parts for values from (0) to (10) with (autovacuum_enabled = off);
+         create table parts_2 partition of parts default with (autovacuum_enabled = off)",
+    );
+    let arguments = [
+        "--change-events",
+        "--table",
+        "parts",
+        "--install",
+        "--force",
+    ];
+    let path = file(&scene);
+    let check = || run_with(&["check", path.to_str().unwrap()], &[PASSWORD]).expect(0);
+    let advice = [
+        "snapshot.method=incremental",
+        "precede",
+        "no source.lsn",
+        "one instant",
+    ];
+    scene.sql("update pg_class set reltuples = 500000 where relname ~ '^parts(_.)?$'");
+    init(&scene, &arguments).expect(0);
+    assert!(
+        !fs::read_to_string(&path)
+            .unwrap()
+            .contains("snapshot.method")
+    );
+    assert!(!check().text().contains("snapshot.method"));
+
+    scene.sql("update pg_class set reltuples = 500001 where relname = 'parts_2'");
+    check().warns(&advice);
+    init(&scene, &arguments).expect(0).says(&advice);
+    let written = fs::read_to_string(&path).unwrap();
+    assert!(
+        written.contains(r#""snapshot.method": "incremental""#),
+        "{written}"
+    );
+    assert!(!check().warnings().contains("snapshot.method"));
 }

@@ -498,6 +498,12 @@ fn check_names_what_will_surprise_consumers() {
         assert!(!checked.stdout.contains(word), "{word}: {checked:#?}");
     }
 
+    // Only `log`, which is empty, is then read while the slot retains WAL.
+    let incremental = connector.clone().set("snapshot.method", "incremental");
+    check(&scene, &incremental)
+        .expect(0)
+        .says(&["cannot be read incrementally reads about 0 MB"]);
+
     create_topics(&scene, &["plain", "small", "docs", "log"]);
     scene.sql("truncate docs");
     let connector = connector

@@ -8,6 +8,7 @@ use super::schemas::Schemas;
 use super::survey::{self, Rights, Stream};
 use super::trial::try_out;
 use super::{InitRequest, install, role, shown, warn_of_own_credentials};
+use crate::admin::check_snapshot::{INCREMENTAL_EFFECTS, MANY_ROWS};
 use crate::admin::shell::program;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
@@ -76,6 +77,7 @@ pub(crate) async fn init_change_events(
         }
         return answer(&format!("{}\n", plan.shown(&rights.role))).map(|()| 0);
     }
+    let is_large = has_many_rows(&session, &members).await.map_err(unchanged)?;
     limit_to_owner(&mut rights, &members);
     let kafka = request.kafka(dialogue)?;
     let place = request.place(&name, dialogue)?;
@@ -92,6 +94,11 @@ pub(crate) async fn init_change_events(
     let mut pairs = kafka;
     pairs.extend(files::connection(&login, secret.as_deref(), &stream));
     pairs.extend(properties(&name, &members, &schemas));
+    let mut method = String::new();
+    if is_large {
+        pairs.push(("snapshot.method".to_owned(), "incremental".to_owned()));
+        method = incremental_advice(&name);
+    }
     place.write(&place.connector, &files::connector(&name, pairs))?;
     let user = &login.database.user;
     let advice = schemas.advice(&session, publication, user).await?;
@@ -107,11 +114,26 @@ pub(crate) async fn init_change_events(
     };
     answer(&format!(
         "wrote {file} for the change events of {}\nthe topics are {name}.SCHEMA.TABLE, and the first \
-         start publishes all existing rows\n{MIGRATIONS}\n{RETENTION}\n{advice}\nNext:\n{preview}  {program} check \
+         start publishes all existing rows\n{method}{MIGRATIONS}\n{RETENTION}\n{advice}\nNext:\n{preview}  {program} check \
          {files}\n  {program} run {files}\n",
         labels(&members, &schemas).join(", ")
     ))?;
     Ok(code)
+}
+
+async fn has_many_rows(session: &Session, members: &[Table]) -> Result<bool, Failure> {
+    let tables = members.iter().flat_map(Table::with_partitions);
+    let oids = Vec::from_iter(tables.map(|table| table.oid));
+    Ok(Catalog::new(session).estimated_rows(&oids).await? > MANY_ROWS)
+}
+
+fn incremental_advice(connector: &str) -> String {
+    format!(
+        "the tables are estimated at over a million rows, so snapshot.method=incremental reads those with a key \
+         beside the stream, and resumes after a restart\n{INCREMENTAL_EFFECTS}; if consumers cannot handle that, \
+         set the method to transaction\nto wait for the last row, use `{} snapshot {connector} --wait`\n",
+        program()
+    )
 }
 
 fn labels(members: &[Table], schemas: &Schemas) -> Vec<String> {

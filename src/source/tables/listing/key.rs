@@ -3,7 +3,7 @@
 use crate::source::catalog::{Key, Publication, Table};
 
 /// The first unique index that identifies a row both in queries and in the stream.
-pub(in crate::source) fn usable_key<'t>(
+pub(crate) fn usable_key<'t>(
     table: &'t Table,
     publication: &Publication,
 ) -> Result<&'t Key, String> {

@@ -16,7 +16,7 @@ use crate::source::catalog::{Publication, Table, TableName};
 use attached::AttachedPartitions;
 pub(super) use definition::{ColumnState, TableDefinition};
 pub(crate) use definition::{RecordShape, ShapeOf};
-pub(in crate::source) use key::usable_key;
+pub(crate) use key::usable_key;
 pub(super) use origin::Origin;
 pub(crate) use partitioned::PartitionedTable;
 pub(crate) use read::captured_tables;
