@@ -30,8 +30,8 @@ pub(crate) struct Snapshot {
     /// The most deletes that --keys may publish.
     #[arg(long, value_name = "N", requires = "keys", default_value_t = DEFAULT_MAX_DELETES)]
     pub(super) max_deletes: u64,
-    /// Wait until Kafka has the rows.
-    #[arg(long, requires = "tables")]
+    /// Wait until Kafka has the rows. Without --table, wait for the initial snapshot and all others.
+    #[arg(long)]
     pub(super) wait: bool,
     /// Stop the snapshots of these tables, or without --table of all.
     #[arg(long, conflicts_with_all = ["wait", "condition"])]

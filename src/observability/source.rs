@@ -126,10 +126,10 @@ struct QueueStatus {
 pub(crate) struct SnapshotStatus {
     pub(crate) rows: u64,
     pub(crate) estimated_rows: Option<u64>,
-    #[serde(skip_deserializing)]
-    tables_done: usize,
-    #[serde(skip_deserializing)]
-    tables: usize,
+    #[serde(default)]
+    pub(crate) tables_done: usize,
+    #[serde(default)]
+    pub(crate) tables: usize,
     #[serde(skip_deserializing)]
     rows_per_second: f64,
 }

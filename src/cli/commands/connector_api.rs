@@ -29,9 +29,15 @@ impl ConnectorApi {
         }
     }
 
-    pub(super) async fn snapshots(&self) -> Result<Vec<Value>, Failure> {
+    /// The whole response to `GET …/snapshots`.
+    pub(super) async fn snapshot_listing(&self) -> Result<Value, Failure> {
         let answer = self.send(Method::GET, "snapshots", Bytes::new()).await?;
-        let snapshots = answer.into_body()?["snapshots"].as_array().cloned();
+        answer.into_body()
+    }
+
+    pub(super) async fn snapshots(&self) -> Result<Vec<Value>, Failure> {
+        let listing = self.snapshot_listing().await?;
+        let snapshots = listing["snapshots"].as_array().cloned();
         Ok(snapshots.unwrap_or_default())
     }
 

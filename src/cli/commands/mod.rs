@@ -10,6 +10,7 @@ pub(crate) mod reconcile;
 pub(crate) mod resend;
 pub(crate) mod snapshot;
 mod snapshot_keys;
+mod snapshot_wait;
 pub(crate) mod status;
 pub(crate) mod verify_changes;
 pub(crate) mod warning;

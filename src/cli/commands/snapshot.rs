@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::connector_api::ConnectorApi;
 use super::snapshot_keys::snapshot_keys;
+use super::snapshot_wait::wait_for_all;
 use super::status::text;
 use super::worker_url;
 use crate::cli::snapshot::Snapshot;
@@ -17,7 +18,10 @@ pub(crate) async fn snapshot(options: &Snapshot) -> Result<(String, u8), Failure
     let url = worker_url::or_default(options.url.as_deref());
     let api = ConnectorApi::new(&url, &options.connector);
     if options.tables.is_empty() && !options.stop {
-        return Ok((render(&api.snapshots().await?), 0));
+        if options.wait {
+            return wait_for_all(async || api.snapshot_listing().await).await;
+        }
+        return Ok((render_listing(&api.snapshot_listing().await?), 0));
     }
     if let Some(path) = &options.keys {
         return snapshot_keys(&api, options, path).await;
@@ -38,6 +42,30 @@ pub(crate) async fn snapshot(options: &Snapshot) -> Result<(String, u8), Failure
         output += &render(&snapshots);
     }
     Ok((output, if is_complete { 0 } else { INCOMPLETE }))
+}
+
+/// Renders the response to `GET …/snapshots`.
+pub(super) fn render_listing(listing: &Value) -> String {
+    let load = render_load(&listing["initial_load"]);
+    let snapshots = listing["snapshots"].as_array().cloned().unwrap_or_default();
+    if snapshots.is_empty() && !load.is_empty() {
+        return load;
+    }
+    load + &render(&snapshots)
+}
+
+/// Returns a line for an incremental initial snapshot, if there is one.
+pub(super) fn render_load(load: &Value) -> String {
+    if load.is_null() {
+        return String::new();
+    }
+    format!(
+        "initial snapshot  {}  {} rows  {} of {} tables\n",
+        text(load, "state"),
+        load["rows"],
+        load["tables_done"],
+        load["tables"]
+    )
 }
 
 pub(super) fn render(snapshots: &[Value]) -> String {

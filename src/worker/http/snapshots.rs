@@ -75,9 +75,11 @@ async fn list(
     let login = headers.get(header::AUTHORIZATION).cloned();
     let mut seen = see(&herder, vec![herder.status(&name)?], &peers, login).await;
     let figures = seen.remove(0).figures.map_err(Refusal::Failed)?;
-    Ok(Json(
-        json!({ "snapshots": figures.change_events.incremental_snapshots }),
-    ))
+    Ok(Json(json!({
+        "snapshots": figures.change_events.incremental_snapshots,
+        "initial_load": figures.change_events.initial_load,
+        "connector_state": figures.state,
+    })))
 }
 
 async fn change<const IS_STOP: bool>(

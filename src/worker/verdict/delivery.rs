@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::ObservedConnector;
 use super::marks::comparison_text;
+use super::snapshot::InitialSnapshot;
 use super::words::{duration, many, some_of, timestamp};
 use crate::observability::{ConnectorStatus, Direction, VerificationStatus};
 
@@ -51,7 +52,7 @@ fn lag(connectors: &[&ConnectorStatus], subject: &str) -> String {
             figures.source.delivered_lag().seconds,
             &figures.sink.lag_records,
         ) {
-            _ if figures.source.snapshot.is_some() => {
+            _ if InitialSnapshot::of(figures).is_some() => {
                 return "A snapshot is in progress.".to_owned();
             }
             (Some(lag), _) => seconds = seconds.max(lag),

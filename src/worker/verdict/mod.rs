@@ -8,6 +8,7 @@ mod delivery_tests;
 pub(super) mod figures;
 pub(super) mod marks;
 pub(crate) mod notes;
+pub(super) mod snapshot;
 #[cfg(test)]
 pub(super) mod tests;
 pub(super) mod words;
@@ -19,6 +20,7 @@ use crate::worker::cluster::CONFIG_LOSS_REMEDY;
 use crate::worker::herder::{KafkaOutage, Refusal, State, Status};
 pub(crate) use commands::ConfigFiles;
 use notes::{ProblemNote, STALL_SECONDS, Severity, notes};
+use snapshot::InitialSnapshot;
 use words::{duration, lasting, many, rate, sentence};
 
 /// The number of seconds without a response from any broker after which the status reports a Kafka
@@ -77,8 +79,8 @@ pub(super) struct ConnectorVerdict {
     name: String,
     pub(super) level: Severity,
     pub(super) state: String,
-    /// A text with the connector's event rate and lag; empty for a standby, a reconciliation, or an
-    /// unavailable status.
+    /// A text with the connector's event rate, lag and initial snapshot; empty for a standby, a
+    /// reconciliation, or an unavailable status.
     progress: String,
     /// The connector's problems, the most severe first.
     pub(super) problems: Vec<ProblemNote>,
@@ -259,7 +261,11 @@ fn progress(figures: &ConnectorStatus) -> String {
         None => figures.source.delivered_lag().seconds.map(duration),
     };
     let lag = lag.as_deref().unwrap_or("unknown");
-    format!("{} events/s, lag {lag}", rate(figures.events_per_second))
+    let stream = format!("{} events/s, lag {lag}", rate(figures.events_per_second));
+    match InitialSnapshot::of(figures) {
+        Some(it) => format!("{stream}; snapshot: {} {}", it.rows(), it.detail()),
+        None => stream,
+    }
 }
 
 fn tally(connectors: &[ConnectorVerdict], seen: &[ObservedConnector]) -> String {

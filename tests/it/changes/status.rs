@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{connector, scene, tail};
 use crate::support::command::run;
-use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::{Kafka, Postgres, Relay, Scene, Walpost, wait};
 
 #[test]
 fn records_are_counted_by_operation_and_nothing_claims_or_offers_proof() {
@@ -100,5 +100,50 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
     scene.sql("alter table orders add primary key (id)");
     walpost.check_catalog();
     wait_for_advice(&mut walpost, "walpost verify --repair");
+    walpost.stop();
+}
+
+#[test]
+fn an_incremental_initial_snapshot_shows_its_progress_and_a_script_waits_for_it() {
+    let mut scene = scene("load_status");
+    scene.sql(
+        "create table items (id int primary key); insert into items values (1), (2);
+         insert into orders values (1, 'the stalling row'); analyze items, orders",
+    );
+    scene
+        .kafka
+        .create_topic(&super::topic(&scene, "items"), 1, &[]);
+    let relay = Relay::to(scene.postgres.port());
+    relay.go_silent_at(&["the stalling row"]);
+    let connector = connector(&scene)
+        .set("database.port", &relay.port().to_string())
+        .set("table.include.list", "public.items,public.orders")
+        .set("snapshot.method", "incremental");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    let address = format!("127.0.0.1:{}", walpost.port());
+    let script = std::thread::spawn({
+        let name = scene.name.clone();
+        let address = address.clone();
+        move || run(&["snapshot", &name, "--wait", "--url", &address])
+    });
+    let progress = "of about 3, 1 of 2 tables done";
+    let status = wait::value("the first table is done", wait::SOON, || {
+        Some(run(&["status", &address]))
+            .filter(|it| it.stdout.contains(progress) && relay.unseen_texts().is_empty())
+    });
+    assert!(!status.stdout.contains("caught up"), "{status:?}");
+    status.says(&["snapshot: 2 rows"]);
+    let page = walpost.get(&format!("/page/connectors/{}", scene.name));
+    assert!(page.body.contains(progress), "{page:?}");
+    assert!(!script.is_finished());
+
+    relay.cut();
+    script
+        .join()
+        .unwrap()
+        .expect(0)
+        .says(&["completed", "2 of 2 tables"]);
+    assert_eq!(super::summary(tail(&scene, "orders").complete()), "r1");
     walpost.stop();
 }

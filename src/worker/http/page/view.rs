@@ -7,6 +7,7 @@ use super::words::{bytes, count, duration, lasting, many, rate, timestamp};
 use crate::observability::{ConnectorStatus, Direction, Recoveries, VerificationStatus};
 use crate::worker::herder::Kind;
 use crate::worker::http::connect::encoded;
+use crate::worker::verdict::snapshot::InitialSnapshot;
 use crate::worker::verdict::{ConnectorVerdict, ObservedConnector};
 
 /// The web UI predicts when a slot reaches its WAL limit only if that is less than this many
@@ -119,8 +120,12 @@ fn figures(figures: &ConnectorStatus) -> Vec<Figure> {
     let mut shown = vec![
         figure("Events/s", rate(figures.events_per_second), String::new()),
         figure("Last event", last, String::new()),
-        behind(figures),
     ];
+    // A transactional snapshot precedes the stream, so there is no lag yet.
+    if figures.source.snapshot.is_none() {
+        shown.push(behind(figures));
+    }
+    shown.extend(InitialSnapshot::of(figures).map(|it| figure("Snapshot", it.rows(), it.detail())));
     shown.extend(figures.source.slot.as_ref().map(|slot| {
         let limit = slot.limit_bytes.map(|limit| format!("of {}", bytes(limit)));
         let left = slot.seconds_to_limit.map(|left| left as f64);
@@ -198,16 +203,6 @@ fn recovered(recoveries: &Recoveries) -> Figure {
 }
 
 fn behind(figures: &ConnectorStatus) -> Figure {
-    if let Some(snapshot) = &figures.source.snapshot {
-        let of = snapshot
-            .estimated_rows
-            .map(|rows| format!("of about {}", count(rows)));
-        return figure(
-            "Snapshot",
-            many(snapshot.rows, "row"),
-            of.unwrap_or_default(),
-        );
-    }
     match &figures.sink.lag_records {
         Some(lag) => figure("Lag", many(lag.values().sum(), "record"), String::new()),
         None if figures.direction == Direction::Sink => figure("Lag", unknown(), String::new()),
