@@ -34,6 +34,8 @@ pub(crate) struct ChangeEvents {
     pub(crate) signals: Option<SignalTable>,
     /// `incremental.snapshot.chunk.size`.
     pub(crate) chunk_rows: usize,
+    /// Whether the user has set that size. Otherwise chunks may grow beyond it.
+    pub(crate) is_chunk_size_set: bool,
     /// `tombstones.on.delete`.
     pub(crate) tombstones: bool,
     /// `skip.messages.without.change`.
@@ -67,6 +69,9 @@ impl ChangeEvents {
             snapshot_tables: view.patterns(SNAPSHOT_TABLES),
             signals: SignalTable::read(&view, tables, findings),
             chunk_rows: view.number("incremental.snapshot.chunk.size"),
+            is_chunk_size_set: view
+                .configured("incremental.snapshot.chunk.size")
+                .is_some_and(|size| !size.trim().is_empty()),
             tombstones: view.flag("tombstones.on.delete"),
             skips_unchanged: view.flag("skip.messages.without.change"),
             migration_strategy: match own.choice("migration.strategy") {

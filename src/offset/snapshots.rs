@@ -3,8 +3,8 @@
 //! The state depends on the stream, so an offset must have the one that held at its LSN, neither an older
 //! nor a newer one. Publishing a chunk changes the state without moving the LSN.
 //!
-//! A replay applies signals and key changes to that state again. A chunk's progress is stored once a later LSN
-//! or everything has been acknowledged, or in its Kafka transaction.
+//! A replay applies signals and key changes to that state again. A chunk's progress is stored once its rows and all
+//! earlier records have been acknowledged, or in its Kafka transaction.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -113,6 +113,16 @@ impl SnapshotLog {
         }
     }
 
+    /// Kafka has acknowledged the rows of all versions up to `number`. An LSN cannot show that for the first of two
+    /// chunks in flight.
+    pub(crate) fn on_rows_delivered(&self, number: u64) {
+        let mut state = self.state();
+        let delivered = number.saturating_sub(state.encoded) as usize;
+        for version in state.later.iter_mut().take(delivered) {
+            version.awaits_rows = false;
+        }
+    }
+
     pub(crate) fn awaits_rows(&self) -> bool {
         self.state().later.iter().any(|version| version.awaits_rows)
     }
@@ -165,6 +175,19 @@ impl SnapshotLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn chunks_at_one_lsn_are_stored_one_by_one() {
+        let log = SnapshotLog::default();
+        let numbers = [(); 3].map(|()| log.push(Lsn::MIN, SnapshotMembers::default(), true));
+        for number in numbers {
+            assert!(log.awaits_rows());
+            log.on_rows_delivered(number);
+            log.add_to_offset(&mut Draft::default(), Some(Lsn::MIN));
+            log.on_stored();
+            assert_eq!(log.stored(), number);
+        }
+    }
 
     #[test]
     fn an_offset_has_the_state_at_its_lsn_whose_rows_are_acknowledged() {

@@ -347,6 +347,15 @@ impl Tracker {
             .min(1.0)
     }
 
+    /// Includes the open batch, which a full ring keeps from being sealed.
+    pub(super) fn enqueued_batches(&self) -> u64 {
+        self.next + u64::from(self.open.as_ref().is_some_and(|open| open.records > 0))
+    }
+
+    pub(super) fn acknowledged_batches(&self) -> u64 {
+        self.next - self.sealed.len() as u64
+    }
+
     pub(super) fn acknowledged_records(&self) -> u64 {
         self.acks.released_records.load(Ordering::Acquire)
     }

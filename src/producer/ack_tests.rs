@@ -41,8 +41,11 @@ fn a_position_waits_for_its_batch_and_those_before() {
     tracker.seal(Some(end(30)));
     acks.acknowledge(second);
     assert_eq!(tracker.advance(), None);
+    assert_eq!(tracker.enqueued_batches(), 2);
+    assert_eq!(tracker.acknowledged_batches(), 0);
     acks.acknowledge(first);
     assert_eq!(tracker.advance(), Some(end(30)));
+    assert_eq!(tracker.acknowledged_batches(), 2);
     assert_eq!(tracker.advance(), None);
     assert_eq!(tracker.in_flight(), InFlight::default());
 }
@@ -61,6 +64,7 @@ fn with_every_slot_taken_the_last_batch_stays_open() {
         })
         .collect::<Vec<_>>()
         .into_iter();
+    let enqueued = tracker.enqueued_batches();
     marks
         .next()
         .into_iter()
@@ -68,6 +72,7 @@ fn with_every_slot_taken_the_last_batch_stays_open() {
     assert_eq!(tracker.advance(), Some(end(1)));
     marks.for_each(|opaque| acks.acknowledge(opaque));
     assert_eq!(tracker.advance(), Some(end(last)));
+    assert_eq!(tracker.acknowledged_batches(), enqueued);
     assert_eq!(tracker.in_flight(), InFlight::default());
 }
 

@@ -447,6 +447,16 @@ impl Producer {
         self.tracker.acknowledged_records()
     }
 
+    /// How many batches hold the records that were enqueued so far.
+    pub(crate) fn enqueued_batches(&self) -> u64 {
+        self.tracker.enqueued_batches()
+    }
+
+    /// How many batches, from the first and without a gap, Kafka has acknowledged.
+    pub(crate) fn acknowledged_batches(&self) -> u64 {
+        self.tracker.acknowledged_batches()
+    }
+
     /// The records that are enqueued and not yet acknowledged.
     pub fn in_flight(&self) -> InFlight {
         self.tracker.in_flight()

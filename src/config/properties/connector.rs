@@ -210,7 +210,7 @@ pub(in super::super) static CONNECTOR: Family = Family {
         no_effect("signal.poll.interval.ms", Kind::Millis(0), "5000", "How often signals are read.", SIGNALS),
         refused("signal.kafka.topic", Kind::Text, "", "Topic with signals.", SIGNALS),
         no_effect("signal.<setting…>", Kind::Secret, "", "Other settings of signals.", SIGNALS),
-        works("incremental.snapshot.chunk.size", Kind::Number(1, 2_147_483_647), "1024", "The most rows that an [incremental snapshot](incremental-snapshots.md) reads in one transaction. A chunk also ends at 4 MB."),
+        works("incremental.snapshot.chunk.size", Kind::Number(1, 2_147_483_647), "1024", "The most rows that an [incremental snapshot](incremental-snapshots.md) reads in one transaction. If unset, fast chunks grow beyond the default. A chunk also ends at 4 MB."),
         no_effect("incremental.snapshot.<setting…>", Kind::Text, "", "Other settings of incremental snapshots.", "they write no watermarks, and always follow schema changes"),
         refused("notification.enabled.channels", Kind::List, "", "Where notifications go.", NOTIFY),
         no_effect("notification.sink.topic.name", Kind::Text, "", "Topic of notifications.", NOTIFY),

@@ -87,9 +87,12 @@ impl IncrementalSnapshots {
                 planned.window = Some(Window::open(planned.plan.key_positions.clone()));
                 planned.latest_keys = job.scan.has_reached_end.then(watch::Sender::default);
                 let plan = Arc::clone(&planned.plan);
+                let streamed = self.stream.xids.end();
+                let max_rows = self.flow.on_request(&range, streamed, Instant::now());
                 return Some(Command::Read {
                     plan,
                     range,
+                    max_rows,
                     must_see,
                     latest_keys: planned.latest_keys.as_ref().map(watch::Sender::subscribe),
                 });
@@ -138,6 +141,7 @@ impl IncrementalSnapshots {
                 if let Some(planned) = self.cycle.job.planned_mut()
                     && let Some(window) = &mut planned.window
                 {
+                    self.flow.on_read(chunk.row_count(), Instant::now());
                     window.on_chunk(chunk);
                     planned.writers = Vec::new();
                     planned.unproven = streamed;

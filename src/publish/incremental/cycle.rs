@@ -109,6 +109,7 @@ pub(super) struct OutgoingChunk {
     pub(super) first_delete: usize,
     /// How many of the chunk's rows the pipeline has taken.
     pub(super) taken: usize,
+    pub(super) began: Instant,
     pub(super) lsn: Lsn,
     pub(super) last_commit: Lsn,
 }

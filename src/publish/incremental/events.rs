@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tokio::time::Instant;
 use tracing::info;
 
 use super::IncrementalSnapshots;
+use super::chunk_flow::SentChunk;
 use super::cycle::{OutgoingChunk, Publishing};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
@@ -24,6 +26,10 @@ use crate::source::{Source, Unfinished, is_change_table};
 /// How many rows of the signal table may wait for their tables to be looked up. Waiting signals enlarge the offset.
 const MAX_SIGNALS: usize = 1_000;
 const MAX_SIGNAL_BYTES: usize = 256 << 10;
+
+/// The producer sends nothing of an open batch. Batches of this size let Kafka work while the rest of a chunk is
+/// converted.
+const BATCH_ROWS: usize = 1_024;
 
 /// What incremental snapshots remember of the replication stream's events.
 pub(super) struct StreamHistory {
@@ -67,9 +73,8 @@ impl IncrementalSnapshots {
 
     /// Whether a chunk or a batch of tombstones may be published at the stream's present position.
     ///
-    /// Only one chunk is in flight, so that changes wait behind few rows. Waiting requests go first, because they
-    /// may stop the snapshot. The stored offset must list the snapshot, so that a restart can fail it if Kafka
-    /// rejects a row.
+    /// Waiting requests go first, because they may stop the snapshot. The stored offset must list the snapshot, so
+    /// that a restart can fail it if Kafka rejects a row.
     fn may_publish(&self, source: &Source) -> bool {
         let planned = self.cycle.job.planned();
         let closes_at = planned.and_then(|it| it.window.as_ref()?.closes_at());
@@ -78,7 +83,15 @@ impl IncrementalSnapshots {
             && !self.cycle.is_stopping
             && !self.has_requests()
             && self.checkpoints.allow_publishing()
-            && !self.store.snapshots().awaits_rows()
+            && (self.may_overlap() || !self.store.snapshots().awaits_rows())
+    }
+
+    /// Whether the next chunk need not wait for the one in flight. Both must have the same plan, because a record that
+    /// Kafka rejects does not name its snapshot.
+    fn may_overlap(&self) -> bool {
+        self.cycle.job.planned().is_some_and(|it| it.is_bound)
+            && !self.deletions.has_batch()
+            && self.flow.may_overlap(self.stream.xids.end())
     }
 
     /// Calls [`Pipeline::read`] with a snapshot chunk or a batch of tombstones if one is due, and otherwise with
@@ -119,10 +132,18 @@ impl IncrementalSnapshots {
             self.proceed(pipeline.resume_lsn().unwrap_or(Lsn::MIN));
             return outcome;
         };
+        // Chunks can follow each other without a wait, and the runtime fires timers only while this task yields.
+        tokio::task::yield_now().await;
+        let rows = chunk.rows.len();
+        let began = chunk.began;
+        let batch_end = rows.min(chunk.taken + BATCH_ROWS);
+        let mut batch = ChunkRows {
+            reader,
+            chunk,
+            batch_end,
+        };
         let unpublished = pipeline.unpublished_events;
-        let outcome = pipeline
-            .read(&mut ChunkRows { reader, chunk }, session, false)
-            .await;
+        let outcome = pipeline.read(&mut batch, session, false).await;
         if let Some(job) = self.queue.work.jobs.front_mut() {
             job.scan.skipped += pipeline.unpublished_events - unpublished;
         }
@@ -132,7 +153,7 @@ impl IncrementalSnapshots {
                 self.end_job(SnapshotPhase::Failed, Some(&failure.to_string()));
             }
             Err(failure) => return Err(failure),
-            Ok(()) if chunk.taken < chunk.rows.len() || pipeline.is_holding_record() => {
+            Ok(()) if chunk.taken < rows || pipeline.is_holding_record() => {
                 return Ok(());
             }
             Ok(()) => self.end_job_if_read(),
@@ -140,7 +161,13 @@ impl IncrementalSnapshots {
         self.cycle.publishing = Publishing::Stream;
         let at = pipeline.end_chunk()?;
         // A Kafka transaction has the rows and the offset, or neither.
-        self.checkpoint(at, self.connector.delivery.exactly_once.is_none());
+        let checkpoint = self.checkpoint(at, self.connector.delivery.exactly_once.is_none());
+        self.flow.on_sent(SentChunk {
+            rows,
+            began,
+            batches: pipeline.sender.producer.enqueued_batches(),
+            checkpoint,
+        });
         self.send_next_command();
         Ok(())
     }
@@ -200,6 +227,7 @@ impl IncrementalSnapshots {
                 rows,
                 first_delete,
                 taken: 0,
+                began: Instant::now(),
                 lsn,
                 last_commit: self.stream.last_commit,
             });
@@ -422,12 +450,14 @@ impl EventSource for ObservedStream<'_, '_> {
 struct ChunkRows<'a, 'c> {
     reader: &'a mut SlotReader<'c>,
     chunk: &'a mut OutgoingChunk,
+    /// The index of the first row that is left to the next batch.
+    batch_end: usize,
 }
 
 impl EventSource for ChunkRows<'_, '_> {
     fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
         let chunk = &mut *self.chunk;
-        let Some(row) = chunk.rows.get(chunk.taken) else {
+        let Some(row) = chunk.rows[..self.batch_end].get(chunk.taken) else {
             return Ok(None);
         };
         let deleted = (chunk.taken >= chunk.first_delete).then(|| row.as_tuple());

@@ -26,8 +26,8 @@ pub(in crate::publish) struct SnapshotHandover(Arc<Mutex<CarriedOver>>);
 
 #[derive(Default)]
 struct CarriedOver {
-    /// The table and the row selection of the snapshot that published the last chunk. No other chunk can be in
-    /// flight.
+    /// The table and the row selection of the snapshot that published the last chunk. No chunk of another
+    /// snapshot can be in flight.
     job: Option<(String, Wanted)>,
     setback: Option<Setback>,
     /// The requests to stop a snapshot that were still waiting when the stream ended.

@@ -5,7 +5,8 @@
 //! never waits for one.
 //!
 //! - Running: `cycle` is the state machine, `commands` talks to the reader, and `events` puts chunks into the
-//!   stream. `checkpoints` waits for the offset, and `handover` outlasts a restart of the stream.
+//!   stream. `chunk_flow` sizes them, `checkpoints` waits for the offset, and `handover` outlasts a restart of the
+//!   stream.
 //! - Stored with the offset: `queue` has the jobs and the [known tables](crate::source::tables). `stored_tables`
 //!   reads and changes those tables while no stream runs.
 //! - Schema changes: `findings` logs them, and `remedies` acts on the marks. `old_keys` publishes the
@@ -15,6 +16,7 @@
 //! write to the database, and would let any role send an SQL condition.
 
 mod checkpoints;
+mod chunk_flow;
 mod commands;
 mod cycle;
 mod events;
@@ -51,6 +53,7 @@ use crate::records::{record_shape, route_table};
 use crate::source::incremental::{Answer, ChunkReader};
 use crate::source::tables::{CapturedTable, CapturedTables};
 use checkpoints::Checkpoints;
+use chunk_flow::ChunkFlow;
 use commands::ReaderThread;
 use cycle::SnapshotCycle;
 use events::StreamHistory;
@@ -117,6 +120,7 @@ pub(super) struct IncrementalSnapshots {
     deletions: OldKeyDeletions,
     stream: StreamHistory,
     cycle: SnapshotCycle,
+    flow: ChunkFlow,
     handover: SnapshotHandover,
     finished: FinishedSnapshots,
     thread: ReaderThread,
@@ -138,19 +142,14 @@ impl IncrementalSnapshots {
         let Some(options) = &connector.change_events else {
             return Ok(None);
         };
-        // A chunk must fit into one Kafka transaction.
         let exactly_once = connector.delivery.exactly_once.as_ref();
-        let max_rows = exactly_once.and_then(|it| usize::try_from(it.max_records).ok());
-        let max_rows = options
-            .chunk_rows
-            .min(max_rows.unwrap_or(usize::MAX))
-            .max(1);
+        let max_records = exactly_once.and_then(|it| usize::try_from(it.max_records).ok());
+        let flow = ChunkFlow::new(options, max_records);
         let reader = ChunkReader::new(
             context.session_factory(),
             Arc::clone(connector),
             route_table,
             record_shape,
-            max_rows,
         );
         let streaming = context.telemetry.streams_changes();
         let incoming = context.requests.accept_stream_calls(streaming);
@@ -162,9 +161,10 @@ impl IncrementalSnapshots {
             store: Arc::clone(store),
             queue: Queue::new(store.snapshots().current(), ended, at),
             remedies: Remedies::default(),
-            deletions: OldKeyDeletions::new(max_rows),
+            deletions: OldKeyDeletions::new(flow.min_rows),
             stream: StreamHistory::new(at),
             cycle: SnapshotCycle::new(),
+            flow,
             handover: context.snapshot_handover.clone(),
             finished: context.finished_snapshots.clone(),
             thread: ReaderThread::spawn(reader)?,
@@ -273,6 +273,13 @@ impl IncrementalSnapshots {
         }
     }
 
+    /// Lets the offset have the progress of the chunks within the producer's first `batches`, which Kafka has.
+    pub(super) fn on_acknowledged(&mut self, batches: u64) {
+        if let Some(checkpoint) = self.flow.on_acknowledged(batches, Instant::now()) {
+            self.store.snapshots().on_rows_delivered(checkpoint);
+        }
+    }
+
     /// Prevents further chunks from being published. A chunk that is partly published is still finished.
     pub(super) fn on_shutdown(&mut self) {
         self.cycle.is_stopping = true;
@@ -300,13 +307,15 @@ impl IncrementalSnapshots {
         self.send_next_command();
     }
 
-    fn checkpoint(&mut self, at: Lsn, awaits_rows: bool) {
+    /// Returns the number of the checkpoint.
+    fn checkpoint(&mut self, at: Lsn, awaits_rows: bool) -> u64 {
         let log = self.store.snapshots();
         let number = self
             .queue
             .checkpoint(|members| log.push(at, members, awaits_rows));
         self.checkpoints.on_taken(number);
         self.report();
+        number
     }
 
     fn has_requests(&self) -> bool {

@@ -26,6 +26,9 @@ const CHUNK_BYTES: usize = 4 << 20;
 /// The size of a table's first chunk, after which the size of its rows is known.
 const FIRST_ROWS: usize = 16;
 
+/// A few rows say little about the size of the others, so a chunk has at most this many times the rows of the last.
+const MAX_GROWTH: usize = 64;
+
 /// How long one command waits for a transaction to become visible.
 const VISIBILITY_WAIT: Duration = Duration::from_secs(1);
 
@@ -59,8 +62,7 @@ pub(crate) fn is_transient(failure: &Failure) -> bool {
 
 pub(super) struct ChunkConnection {
     connection: Option<Connection>,
-    max_rows: usize,
-    /// The most rows of the next chunk.
+    /// The most rows of the next chunk, by the size of the last one's rows.
     limit: usize,
     /// The last snapshot, and the end of the WAL after it was first taken.
     last_snapshot: Option<(String, u64)>,
@@ -68,18 +70,17 @@ pub(super) struct ChunkConnection {
 
 impl ChunkConnection {
     /// Connects with the first chunk.
-    pub(super) fn new(max_rows: usize) -> Self {
+    pub(super) fn new() -> Self {
         Self {
             connection: None,
-            max_rows,
-            limit: FIRST_ROWS.min(max_rows),
+            limit: FIRST_ROWS,
             last_snapshot: None,
         }
     }
 
     /// The size of the next chunk's rows is unknown.
     pub(super) fn begin_table(&mut self) {
-        self.limit = FIRST_ROWS.min(self.max_rows);
+        self.limit = FIRST_ROWS;
     }
 
     pub(super) async fn disconnect(&mut self) {
@@ -164,6 +165,7 @@ impl ChunkConnection {
         &mut self,
         plan: &Plan,
         (mut range, latest_keys): (Range, Option<watch::Receiver<LatestKeys>>),
+        max_rows: usize,
         must_see: &[Xid],
     ) -> Result<Option<Chunk>, Failure> {
         #[cfg(feature = "sabotage")]
@@ -175,7 +177,7 @@ impl ChunkConnection {
         let Some((visibility, end)) = self.begin(plan, must_see).await? else {
             return Ok(None);
         };
-        let limit = self.limit;
+        let limit = self.limit.min(max_rows);
         let last: Option<Key> = match &mut range {
             Range::Start => {
                 let row = self.query(plan, &plan.select_last_key()).await?.pop();
@@ -184,7 +186,7 @@ impl ChunkConnection {
             Range::Between(_, last) => Some(last.clone()),
             Range::Keys(keys) => {
                 // A delete and its tombstone are two records.
-                keys.truncate(limit.min(self.max_rows.div_ceil(2)));
+                keys.truncate(limit.min(max_rows.div_ceil(2)));
                 if let Some(mut latest_keys) = latest_keys {
                     let lsn = self.chunk_lsn(plan, end).await?;
                     self.wait_for_stream(plan, &mut latest_keys, lsn).await?;
@@ -206,9 +208,7 @@ impl ChunkConnection {
         self.limit = (rows.len() * (CHUNK_BYTES / 2))
             .checked_div(bytes)
             .unwrap_or(usize::MAX);
-        self.limit = self
-            .limit
-            .clamp(1, self.max_rows.min(limit.saturating_mul(8)));
+        self.limit = self.limit.clamp(1, limit.saturating_mul(MAX_GROWTH));
         let after = rows
             .last()
             .and_then(|row| key_of(row.as_tuple(), &plan.key_positions));

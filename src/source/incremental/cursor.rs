@@ -41,7 +41,7 @@ impl<'p> TableCursor<'p> {
     pub(crate) fn new(plan: &'p Plan) -> Self {
         Self {
             plan,
-            connection: ChunkConnection::new(MAX_ROWS),
+            connection: ChunkConnection::new(),
             next: Some(Range::Start),
             lsn: Lsn::MIN,
         }
@@ -54,7 +54,9 @@ impl<'p> TableCursor<'p> {
         };
         let began = Instant::now();
         let chunk = loop {
-            let reading = self.connection.read(self.plan, (range.clone(), None), &[]);
+            let reading = self
+                .connection
+                .read(self.plan, (range.clone(), None), MAX_ROWS, &[]);
             match reading.await {
                 Err(failure)
                     if sqlstate(&failure) == Some(LOCK_NOT_AVAILABLE)

@@ -109,6 +109,12 @@ pub(crate) struct Chunk {
     lsn: Lsn,
 }
 
+impl Chunk {
+    pub(crate) fn row_count(&self) -> usize {
+        self.rows.len()
+    }
+}
+
 /// What a chunk stands for, besides its rows.
 #[derive(Debug)]
 enum Extent {

@@ -78,6 +78,7 @@ enum Omit {
     WaitForLsn,
     Changes,
     MovedRows,
+    Acknowledgements,
 }
 
 struct World {
@@ -97,6 +98,8 @@ struct World {
     window: Option<(Window, Range, usize)>,
     /// A chunk that is on its way to the window.
     chunk: Option<Chunk>,
+    /// The scan and the topic before each chunk that Kafka has not acknowledged, oldest first.
+    in_flight: Vec<(Scan, Table)>,
 }
 
 impl World {
@@ -117,6 +120,7 @@ impl World {
             scan: Scan::default(),
             window: None,
             chunk: None,
+            in_flight: Vec::new(),
         }
     }
 
@@ -180,6 +184,8 @@ impl World {
             return;
         };
         self.streamed += 1;
+        // The change counts as stored, and so do the chunks before it.
+        self.in_flight.clear();
         commit.apply(&mut self.topic);
         let change = commit.change();
         if self.scan.is_affected_by(&change) && self.omit != Omit::MovedRows {
@@ -263,6 +269,10 @@ impl World {
             }
             (Some(lsn), _) if has_passed(lsn) || self.omit == Omit::WaitForLsn => {
                 let current = self.table(|at, _| at < self.streamed);
+                if self.in_flight.len() == 2 {
+                    self.in_flight.remove(0);
+                }
+                self.in_flight.push((self.scan.clone(), self.topic.clone()));
                 let Some(chunk) = self.scan.advance(window) else {
                     return Ok(());
                 };
@@ -286,6 +296,23 @@ impl World {
         Ok(())
     }
 
+    /// Only the scan is stored, as of the last acknowledged chunk. The newest chunk in flight is lost, and one before
+    /// it has arrived.
+    fn kill(&mut self) {
+        let mut in_flight = std::mem::take(&mut self.in_flight);
+        let scan = match in_flight.first() {
+            Some((scan, _)) if self.omit != Omit::Acknowledgements => scan,
+            _ => &self.scan,
+        };
+        let stored = serde_json::to_string(scan).unwrap();
+        self.scan = serde_json::from_str(&stored).unwrap();
+        if let Some((_, topic)) = in_flight.pop() {
+            self.topic = topic;
+        }
+        self.window = None;
+        self.chunk = None;
+    }
+
     /// The writers never pause, so the snapshot must complete under load.
     fn run(mut self) -> Result<(), String> {
         for _ in 0..5_000 {
@@ -293,13 +320,7 @@ impl World {
                 0..25 => self.write(),
                 25..60 => self.stream(),
                 60..68 => self.log.iter_mut().for_each(|it| it.is_visible = true),
-                // A kill: only the scan is stored.
-                68 => {
-                    let stored = serde_json::to_string(&self.scan).unwrap();
-                    self.scan = serde_json::from_str(&stored).unwrap();
-                    self.window = None;
-                    self.chunk = None;
-                }
+                68 => self.kill(),
                 _ => self.snapshot()?,
             }
             if self.scan.next_range().is_none() {
@@ -337,6 +358,7 @@ fn each_part_of_the_rule_is_needed() {
         Omit::WaitForLsn,
         Omit::Changes,
         Omit::MovedRows,
+        Omit::Acknowledgements,
     ] {
         assert!(
             (0..3_000).any(|seed| World::new(seed, omit).run().is_err()),

@@ -35,6 +35,7 @@ pub(crate) enum Command {
     Read {
         plan: Arc<Plan>,
         range: Range,
+        max_rows: usize,
         must_see: Vec<Xid>,
         latest_keys: Option<watch::Receiver<LatestKeys>>,
     },
@@ -65,7 +66,6 @@ impl ChunkReader {
         connector: Arc<SourceConnector>,
         routing: RouteTable,
         shape_of: ShapeOf,
-        max_rows: usize,
     ) -> Self {
         Self {
             sessions,
@@ -73,7 +73,7 @@ impl ChunkReader {
             routing,
             shape_of,
             listed: Arc::default(),
-            chunks: ChunkConnection::new(max_rows),
+            chunks: ChunkConnection::new(),
         }
     }
 
@@ -144,12 +144,15 @@ impl ChunkReader {
             Command::Read {
                 plan,
                 range,
+                max_rows,
                 must_see,
                 latest_keys,
             } => {
                 #[cfg(debug_assertions)]
                 crate::common::pause::at("chunk_read").await;
-                let reading = self.chunks.read(&plan, (range, latest_keys), &must_see);
+                let reading = self
+                    .chunks
+                    .read(&plan, (range, latest_keys), max_rows, &must_see);
                 Ok(reading.await?.map_or(Answer::Outdated, Answer::Chunk))
             }
         }

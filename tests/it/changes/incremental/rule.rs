@@ -89,6 +89,24 @@ fn hot_rows_with_toast_placeholders_complete_with_their_values() {
 }
 
 #[test]
+fn chunks_of_several_batches_publish_each_row_once() {
+    const ROWS: usize = 6_000;
+    for exactly_once in [false, true] {
+        let mut scene = scene("batches");
+        scene.sql(&format!(
+            "insert into orders select generate_series(1, {ROWS}), 'old'"
+        ));
+        let connector = without_rows(&scene).set(CHUNK, "2048");
+        let mut walpost = Walpost::start(&scene.worker_for(exactly_once), &[&connector]);
+        walpost.wait_streaming();
+        request(&scene, &mut walpost, "orders");
+        assert_eq!(wait_completed(&scene, &mut walpost, "orders")["rows"], ROWS);
+        assert_eq!(assert_fold_is_table(&mut scene, "orders").len(), ROWS);
+        walpost.stop();
+    }
+}
+
+#[test]
 fn a_row_whose_key_changes_all_the_time_is_found() {
     weight::heavy();
     let mut scene = scene("mover");
