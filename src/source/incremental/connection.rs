@@ -289,6 +289,9 @@ impl ChunkConnection {
         let attempt = format!("read {}", plan.label);
         let connection = self.connect(plan).await?;
         connection.send_one_statement(sql).await?;
+        // Sent ahead, which saves a round trip.
+        connection.send_query("COMMIT").await?;
+        let mut has_all_rows = false;
         let mut rows = Vec::new();
         let mut bytes = 0;
         let mut spans = Vec::new();
@@ -313,12 +316,8 @@ impl ChunkConnection {
                     }
                     return Err(failure);
                 }
-                b'Z' => {
-                    connection
-                        .query(&attempt, Doing::Anything, "COMMIT")
-                        .await?;
-                    return Ok((rows, bytes));
-                }
+                b'Z' if has_all_rows => return Ok((rows, bytes)),
+                b'Z' => has_all_rows = true,
                 _ => {}
             }
         }
