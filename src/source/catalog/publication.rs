@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde::Deserialize;
 
-use super::{Catalog, Column, Table, TableName, oid_array};
+use super::{Catalog, Column, Table, TableName, oid_array, with_ancestors, with_descendants};
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
@@ -156,7 +156,7 @@ impl Publication {
     }
 }
 
-/// `to_jsonb` reads the columns that older versions lack.
+/// `to_jsonb` reads the columns that older versions lack. `$members` is a condition on `prrelid`.
 const PUBLICATION: &str = "pubname AS name, p.xmin::text::bigint AS xid, \
     pg_has_role(pubowner, 'USAGE') AS owned, puballtables AS all_tables, pubviaroot AS via_root, \
     obj_description(p.oid, 'pg_publication') AS comment, \
@@ -165,7 +165,7 @@ const PUBLICATION: &str = "pubname AS name, p.xmin::text::bigint AS xid, \
     concat_ws(', ', 'insert', CASE WHEN pubupdate THEN 'update' END, CASE WHEN pubdelete THEN 'delete' END, \
     CASE WHEN pubtruncate THEN 'truncate' END) AS with_inserts, \
     to_jsonb(p) @> '{\"pubgencols\": \"s\"}' AS generated_columns, \
-    ARRAY(SELECT prrelid::bigint FROM pg_publication_rel r WHERE prpubid = p.oid \
+    ARRAY(SELECT prrelid::bigint FROM pg_publication_rel r WHERE prpubid = p.oid AND $members \
     AND to_jsonb(r) @> '{\"prexcept\": true}') AS exceptions, \
     (SELECT coalesce(json_object_agg(prrelid, m), '{}') FROM (SELECT prrelid, r.oid::bigint, \
     r.xmin::text::bigint AS xid, r.cmin::text::bigint AS command, ARRAY[nspname, relname] AS name, \
@@ -173,11 +173,12 @@ const PUBLICATION: &str = "pubname AS name, p.xmin::text::bigint AS xid, \
     CASE WHEN j ->> 'prattrs' IS NOT NULL THEN ARRAY(SELECT attname FROM pg_attribute \
     WHERE attrelid = prrelid AND j -> 'prattrs' @> to_jsonb(attnum)) END AS column_list \
     FROM pg_publication_rel r JOIN pg_class c ON c.oid = prrelid JOIN pg_namespace n ON n.oid = relnamespace, \
-    to_jsonb(r) j WHERE prpubid = p.oid AND NOT j @> '{\"prexcept\": true}') m) AS tables";
+    to_jsonb(r) j WHERE prpubid = p.oid AND $members AND NOT j @> '{\"prexcept\": true}') m) AS tables";
 
+/// `$members` is a condition on `pnnspid`.
 const SCHEMAS: &str = "(SELECT coalesce(json_object_agg(nspname, m), '{}') FROM (SELECT nspname, \
     s.oid::bigint, s.xmin::text::bigint AS xid, s.cmin::text::bigint AS command \
-    FROM pg_publication_namespace s JOIN pg_namespace n ON n.oid = pnnspid WHERE pnpubid = p.oid) m)";
+    FROM pg_publication_namespace s JOIN pg_namespace n ON n.oid = pnnspid WHERE pnpubid = p.oid AND $members) m)";
 
 impl Catalog<'_> {
     /// The publications of the database, or only the one of this name.
@@ -185,13 +186,24 @@ impl Catalog<'_> {
         self,
         name: Option<&str>,
     ) -> Result<Vec<Publication>, Failure> {
+        self.publications_with(name, "true", "true").await
+    }
+
+    /// With only the member tables and schemas that meet these SQL conditions.
+    async fn publications_with(
+        self,
+        name: Option<&str>,
+        table_condition: &str,
+        schema_condition: &str,
+    ) -> Result<Vec<Publication>, Failure> {
+        let fields = PUBLICATION.replace("$members", table_condition);
         let schemas = if self.session.version().await? / 10_000 >= SCHEMAS_SINCE {
-            SCHEMAS
+            SCHEMAS.replace("$members", schema_condition)
         } else {
-            "'{}'::json"
+            "'{}'::json".to_owned()
         };
         let sql = format!(
-            "SELECT to_json(t) FROM (SELECT {PUBLICATION}, {schemas} AS schemas \
+            "SELECT to_json(t) FROM (SELECT {fields}, {schemas} AS schemas \
              FROM pg_publication p WHERE pubname = {}) t",
             name.map_or_else(|| "pubname".to_owned(), literal)
         );
@@ -208,6 +220,28 @@ impl Catalog<'_> {
         connector: &SourceConnector,
     ) -> Result<Publication, Failure> {
         let publication = self.publication(&connector.publication.name).await?;
+        Ok(publication.unwrap_or_else(|| Publication::planned(connector)))
+    }
+
+    /// [`Catalog::publication_of`] without the members that do not concern the table `oid`, its ancestors or its
+    /// partitions. Its cost does not depend on the number of other tables.
+    pub(crate) async fn publication_for_table(
+        self,
+        connector: &SourceConnector,
+        oid: u32,
+    ) -> Result<Publication, Failure> {
+        let own = oid_array([oid]);
+        let relatives = format!(
+            "ARRAY(({}) UNION ({}))",
+            with_ancestors(&own),
+            with_descendants(&own)
+        );
+        let tables = format!("prrelid = ANY ({relatives})");
+        let schemas = format!(
+            "pnnspid = ANY (ARRAY(SELECT relnamespace FROM pg_class WHERE oid = ANY ({relatives})))"
+        );
+        let name = Some(connector.publication.name.as_str());
+        let publication = self.publications_with(name, &tables, &schemas).await?.pop();
         Ok(publication.unwrap_or_else(|| Publication::planned(connector)))
     }
 

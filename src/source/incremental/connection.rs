@@ -29,6 +29,9 @@ const FIRST_ROWS: usize = 16;
 /// A few rows say little about the size of the others, so a chunk has at most this many times the rows of the last.
 const MAX_GROWTH: usize = 64;
 
+/// A backend caches the definition of each table that it has read, until it ends.
+const TABLES_PER_CONNECTION: usize = 500;
+
 /// How long one command waits for a transaction to become visible.
 const VISIBILITY_WAIT: Duration = Duration::from_secs(1);
 
@@ -62,6 +65,10 @@ pub(crate) fn is_transient(failure: &Failure) -> bool {
 
 pub(super) struct ChunkConnection {
     connection: Option<Connection>,
+    /// The [`Plan::settings`] of the connection.
+    settings: String,
+    /// How many tables have been begun.
+    tables: usize,
     /// The most rows of the next chunk, by the size of the last one's rows.
     limit: usize,
     /// The last snapshot, and the end of the WAL after it was first taken.
@@ -73,13 +80,19 @@ impl ChunkConnection {
     pub(super) fn new() -> Self {
         Self {
             connection: None,
+            settings: String::new(),
+            tables: 0,
             limit: FIRST_ROWS,
             last_snapshot: None,
         }
     }
 
-    /// The size of the next chunk's rows is unknown.
-    pub(super) fn begin_table(&mut self) {
+    /// The size of the next chunk's rows is unknown. The connection is kept if it suits the plan.
+    pub(super) async fn begin_table(&mut self, plan: &Plan) {
+        self.tables += 1;
+        if self.settings != plan.settings || self.tables.is_multiple_of(TABLES_PER_CONNECTION) {
+            self.disconnect().await;
+        }
         self.limit = FIRST_ROWS;
     }
 
@@ -92,7 +105,10 @@ impl ChunkConnection {
     async fn connect(&mut self, plan: &Plan) -> Result<&mut Connection, Failure> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => plan.connect().await?,
+            None => {
+                self.settings.clone_from(&plan.settings);
+                plan.connect().await?
+            }
         };
         Ok(self.connection.insert(connection))
     }

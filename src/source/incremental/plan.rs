@@ -45,7 +45,7 @@ pub(crate) struct Plan {
     pub(crate) label: String,
     database: Database,
     /// Prepares a session.
-    settings: String,
+    pub(super) settings: String,
     /// Locks the table. It takes no snapshot, so the next statement sees the result of a rewrite.
     pub(super) lock: String,
     /// An SQL expression: whether the plan still applies.
@@ -66,6 +66,8 @@ type Attribute = (String, u32, i32, u32);
 
 /// An SQL expression for what a plan depends on: a JSON array of attributes, files, and keys and publications.
 /// A rewrite can change any value without an event. The files of new partitions do not count.
+///
+/// The casts in `ORDER BY` keep a session without `enable_sort` from scanning a whole catalog in the order of its OIDs.
 fn definition(oid: u32) -> String {
     let tree = with_descendants(&oid_array([oid]));
     format!(
@@ -74,7 +76,7 @@ fn definition(oid: u32) -> String {
          ORDER BY attnum), (SELECT coalesce(sum(relfilenode::bigint), 0) FROM pg_class \
          WHERE oid = ANY (ARRAY({tree})) AND relfilenode NOT IN (0, oid)), concat((SELECT relreplident FROM pg_class WHERE oid = {oid}), \
          ARRAY(SELECT (indexrelid, indisreplident) FROM pg_index WHERE indrelid = {oid} AND indisunique \
-         ORDER BY indexrelid), ARRAY(SELECT oid FROM pg_publication_rel WHERE prrelid = {oid} ORDER BY oid)))::text"
+         ORDER BY indexrelid::bigint), ARRAY(SELECT oid FROM pg_publication_rel WHERE prrelid = {oid} ORDER BY oid::bigint)))::text"
     )
 }
 
@@ -96,8 +98,12 @@ impl Plan {
         let (attributes, files, _): (Vec<Attribute>, u64, String) =
             serde_json::from_str(defined)
                 .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))?;
-        let publication = catalog.publication_of(connector).await?;
-        let mut tables = catalog.tables(&[oid]).await?;
+        let oids = [oid];
+        // Joined queries share their round trips.
+        let (publication, mut tables) = tokio::try_join!(
+            catalog.publication_for_table(connector, oid),
+            catalog.tables(&oids),
+        )?;
         tables.retain(|table| publication.sends(table) && table.label() == captured.label);
         let Some(table) = tables.first() else {
             return Ok(None);
@@ -112,7 +118,8 @@ impl Plan {
         let mut ancestors = Vec::new();
         // Only keys are read through an ancestor, where each range would scan the other partitions too.
         if matches!(wanted, Wanted::Keys(_)) && !table.ancestors.is_empty() {
-            tree = Some(PartitionTree::read(session, user, &publication, table, &key).await?);
+            let with_siblings = catalog.publication_of(connector).await?;
+            tree = Some(PartitionTree::read(session, user, &with_siblings, table, &key).await?);
             ancestors = catalog.tables(&table.ancestors).await?;
         }
         let reader = reader_of(table, &ancestors);
@@ -124,7 +131,11 @@ impl Plan {
             .filter(|it| sent.iter().any(|column| column.name == it.0));
         let mut relation = relation(table, captured, sent);
         let names = RuleNames::of(table, &connector.tables);
-        let resolved = ResolvedTable::read_as(session, connector, &relation, &names).await?;
+        let (resolved, search_path, orders) = tokio::try_join!(
+            ResolvedTable::read_as(session, connector, &relation, &names),
+            search_path(session, oid, &index.name),
+            ColumnOrder::read(session, oid, &index.name),
+        )?;
         relation.oid = 0;
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let of_key = attributes.iter().filter(|it| key.contains(&it.0));
@@ -146,8 +157,6 @@ impl Plan {
         // Without statistics, Postgres would sort all remaining rows for each chunk. A condition may have a
         // better index than the key.
         let has_condition = matches!(wanted, Wanted::Where(_));
-        let search_path = search_path(session, oid, &index.name).await?;
-        let orders = ColumnOrder::read(session, oid, &index.name).await?;
         if orders.len() != key.len() {
             return Err(Failure::retriable("the key's index has just changed"));
         }

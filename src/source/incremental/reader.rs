@@ -1,12 +1,12 @@
 //! Runs the queries of incremental snapshots, one command at a time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::connection::ChunkConnection;
 use super::keyless::has_empty_file;
@@ -19,8 +19,13 @@ use crate::postgres::Session;
 use crate::source::tables::{CapturedTables, ShapeOf, captured_tables};
 use crate::source::{RouteTable, SessionFactory, follow_outboxes};
 
-/// The connection is closed after this time without a command.
+/// A connection is closed after this time without use.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Postgres overestimates the recursive queries for a table's relatives, and would scan all of `pg_class` for each
+/// table.
+const PREFER_INDEXES: &str =
+    "SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off";
 
 /// `age` counts from the next id. A snapshot's `xmax` only follows the newest finished transaction.
 const NEXT_XID: &str = "SELECT (x + age((x % 4294967296)::text::xid)) % 4294967296 \
@@ -50,6 +55,13 @@ pub(crate) enum Answer {
     Outdated,
 }
 
+/// The session that plans one table after another. Opening it reads the names of all tables.
+struct PlanningSession {
+    session: Session,
+    connector: SourceConnector,
+    last_used: Instant,
+}
+
 pub(crate) struct ChunkReader {
     sessions: SessionFactory,
     connector: Arc<SourceConnector>,
@@ -57,6 +69,9 @@ pub(crate) struct ChunkReader {
     shape_of: ShapeOf,
     /// The result of the last [`Command::List`].
     listed: Arc<CapturedTables>,
+    /// The index of each listed table, by its label.
+    positions: HashMap<String, usize>,
+    planning: Option<PlanningSession>,
     chunks: ChunkConnection,
 }
 
@@ -73,6 +88,8 @@ impl ChunkReader {
             routing,
             shape_of,
             listed: Arc::default(),
+            positions: HashMap::new(),
+            planning: None,
             chunks: ChunkConnection::new(),
         }
     }
@@ -84,7 +101,10 @@ impl ChunkReader {
         answers: UnboundedSender<Result<Answer, Failure>>,
     ) {
         loop {
-            let answer = match timeout(IDLE_TIMEOUT, commands.recv()).await {
+            let command = timeout(IDLE_TIMEOUT, commands.recv()).await;
+            self.planning
+                .take_if(|it| it.last_used.elapsed() >= IDLE_TIMEOUT || it.session.is_closed());
+            let answer = match command {
                 Ok(Some(command)) => self.run(command).await,
                 Ok(None) => return,
                 Err(_) => {
@@ -92,7 +112,8 @@ impl ChunkReader {
                     continue;
                 }
             };
-            if !matches!(answer, Ok(Answer::Chunk(_) | Answer::Tables(..))) {
+            if matches!(answer, Ok(Answer::Outdated) | Err(_)) {
+                self.planning = None;
                 self.chunks.disconnect().await;
             }
             if answers.send(answer).is_err() {
@@ -111,9 +132,37 @@ impl ChunkReader {
         Ok((session, follow_outboxes(&connector, self.routing, renamed)))
     }
 
+    async fn plan(&mut self, label: &str, wanted: &Wanted) -> Result<Answer, Failure> {
+        let Some(&position) = self.positions.get(label) else {
+            return Ok(Answer::Outdated);
+        };
+        let (session, connector) = if let Some(open) = self.planning.take() {
+            (open.session, open.connector)
+        } else {
+            // Both connections must have the same credentials and role settings.
+            self.chunks.disconnect().await;
+            let (session, connector) = self.session().await?;
+            session.run("configure the session", PREFER_INDEXES).await?;
+            (session, connector)
+        };
+        let table = &self.listed.tables[position];
+        let Some(plan) = Plan::new(&session, &connector, table, wanted).await? else {
+            return Ok(Answer::Outdated);
+        };
+        self.planning = Some(PlanningSession {
+            session,
+            connector,
+            last_used: Instant::now(),
+        });
+        self.chunks.begin_table(&plan).await;
+        Ok(Answer::Plan(Arc::new(plan)))
+    }
+
     async fn run(&mut self, command: Command) -> Result<Answer, Failure> {
         match command {
             Command::List { known } => {
+                // Its table names must not be older than the list.
+                self.planning = None;
                 let (session, connector) = self.session().await?;
                 let mut captured =
                     captured_tables(&session, &connector, self.routing, self.shape_of).await?;
@@ -128,19 +177,13 @@ impl ChunkReader {
                         table.is_known_empty = has_empty_file(&session, table).await;
                     }
                 }
+                // Names with dots can share a label, which then stands for the first table.
+                let tables = captured.tables.iter().enumerate().rev();
+                self.positions = tables.map(|(at, it)| (it.label.clone(), at)).collect();
                 self.listed = Arc::new(captured);
                 Ok(Answer::Tables(Arc::clone(&self.listed), next_xid))
             }
-            Command::Plan { table, wanted } => {
-                let table = self.listed.tables.iter().find(|it| it.label == table);
-                let Some(table) = table else {
-                    return Ok(Answer::Outdated);
-                };
-                let (session, connector) = self.session().await?;
-                let plan = Plan::new(&session, &connector, table, &wanted).await?;
-                self.chunks.begin_table();
-                Ok(plan.map_or(Answer::Outdated, |plan| Answer::Plan(Arc::new(plan))))
-            }
+            Command::Plan { table, wanted } => Box::pin(self.plan(&table, &wanted)).await,
             Command::Read {
                 plan,
                 range,
