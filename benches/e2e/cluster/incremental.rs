@@ -4,22 +4,22 @@ use std::time::Instant;
 
 use super::changes::snapshot_table;
 use super::debezium::Debezium;
-use super::results::{Results, WALPOST};
-use super::throughput::figures;
+use super::results::{Results, TRANSACTIONAL, WALPOST};
+use super::throughput::{PER_TRANSACTION, Route, figures};
 use super::turns::{Contender, turns};
 use crate::audit::{self, Lookup};
 use crate::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
 use crate::contender::{self, Run, Watch};
 use crate::latency::{self, Pace};
-use crate::options::Options;
+use crate::options::{Options, Step};
 use crate::support::{Connector, Worker, random};
-use crate::workload::{self, CHANGES};
+use crate::workload::{self, CHANGE_SNAPSHOT, CHANGES};
 
 const ROWS: u64 = 50_000;
+const LOAD_ROWS: u64 = 300_000;
 const LARGE_ROWS: u64 = 200;
 const CHANGES_PER_SECOND: u64 = 500;
 
-pub(super) const DEFAULT_CHUNK: u32 = 1_024;
 pub(super) const TUNED_CHUNK: u32 = 8_192;
 
 /// A table of `rows` rows, and a published signal table.
@@ -39,11 +39,12 @@ fn signal(table: &str) -> String {
     )
 }
 
-fn files(stage: &Stage, slot: &str, prefix: &str, chunk: u32) -> (Worker, Connector) {
+fn files(stage: &Stage, slot: &str, prefix: &str, chunk: Option<u32>) -> (Worker, Connector) {
     let (worker, connector) = stage.files(&CHANGES, slot, prefix);
-    let connector = connector
-        .set("signal.data.collection", "public.signals")
-        .set("incremental.snapshot.chunk.size", &chunk.to_string());
+    let mut connector = connector.set("signal.data.collection", "public.signals");
+    if let Some(rows) = chunk {
+        connector = connector.set("incremental.snapshot.chunk.size", &rows.to_string());
+    }
     (worker, connector)
 }
 
@@ -55,7 +56,7 @@ fn signaled_slot(stage: &Stage) -> String {
 }
 
 /// Returns the run and its topic.
-fn run_walpost(table: &Backlog<'_>, chunk: u32, setup: Setup) -> (Run, String) {
+fn run_walpost(table: &Backlog<'_>, chunk: Option<u32>, setup: Setup) -> (Run, String) {
     let (stage, (prefix, topic)) = (table.stage, table.topic("walpost"));
     let slot = signaled_slot(stage);
     let start = || stage.start(files(stage, &slot, &prefix, chunk), setup);
@@ -65,7 +66,11 @@ fn run_walpost(table: &Backlog<'_>, chunk: u32, setup: Setup) -> (Run, String) {
 }
 
 /// Returns the run and its topic.
-fn run_debezium(debezium: &mut Debezium<'_>, table: &Backlog<'_>, chunk: u32) -> (Run, String) {
+fn run_debezium(
+    debezium: &mut Debezium<'_>,
+    table: &Backlog<'_>,
+    chunk: Option<u32>,
+) -> (Run, String) {
     let (stage, (prefix, topic)) = (table.stage, table.topic("debezium"));
     let slot = signaled_slot(stage);
     // Debezium publishes the signals and its watermarks.
@@ -83,7 +88,7 @@ pub(super) fn rate(
     stage: &Stage,
     options: &Options,
     mut debezium: Option<&mut Debezium<'_>>,
-    chunk: u32,
+    chunk: Option<u32>,
     results: &mut Results,
 ) {
     let table = prepare(stage, options.rows(ROWS));
@@ -97,6 +102,48 @@ pub(super) fn rate(
     }
 }
 
+/// A first start with each `snapshot.method`, in alternating order.
+pub(super) fn initial_load(stage: &Stage, options: &Options, route: Route, results: &mut Results) {
+    let rows = options.rows(LOAD_ROWS);
+    let table = Backlog::write(
+        stage,
+        &CHANGE_SNAPSHOT,
+        rows,
+        PER_TRANSACTION,
+        route.partitions,
+        0,
+    );
+    // Otherwise the first run would set the hint bits, and autovacuum would start during another.
+    stage
+        .connect()
+        .batch_execute("vacuum analyze outbox")
+        .unwrap();
+    let mut methods = [(TRANSACTIONAL, "transaction"), (WALPOST, "incremental")];
+    if options.runs(Step::WalpostWarmUp) {
+        load_with(&table, "incremental", route.setup());
+    }
+    for _ in 0..options.rounds {
+        for (name, method) in methods {
+            results.add(name, &figures(load_with(&table, method, route.setup())));
+        }
+        methods.reverse();
+    }
+}
+
+fn load_with(table: &Backlog<'_>, method: &str, setup: Setup) -> Run {
+    let stage = table.stage;
+    let (prefix, topic) = table.topic("walpost");
+    let slot = random::name("slot");
+    let (worker, connector) = stage.files_for(&CHANGE_SNAPSHOT, &slot, &prefix, setup);
+    let connector = connector.set("snapshot.method", method);
+    let start = || stage.start((worker, connector), setup);
+    let run = contender::drain(table, &slot, &topic, start);
+    audit::records(table, &topic);
+    stage.scene.kafka.delete_topic(&topic);
+    stage.drop_slot(&slot);
+    run
+}
+
 /// Ten times the rows, and rows of 1 MB. The records are only counted.
 pub(super) fn memory(stage: &Stage, options: &Options, results: &mut Results) {
     let enlarge = "update outbox set payload = to_jsonb(repeat(md5(id::text), 31250))";
@@ -106,7 +153,7 @@ pub(super) fn memory(stage: &Stage, options: &Options, results: &mut Results) {
     ] {
         let table = prepare(stage, rows);
         stage.connect().batch_execute(change).unwrap();
-        let (run, topic) = run_walpost(&table, TUNED_CHUNK, Setup::default());
+        let (run, topic) = run_walpost(&table, None, Setup::default());
         results.add(WALPOST, &[(figure, run.peak as f64 / 1e6)]);
         stage.scene.kafka.delete_topic(&topic);
     }
@@ -130,7 +177,7 @@ pub(super) fn latency(stage: &Stage, options: &Options, results: &mut Results) {
             &[(changes.clone(), PARTITIONS), (rows.clone(), PARTITIONS)],
             &[],
         );
-        let (worker, connector) = files(stage, &slot, &prefix, DEFAULT_CHUNK);
+        let (worker, connector) = files(stage, &slot, &prefix, None);
         let connector = connector.set("table.include.list", "public.outbox,public.existing");
         let mut walpost = stage.start((worker, connector), Setup::default());
         walpost.wait_streaming();

@@ -14,7 +14,7 @@ mod turns;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use crate::backlog::{Delivery, Setup, Stage};
+use crate::backlog::{Delivery, PARTITIONS, Setup, Stage};
 use crate::options::Options;
 use crate::report;
 use crate::workload::{CHANGES_WITH_SCHEMAS, COMPRESSED_CHANGES, Workload};
@@ -38,8 +38,10 @@ enum Kind {
     ChangeSnapshot,
     ChangeMemory,
     OutboxCounts,
-    /// With this chunk size.
-    IncrementalRate(u32),
+    /// With this chunk size, or the default.
+    IncrementalRate(Option<u32>),
+    /// Both values of `snapshot.method`.
+    InitialLoad(Route),
     IncrementalLatency,
     IncrementalMemory,
 }
@@ -120,6 +122,11 @@ fn change_rows() -> Rows {
     vec![
         ("changes-backlog", Kind::ChangeBacklog),
         ("changes-snapshot", Kind::ChangeSnapshot),
+        ("changes-load", Kind::InitialLoad(Route::LOCAL)),
+        (
+            "changes-load-5ms",
+            Kind::InitialLoad(Route::new(5, PARTITIONS)),
+        ),
         ("changes-5ms", Kind::Latency(latency)),
         (
             "changes-schemas",
@@ -142,13 +149,10 @@ fn change_rows() -> Rows {
 /// The part `incremental`.
 pub(crate) fn measure_incremental(stage: &Stage, options: &Options) {
     let rows = vec![
-        (
-            "incremental-default",
-            Kind::IncrementalRate(incremental::DEFAULT_CHUNK),
-        ),
+        ("incremental-default", Kind::IncrementalRate(None)),
         (
             "incremental-tuned",
-            Kind::IncrementalRate(incremental::TUNED_CHUNK),
+            Kind::IncrementalRate(Some(incremental::TUNED_CHUNK)),
         ),
         ("incremental-latency", Kind::IncrementalLatency),
         ("incremental-memory", Kind::IncrementalMemory),
@@ -210,6 +214,9 @@ fn measure_rows(stage: &Stage, options: &Options, rows: Rows) {
                 Kind::IncrementalRate(chunk) => {
                     incremental::rate(stage, options, debezium, chunk, &mut results)
                 }
+                Kind::InitialLoad(route) => {
+                    incremental::initial_load(stage, options, route, &mut results)
+                }
                 Kind::IncrementalLatency => incremental::latency(stage, options, &mut results),
                 Kind::IncrementalMemory => incremental::memory(stage, options, &mut results),
                 Kind::OutboxCounts => changes::outbox_counts(stage, options, &mut results),
@@ -234,7 +241,11 @@ impl Kind {
             Kind::ChangeFormat(workload, route) => format!("{}, backlog, {route}", workload.name),
             Kind::ChangeSnapshot => "change events, initial snapshot".to_owned(),
             Kind::ChangeMemory => "change events, ten times the rows".to_owned(),
-            Kind::IncrementalRate(chunk) => format!("incremental snapshot, chunks of {chunk} rows"),
+            Kind::InitialLoad(route) => format!("incremental initial snapshot, {route}"),
+            Kind::IncrementalRate(None) => "incremental snapshot, default chunks".to_owned(),
+            Kind::IncrementalRate(Some(chunk)) => {
+                format!("incremental snapshot, chunks of {chunk} rows")
+            }
             Kind::IncrementalLatency => "500 changes/s during an incremental snapshot".to_owned(),
             Kind::IncrementalMemory => {
                 "incremental snapshot, ten times the rows and 1 MB values".to_owned()

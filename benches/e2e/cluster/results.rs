@@ -16,6 +16,7 @@ pub(super) const BASELINE: &str = "baseline";
 pub(super) const BARE: &str = "bare librdkafka";
 pub(super) const LOOPBACK: &str = "walpost, loopback";
 pub(super) const OUTBOX: &str = "walpost, outbox";
+pub(super) const TRANSACTIONAL: &str = "walpost, transaction";
 pub(super) const CEILING: &str = "ceiling";
 pub(super) const LOADED_CEILING: &str = "ceiling, Kafka loaded";
 
@@ -46,6 +47,7 @@ const CHANGES: &[&str] = &[
     "changes-memory",
 ];
 const EXACTLY_ONCE: &[&str] = &["exactly-once", "3-brokers-exactly-once"];
+const LOADS: &[&str] = &["changes-load", "changes-load-5ms"];
 const INCREMENTAL: &[&str] = &["incremental-default", "incremental-tuned"];
 
 /// Rows, the default transport's figure, the contender whose figure divides it, and the bound.
@@ -105,6 +107,8 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     (&["changes-5ms"], "p50_ms", Some(DEBEZIUM), AtMost(1.0)),
     (&["changes-5ms"], "p99_ms", Some(DEBEZIUM), AtMost(1.0)),
     (CHANGES, "peak_mb", None, AtMost(100.0)),
+    (LOADS, "events_per_s", Some(TRANSACTIONAL), AtLeast(0.7)),
+    (LOADS, "peak_mb", Some(TRANSACTIONAL), AtMost(1.0)),
     (INCREMENTAL, "events_per_s", Some(DEBEZIUM), AtLeast(3.0)),
     (INCREMENTAL, "peak_mb", None, AtMost(100.0)),
     (&["incremental-latency"], "p99_ms", None, AtMost(100.0)),
