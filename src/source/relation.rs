@@ -58,6 +58,11 @@ impl Relations {
         ancestors: Option<&Ancestors>,
     ) -> Described {
         let oid = relation.oid;
+        // Its columns can resemble a dropped partition's, and the offset of 0.6.0 can list it as selected.
+        if TableFilter::is_repack_table(&relation.schema, &relation.table) {
+            self.known.insert(oid, Known::Foreign);
+            return Described::Foreign;
+        }
         let named = self.filter.names(&relation.schema, &relation.table);
         let is_excluded = self.filter.excludes(&relation.schema, &relation.table);
         let is_allowed = |own: &Own| match own {
@@ -142,6 +147,9 @@ impl Relations {
         relation: &Relation,
         ancestors: Option<&Ancestors>,
     ) -> Option<bool> {
+        if TableFilter::is_repack_table(&relation.schema, &relation.table) {
+            return Some(false);
+        }
         if self.ownership.find(relation.oid).is_some()
             || self.filter.names(&relation.schema, &relation.table)
         {
@@ -271,6 +279,28 @@ mod tests {
             table: table.to_owned(),
             replica_identity: b'd',
             columns: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn only_the_work_tables_of_pg_repack_are_skipped_whatever_the_offset_has() {
+        for (schema, table, is_selected) in [
+            ("repack", "log_16384", false),
+            ("repack", "table_16384", false),
+            ("repack", "log_", true),
+            ("repack", "log_2026_01", true),
+            ("repack", "orders_1", true),
+            ("public", "log_16384", true),
+        ] {
+            let mut relations = relations(".*");
+            let own = Own::Table(schema.to_owned(), table.to_owned());
+            relations.ownership.learn(1, own);
+            let mut relation = relation(1, table);
+            schema.clone_into(&mut relation.schema);
+            assert_eq!(relations.filter.names(schema, table), is_selected);
+            assert_eq!(relations.may_be_ours(&relation, None), Some(is_selected));
+            let described = relations.describe(relation, None);
+            assert_eq!(matches!(described, Described::Ours(_)), is_selected);
         }
     }
 

@@ -87,11 +87,22 @@ impl TableFilter {
         self.renamed(schema, table).is_some() || self.names(schema, table)
     }
 
-    /// Whether the file's lists take this name. As in Debezium, they never take PostGIS's own table.
+    /// Whether the file's lists take this name. As in Debezium, they never take PostGIS's own table. Nor do they
+    /// take the work tables of pg_repack.
     pub fn names(&self, schema: &str, table: &str) -> bool {
         !table.eq_ignore_ascii_case("spatial_ref_sys")
+            && !Self::is_repack_table(schema, table)
             && self.schemas.takes(schema)
             && self.tables.takes(&format!("{schema}.{table}"))
+    }
+
+    /// Whether this is `repack.log_OID` or `repack.table_OID`, into which pg_repack copies whole rows of another table
+    /// without its column rules. Only the name can show that, because the stream may read their changes after the drop.
+    pub(crate) fn is_repack_table(schema: &str, table: &str) -> bool {
+        let Some(("log" | "table", oid)) = table.split_once('_') else {
+            return false;
+        };
+        schema == "repack" && !oid.is_empty() && oid.bytes().all(|it| it.is_ascii_digit())
     }
 
     /// Whether a list says by this name that the table is not one of ours.

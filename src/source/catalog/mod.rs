@@ -28,6 +28,7 @@ use std::collections::HashMap;
 use serde::de::DeserializeOwned;
 
 use crate::common::error::Failure;
+use crate::config::TableFilter;
 use crate::postgres::{Session, literal};
 pub(crate) use changes::members_checksum;
 pub(super) use facts::{Description, Hints};
@@ -180,7 +181,8 @@ impl<'a> Catalog<'a> {
     }
 
     async fn read_tables(self, sql: &str) -> Result<Vec<Table>, Failure> {
-        let tables = self.json("read tables from the catalog", sql).await?;
+        let mut tables: Vec<Table> = self.json("read tables from the catalog", sql).await?;
+        tables.retain(|it| !TableFilter::is_repack_table(&it.name.0, &it.name.1));
         Ok(table::link(tables))
     }
 
