@@ -43,11 +43,18 @@ pub(crate) struct ChangeEvents {
     pub(crate) migration_strategy: MigrationStrategy,
     /// `migration.snapshot.max.rows`.
     pub(crate) migration_max_rows: u64,
+    /// `migration.pruned.tables`.
+    pub(crate) pruned_tables: Vec<Pattern>,
 }
 
 impl ChangeEvents {
     pub(super) fn is_enabled(settings: &Settings) -> bool {
         settings.view("", &OWN).flag("change.events")
+    }
+
+    /// Whether the partitions of this `schema.table` are removed on purpose, while consumers keep their rows.
+    pub(crate) fn is_pruned(&self, label: &str) -> bool {
+        self.pruned_tables.iter().any(|it| it.matches(label))
     }
 
     /// Adds the signal table to `tables`.
@@ -80,6 +87,7 @@ impl ChangeEvents {
                 _ => MigrationStrategy::Report,
             },
             migration_max_rows: own.number("migration.snapshot.max.rows"),
+            pruned_tables: own.patterns("migration.pruned.tables"),
         })
     }
 }

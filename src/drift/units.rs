@@ -222,7 +222,10 @@ impl<'c> ConnectorTables<'c> {
         let tables = self.captured.tables.iter();
         let used = BTreeSet::from_iter(tables.filter_map(|it| self.topic(&it.name)));
         let of_root = |root: &&PartitionedTable| {
+            let options = self.connector.change_events.as_ref();
+            let is_pruned = options.is_some_and(|it| it.is_pruned(&root.label));
             let former = self.published.former_partitions(root).into_iter();
+            let former = former.filter(|_| !is_pruned);
             let topics = former.filter_map(|it| Some((self.topic(&it.name)?, label(&it.name))));
             let is_merged = units.iter().any(|it| it.label() == root.label);
             LeftBehind {
@@ -234,7 +237,7 @@ impl<'c> ConnectorTables<'c> {
                 },
                 topics: topics.filter(|(topic, _)| !used.contains(topic)).collect(),
                 // The comparison of a merged topic finds the records of any partition.
-                has_forgotten: !is_merged && self.published.has_forgotten(root),
+                has_forgotten: !is_merged && !is_pruned && self.published.has_forgotten(root),
             }
         };
         roots.iter().map(of_root).collect()

@@ -40,6 +40,13 @@ pub(in super::super) static OWN: Family = Family {
             "Tables with more rows are only reported under `migration.strategy=snapshot`.",
         ),
         works(
+            "migration.pruned.tables",
+            Kind::Regexes,
+            "",
+            "Partitioned tables, as `schema.table`, whose old partitions are \
+             [dropped or detached on purpose](table-changes.md#partition-retention), so that this does not mark them.",
+        ),
+        works(
             "database.target.session.attrs",
             Kind::Choice(&[
                 "any",

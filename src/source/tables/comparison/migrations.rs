@@ -54,7 +54,7 @@ pub(super) fn compare(
             findings.warn(&table.selected_as, found);
         }
     }
-    update_roots(now, captured, &mut findings);
+    update_roots(connector, now, captured, &mut findings);
     now.published.update(captured);
     forget_former(now, captured);
     findings
@@ -117,7 +117,10 @@ impl<'k> Baseline<'k> {
     ) -> Vec<Finding> {
         let oid = table.origin.oid;
         let listed = ListedTable::new(connector, &table.definition);
-        let mut findings = self.changes_of_rows(table, &listed, now);
+        if is_pruned(connector, &table.label) {
+            now.clear_causes(oid, |cause| cause == MarkCause::PartitionRemoved);
+        }
+        let mut findings = self.changes_of_rows(connector, table, &listed, now);
         let earlier = self
             .before
             .definition(oid)
@@ -149,6 +152,7 @@ impl<'k> Baseline<'k> {
     /// Returns why the topic of `table` may have rows that the table lacks.
     fn changes_of_rows(
         &self,
+        connector: &SourceConnector,
         table: &CapturedTable,
         listed: &ListedTable<'_>,
         now: &KnownTables,
@@ -176,6 +180,10 @@ impl<'k> Baseline<'k> {
                 .is_some_and(|it| !listed.has_key_of(it));
             if has_other_key || before.has_mark(predecessor, MarkKind::OldKeys) {
                 causes.push(MarkCause::KeyChanged);
+            }
+        } else if is_pruned(connector, &table.label) {
+            if table.partitions.iter().any(has_returned) {
+                causes.push(MarkCause::Returned);
             }
         } else if let Some(stored) = before.definition(oid) {
             let kept = table.partitions.iter().filter(|it| !has_returned(it));
@@ -227,7 +235,12 @@ impl KnownTables {
 
 /// Marks a partitioned table as possibly differing from its topics if it has lost a partition that was published
 /// under its own name. A detached partition that is still published does not count.
-fn update_roots(now: &mut KnownTables, captured: &CapturedTables, findings: &mut Findings) {
+fn update_roots(
+    connector: &SourceConnector,
+    now: &mut KnownTables,
+    captured: &CapturedTables,
+    findings: &mut Findings,
+) {
     let listed = captured.tables.iter().map(|it| it.origin.oid);
     let listed = BTreeSet::from_iter(listed.filter(|oid| now.definition(*oid).is_some()));
     for root in &captured.partitioned {
@@ -245,12 +258,19 @@ fn update_roots(now: &mut KnownTables, captured: &CapturedTables, findings: &mut
             .copied()
             .filter(|oid| listed.contains(oid));
         stored.partitions = attached.chain(still_published).collect();
-        if !gone.is_empty() {
+        if is_pruned(connector, &root.label) {
+            now.clear_causes(root.oid, |cause| cause == MarkCause::PartitionRemoved);
+        } else if !gone.is_empty() {
             now.raise(root.oid, MarkCause::PartitionRemoved, 0);
             let finding = Finding::of_table(MarkCause::PartitionRemoved);
             findings.warn(&root.label, [finding]);
         }
     }
+}
+
+fn is_pruned(connector: &SourceConnector, label: &str) -> bool {
+    let options = connector.change_events.as_ref();
+    options.is_some_and(|it| it.is_pruned(label))
 }
 
 /// Reduces the definition of each table that is no longer captured to its key, for as long as its name is remembered.

@@ -161,3 +161,38 @@ fn a_partition_that_postgres_14_may_omit_is_read_again_by_the_first_later_stream
         assert!(!known.is_marked(7));
     }
 }
+
+#[test]
+fn a_pruned_table_is_marked_only_for_a_partition_that_has_returned() {
+    let with_partition = |entry| {
+        let mut root = table(7);
+        root.partitions.push(Origin { entry, ..origin(8) });
+        root
+    };
+    let causes = |pruned: &str, known: &KnownTables, root: CapturedTable| {
+        let properties = [
+            ("change.events", "true"),
+            ("topic.prefix", "shop"),
+            ("migration.pruned.tables", pruned),
+        ];
+        let connector = SourceConnector::for_test(&properties);
+        let mut known = known.clone();
+        known.publication.clone_from(&connector.publication.name);
+        let comparison = compare_at_start(&connector, known, &listing(vec![root]));
+        Vec::from_iter(comparison.known.causes(7))
+    };
+    let mut known = known_after(vec![with_partition(0)]);
+    assert_eq!(
+        causes("s.other", &known, table(7)),
+        [MarkCause::PartitionRemoved]
+    );
+    assert!(causes("s.t", &known, table(7)).is_empty());
+    assert_eq!(
+        causes("s.t", &known, with_partition(1)),
+        [MarkCause::Returned]
+    );
+
+    known.raise(7, MarkCause::PartitionRemoved, 0);
+    known.raise(7, MarkCause::Truncated, 0);
+    assert_eq!(causes("s.t", &known, table(7)), [MarkCause::Truncated]);
+}

@@ -66,8 +66,16 @@ impl KnownTables {
     }
 
     pub(super) fn clear(&mut self, oid: u32, is_cleared: impl Fn(MarkKind) -> bool) {
+        self.clear_causes(oid, |cause| is_cleared(cause.kind()));
+    }
+
+    pub(in crate::source::tables) fn clear_causes(
+        &mut self,
+        oid: u32,
+        is_cleared: impl Fn(MarkCause) -> bool,
+    ) {
         if let Some(mark) = self.mark_mut(oid) {
-            mark.causes.retain(|cause| !is_cleared(cause.kind()));
+            mark.causes.retain(|cause| !is_cleared(*cause));
             if mark.causes.is_empty() {
                 self.entry(oid).mark = None;
                 self.mark_count -= 1;
