@@ -207,6 +207,7 @@ impl<'w> Comparison<'w> {
             connector,
             captured: &captured,
             published: &published,
+            partitions: &listing.partitions,
         };
         let scope = all.select(selection)?;
         for label in queued_tables(facts.snapshots.work.as_deref()) {

@@ -12,7 +12,8 @@ use crate::config::{Autocreate, SnapshotRequest};
 use crate::records::{fixed_change_topic, route_table};
 use crate::source::TableRouting;
 use crate::source::tables::{
-    CapturedTable, CapturedTables, PartitionedTable, PublishedTable, PublishedTables,
+    CapturedTable, CapturedTables, KnownPartitions, PartitionedTable, PublishedTable,
+    PublishedTables,
 };
 
 /// How many topics of former partitions the report names for one table.
@@ -116,6 +117,7 @@ pub(super) struct ConnectorTables<'c> {
     pub(super) captured: &'c CapturedTables,
     /// Must be up to date with `captured`.
     pub(super) published: &'c PublishedTables,
+    pub(super) partitions: &'c KnownPartitions,
 }
 
 impl<'c> ConnectorTables<'c> {
@@ -169,7 +171,10 @@ impl<'c> ConnectorTables<'c> {
             || self.captured.takes_every_table
             || self.connector.publication.autocreate == Autocreate::Filtered
         {
-            self.captured.unpublished.clone()
+            let detached = self.partitions.detached_labels(self.captured);
+            let mut labels = self.captured.unpublished.clone();
+            labels.retain(|it| !detached.contains(it.as_str()));
+            labels
         } else {
             Vec::new()
         }

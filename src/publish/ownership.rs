@@ -133,6 +133,7 @@ pub(super) async fn preflight(
         };
         if !following.tables.renamed.is_empty()
             || !earlier.restrictions.is_empty()
+            || !earlier.partitions.is_empty()
             || earlier.is_lost
         {
             found = Preflight::for_run(session, &following, route_table, &earlier).await;

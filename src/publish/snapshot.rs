@@ -9,7 +9,7 @@ use tokio::time::{Instant, interval};
 use tracing::info;
 
 use super::context::{Context, Learned};
-use super::incremental::{automatic_tables, forget_tables, stored_listing};
+use super::incremental::{automatic_tables, detached_partitions, forget_tables, stored_listing};
 use super::pipeline::{EventSource, OffsetProgress};
 use super::startup::Prepared;
 use crate::common::error::Failure;
@@ -48,6 +48,7 @@ pub(super) async fn take(
     let connector = &effective_connector(context, ready).await?;
     report_state(context);
     let mut rows = SnapshotReader::start(&connector.database, connector, snapshot_name, at).await?;
+    rows.leave_out(&detached_partitions(&ready.store));
     for table in rows.leave_out(withheld) {
         warn!(
             LogCode::TableWithheld,

@@ -1,10 +1,15 @@
 //! Logs why a migration has left a table's topic outdated.
 
+use tracing::info;
+
 use crate::common::log::{LogCode, warn};
 use crate::observability::{MarkCause, MarkKind};
 use crate::source::tables::{Finding, Findings};
 
 pub(super) fn log_findings(findings: &Findings) {
+    for table in &findings.detached {
+        info!("{table} is a detached partition, and is no longer published");
+    }
     for (table, findings) in &findings.warnings {
         for finding in findings {
             log_finding(table, finding);

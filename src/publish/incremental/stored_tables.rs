@@ -120,6 +120,11 @@ pub(in crate::publish) fn stored_listing(store: &OffsetStore) -> LastListing {
     load(store).last_listing()
 }
 
+/// Returns the OIDs of the detached partitions that the lists still select, but that are no longer published.
+pub(in crate::publish) fn detached_partitions(store: &OffsetStore) -> Vec<u32> {
+    load(store).detached().iter().copied().collect()
+}
+
 /// Returns the known tables of the stored offset in `facts`.
 pub(crate) fn known_in(facts: &StartupFacts) -> KnownTables {
     let mut known = decode_tables(facts.known_tables());

@@ -21,7 +21,7 @@ use super::replication::{Foreign, Replication};
 use super::server::{Server, UNMANAGED};
 use super::slot::{ReplicationSlot, SlotState};
 use super::snapshot::is_read_with_parent;
-use super::tables::{LastListing, LostRestriction};
+use super::tables::{LastListing, LostRestriction, UnpublishedTable};
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -354,6 +354,9 @@ impl<'a> Check<'a> {
         }
         self.find_losses(&selection, &tables, publication.as_ref())
             .await?;
+        if let Some(publication) = &publication {
+            self.leave_out_detached(&mut tables, publication);
+        }
         let unpublishable = self
             .unpublishable(&selection, &tables, publication.as_ref())
             .await?;
@@ -372,6 +375,21 @@ impl<'a> Check<'a> {
         self.publication(publication, &tables).await?;
         self.classify();
         Ok(tables)
+    }
+
+    /// A detached partition is no new table, so it is neither added to the publication nor missing from it.
+    fn leave_out_detached(&mut self, tables: &mut Vec<Table>, publication: &Publication) {
+        let selected = tables.len();
+        tables.retain(|table| {
+            UnpublishedTable::of(table, publication, &self.connector.tables)
+                .is_none_or(|it| !self.earlier.partitions.is_detached(&it))
+        });
+        let detached = selected - tables.len();
+        if detached > 0 {
+            self.notes.push(format!(
+                "detached partitions that are no longer published: {detached}"
+            ));
+        }
     }
 
     /// One table never stops the others, whose events wait in the slot.

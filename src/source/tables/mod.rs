@@ -11,6 +11,7 @@
 
 mod codec;
 mod comparison;
+mod detached;
 mod known;
 mod listing;
 mod restrictions;
@@ -19,6 +20,7 @@ pub(crate) use comparison::{
     Finding, Findings, MissingRows, UnsentRows, changed_keys, compare_at_start,
     compare_while_streaming, snapshot_exclusion,
 };
+pub(crate) use detached::{KnownPartitions, UnpublishedTable};
 pub(crate) use known::KnownTables;
 pub(crate) use known::published::{PublishedTable, PublishedTables};
 pub(crate) use known::verification::{ComparisonResult, Evidence, TableResult, TableVersion};

@@ -244,6 +244,8 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
     let connector = hiding(&scene).set("column.exclude.list", "public.(item|orders).ssn");
     start(&scene, &connector).stop();
     scene.sql("alter table orders rename to old; alter table item detach partition item_b");
+    // Only its exact name selects a detached partition.
+    let connector = connector.set("table.include.list", "public.*,public.item_b");
     // The second start has only the offset of the first.
     for _ in 0..2 {
         let mut walpost = start(&scene, &connector);

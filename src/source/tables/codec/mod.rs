@@ -9,7 +9,7 @@ mod restrictions;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -44,6 +44,8 @@ struct Encoded {
     published: Option<Published>,
     /// `None` in an offset of 0.5.0 or earlier.
     migrations: Option<Migrations>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    detached: BTreeSet<u32>,
 }
 
 impl KnownTables {
@@ -68,6 +70,7 @@ impl KnownTables {
             attached: self.parts(|it| it.attached_before).collect(),
             published: (!self.lacks_names).then(|| Published::from(&self.published)),
             migrations: Some(Migrations::of(self)),
+            detached: self.detached.clone(),
         };
         serde_json::to_string(&encoded).ok().map(Arc::from)
     }
@@ -98,6 +101,7 @@ impl KnownTables {
         for (oid, lsn) in encoded.attached {
             known.entry(oid).attached_before = Some(lsn);
         }
+        known.detached = encoded.detached;
         match encoded.published {
             Some(published) => known.published = published.into(),
             None => known.lacks_names = true,

@@ -20,6 +20,8 @@ pub(crate) struct Findings {
     pub(crate) migrated: BTreeSet<u32>,
     /// The reasons to log, by the name that selects each table, so that a table's partitions share one warning.
     pub(crate) warnings: BTreeMap<String, BTreeSet<Finding>>,
+    /// The `schema.table` of the selected partitions that a detach has just removed from the publication.
+    pub(crate) detached: Vec<String>,
 }
 
 impl Findings {
@@ -55,6 +57,7 @@ pub(super) fn compare(
         }
     }
     update_roots(connector, now, captured, &mut findings);
+    findings.detached = now.record_detached(before, captured);
     now.published.update(captured);
     forget_former(now, captured);
     findings

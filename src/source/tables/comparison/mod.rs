@@ -55,6 +55,7 @@ pub(crate) fn compare_at_start(
     captured: &CapturedTables,
 ) -> Comparison {
     before.begin_listing();
+    let before = unsent::follow_detached(connector, &before, captured);
     let earlier = earlier_restrictions(connector, &before, captured);
     let losses = captured
         .restrictions
@@ -71,6 +72,7 @@ pub(crate) fn compare_while_streaming<'c>(
     requested: &HashSet<u32>,
     start: Lsn,
 ) -> (Comparison, StreamGaps<'c>) {
+    let before = &*unsent::follow_detached(connector, before, captured);
     let earlier = earlier_restrictions(connector, before, captured);
     let mut losses = captured
         .restrictions

@@ -4,7 +4,9 @@ use super::*;
 use crate::common::xid::Xid;
 use crate::observability::MarkCause;
 use crate::source::row::{Relation, TableFacts};
-use crate::source::tables::listing::{Exposure, Origin, RecordShape, TableDefinition};
+use crate::source::tables::listing::{
+    Exposure, Origin, PartitionedTable, RecordShape, TableDefinition,
+};
 
 const ALL_ROWS: MissingRows = MissingRows::Snapshot(UnsentRows::All);
 
@@ -195,4 +197,33 @@ fn a_pruned_table_is_marked_only_for_a_partition_that_has_returned() {
     known.raise(7, MarkCause::PartitionRemoved, 0);
     known.raise(7, MarkCause::Truncated, 0);
     assert_eq!(causes("s.t", &known, table(7)), [MarkCause::Truncated]);
+}
+
+#[test]
+fn a_detached_partition_is_read_only_if_it_may_have_left_the_stream() {
+    for (since, has_left) in [
+        (Some(0), false),
+        (Some(9), false),
+        (Some(11), true),
+        (None, true),
+    ] {
+        let mut attached = listing(vec![table(7)]);
+        attached.tables[0].origin.entry = 1;
+        attached.partitioned.push(PartitionedTable {
+            oid: 6,
+            label: "s.root".to_owned(),
+            leaves: [(7, table(7).name)].into(),
+            key: None,
+        });
+        let mut known = KnownTables::default();
+        apply(&mut known, &attached, 1);
+
+        let mut detached = listing(vec![table(7)]);
+        detached.published_since.extend(since.map(|it| (7, it)));
+        assert_eq!(
+            apply(&mut known, &detached, 1),
+            has_left.then_some(ALL_ROWS)
+        );
+        assert_eq!(known.is_marked(7), has_left);
+    }
 }

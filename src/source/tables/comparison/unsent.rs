@@ -10,6 +10,8 @@ use super::obstacles::snapshot_exclusion;
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
 use crate::source::tables::known::KnownTables;
+use crate::source::tables::known::entry::{Membership, fingerprint};
+use crate::source::tables::known::published::Parent;
 use crate::source::tables::listing::{CapturedTable, CapturedTables, Origin};
 
 /// What to do about a table whose rows may be missing from Kafka.
@@ -121,6 +123,39 @@ impl Interval<'_> {
         // Unless its owner has changed, a table with another transaction id has had another name meanwhile.
         before.fingerprint == now.fingerprint && (xid == xid_before || owner != owner_before)
     }
+}
+
+/// Returns `before` with the new fingerprints of the detached partitions that have never left the stream: they keep their
+/// names, and the publication already had them without their roots at the last listing.
+pub(super) fn follow_detached<'k>(
+    connector: &SourceConnector,
+    before: &'k KnownTables,
+    captured: &CapturedTables,
+) -> Cow<'k, KnownTables> {
+    let mut followed = Cow::Borrowed(before);
+    let has_same_publication = before.publication == connector.publication.name;
+    let Some(scope) = before.scope.filter(|_| has_same_publication) else {
+        return followed;
+    };
+    let published = before.published.present.iter();
+    let partitions = published.filter(|it| matches!(it.parent, Parent::Root(..)));
+    let names = BTreeMap::from_iter(partitions.map(|it| (it.oid, &it.name)));
+    for table in &captured.tables {
+        let oid = table.origin.oid;
+        let since = captured.published_since.get(&oid);
+        let fingerprint = fingerprint(&table.origin, table);
+        if names.get(&oid) == Some(&&table.name)
+            && since.is_some_and(|it| *it < scope.newest_oid)
+            && let Some(membership) = before.membership(oid)
+            && membership.fingerprint != fingerprint
+        {
+            followed.to_mut().entry(oid).membership = Some(Membership {
+                fingerprint,
+                ..membership
+            });
+        }
+    }
+    followed
 }
 
 /// Records in `now` the attached partitions that Postgres 14 may omit from a stream that began at `start`. Returns

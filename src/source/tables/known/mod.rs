@@ -10,6 +10,7 @@ pub(super) mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::detached::KnownPartitions;
 use super::listing::CapturedTable;
 use super::restrictions::{LastListing, Restriction};
 use crate::config::internal::SourceConnector;
@@ -33,6 +34,8 @@ pub(crate) struct KnownTables {
     pub(super) publication: String,
     /// The entry of each table, by OID.
     pub(super) entries: BTreeMap<u32, TableEntry>,
+    /// The OIDs of the detached partitions that the lists still select, and that are no longer published.
+    pub(super) detached: BTreeSet<u32>,
     /// How many entries have a mark. The status asks after each chunk of a snapshot.
     mark_count: usize,
     /// The exclusions, and the restrictions that wait for the next table of a name.
@@ -140,6 +143,7 @@ impl KnownTables {
             tables: self.oids(),
             unprobed: self.parts(|it| Some(it.unprobed.clone()?.name)).collect(),
             is_lost: self.is_lost,
+            partitions: KnownPartitions::of(self),
         }
     }
 

@@ -11,6 +11,7 @@ mod version;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::detached::UnpublishedTable;
 use super::restrictions::Restrictions;
 use crate::source::catalog::{Publication, Table, TableName};
 use attached::AttachedPartitions;
@@ -94,6 +95,11 @@ pub(crate) struct CapturedTables {
     pub(crate) partitioned: Vec<PartitionedTable>,
     /// The `schema.table` of the selected tables that the publication lacks.
     pub(crate) unpublished: Vec<String>,
+    /// The unpublished tables that may be detached partitions.
+    pub(crate) unpublished_roots: Vec<UnpublishedTable>,
+    /// For the OID of each published table that is no partition, the OID of the catalog row that publishes it, or 0 if
+    /// the publication has always had the table.
+    pub(crate) published_since: BTreeMap<u32, u32>,
     /// The connector has no lists, and extends its own publication by every table.
     pub(crate) takes_every_table: bool,
     /// The publication has inserts, updates and deletes.

@@ -101,6 +101,34 @@ pub(super) fn lineages(tables: &[&Table]) -> String {
     format!("json_to_recordset({rows}) tree (oid oid, lineage oid[])")
 }
 
+/// Finds the tables that were added to a publication after its creation.
+pub(in crate::source::tables) struct Additions<'p> {
+    publication: &'p Publication,
+    /// Whether the publication's `xmin` is still that of its first member. `ALTER PUBLICATION` can renew it.
+    is_unaltered: bool,
+}
+
+impl<'p> Additions<'p> {
+    pub(in crate::source::tables) fn of(publication: &'p Publication) -> Self {
+        let members = publication
+            .tables
+            .values()
+            .chain(publication.schemas.values());
+        let first = members.min_by_key(|it| it.oid);
+        Self {
+            publication,
+            is_unaltered: first.is_some_and(|it| it.xid == publication.xid),
+        }
+    }
+
+    /// Returns the catalog row that publishes `table`, unless the publication was created with it or is for all tables.
+    pub(in crate::source::tables) fn find(&self, table: &'p Table) -> Option<&'p Member> {
+        let member = oldest_member(self.publication, table)?;
+        let is_original = self.is_unaltered && member.xid == self.publication.xid;
+        (!is_original).then_some(member)
+    }
+}
+
 fn oldest_member<'p>(publication: &'p Publication, table: &'p Table) -> Option<&'p Member> {
     let names = table.ancestor_names.iter().chain([&table.name]);
     let by_schema = names.filter_map(|(schema, _)| publication.schemas.get(schema));

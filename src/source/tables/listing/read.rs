@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::attached::AttachedPartitions;
 use super::definition::{DefinitionRows, ShapeOf, TableDefinition};
 use super::key::usable_key;
-use super::origin::{Origin, read_origins};
+use super::origin::{Additions, Origin, read_origins};
 use super::partitioned::PartitionedTable;
 use super::{CapturedTable, CapturedTables, Exposure};
 use crate::common::error::Failure;
@@ -18,6 +18,7 @@ use crate::config::internal::SourceConnector;
 use crate::postgres::{ReadTransaction, Session, sqlstate};
 use crate::source::catalog::{Catalog, Publication, Selection, Table, TableName};
 use crate::source::change_events::publication::takes_every_table;
+use crate::source::tables::detached::UnpublishedTable;
 use crate::source::tables::restrictions::{RestrictionRows, Restrictions};
 use crate::source::{RouteTable, TableRouting, is_change_table};
 
@@ -124,6 +125,8 @@ impl CatalogRows {
             .filter_map(|(table, definition)| self.table(connector, routing, table, definition));
         Ok(CapturedTables {
             tables: tables.collect(),
+            unpublished_roots: self.unpublished_roots(connector),
+            published_since: self.published_since(),
             newest_oid: self.newest_oid,
             restrictions,
             enum_labels,
@@ -133,6 +136,22 @@ impl CatalogRows {
             takes_every_table: takes_every_table(connector, publication),
             has_all_changes: publication.inserts && publication.updates && publication.deletes,
         })
+    }
+
+    fn unpublished_roots(&self, connector: &SourceConnector) -> Vec<UnpublishedTable> {
+        let tables = self.selected.iter();
+        tables
+            .filter_map(|it| UnpublishedTable::of(it, &self.publication, &connector.tables))
+            .collect()
+    }
+
+    fn published_since(&self) -> BTreeMap<u32, u32> {
+        let additions = Additions::of(&self.publication);
+        let tables = self.senders.tables.iter();
+        tables
+            .filter(|table| table.ancestors.is_empty())
+            .map(|table| (table.oid, additions.find(table).map_or(0, |it| it.oid)))
+            .collect()
     }
 
     fn table(

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::exclusions::Exclusions;
 use crate::source::catalog::TableName;
+use crate::source::tables::detached::KnownPartitions;
 
 /// The tables in an offset of 0.5.0 or earlier, which did not record what transforms hide. Each OID maps to the
 /// table's name at that time, if the offset had the name.
@@ -18,6 +19,7 @@ pub(crate) struct LastListing {
     pub(crate) unprobed: UnprobedTables,
     /// The offset has lost the listing, so any table may have had any restriction.
     pub(crate) is_lost: bool,
+    pub(crate) partitions: KnownPartitions,
 }
 
 impl LastListing {
