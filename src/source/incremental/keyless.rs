@@ -1,6 +1,7 @@
-//! Finds out whether a new table without a key is empty.
+//! Finds out whether a new table without a key, or a newly attached partition, is empty.
 //!
-//! Such a table's snapshot can only fail, so it is worth a query to learn that none is needed.
+//! The table's snapshot can only fail, and the partition is usually empty, so it is worth a query to learn that no
+//! snapshot is needed.
 
 use tracing::debug;
 

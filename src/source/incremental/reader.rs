@@ -173,7 +173,10 @@ impl ChunkReader {
                     let is_new = known
                         .as_ref()
                         .is_some_and(|it| !it.contains(&table.origin.oid));
-                    if is_new && table.refusal.is_some() && !table.is_outbox {
+                    // pg_partman creates each partition as a table, and then attaches it.
+                    let is_attached =
+                        !table.origin.is_as_created && !table.ancestor_labels().is_empty();
+                    if is_new && (table.refusal.is_some() || is_attached) && !table.is_outbox {
                         table.is_known_empty = has_empty_file(&session, table).await;
                     }
                 }
