@@ -8,7 +8,7 @@ use tracing::info;
 use super::context::{Context, Learned};
 use super::dead_letters::ReadFrom;
 use super::forced_commits::Aborted;
-use super::incremental::{IncrementalSnapshots, StreamStart, adopt_tables};
+use super::incremental::{IncrementalSnapshots, StreamStart, adopt_tables, follow_publication};
 use super::observers::ObserverTasks;
 use super::pipeline::EventSource as _;
 use super::retry::Reason;
@@ -225,6 +225,7 @@ impl<'c> Attempt<'c> {
         resumes: bool,
     ) -> Result<Started<'c>, Failure> {
         let connector = &self.context.connector;
+        Box::pin(follow_publication(&ready)).await?;
         adopt_tables(&ready, StreamStart::ExistingSlot).await?;
         let report = publication::prepare(self.context, &ready, false).await?;
         if resumes && report.created {

@@ -63,8 +63,8 @@ use old_keys::OldKeyDeletions;
 use queue::{Queue, StoredQueue, decode};
 use remedies::Remedies;
 pub(super) use stored_tables::{
-    StreamStart, adopt_tables, automatic_tables, detached_partitions, forget_tables,
-    mark_truncates, stored_listing, upgrade_listing,
+    StreamStart, adopt_tables, automatic_tables, detached_partitions, follow_publication,
+    forget_tables, mark_truncates, stored_listing, upgrade_listing,
 };
 pub(crate) use stored_tables::{known_in, listing_in};
 

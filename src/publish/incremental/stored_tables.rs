@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use tracing::info;
+
 use super::findings::log_findings;
 use super::queue::decode_tables;
 use crate::common::error::Failure;
@@ -71,6 +73,28 @@ pub(in crate::publish) async fn adopt_tables(
         save(&ready.store, &known);
     }
     Ok(comparison.losses.iter().map(|loss| loss.sender).collect())
+}
+
+/// After a change of `publication.name`, records the unchanged tables as needing no snapshot. Call this before streaming
+/// from an existing slot, because the operator may then drop the previous publication.
+pub(in crate::publish) async fn follow_publication(ready: &Prepared) -> Result<(), Failure> {
+    let connector = &ready.connector;
+    let mut known = load(&ready.store);
+    if !known.has_other_publication(connector) {
+        return Ok(());
+    }
+    let session = Box::pin(Session::open(&connector.database, "snapshot catalog")).await?;
+    let (unchanged, tables) = known
+        .switch_publication(&session, connector, route_table, record_shape)
+        .await?;
+    info!(
+        unchanged,
+        changed = tables - unchanged,
+        "publication.name has changed; a table needs a snapshot unless the previous publication exists and \
+         publishes it alike"
+    );
+    save(&ready.store, &known);
+    Ok(())
 }
 
 /// Returns the OIDs of the tables that get an automatic incremental snapshot if the initial snapshot [leaves them

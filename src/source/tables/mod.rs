@@ -15,6 +15,7 @@ mod detached;
 mod known;
 mod listing;
 mod restrictions;
+mod switch;
 
 pub(crate) use comparison::{
     Finding, Findings, MissingRows, UnsentRows, changed_keys, compare_at_start,

@@ -18,7 +18,7 @@ use attached::AttachedPartitions;
 pub(super) use definition::{ColumnState, TableDefinition};
 pub(crate) use definition::{RecordShape, ShapeOf};
 pub(crate) use key::usable_key;
-pub(super) use origin::Origin;
+pub(super) use origin::{Additions, Origin};
 pub(crate) use partitioned::PartitionedTable;
 pub(crate) use read::captured_tables;
 
