@@ -296,6 +296,13 @@ postgis() {
         apt_install postgresql-15-postgis-3 postgresql-15-postgis-3-scripts
 }
 
+maintenance() {
+    local extensions=/usr/share/postgresql/15/extension
+    debian_postgres
+    [ -e "$extensions/pg_partman.control" ] && [ -e "$extensions/pg_repack.control" ] && return
+    apt_install postgresql-15-partman postgresql-15-repack
+}
+
 # Maven's server with conda-forge's extension, which Debian 12 lacks.
 pgvector() {
     local folder=$cache/pgvector version=${postgres_versions[17]}
@@ -530,10 +537,10 @@ kafka
 for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
-        old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | pgvector) "$part" ;;
+        old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | maintenance | pgvector) "$part" ;;
         book | pngquant | registry | semver | watermill | wagtail | torture_kafka) "$part" ;;
         kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
         [0-9]*) postgres "$part"; dump_tools "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, wagtail, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, wagtail, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
     esac
 done

@@ -19,8 +19,8 @@ pub(crate) fn upgrade_bin() -> &'static Path {
 }
 
 impl Postgres {
-    /// Debian's server, which has PostGIS.
-    pub(crate) fn with_postgis() -> Arc<Postgres> {
+    /// Debian's server, which has PostGIS, pg_partman and pg_repack.
+    pub(crate) fn with_extensions() -> Arc<Postgres> {
         Self::installed(Path::new(DEBIAN_BIN), &[])
     }
 

@@ -7,6 +7,7 @@ mod keys;
 mod migrated;
 mod partition_keys;
 mod requests;
+mod routine;
 mod rule;
 mod tables;
 

@@ -314,7 +314,7 @@ fn random_tables_have_debeziums_records() {
     let java = &mut Connect::start(&worker.set("plugin.path", &plugins));
     let sites = [
         Site {
-            postgres: Postgres::with_postgis(),
+            postgres: Postgres::with_extensions(),
             extension: "postgis",
             types: types::POSTGIS,
         },
