@@ -48,7 +48,7 @@ impl UnpublishedTable {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KnownPartitions {
     oids: HashSet<u32>,
-    /// The OID of each published table and of each root, by `schema.table`.
+    /// The OID of each table that is or was published, and of each root, by `schema.table`.
     names: HashMap<String, u32>,
 }
 
@@ -60,11 +60,13 @@ impl KnownPartitions {
         if oids.is_empty() {
             return Self::default();
         }
-        let labels = known.published.labels().into_iter();
-        Self {
-            oids,
-            names: labels.map(|(oid, label)| (label, oid)).collect(),
+        let mut names = HashMap::new();
+        for ((schema, table), holder) in known.published.holders() {
+            names.insert(format!("{schema}.{table}"), holder.oid());
         }
+        let labels = known.published.labels().into_iter();
+        names.extend(labels.map(|(oid, label)| (label, oid)));
+        Self { oids, names }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
