@@ -139,7 +139,7 @@ pub(in crate::source) fn shows_all_rows(oid: u32) -> String {
 /// sees `pg_class` as of the snapshot, and the function as it is now.
 pub(in crate::source) fn rewritten(oid: u32) -> String {
     format!(
-        "SELECT oid FROM pg_class WHERE oid IN ({}) AND relfilenode <> pg_relation_filenode(oid)",
+        "SELECT oid FROM pg_class WHERE oid = ANY (ARRAY({})) AND relfilenode <> pg_relation_filenode(oid)",
         with_descendants(&oid_array([oid]))
     )
 }

@@ -117,7 +117,7 @@ impl<'a> Catalog<'a> {
 
     /// A table, followed by those that it is a partition or child of, highest OID first. None is described.
     pub(crate) async fn lineage(self, oid: u32) -> Result<Vec<Table>, Failure> {
-        let condition = is_in(&with_ancestors(&oid_array([oid])));
+        let condition = is_in_tree(&with_ancestors(&oid_array([oid])));
         let mut tables = self.read_tables(&select(LISTED, &condition)).await?;
         tables.sort_by_key(|table| (table.oid != oid, u32::MAX - table.oid));
         Ok(tables)
@@ -175,7 +175,7 @@ impl<'a> Catalog<'a> {
         let sql = format!(
             "WITH wanted AS (SELECT c.oid {FROM} AND {condition}) {} UNION ALL {}",
             select(&fields, &is_in("TABLE wanted")),
-            select(&format!("{LISTED}, {KEYS}"), &is_in(&relatives))
+            select(&format!("{LISTED}, {KEYS}"), &is_in_tree(&relatives))
         );
         Ok(table::assemble(self.read_tables(&sql).await?))
     }
@@ -212,6 +212,11 @@ fn is_in(query: &str) -> String {
     format!("c.oid IN ({query})")
 }
 
+/// [`is_in`] for a recursive query. The planner expects hundreds of rows from one, and would scan all of `pg_class`.
+fn is_in_tree(query: &str) -> String {
+    format!("c.oid = ANY (ARRAY({query}))")
+}
+
 /// An SQL array.
 pub(crate) fn oid_array(oids: impl IntoIterator<Item = u32>) -> String {
     let oids: Vec<String> = oids.into_iter().map(|oid| oid.to_string()).collect();
@@ -228,9 +233,11 @@ fn with_ancestors(oids: &str) -> String {
     walk(oids, "inhrelid", "inhparent")
 }
 
+/// Each step is a subquery, because a join would scan all of `pg_inherits` even for one table.
 fn walk(oids: &str, from: &str, to: &str) -> String {
     format!(
         "WITH RECURSIVE tree (oid) AS (SELECT unnest({oids}) \
-         UNION SELECT {to} FROM pg_inherits JOIN tree ON {from} = tree.oid) SELECT oid FROM tree"
+         UNION SELECT unnest(ARRAY(SELECT {to} FROM pg_inherits WHERE {from} = tree.oid)) FROM tree) \
+         SELECT oid FROM tree"
     )
 }

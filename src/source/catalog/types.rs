@@ -24,18 +24,20 @@ const NO_MODIFIER: i32 = -1;
 
 /// A true array is what its element names as its array: `name` and `point` have elements too. The
 /// vectors (22 and 30) pass for arrays, as they do in Debezium.
+///
+/// This runs for each table, which has two types of its own. A join with `wanted` would scan all of them.
 const TYPES: &str = "WITH RECURSIVE wanted (oid) AS (\
     SELECT unnest($1) UNION \
-    SELECT CASE t.typtype WHEN 'd' THEN t.typbasetype ELSE t.typelem END \
-    FROM wanted JOIN pg_type t USING (oid) LEFT JOIN pg_type e ON e.oid = t.typelem \
-    WHERE t.typtype = 'd' OR e.typarray = t.oid OR t.oid IN (22, 30)) \
+    SELECT (SELECT CASE t.typtype WHEN 'd' THEN t.typbasetype ELSE t.typelem END \
+    FROM pg_type t LEFT JOIN pg_type e ON e.oid = t.typelem WHERE t.oid = wanted.oid \
+    AND (t.typtype = 'd' OR e.typarray = t.oid OR t.oid IN (22, 30))) FROM wanted) \
     SELECT to_json(r) FROM (SELECT t.oid::bigint, n.nspname AS schema, t.typname AS name, t.typtype AS class, \
     t.typbasetype::bigint AS base, t.typtypmod AS modifier, \
     CASE WHEN e.typarray = t.oid OR t.oid IN (22, 30) THEN t.typelem::bigint ELSE 0 END AS element, \
     ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder) AS labels, \
     n.nspname = ANY (current_schemas(true)) AS is_in_search_path \
-    FROM wanted JOIN pg_type t USING (oid) JOIN pg_namespace n ON n.oid = t.typnamespace \
-    LEFT JOIN pg_type e ON e.oid = t.typelem) r";
+    FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace \
+    LEFT JOIN pg_type e ON e.oid = t.typelem WHERE t.oid = ANY (ARRAY(TABLE wanted))) r";
 
 #[derive(Debug, Deserialize)]
 struct TypeRow {
