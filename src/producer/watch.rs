@@ -10,6 +10,7 @@
 //! request, and metadata counts as fresh for 250 ms. A missing topic or a new topic id ends the
 //! attempt.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +81,9 @@ type Response = Result<Vec<TopicDescription>, Code>;
 
 pub(super) struct TopicWatch {
     topics: Vec<WatchedTopic>,
+    /// The indexes of the topics that the last lookup included, or that the next one must include. Each new topic
+    /// can start a lookup, so a lookup must not visit the idle ones.
+    active: BTreeSet<usize>,
     lookup: Option<oneshot::Receiver<Response>>,
     lookup_began: Instant,
     interval: Duration,
@@ -96,6 +100,7 @@ impl TopicWatch {
     pub(super) fn new() -> Self {
         Self {
             topics: Vec::new(),
+            active: BTreeSet::new(),
             lookup: None,
             lookup_began: Instant::now(),
             interval: INTERVAL,
@@ -108,6 +113,7 @@ impl TopicWatch {
 
     /// Adds a topic whose metadata was fetched at `verified_at`, and returns its index.
     pub(super) fn add(&mut self, name: Arc<str>, verified_at: Instant) -> usize {
+        self.active.insert(self.topics.len());
         self.topics.push(WatchedTopic {
             name,
             id: None,
@@ -129,7 +135,10 @@ impl TopicWatch {
     /// scheduled, and the record belongs in [`TopicWatch::hold`].
     pub(super) fn admit(&mut self, index: usize, now: Instant) -> bool {
         let topic = &mut self.topics[index];
-        topic.is_used = true;
+        if !topic.is_used {
+            topic.is_used = true;
+            self.active.insert(index);
+        }
         let previous = topic.last_record_at.replace(now);
         // Most records share their time with the previous one.
         let was_idle = previous.is_some_and(|at| at != now && now - at >= 2 * self.interval);
@@ -159,6 +168,7 @@ impl TopicWatch {
     /// lookup.
     pub(super) fn mark_unverified_ack(&mut self, index: usize, now: Instant) {
         self.topics[index].unverified_ack_at = Some(now);
+        self.active.insert(index);
         // Look up soon: a deletion before that lookup would be reported as one with records in
         // flight.
         let soon = now + 2 * self.interval;
@@ -176,9 +186,12 @@ impl TopicWatch {
     }
 
     pub(super) fn has_unverified_acks(&self) -> bool {
-        self.topics
-            .iter()
+        self.active_topics()
             .any(|topic| topic.unverified_ack_at.is_some())
+    }
+
+    fn active_topics(&self) -> impl Iterator<Item = &WatchedTopic> {
+        self.active.iter().map(|&index| &self.topics[index])
     }
 
     /// Makes a lookup due now, unless one is running or lookups are failing.
@@ -205,13 +218,15 @@ impl TopicWatch {
             return;
         }
         let mut names = Vec::new();
-        for topic in &mut self.topics {
+        self.active.retain(|&index| {
+            let topic = &mut self.topics[index];
             topic.is_in_lookup = std::mem::take(&mut topic.is_used)
                 || !topic.waiting.is_empty()
                 || topic.unverified_ack_at.is_some()
                 || has_records(&topic.name);
             names.extend(topic.is_in_lookup.then(|| Arc::clone(&topic.name)));
-        }
+            topic.is_in_lookup
+        });
         self.due_at = (!names.is_empty()).then_some(now + SLOW_INTERVAL);
         if names.is_empty() {
             return;
@@ -258,10 +273,13 @@ impl TopicWatch {
         }
         // Descriptions come in the order of the request.
         let mut descriptions = response.unwrap_or_default().into_iter();
-        let topics = self.topics.iter_mut().filter(|topic| topic.is_in_lookup);
-        let results = topics
-            .filter_map(|topic| topic.update(descriptions.next(), self.lookup_began, now))
-            .collect();
+        let mut results = Vec::new();
+        for &index in &self.active {
+            let topic = &mut self.topics[index];
+            if topic.is_in_lookup {
+                results.extend(topic.update(descriptions.next(), self.lookup_began, now));
+            }
+        }
         if self.failures > 0 || self.waiting().next().is_some() {
             let retry_at = self.lookup_began + self.interval;
             self.due_at = self.due_at.map(|at| at.min(retry_at));
@@ -284,7 +302,7 @@ impl TopicWatch {
 
     /// Each topic with waiting records, and since when they wait.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (Instant, &Arc<str>)> {
-        let topics = self.topics.iter();
+        let topics = self.active_topics();
         topics.filter_map(|topic| Some((topic.waiting.first()?.1.tracking.queued_at, &topic.name)))
     }
 }

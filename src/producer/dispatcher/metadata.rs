@@ -130,7 +130,8 @@ impl Dispatcher {
 
     /// Records how long records have waited, and fails the producer if it has stalled.
     fn check_waiting_records(&mut self) {
-        let sent = self.queues.iter().filter_map(|queue| {
+        let sent = self.busy_queues.iter().filter_map(|&index| {
+            let queue = &self.queues[index];
             let batch = queue.in_flight().front()?;
             Some((batch.queued_at, batch.sent_at, &queue.topic))
         });

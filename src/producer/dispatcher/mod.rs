@@ -9,7 +9,7 @@
 mod metadata;
 mod policy;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,6 +109,10 @@ pub(super) struct Dispatcher {
     partitioner: Partitioner,
     topics: BTreeMap<Arc<str>, Topic>,
     queues: Vec<PartitionQueue>,
+    /// The indexes of the queues with records waiting or in flight.
+    busy_queues: BTreeSet<usize>,
+    /// The indexes of the queues with an acknowledgement since the last commit.
+    uncommitted_queues: BTreeSet<usize>,
     brokers: Vec<Broker>,
     transactional: bool,
     policy: SendPolicy,
@@ -146,6 +150,8 @@ impl Dispatcher {
             acks,
             topics: BTreeMap::new(),
             queues: Vec::new(),
+            busy_queues: BTreeSet::new(),
+            uncommitted_queues: BTreeSet::new(),
             brokers: Vec::new(),
             transactional,
             policy,
@@ -213,6 +219,7 @@ impl Dispatcher {
         if queue.is_idle() {
             queue.broker = queue.leader;
             self.brokers[queue.broker].busy += 1;
+            self.busy_queues.insert(index);
         }
         queue.push(copy);
         self.schedule(index);
@@ -244,7 +251,7 @@ impl Dispatcher {
         }
         self.refresh_metadata_if_due(now, urgency);
         if urgency == Urgency::Flush {
-            for index in 0..self.queues.len() {
+            for index in self.busy_queues.clone() {
                 while self.queues[index].is_ready(true) && self.can_send_more() {
                     self.send(index, 0);
                 }
@@ -298,6 +305,9 @@ impl Dispatcher {
         let index = *topic.queues.get(partition as usize)?;
         let queue = &mut self.queues[index];
         let (batch, is_contiguous) = queue.acknowledged(offset)?;
+        if self.transactional {
+            self.uncommitted_queues.insert(index);
+        }
         self.ends
             .set_partition(&queue.topic, partition as usize, queue.end);
         metadata::record_wait(&mut self.delayed, &queue.topic, now - batch.queued_at);
@@ -307,7 +317,10 @@ impl Dispatcher {
         let broker = &mut self.brokers[queue.broker];
         broker.in_flight[batch.client] -= 1;
         broker.pacing.on_acknowledged(batch.sent_at, now);
-        broker.busy -= u32::from(queue.is_idle());
+        if queue.is_idle() {
+            broker.busy -= 1;
+            self.busy_queues.remove(&index);
+        }
         self.sent_bytes -= batch.bytes;
         self.stall.acknowledged(batch.sent_at, now);
         self.schedule(index);
@@ -315,7 +328,8 @@ impl Dispatcher {
     }
 
     pub(super) fn on_commit(&mut self) {
-        for queue in &mut self.queues {
+        for index in std::mem::take(&mut self.uncommitted_queues) {
+            let queue = &mut self.queues[index];
             if queue.on_commit() {
                 self.ends
                     .set_partition(&queue.topic, queue.partition as usize, queue.end);
