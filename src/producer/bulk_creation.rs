@@ -19,6 +19,9 @@ use crate::kafka::{Inspector, Leaders, TopicSpec, list_topics, spawn_detached};
 
 /// A KRaft controller creates at most 10,000 partitions in one request.
 const TOPICS_PER_REQUEST: usize = 250;
+/// That limit also applies to the topics that a broker creates for one metadata request. librdkafka sends such
+/// a request about once a second, so these groups are larger.
+const TOPICS_PER_LOOKUP: usize = 1_000;
 
 /// How long to wait for the next topic to appear.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -47,11 +50,23 @@ pub(super) async fn create_missing(
     }
     let client = Arc::clone(producer.client());
     let appeared = spawn_detached(move || {
-        // librdkafka asks for all new handles in one metadata request, which creates their topics with the
-        // broker's defaults. CreateTopics would use those of the controller.
-        let wanted = topics.iter().filter(|_| asks_broker);
-        let _handles = Vec::from_iter(wanted.map(|topic| TopicHandle::new(&client, topic)));
-        wait_for(&topics, || list_topics(client.client()).unwrap_or_default())
+        let list = || list_topics(client.client()).unwrap_or_default();
+        let topics = Vec::from_iter(topics);
+        if !asks_broker {
+            return wait_for(&topics, list);
+        }
+        let mut listed = Leaders::new();
+        for group in topics.chunks(TOPICS_PER_LOOKUP) {
+            // librdkafka asks for all new handles in one metadata request, which creates their topics with the
+            // broker's defaults. CreateTopics would use those of the controller.
+            let _handles =
+                Vec::from_iter(group.iter().map(|topic| TopicHandle::new(&client, topic)));
+            listed = wait_for(group, list);
+            if !group.iter().any(|topic| listed.contains_key(topic)) {
+                break;
+            }
+        }
+        listed
     });
     Ok(appeared.await.unwrap_or_default())
 }
@@ -81,10 +96,11 @@ async fn create_by_groups(
 }
 
 /// Lists the topics until all have appeared, or no further one does. Blocks.
-fn wait_for(topics: &BTreeSet<String>, list: impl Fn() -> Leaders) -> Leaders {
+fn wait_for(topics: &[String], list: impl Fn() -> Leaders) -> Leaders {
     let mut most = 0;
     let mut progressed_at = Instant::now();
     loop {
+        let began = Instant::now();
         let listed = list();
         let count = topics.iter().filter(|it| listed.contains_key(*it)).count();
         if count > most {
@@ -94,6 +110,7 @@ fn wait_for(topics: &BTreeSet<String>, list: impl Fn() -> Leaders) -> Leaders {
         if count == topics.len() || progressed_at.elapsed() > PATIENCE {
             return listed;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        // Large listings would otherwise take the CPU time that the broker needs for the new topics.
+        std::thread::sleep((4 * began.elapsed()).clamp(POLL_INTERVAL, PATIENCE));
     }
 }

@@ -33,8 +33,9 @@ const ADMIN_IDLE: Duration = Duration::from_secs(10);
 /// cluster. That response can be large, so connectors with few topics never ask for it.
 const LIST_AFTER: (usize, Duration) = (8, Duration::from_millis(100));
 
-/// How long that listing is used.
-const LISTING_AGE: Duration = Duration::from_secs(10);
+/// That listing is discarded when no topic was taken from it for this long. An old entry is safe, because a record
+/// waits for fresh metadata before it gets a partition.
+const LISTING_IDLE: Duration = Duration::from_secs(10);
 
 /// Decides whether a lookup is recent enough to reject a record. It holds the time at which the
 /// current events were read: a limit that was raised before an event was written must apply to that
@@ -56,6 +57,7 @@ pub(super) struct Topics {
     /// When each unfinished lookup began. Its caller may cancel and repeat it, such as for a commit.
     unfinished: BTreeMap<String, Instant>,
     listing: Option<(Leaders, Instant)>,
+    listing_used_at: Instant,
     creation: Option<TopicCreation>,
     admin_properties: KafkaProperties,
     /// The admin client, with the time of its last use.
@@ -76,6 +78,7 @@ impl Topics {
             lookup_time: Duration::ZERO,
             unfinished: BTreeMap::new(),
             listing: None,
+            listing_used_at: Instant::now(),
             creation,
             admin_properties,
             admin: None,
@@ -169,10 +172,12 @@ impl Topics {
             self.listing = Some((listed, Instant::now()));
         }
         let (listed, at) = self.listing.as_mut()?;
-        if at.elapsed() > LISTING_AGE {
+        if self.listing_used_at.max(*at).elapsed() > LISTING_IDLE {
             listed.clear();
         }
-        Some((listed.remove(topic)?, *at))
+        let leaders = listed.remove(topic)?;
+        self.listing_used_at = Instant::now();
+        Some((leaders, *at))
     }
 
     async fn find_or_create(
