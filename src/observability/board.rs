@@ -30,6 +30,8 @@ pub(super) struct Board {
     state_since: Instant,
     /// When the connector's current series of starts and retries began; `None` in all other states.
     interrupted_since: Option<Instant>,
+    /// The steps that any start of the connector has reached.
+    startup_steps: Vec<&'static str>,
     /// The total of records that Kafka has acknowledged, or that a sink has processed, at the last
     /// report.
     acknowledged: u64,
@@ -60,6 +62,7 @@ impl Board {
             state: State::Starting,
             state_since: now.monotonic,
             interrupted_since: Some(now.monotonic),
+            startup_steps: Vec::new(),
             acknowledged: 0,
             delivery: StallTimer::default(),
             last_error: None,
@@ -120,6 +123,23 @@ impl Board {
                 .concerns
                 .retain(ConcernKind::AwaitedTable, &Default::default());
             self.interrupted_since = Some(now.monotonic);
+        }
+    }
+
+    /// Restarts the startup timer at a new `step`. Attempts that repeat the same steps make no progress.
+    pub(super) fn startup_reached(&mut self, step: &'static str, now: Now) {
+        if self.state == State::Starting && !self.startup_steps.contains(&step) {
+            self.startup_steps.push(step);
+            self.interrupted_since = Some(now.monotonic);
+        }
+    }
+
+    /// Restarts the stall timers of a snapshot for which Kafka is working, so that it may not be reading.
+    pub(super) fn snapshot_advanced(&mut self, now: Now) {
+        if self.state == State::Snapshotting {
+            let is_waiting = self.delivery.is_running();
+            self.delivery.observe(is_waiting, true, now);
+            self.source.received_at = now.monotonic;
         }
     }
 

@@ -2,7 +2,7 @@ use super::*;
 use crate::common::error::Class;
 use crate::common::lsn::Lsn;
 use crate::observability::reports::{
-    About, Backlog, Direction, Progress, Queue, ServerHealth, Trouble,
+    About, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, Trouble,
 };
 
 fn reporter() -> (Reporter, Now) {
@@ -303,6 +303,57 @@ fn acknowledgements_of_other_partitions_do_not_hide_a_stalled_one() {
             "{second}"
         );
     }
+}
+
+#[test]
+fn a_snapshot_is_stalled_only_while_neither_tables_nor_kafka_advance() {
+    let (reporter, start) = reporter();
+    let stalls_at = |second| {
+        let mut reasons = Vec::new();
+        stalls(&reporter.board(), later(start, second), &mut reasons);
+        reasons.concat()
+    };
+    let finish_empty_table = |tables_done, second| {
+        let view = SnapshotView {
+            tables_done,
+            ..SnapshotView::default()
+        };
+        reporter
+            .board()
+            .source
+            .snapshot(Some(view), later(start, second));
+    };
+    reporter.board().source.server(sample(1_000, start), start);
+    reporter
+        .board()
+        .state(State::Snapshotting, later(start, 20));
+    assert_eq!(stalls_at(50), "");
+    reporter.board().snapshot_advanced(later(start, 50));
+    assert_eq!(stalls_at(80), "");
+
+    finish_empty_table(1, 80);
+    finish_empty_table(2, 110);
+    finish_empty_table(2, 130);
+    assert_eq!(stalls_at(140), "");
+    assert!(stalls_at(141).contains("nothing has arrived"));
+
+    // Records of an open Kafka transaction do not count as delivered.
+    reporter.board().queue(waiting(), 0, later(start, 150));
+    reporter.board().snapshot_advanced(later(start, 170));
+    finish_empty_table(3, 190);
+    assert_eq!(stalls_at(200), "");
+    assert!(stalls_at(201).contains("without an acknowledgement"));
+}
+
+#[test]
+fn only_a_new_step_restarts_the_startup_timer() {
+    let (reporter, start) = reporter();
+    let mut board = reporter.board();
+    board.startup_reached("first", later(start, 20));
+    board.state(retrying(1), later(start, 30));
+    board.state(State::Starting, later(start, 31));
+    board.startup_reached("first", later(start, 50));
+    assert_eq!(board.interrupted_for(later(start, 60)).as_secs(), 40);
 }
 
 #[test]

@@ -103,7 +103,7 @@ pub(super) struct SourceBoard {
     /// The highest LSN that was ever delivered. Delivering earlier records again after a retry does
     /// not count as progress.
     delivered_max: Option<Lsn>,
-    received_at: Instant,
+    pub(super) received_at: Instant,
     queue: Queue,
     snapshot: Option<SnapshotView>,
     /// The topic that must become available before a source can send its next record.
@@ -158,7 +158,8 @@ impl SourceBoard {
             };
         self.delivery_progress
             .interrupted(has_failed.then_some(lasted), now);
-        if matches!(previous, State::Paused | State::Standby { .. }) {
+        if matches!(previous, State::Paused | State::Standby { .. }) || *next == State::Snapshotting
+        {
             // The connector has not been reading, so Postgres is not to blame for the silence.
             self.received_at = now.monotonic;
         }
@@ -283,7 +284,8 @@ impl SourceBoard {
     }
 
     pub(super) fn snapshot(&mut self, snapshot: Option<SnapshotView>, now: Now) {
-        if snapshot.map(|view| view.rows) != self.snapshot.map(|view| view.rows) {
+        let done = |view: SnapshotView| (view.tables_done, view.rows);
+        if snapshot.map(done) != self.snapshot.map(done) {
             self.received_at = now.monotonic;
         }
         self.snapshot = snapshot;

@@ -140,6 +140,16 @@ impl Telemetry {
         self.reporter.board().source.snapshot(progress, Now::read());
     }
 
+    /// Reports that Kafka has created topics for the initial snapshot, or acknowledged some of its records.
+    pub(crate) fn snapshot_advanced(&self) {
+        self.reporter.board().snapshot_advanced(Now::read());
+    }
+
+    /// Reports that a start has reached `step`, so that a long start does not count as stalled.
+    pub(crate) fn startup_reached(&self, step: &'static str) {
+        self.reporter.board().startup_reached(step, Now::read());
+    }
+
     /// Reports that Kafka has acknowledged the whole initial snapshot.
     pub fn snapshot_completed(&self) {
         self.reporter

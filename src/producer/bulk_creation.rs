@@ -28,11 +28,12 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Creates those of the `topics` that are missing, by the `topic.creation` groups or else by the broker. Returns
-/// the cluster's topics afterwards.
+/// the cluster's topics afterwards. Calls `on_progress` whenever further topics were created.
 pub(super) async fn create_missing(
     mut topics: BTreeSet<String>,
     producer: &Client,
     creation: Option<(&TopicCreation, Inspector)>,
+    on_progress: impl Fn() + Send + Sync + 'static,
 ) -> Result<Leaders, Failure> {
     let client = Arc::clone(producer.client());
     let listed = spawn_detached(move || list_topics(client.client()).ok());
@@ -46,14 +47,14 @@ pub(super) async fn create_missing(
     info!(count = topics.len(), "creating the missing topics");
     let asks_broker = creation.is_none();
     if let Some((creation, admin)) = creation {
-        create_by_groups(&topics, creation, &admin).await?;
+        create_by_groups(&topics, creation, &admin, &on_progress).await?;
     }
     let client = Arc::clone(producer.client());
     let appeared = spawn_detached(move || {
         let list = || list_topics(client.client()).unwrap_or_default();
         let topics = Vec::from_iter(topics);
         if !asks_broker {
-            return wait_for(&topics, list);
+            return wait_for(&topics, list, &on_progress);
         }
         let mut listed = Leaders::new();
         for group in topics.chunks(TOPICS_PER_LOOKUP) {
@@ -61,7 +62,7 @@ pub(super) async fn create_missing(
             // broker's defaults. CreateTopics would use those of the controller.
             let _handles =
                 Vec::from_iter(group.iter().map(|topic| TopicHandle::new(&client, topic)));
-            listed = wait_for(group, list);
+            listed = wait_for(group, list, &on_progress);
             if !group.iter().any(|topic| listed.contains_key(topic)) {
                 break;
             }
@@ -75,6 +76,7 @@ async fn create_by_groups(
     topics: &BTreeSet<String>,
     creation: &TopicCreation,
     admin: &Inspector,
+    on_progress: &impl Fn(),
 ) -> Result<(), Failure> {
     let mut groups = Vec::new();
     for topic in topics {
@@ -91,12 +93,13 @@ async fn create_by_groups(
             debug!(code = ?error.code, "the topics are created one by one");
             break;
         }
+        on_progress();
     }
     Ok(())
 }
 
 /// Lists the topics until all have appeared, or no further one does. Blocks.
-fn wait_for(topics: &[String], list: impl Fn() -> Leaders) -> Leaders {
+fn wait_for(topics: &[String], list: impl Fn() -> Leaders, on_progress: &impl Fn()) -> Leaders {
     let mut most = 0;
     let mut progressed_at = Instant::now();
     loop {
@@ -105,6 +108,7 @@ fn wait_for(topics: &[String], list: impl Fn() -> Leaders) -> Leaders {
         let count = topics.iter().filter(|it| listed.contains_key(*it)).count();
         if count > most {
             most = count;
+            on_progress();
             progressed_at = Instant::now();
         }
         if count == topics.len() || progressed_at.elapsed() > PATIENCE {

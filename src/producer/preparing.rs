@@ -79,8 +79,12 @@ impl Producer {
     }
 
     /// Creates the missing ones of topics that will soon get records. Each must still be prepared. Cancel-safe.
-    pub(crate) async fn expect_topics(&mut self, topics: BTreeSet<String>) -> Result<(), Failure> {
-        let creation = self.topics.expect(topics, &self.client);
+    pub(crate) async fn expect_topics(
+        &mut self,
+        topics: BTreeSet<String>,
+        on_progress: impl Fn() + Send + Sync + 'static,
+    ) -> Result<(), Failure> {
+        let creation = self.topics.expect(topics, &self.client, on_progress);
         self.dispatcher.keep_sending_during(creation).await
     }
 

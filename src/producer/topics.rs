@@ -143,13 +143,14 @@ impl Topics {
         &mut self,
         topics: BTreeSet<String>,
         producer: &Client,
+        on_progress: impl Fn() + Send + Sync + 'static,
     ) -> Result<(), Failure> {
         if topics.len() < LIST_AFTER.0 {
             return Ok(());
         }
         let admin = self.creation.is_some().then(|| self.admin()).transpose()?;
-        let mut listed =
-            create_missing(topics, producer, self.creation.as_ref().zip(admin)).await?;
+        let creation = self.creation.as_ref().zip(admin);
+        let mut listed = create_missing(topics, producer, creation, on_progress).await?;
         listed.retain(|name, _| !self.partitions.contains_key(name));
         self.listing = Some((listed, Instant::now()));
         Ok(())

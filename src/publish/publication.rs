@@ -211,6 +211,7 @@ pub(super) async fn prepare(
     let session = &ready.session;
     let connector = &context.connector;
     let horizon = &context.observers.horizon;
+    context.telemetry.startup_reached("tables checked");
     // First, because the next step may remove these tables from the publication.
     let deselected =
         report_deselected(session, connector, &context.ownership, &context.table_log).await?;
@@ -230,6 +231,7 @@ pub(super) async fn prepare(
     log.report_late(session, &context.connector, &context.ownership, telemetry)
         .await?;
     log.report_records(session, connector, telemetry).await?;
+    telemetry.startup_reached("publication prepared");
     Ok(report)
 }
 

@@ -57,7 +57,7 @@ pub(super) async fn take(
     }
     let taken = if connector.change_events.is_some() {
         let topics = topics_of_rows(&ready.session, connector, &rows).await;
-        let creation = ready.pipeline.sender.producer.expect_topics(topics);
+        let creation = ready.pipeline.sender.expect_topics(topics);
         let stop = &context.control.stop;
         stop.run_until_cancelled(creation).await.transpose()?;
         let mut rows = Box::pin(ChangeRows::new(rows, connector, ready)).await?;
@@ -189,6 +189,7 @@ async fn produce_rows<R: TableRows>(
             },
             _ = ticks.tick() => {
                 reporter.report(&snapshot.progress());
+                reporter.report_acknowledged(pipeline.sender.producer.acknowledged_records());
                 pipeline.update_metrics();
             }
             () = std::future::ready(()), if reads && holds => {
@@ -315,6 +316,7 @@ struct ProgressReporter<'c> {
     name: &'static str,
     began: Instant,
     last_logged: Instant,
+    acknowledged: u64,
 }
 
 impl<'c> ProgressReporter<'c> {
@@ -325,6 +327,7 @@ impl<'c> ProgressReporter<'c> {
             name,
             began,
             last_logged: began,
+            acknowledged: 0,
         }
     }
 
@@ -339,6 +342,14 @@ impl<'c> ProgressReporter<'c> {
                 "{} in progress",
                 self.name
             );
+        }
+    }
+
+    /// With exactly-once delivery, the metrics count records only at a commit, which can be minutes away.
+    fn report_acknowledged(&mut self, records: u64) {
+        if records > self.acknowledged {
+            self.acknowledged = records;
+            self.context.telemetry.snapshot_advanced();
         }
     }
 

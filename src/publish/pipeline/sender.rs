@@ -1,5 +1,7 @@
 //! Passes records to the producer, and reports what becomes of them.
 
+use std::collections::BTreeSet;
+
 use super::late::LateRecords;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -89,6 +91,16 @@ impl Sender {
         self.producer.prepare_for(record).await?;
         self.renew_if_late(record, origin, Now::read());
         Ok(self.add_topic(&record.topic))
+    }
+
+    /// Creates the missing ones of the topics that a snapshot will write to. Cancel-safe.
+    pub(in crate::publish) async fn expect_topics(
+        &mut self,
+        topics: BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let telemetry = self.telemetry.clone();
+        let on_progress = move || telemetry.snapshot_advanced();
+        self.producer.expect_topics(topics, on_progress).await
     }
 
     /// Looks up or creates a topic, for [`Sender::find_topic`].
