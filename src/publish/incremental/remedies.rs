@@ -17,7 +17,7 @@ use crate::publish::requests::{ComparisonResult, SnapshotReceipt};
 use crate::records::record_shape;
 use crate::source::incremental::{Range, Wanted};
 use crate::source::row::Change;
-use crate::source::tables::CapturedTables;
+use crate::source::tables::{CapturedTables, LayoutEffect};
 
 /// How long the catalog must show no further schema change before automatic snapshots are queued.
 const QUIET: Duration = Duration::from_secs(10);
@@ -62,9 +62,12 @@ impl IncrementalSnapshots {
     }
 
     pub(super) fn record_layout(&mut self, change: &Change<'_>) {
-        if self.queue.known.add_layout(&self.connector, change) {
+        let effect = self.queue.known.add_layout(&self.connector, change);
+        if effect != LayoutEffect::None {
             self.cycle.must_list |= self.queue.known.has_many_layouts();
             self.remedies.list_at.get_or_insert(Instant::now() + QUIET);
+        }
+        if effect == LayoutEffect::Stored {
             self.store_marks();
         }
     }

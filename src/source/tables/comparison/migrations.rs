@@ -230,7 +230,7 @@ impl KnownTables {
         table: &CapturedTable,
     ) -> Vec<Finding> {
         let name = name_hash(&table.definition.relation);
-        let layouts = Vec::from_iter(self.layouts.extract_if(.., |it| it.name == name));
+        let layouts = self.layouts.take_named(name);
         let listed = ListedTable::new(connector, &table.definition);
         self.judge_layouts(&layouts, table.origin.oid, &listed)
     }

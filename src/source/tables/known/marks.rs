@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use super::entry::Mark;
 use super::facts::Layout;
+use super::layouts::LayoutEffect;
 use super::{KnownTables, MAX_LAYOUTS};
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
@@ -111,22 +112,17 @@ impl KnownTables {
     }
 
     /// Keeps the columns of `change`, a table's first change after a Relation message, if they differ from the
-    /// stored definition. Returns whether they differ, in which case the catalog must be listed.
-    pub(crate) fn add_layout(&mut self, connector: &SourceConnector, change: &Change<'_>) -> bool {
+    /// stored definition. The catalog must then be listed.
+    pub(crate) fn add_layout(
+        &mut self,
+        connector: &SourceConnector,
+        change: &Change<'_>,
+    ) -> LayoutEffect {
         let layout = Layout::of(connector, change);
-        let is_new = self
-            .definition(layout.oid)
-            .is_none_or(|it| !layout.is_that_of(it));
-        if is_new {
-            self.layouts.retain(|it| {
-                it.oid != layout.oid
-                    || it.name != layout.name
-                    || it.columns != layout.columns
-                    || it.key != layout.key
-            });
-            self.layouts.push(layout);
+        match self.definition(layout.oid) {
+            Some(stored) if layout.is_that_of(stored) => LayoutEffect::None,
+            _ => self.layouts.push(layout),
         }
-        is_new
     }
 
     pub(crate) fn has_layouts(&self) -> bool {
@@ -140,7 +136,7 @@ impl KnownTables {
     }
 
     pub(crate) fn begin_listing(&mut self) {
-        for layout in &mut self.layouts {
+        for layout in self.layouts.iter_mut() {
             layout.precedes_listing = true;
         }
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod entry;
 pub(super) mod facts;
+pub(super) mod layouts;
 mod marks;
 pub(super) mod published;
 #[cfg(test)]
@@ -17,7 +18,8 @@ use crate::config::internal::SourceConnector;
 use crate::observability::LastComparison;
 use crate::offset::{DriftMark, Own, OwnTables, TableWait};
 use entry::{Membership, TableEntry, Unprobed, hash_of_lists};
-use facts::{EnumFact, Layout, StoredTable};
+use facts::{EnumFact, StoredTable};
+use layouts::Layouts;
 use published::{Parent, PublishedTables};
 
 /// How many column layouts from the stream the offset stores until they are compared with the catalog.
@@ -47,7 +49,7 @@ pub(crate) struct KnownTables {
     /// The enum types of the columns, by OID.
     pub(super) enums: BTreeMap<u32, EnumFact>,
     /// The column layouts from the stream that wait for the next listing, oldest first.
-    pub(super) layouts: Vec<Layout>,
+    pub(super) layouts: Layouts,
     pub(crate) last_comparison: Option<LastComparison>,
 }
 
