@@ -93,7 +93,7 @@ impl Restrictions {
                     }
                     before
                 });
-                let possible = unlisted.get(&part.selected_oid).copied();
+                let possible = unlisted.get(&part.selected_oid);
                 let possible = possible.into_iter().flatten();
                 let mut before = certain.chain(possible.map(|root| part.possibly_under(root)));
                 let loss = before.find_map(|before| part.loss(rules, &before));
@@ -136,18 +136,20 @@ impl Restrictions {
 
     /// Returns, for the OID of each selected table that is new since `earlier`, the partitioned tables from which
     /// it may have been detached.
-    fn unlisted_roots(&self, earlier: &LastListing) -> HashMap<u32, &[PossibleRoot]> {
+    fn unlisted_roots(&self, earlier: &LastListing) -> HashMap<u32, Vec<&PossibleRoot>> {
         let Some(listed) = &earlier.tables else {
             return HashMap::new();
         };
-        let roots = self.possible_roots.iter();
-        let mut roots: HashMap<_, _> = roots.map(|(oid, roots)| (*oid, &roots[..])).collect();
+        let mut unlisted: HashSet<u32> = self.parts.iter().map(|it| it.selected_oid).collect();
         for part in &self.parts {
             if listed.contains(&part.restriction.oid) {
-                roots.remove(&part.selected_oid);
+                unlisted.remove(&part.selected_oid);
             }
         }
-        roots
+        unlisted
+            .into_iter()
+            .map(|oid| (oid, self.possible_roots.of(oid)))
+            .collect()
     }
 
     /// Returns the table names from an offset of 0.5.0 or earlier that must stay stored, because their tables exist

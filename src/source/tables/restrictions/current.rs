@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::exclusions::Exclusions;
 use super::hiding::{Hiding, TableProbe};
 use super::part::Part;
-use super::possible_roots::{PossibleRoot, RootCandidates, possible_roots};
+use super::possible_roots::{PossibleRoots, RootCandidates};
 use super::stored::{NumberedColumn, TableRestriction};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
@@ -26,8 +26,7 @@ pub(crate) struct Restrictions {
     pub(super) existing: HashSet<u32>,
     pub(super) filter: TableFilter,
     pub(super) exclusions: Exclusions,
-    /// For the OID of a selected table, the partitioned tables from which it may have been detached.
-    pub(super) possible_roots: HashMap<u32, Vec<PossibleRoot>>,
+    pub(super) possible_roots: PossibleRoots,
 }
 
 /// What [`Restrictions`] need from the catalog, besides the selected tables and the publication.
@@ -145,9 +144,9 @@ impl Restrictions {
         let can_hide = has_hiding_rules(connector, publication)
             || parts.iter().chain(&roots).any(Part::is_transformed);
         let possible_roots = if can_hide {
-            possible_roots(&rows.candidates, connector, publication, tables)
+            PossibleRoots::new(&rows.candidates, connector, publication, tables)
         } else {
-            HashMap::new()
+            PossibleRoots::default()
         };
         Ok(Self {
             exclusions,

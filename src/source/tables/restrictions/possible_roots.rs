@@ -5,12 +5,13 @@ use std::collections::{HashMap, HashSet};
 
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
-use crate::source::catalog::{Catalog, Publication, Table, TableName};
+use crate::source::catalog::{Catalog, Column, Publication, Table, TableName};
 use crate::source::resolved::RuleNames;
 
 /// A partitioned table that a selected table may have belonged to.
 #[derive(Debug, Clone)]
 pub(super) struct PossibleRoot {
+    pub(super) table: Table,
     pub(super) name: TableName,
     /// Its name, and those of its own roots.
     pub(super) rule_names: Vec<String>,
@@ -37,28 +38,46 @@ impl RootCandidates {
     }
 }
 
-/// By the OID of each of the `tables` that may have been detached.
-pub(super) fn possible_roots(
-    RootCandidates { roots, detached }: &RootCandidates,
-    connector: &SourceConnector,
-    publication: &Publication,
-    tables: &[Table],
-) -> HashMap<u32, Vec<PossibleRoot>> {
-    let with_roots = |table: &Table| {
-        let columns = table.columns.iter().filter(|it| !it.generated);
+/// The roots are matched with a table only on request. With a schema for each tenant, every table can match thousands.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PossibleRoots {
+    pub(super) roots: Vec<PossibleRoot>,
+    /// By OID, the columns of each selected table that may have been detached.
+    pub(super) detached: HashMap<u32, Vec<Column>>,
+}
+
+impl PossibleRoots {
+    pub(super) fn new(
+        RootCandidates { roots, detached }: &RootCandidates,
+        connector: &SourceConnector,
+        publication: &Publication,
+        tables: &[Table],
+    ) -> Self {
+        let roots = roots.iter().map(|root| PossibleRoot {
+            table: root.clone(),
+            name: root.configured_name(&connector.tables),
+            rule_names: RuleNames::of(root, &connector.tables).into_names(),
+            column_list: publication.has_column_list(root),
+            row_filter: publication.has_row_filter(root),
+        });
+        let tables = tables.iter().filter(|it| detached.contains(&it.oid));
+        Self {
+            roots: roots.collect(),
+            detached: tables.map(|it| (it.oid, it.columns.clone())).collect(),
+        }
+    }
+
+    /// Returns the partitioned tables from which the selected table `oid` may have been detached.
+    pub(super) fn of(&self, oid: u32) -> Vec<&PossibleRoot> {
+        let Some(columns) = self.detached.get(&oid) else {
+            return Vec::new();
+        };
+        let columns = columns.iter().filter(|it| !it.generated);
         let columns = Vec::from_iter(columns.map(|it| (it.name.as_str(), it.type_oid)));
-        let roots = roots
+        self.roots
             .iter()
-            .filter(|root| root.oid != table.oid && !root.ancestors.contains(&table.oid))
-            .filter(|root| root.may_be_root_of(&columns))
-            .map(|root| PossibleRoot {
-                name: root.configured_name(&connector.tables),
-                rule_names: RuleNames::of(root, &connector.tables).into_names(),
-                column_list: publication.has_column_list(root),
-                row_filter: publication.has_row_filter(root),
-            });
-        (table.oid, roots.collect())
-    };
-    let tables = tables.iter().filter(|it| detached.contains(&it.oid));
-    tables.map(with_roots).collect()
+            .filter(|root| root.table.oid != oid && !root.table.ancestors.contains(&oid))
+            .filter(|root| root.table.may_be_root_of(&columns))
+            .collect()
+    }
 }

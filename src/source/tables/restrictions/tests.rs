@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use super::hiding::Hiding;
 use super::part::Part;
-use super::possible_roots::PossibleRoot;
+use super::possible_roots::{PossibleRoot, PossibleRoots};
 use super::stored::TableRestriction;
 use super::{LastListing, Restriction, Restrictions};
 use crate::config::{ColumnRules, Pattern};
@@ -108,6 +108,7 @@ fn a_possible_root_counts_only_for_a_table_that_is_new_since_a_listing() {
     let mut rules = ColumnRules::default();
     rules.filter.exclude = vec![Pattern::new("s.root.ssn").unwrap()];
     let root = |name: &str, column_list| PossibleRoot {
+        table: Default::default(),
         name: TableName::default(),
         rule_names: vec![name.to_owned()],
         column_list,
@@ -122,7 +123,10 @@ fn a_possible_root_counts_only_for_a_table_that_is_new_since_a_listing() {
     ] {
         let mut now = Restrictions {
             parts: vec![part(1, "s.a", false)],
-            possible_roots: HashMap::from([(1, vec![root])]),
+            possible_roots: PossibleRoots {
+                roots: vec![root],
+                detached: HashMap::from([(1, Vec::new())]),
+            },
             ..Restrictions::default()
         };
         let mut earlier = LastListing {
@@ -134,7 +138,7 @@ fn a_possible_root_counts_only_for_a_table_that_is_new_since_a_listing() {
         assert_eq!(losses.len(), usize::from(is_lost), "{earlier:?}");
         // The loss outlasts its root.
         earlier.restrictions = now.to_remember(&rules, &earlier, &losses);
-        now.possible_roots.clear();
+        now.possible_roots.roots.clear();
         assert_eq!(now.losses(&rules, &earlier).len(), losses.len());
     }
 }
