@@ -39,6 +39,15 @@ pub(super) async fn check_change_events(
     let null_remedies = null_defaults::remedies(connector);
     let ancestors = BTreeSet::from_iter(tables.iter().flat_map(|it| it.ancestors.clone()));
     let ancestors = catalog.tables(&Vec::from_iter(ancestors)).await?;
+    let roots = tables
+        .iter()
+        .flat_map(Table::with_partitions)
+        .chain(&ancestors);
+    let full_roots = BTreeSet::from_iter(
+        roots
+            .filter(|it| it.partitioned && it.identity == 'f')
+            .map(|it| it.oid),
+    );
     let oids = tables
         .iter()
         .flat_map(Table::with_partitions)
@@ -62,7 +71,7 @@ pub(super) async fn check_change_events(
         let mut surprises = surprises(connector, table, &columns, &storage);
         let generated = unsent_generated(connector, table, &rule_names, publication);
         surprises.extend((!generated.is_empty()).then_some((Surprise::Generated, generated)));
-        if has_full_identity_only_above(connector, table, &senders, &ancestors) {
+        if has_full_identity_only_above(connector, &senders, &full_roots) {
             surprises.push((Surprise::RootIdentity, Vec::new()));
         }
         if !null_remedies.is_empty() && !columns.defaulted.is_empty() {
@@ -129,17 +138,13 @@ fn unsent_generated<'t>(
         .collect()
 }
 
-/// Whether a partition whose rows are sent lacks the full identity that one of its ancestors has. `ancestors`
-/// has those above the selected `table`.
+/// Whether a partition whose rows are sent lacks the full identity that one of its ancestors has. `full`
+/// has the OIDs of the partitioned tables with a full identity.
 fn has_full_identity_only_above(
     connector: &SourceConnector,
-    table: &Table,
     senders: &[&Table],
-    ancestors: &[Table],
+    full: &BTreeSet<u32>,
 ) -> bool {
-    let roots = table.with_partitions().chain(ancestors);
-    let roots = roots.filter(|it| it.partitioned && it.identity == 'f');
-    let full = BTreeSet::from_iter(roots.map(|it| it.oid));
     let mut leaves = senders.iter().flat_map(|it| it.published_as(false));
     (connector.routing.update_events || connector.routing.delete_events)
         && leaves.any(|it| it.identity != 'f' && it.ancestors.iter().any(|oid| full.contains(oid)))

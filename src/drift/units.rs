@@ -129,13 +129,18 @@ impl<'c> ConnectorTables<'c> {
             Selection::All => {}
             Selection::Matching(request) => {
                 let matcher = request.matcher();
-                let mut names = Vec::from_iter(units.iter().flat_map(|it| self.names_of(it)));
+                let roots_by_leaf = self.captured.roots_by_leaf();
+                let mut names = Vec::from_iter(
+                    units
+                        .iter()
+                        .flat_map(|it| Self::names_of(it, &roots_by_leaf)),
+                );
                 names.extend(unpublished.iter().map(String::as_str));
                 names.extend(roots.iter().map(|it| it.label.as_str()));
                 if let Some(text) = matcher.unmatched(&names).first() {
                     return Err(Failure::config(format!("no selected table matches {text}")));
                 }
-                units.retain(|it| matcher.selects(&self.names_of(it)));
+                units.retain(|it| matcher.selects(&Self::names_of(it, &roots_by_leaf)));
                 roots.retain(|it| matcher.selects(&[it.label.as_str()]));
                 let leaves = roots.iter().flat_map(|it| it.leaves.values());
                 let leaves = BTreeSet::from_iter(leaves.map(label));
@@ -143,7 +148,8 @@ impl<'c> ConnectorTables<'c> {
             }
             Selection::Named(labels) => {
                 units.retain(|it| labels.contains(it.label()));
-                let is_gone = |name: &&String| units.iter().all(|it| it.label() != name.as_str());
+                let found = BTreeSet::from_iter(units.iter().map(Unit::label));
+                let is_gone = |name: &&String| !found.contains(name.as_str());
                 unpublished = labels.iter().filter(is_gone).cloned().collect();
                 roots.clear();
             }
@@ -156,8 +162,11 @@ impl<'c> ConnectorTables<'c> {
     }
 
     /// The names by which `--table` selects a unit.
-    fn names_of(&self, unit: &Unit<'c>) -> Vec<&'c str> {
-        let root = self.captured.partitioned_table_of(unit.first);
+    fn names_of(
+        unit: &Unit<'c>,
+        roots_by_leaf: &BTreeMap<u32, &'c PartitionedTable>,
+    ) -> Vec<&'c str> {
+        let root = roots_by_leaf.get(&unit.first.origin.oid).copied();
         let names = unit.tables().flat_map(|it| [&it.label, &it.selected_as]);
         names
             .chain(root.map(|it| &it.label))
@@ -186,15 +195,26 @@ impl<'c> ConnectorTables<'c> {
             let routing = route_table(self.connector, &it.name.0, &it.name.1);
             !matches!(routing, TableRouting::Filtered)
         });
+        let positions = tables.iter().enumerate();
+        let mut unmerged = BTreeMap::from_iter(positions.map(|(at, it)| (it.origin.oid, at)));
+        let mut former = self.former_partitions();
         let mut units = Vec::new();
         for root in &self.captured.partitioned {
-            let is_leaf = |table: &&CapturedTable| root.leaves.contains_key(&table.origin.oid);
-            let leaves = Vec::from_iter(tables.iter().copied().filter(is_leaf));
-            if let Some(unit) = self.merge(root, &leaves) {
-                tables.retain(|it| !is_leaf(it));
+            let positions = BTreeSet::from_iter(
+                root.leaves
+                    .keys()
+                    .filter_map(|oid| unmerged.get(oid).copied()),
+            );
+            let leaves = Vec::from_iter(positions.into_iter().map(|at| tables[at]));
+            let former = former.remove(&root.oid).unwrap_or_default();
+            if let Some(unit) = self.merge(root, &leaves, former) {
+                for oid in root.leaves.keys() {
+                    unmerged.remove(oid);
+                }
                 units.push(unit);
             }
         }
+        tables.retain(|it| unmerged.contains_key(&it.origin.oid));
         units.extend(tables.into_iter().map(|first| Unit {
             first,
             merged: None,
@@ -203,14 +223,18 @@ impl<'c> ConnectorTables<'c> {
     }
 
     /// `None` unless the `leaves` share a topic, in which the key of `root` keeps their rows apart.
-    fn merge(&self, root: &'c PartitionedTable, leaves: &[&'c CapturedTable]) -> Option<Unit<'c>> {
+    fn merge(
+        &self,
+        root: &'c PartitionedTable,
+        leaves: &[&'c CapturedTable],
+        mut former: Vec<&'c PublishedTable>,
+    ) -> Option<Unit<'c>> {
         let (&first, siblings) = leaves.split_first()?;
         let topic = self.topic(&first.name)?;
         let has_topic = |name: &(String, String)| self.topic(name).as_ref() == Some(&topic);
         if root.key.is_none() || leaves.iter().any(|it| it.is_outbox || !has_topic(&it.name)) {
             return None;
         }
-        let mut former = self.published.former_partitions(root);
         former.retain(|it| has_topic(&it.name));
         if siblings.is_empty() && former.is_empty() {
             return None;
@@ -226,13 +250,15 @@ impl<'c> ConnectorTables<'c> {
     fn left_behind(&self, roots: &[&PartitionedTable], units: &[Unit<'_>]) -> Vec<LeftBehind> {
         let tables = self.captured.tables.iter();
         let used = BTreeSet::from_iter(tables.filter_map(|it| self.topic(&it.name)));
+        let former = self.former_partitions();
+        let labels = BTreeSet::from_iter(units.iter().map(Unit::label));
         let of_root = |root: &&PartitionedTable| {
             let options = self.connector.change_events.as_ref();
             let is_pruned = options.is_some_and(|it| it.is_pruned(&root.label));
-            let former = self.published.former_partitions(root).into_iter();
+            let former = former.get(&root.oid).into_iter().flatten();
             let former = former.filter(|_| !is_pruned);
             let topics = former.filter_map(|it| Some((self.topic(&it.name)?, label(&it.name))));
-            let is_merged = units.iter().any(|it| it.label() == root.label);
+            let is_merged = labels.contains(root.label.as_str());
             LeftBehind {
                 root: root.oid,
                 label: if is_merged {
@@ -246,6 +272,11 @@ impl<'c> ConnectorTables<'c> {
             }
         };
         roots.iter().map(of_root).collect()
+    }
+
+    fn former_partitions(&self) -> BTreeMap<u32, Vec<&'c PublishedTable>> {
+        self.published
+            .former_partitions_by_root(&self.captured.partitioned)
     }
 
     fn topic(&self, (schema, table): &(String, String)) -> Option<String> {

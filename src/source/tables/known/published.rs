@@ -150,10 +150,37 @@ impl PublishedTables {
     /// Returns the published tables that were partitions of `root` and no longer are. A table whose parent is
     /// unknown is included, because it may have belonged to any root.
     pub(crate) fn former_partitions(&self, root: &PartitionedTable) -> Vec<&PublishedTable> {
-        let attached = BTreeSet::from_iter(root.leaves.values());
-        let tables = self.all();
-        let tables = tables.filter(|it| it.parent.is(root) || it.parent == Parent::Unknown);
-        tables.filter(|it| !attached.contains(&it.name)).collect()
+        let mut by_root = self.former_partitions_by_root(std::slice::from_ref(root));
+        by_root.remove(&root.oid).unwrap_or_default()
+    }
+
+    /// Returns [`Self::former_partitions`] for each of the `roots`, by OID.
+    pub(crate) fn former_partitions_by_root(
+        &self,
+        roots: &[PartitionedTable],
+    ) -> BTreeMap<u32, Vec<&PublishedTable>> {
+        let by_label = BTreeMap::from_iter(roots.iter().map(|it| (&it.label, it.oid)));
+        let attached = roots
+            .iter()
+            .map(|it| (it.oid, BTreeSet::from_iter(it.leaves.values())));
+        let attached = BTreeMap::from_iter(attached);
+        let mut former: BTreeMap<u32, Vec<&PublishedTable>> = BTreeMap::new();
+        for table in self.all() {
+            let candidates: BTreeSet<&u32> = match &table.parent {
+                Parent::None => continue,
+                Parent::Root(oid, label) => by_label.get(label).into_iter().chain([oid]).collect(),
+                Parent::Unknown => attached.keys().collect(),
+            };
+            for root in candidates {
+                if attached
+                    .get(root)
+                    .is_some_and(|names| !names.contains(&table.name))
+                {
+                    former.entry(*root).or_default().push(table);
+                }
+            }
+        }
+        former
     }
 
     /// Whether `root` may have had a partition whose name, and so whose topic, the offset does not have.

@@ -24,7 +24,7 @@ impl CapturedTables {
     }
 
     /// Returns [`Self::partitioned_table_of`] for all partitions, by OID.
-    pub(in crate::source::tables) fn roots_by_leaf(&self) -> BTreeMap<u32, &PartitionedTable> {
+    pub(crate) fn roots_by_leaf(&self) -> BTreeMap<u32, &PartitionedTable> {
         let mut roots = BTreeMap::new();
         for root in &self.partitioned {
             for leaf in root.leaves.keys() {
