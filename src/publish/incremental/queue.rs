@@ -30,6 +30,9 @@ const STORED_FAILURES: usize = 20;
 /// How many snapshots of named keys may be queued. Their keys enlarge every offset.
 const MAX_KEY_JOBS: usize = 4;
 
+/// How often the known tables are stored while all of them get snapshots with deferred progress.
+const DEFERRED_WRITES: usize = 10;
+
 const ANOTHER: &str = "another snapshot of this table has failed: ";
 
 /// A queued or running incremental snapshot of one table, as stored in the offset.
@@ -139,6 +142,8 @@ pub(super) struct Queue {
     pub(super) listed_oids: Option<BTreeSet<u32>>,
     /// Whether the known tables have changed since they were last encoded.
     pub(super) is_known_outdated: bool,
+    /// How many snapshots with deferred progress have cleared their marks since then.
+    unstored_completions: usize,
     pub(super) ended: Vec<EndedSnapshot>,
     /// The OIDs of the tables that get no automatic snapshot because a mask or filter no longer applies to them.
     pub(super) withheld: HashSet<u32>,
@@ -170,6 +175,7 @@ impl Queue {
             known,
             encoded_known: stored.known,
             is_known_outdated: false,
+            unstored_completions: 0,
             ended,
             withheld: HashSet::new(),
             start,
@@ -179,7 +185,7 @@ impl Queue {
     /// Encodes the snapshot queue for the offset and passes it to `store`. Returns the checkpoint number that
     /// `store` assigns.
     pub(super) fn checkpoint(&mut self, store: impl FnOnce(SnapshotMembers) -> u64) -> u64 {
-        if self.is_known_outdated {
+        if self.is_known_outdated || self.are_completions_due() {
             self.encode_known();
         }
         let failed = self.ended.iter().rev().filter(|it| it.has_failed());
@@ -288,9 +294,22 @@ impl Queue {
         self.is_known_outdated = true;
     }
 
+    fn are_completions_due(&self) -> bool {
+        let tables = self.listed_oids.as_ref().map_or(0, BTreeSet::len);
+        self.unstored_completions > tables / DEFERRED_WRITES
+            || (self.unstored_completions > 0 && self.unblocked_automatic_jobs() == 0)
+    }
+
+    pub(super) fn unblocked_automatic_jobs(&self) -> usize {
+        let jobs = self.work.jobs.iter();
+        jobs.filter(|it| it.follows_migration && it.obstacle.is_none())
+            .count()
+    }
+
     /// Encodes the known tables for the next checkpoint, and returns whether their text has changed.
     fn encode_known(&mut self) -> bool {
         self.is_known_outdated = false;
+        self.unstored_completions = 0;
         let encoded = self.known.encode();
         let has_changed = encoded.is_some() && encoded != self.encoded_known;
         if has_changed {
@@ -559,9 +578,16 @@ impl Queue {
                 && !matches!(job.wanted, Wanted::Where(_) | Wanted::Keys(_)),
             recorded: None,
         };
+        let was_deferred = job.wanted == Wanted::All && self.known.end_deferral(job.oid);
         // Other rows do not make up for those that a failure has left out.
         if is_whole && self.known.is_marked(job.oid) {
             self.known.complete_snapshot(job.oid);
+            if was_deferred {
+                self.unstored_completions += 1;
+            } else {
+                self.is_known_outdated = true;
+            }
+        } else if was_deferred {
             self.is_known_outdated = true;
         }
         let earlier = self

@@ -29,6 +29,10 @@ const LONGEST_BURST: Duration = Duration::from_secs(300);
 /// Further tables stay marked until there is room.
 const MAX_AUTOMATIC_JOBS: usize = 8;
 
+/// Above this many automatic snapshots, the offset records their completion in groups. Each change of a mark
+/// rewrites the state of all tables.
+const BULK_SNAPSHOTS: usize = 100;
+
 /// A series of schema changes in quick succession. Automatic snapshots wait for its end.
 #[derive(Clone, Copy)]
 struct Burst {
@@ -158,6 +162,11 @@ impl IncrementalSnapshots {
         if self.remedies.burst.is_some() || self.remedies.eligible.is_empty() {
             return;
         }
+        let is_bulk = self.remedies.eligible.len() > BULK_SNAPSHOTS;
+        // Each addition waits for an offset, so several share one.
+        if is_bulk && self.queue.unblocked_automatic_jobs() > 1 {
+            return;
+        }
         for table in &captured.tables {
             let oid = table.origin.oid;
             if !self.remedies.eligible.contains(&oid) || !self.queue.known.needs_snapshot(oid) {
@@ -175,7 +184,11 @@ impl IncrementalSnapshots {
             if !self.has_whole_job(oid) {
                 self.queue.add_after_migration(table);
                 self.checkpoints.store_before_publishing();
-                self.store_marks();
+                if is_bulk {
+                    self.queue.known.defer_progress(oid);
+                } else {
+                    self.store_marks();
+                }
             }
         }
     }
@@ -219,6 +232,9 @@ impl IncrementalSnapshots {
             // The snapshot of an unmarked table changes nothing, and encoding all tables for each one is slow.
             if !known.has_layouts() && !known.is_marked(oid) {
                 return;
+            }
+            if !known.has_layouts() && known.is_progress_deferred(oid) {
+                return known.begin_snapshot(oid);
             }
             let tables = self.catalog.tables();
             if let Some(table) = tables.iter().find(|it| it.origin.oid == oid) {

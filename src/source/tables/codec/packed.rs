@@ -67,8 +67,8 @@ impl Migrations {
             writer.oid(*oid);
             writer.number(mark.causes.iter().copied().map(bit).sum::<u64>());
             writer.lsn(mark.lsn);
-            writer
-                .number(u8::from(mark.has_snapshot_begun) + 2 * u8::from(mark.was_snapshot_queued));
+            let flags = u8::from(mark.has_snapshot_begun) + 2 * u8::from(mark.was_snapshot_queued);
+            writer.number(if mark.is_progress_deferred { 0 } else { flags });
         }
         writer.size(state.enums.len());
         for (oid, labels) in &state.enums {
@@ -281,6 +281,7 @@ impl Reader {
             lsn,
             has_snapshot_begun: flags & 1 != 0,
             was_snapshot_queued: flags & 2 != 0,
+            is_progress_deferred: false,
         };
         Some((oid, mark))
     }

@@ -148,3 +148,24 @@ fn a_damaged_text_is_rejected_or_can_be_stored_again() {
         }
     }
 }
+
+#[test]
+fn a_deferred_snapshot_is_still_needed_after_a_restart_until_it_has_ended() {
+    let pack = |state: &KnownTables| json!(Migrations::of(state)).to_string();
+    let mut state = KnownTables::default();
+    state.raise(OID, MarkCause::ColumnAdded, 0);
+    let marked = pack(&state);
+
+    state.note_queued_snapshot(OID);
+    state.defer_progress(OID);
+    state.begin_snapshot(OID);
+    assert!(!state.needs_snapshot(OID));
+    assert_eq!(pack(&state), marked);
+    assert!(unpack(&marked).unwrap().needs_snapshot(OID));
+
+    assert!(state.end_deferral(OID));
+    let failed = unpack(&pack(&state)).unwrap();
+    assert!(failed.is_marked(OID) && !failed.needs_snapshot(OID));
+    state.complete_snapshot(OID);
+    assert!(!unpack(&pack(&state)).unwrap().is_marked(OID));
+}

@@ -54,6 +54,8 @@ pub(crate) struct Mark {
     /// Whether a snapshot was queued or begun since the table's last schema change. If that snapshot fails or is
     /// stopped, no automatic snapshot follows.
     pub(crate) was_snapshot_queued: bool,
+    /// Whether the offset omits both flags, so that a restart repeats the snapshot unless the offset has its result.
+    pub(crate) is_progress_deferred: bool,
 }
 
 /// Returns a hash that changes when a table or partition is added to the publication again, or when `sender`, the

@@ -183,6 +183,23 @@ impl KnownTables {
         }
     }
 
+    /// Keeps the queued snapshot of the table `oid` out of its stored mark, until [`Self::end_deferral`].
+    pub(crate) fn defer_progress(&mut self, oid: u32) {
+        if let Some(mark) = self.mark_mut(oid) {
+            mark.is_progress_deferred = true;
+        }
+    }
+
+    pub(crate) fn is_progress_deferred(&self, oid: u32) -> bool {
+        self.mark(oid).is_some_and(|it| it.is_progress_deferred)
+    }
+
+    /// Returns whether the table's progress was deferred.
+    pub(crate) fn end_deferral(&mut self, oid: u32) -> bool {
+        self.mark_mut(oid)
+            .is_some_and(|it| std::mem::take(&mut it.is_progress_deferred))
+    }
+
     /// Marks the topic of the table `oid` as lacking rows that were never streamed. Returns whether that mark is
     /// new.
     pub(crate) fn mark_unsent_rows(&mut self, oid: u32) -> bool {
