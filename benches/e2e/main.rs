@@ -36,6 +36,7 @@ mod read_back;
 mod reconcile;
 mod recovery;
 mod report;
+mod scale;
 mod shadow;
 mod sink;
 mod tables;
@@ -58,7 +59,10 @@ fn main() {
     if options.part("guards") {
         guards::measure(&options);
     }
-    if options.only(&["sink", "guards"]) {
+    if options.part("scale") {
+        scale::measure(&options);
+    }
+    if options.only(&["sink", "guards", "scale"]) {
         return support::cleanup::finish();
     }
     let stage = backlog::Stage::open(&options);

@@ -41,17 +41,17 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
     measure_many_tables(kafka);
 }
 
-fn print_target(what: &str, found: f64, limit: f64) {
+pub(crate) fn print_target(what: &str, found: f64, limit: f64) {
     let verdict = if found <= limit { "met" } else { "MISSED" };
     println!("target {what} <= {limit:.2}: {found:.2}, {verdict}");
 }
 
-fn size(record: &Record) -> usize {
+pub(crate) fn size(record: &Record) -> usize {
     let parts = record.key.iter().chain(&record.value);
     BATCH_OVERHEAD + parts.map(Vec::len).sum::<usize>()
 }
 
-fn read_offsets(scene: &Scene) -> Vec<Record> {
+pub(crate) fn read_offsets(scene: &Scene) -> Vec<Record> {
     consumer::read(&scene.kafka.bootstrap(), &[&scene.offset_topic()])
 }
 

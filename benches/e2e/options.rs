@@ -21,6 +21,7 @@ const PARTS: &[&str] = &[
     "memory",
     "drift",
     "tables",
+    "scale",
     "catalog",
     "offsets",
     "recovery",
@@ -83,6 +84,8 @@ pub(crate) struct Options {
     /// Rows of the bulk job, and events of the single transaction, in `bulk`.
     pub(crate) bulk_rows: u64,
     pub(crate) bulk_events: u64,
+    /// The tables of the smaller and the larger database in `scale`.
+    pub(crate) scale_tables: [usize; 2],
     /// Connectors of the fleet.
     pub(crate) fleet: usize,
     /// Connector properties for walpost over the benchmark's own.
@@ -122,6 +125,11 @@ impl Options {
             read_back_rows: {
                 let largest = number("BENCH_READ_BACK_ROWS").unwrap_or(10_000_000);
                 [largest / 10, largest / 2, largest]
+            },
+            scale_tables: {
+                let most = usize::try_from(number("BENCH_SCALE_TABLES").unwrap_or(10_000).max(20))
+                    .unwrap();
+                [most / 10, most]
             },
             memory_tables: list("BENCH_MEMORY"),
             memory_rows: number("BENCH_MEMORY_ROWS").unwrap_or(10_000_000),
