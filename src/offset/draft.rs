@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use super::backlog::Backlog;
 use super::snapshots::{KNOWN, WORK};
 use super::value::{LOST_ROOTS, TABLES};
 
@@ -16,6 +17,8 @@ pub(super) struct Draft {
     /// A shared member is null here, which keeps its place in the order.
     pub(super) members: Map<String, Value>,
     shared: Vec<SharedMember>,
+    /// See [`SnapshotMembers::backlog`](super::SnapshotMembers::backlog).
+    pub(super) backlog: Option<Backlog>,
 }
 
 impl Draft {
@@ -39,6 +42,9 @@ impl Draft {
         for (name, text) in self.shared {
             self.members.insert(name.to_owned(), Value::from(&*text));
         }
+        if let Some(backlog) = self.backlog {
+            backlog.insert_into(&mut self.members);
+        }
         self.members
     }
 
@@ -53,6 +59,7 @@ impl From<Map<String, Value>> for Draft {
         let mut draft = Self {
             members,
             shared: Vec::new(),
+            backlog: None,
         };
         for name in [TABLES, LOST_ROOTS, WORK, KNOWN] {
             if let Some(Value::String(text)) = draft.members.get(name) {

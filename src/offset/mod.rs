@@ -3,6 +3,7 @@
 //! This module owns the offset stores and the startup decision. It never touches Kafka's data
 //! topics or the slot.
 
+mod backlog;
 mod doubt;
 mod draft;
 mod drift;
@@ -31,6 +32,7 @@ use std::sync::OnceLock;
 
 use serde_json::{Map, Value};
 
+pub(crate) use backlog::Backlog;
 pub(crate) use doubt::{Doubt, ExistingRows};
 use draft::Draft;
 pub(crate) use drift::{Drift, DriftCause, DriftMark};

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Map, Value};
 
+use super::backlog::Backlog;
 use super::draft::Draft;
 use crate::common::lsn::Lsn;
 
@@ -25,6 +26,20 @@ pub(crate) struct SnapshotMembers {
     pub(crate) work: Option<Arc<str>>,
     /// The tables that need no automatic snapshot, by OID.
     pub(crate) known: Option<Arc<str>>,
+    /// The part of the queue that `work` leaves out, which may be empty. It is set while a snapshot runs, and never
+    /// in a loaded offset.
+    pub(crate) backlog: Option<Backlog>,
+}
+
+impl SnapshotMembers {
+    /// Returns `work` with its backlog.
+    pub(crate) fn whole_work(&self) -> Option<Arc<str>> {
+        let work = self.work.as_ref()?;
+        Some(match &self.backlog {
+            Some(backlog) => backlog.joined_with(work).into(),
+            None => Arc::clone(work),
+        })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -63,8 +78,10 @@ impl SnapshotLog {
     pub(super) fn recalled(offset: Option<&Map<String, Value>>) -> Self {
         let member = |name| offset?.get(name)?.as_str().map(Arc::from);
         let current = SnapshotMembers {
-            work: member(WORK),
+            // The end of a partial queue would look like the end of all its snapshots.
+            work: member(WORK).filter(|_| !offset.is_some_and(Backlog::is_missing_from)),
             known: member(KNOWN),
+            backlog: None,
         };
         Self(Mutex::new(SnapshotVersions {
             current,
@@ -160,6 +177,7 @@ impl SnapshotLog {
             state.current = version.members;
             state.encoded += 1;
         }
+        draft.backlog.clone_from(&state.current.backlog);
         for (name, text) in [(WORK, &state.current.work), (KNOWN, &state.current.known)] {
             if let Some(text) = text {
                 draft.share(name, Arc::clone(text));
@@ -209,7 +227,11 @@ mod tests {
             (20, "move", false),
         ] {
             let work = Some(text.into());
-            log.push(lsn(at), SnapshotMembers { work, known: None }, awaits_rows);
+            let members = SnapshotMembers {
+                work,
+                ..SnapshotMembers::default()
+            };
+            log.push(lsn(at), members, awaits_rows);
         }
         log.on_delivered(lsn(10), false);
         assert_eq!(

@@ -24,6 +24,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
+use super::backlog::{BACKLOG, Backlog};
 use super::draft::{Draft, SharedMember};
 use super::ownership;
 use super::snapshots::WORK;
@@ -127,13 +128,21 @@ impl Splitter {
 
     pub(super) fn split(&mut self, mut draft: Draft) -> Result<RecordValues, Failure> {
         let mut state = draft.shared().to_vec();
-        // The progress of a snapshot changes with each chunk, so a short one stays in the offset record.
-        state.retain(|(name, text)| *name != WORK || text.len() > self.threshold);
+        // The progress of a running snapshot changes with each chunk, so it stays in the offset record.
+        let is_running = draft.backlog.is_some();
+        state.retain(|(name, text)| *name != WORK || (!is_running && text.len() > self.threshold));
+        draft.backlog.take_if(|it| it.text.is_empty());
+        if let Some(backlog) = &draft.backlog {
+            state.push((BACKLOG, Arc::clone(&backlog.text)));
+        }
         let bytes: usize = state.iter().map(|(_, text)| text.len()).sum();
         let mut tables = None;
         if bytes > self.threshold {
             for (name, _) in &state {
                 draft.remove(name);
+            }
+            if let Some(backlog) = draft.backlog.take() {
+                backlog.add_positions(&mut draft.members);
             }
             self.stored.take_if(|stored| !stored.is_current(&state));
             match &mut self.stored {
@@ -253,6 +262,9 @@ impl TablesRecord {
         let is_pair = Reference::of(&offset_record).is_some_and(|it| it.hash == self.hash);
         let mut members = without_reference(if is_pair { offset_record } else { self.members });
         members.extend(self.state);
+        if let Some(backlog) = Backlog::take_from(&mut members) {
+            backlog.insert_into(&mut members);
+        }
         members
     }
 }

@@ -3,7 +3,7 @@ use serde_json::json;
 
 use super::*;
 use crate::offset::StoredOffset;
-use crate::offset::snapshots::KNOWN;
+use crate::offset::snapshots::{KNOWN, SnapshotLog};
 use crate::offset::value::tables_key;
 
 type Members = Map<String, Value>;
@@ -168,5 +168,34 @@ proptest! {
         changed[at] = byte;
         let joined = join(&record, &changed);
         prop_assert!(joined.is_none() || joined == join(&record, RELEASED));
+    }
+}
+
+#[test]
+fn a_backlog_is_stored_once_and_read_as_a_part_of_the_queue() {
+    let draft = |work: &str, cursor| {
+        let mut draft = Draft::from(offset(1, "k", Some(work)));
+        draft.backlog = Some(Backlog {
+            text: ",b,c".into(),
+            cursor,
+            insert_at: 2,
+        });
+        draft
+    };
+    let whole = |work: &str| offset(1, "k", Some(work));
+    let unsplit = splitter(THRESHOLD).split(draft("[a]", 0)).unwrap();
+    assert_eq!(parse(&unsplit.offset), whole("[a,b,c]"));
+
+    let mut splitter = splitter(0);
+    let (tables, receipt) = splitter.split(draft("[a]", 0)).unwrap().tables.unwrap();
+    splitter.on_stored(receipt);
+    assert_eq!(join(&Members::new(), &tables), Some(whole("[a,b,c]")));
+    for (work, cursor, expected) in [("[b,a]", 2, "[b,c,a]"), ("[c]", 4, "[c]"), ("[c]", 5, "")] {
+        let values = splitter.split(draft(work, cursor)).unwrap();
+        assert!(values.tables.is_none());
+        let record = parse(&values.offset);
+        assert_eq!(record["walpost_snapshots_cursor"], cursor);
+        assert_eq!(join(&record, &tables), Some(whole(expected)));
+        assert_eq!(SnapshotLog::recalled(Some(&record)).current().work, None);
     }
 }

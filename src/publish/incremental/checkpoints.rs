@@ -72,6 +72,10 @@ impl Checkpoints {
         self.is_dirty = false;
     }
 
+    pub(super) fn has_replies(&self) -> bool {
+        !self.replies.is_empty()
+    }
+
     pub(super) fn send_due_replies(&mut self) {
         let stored = self.stored;
         for reply in self.replies.extract_if(.., |it| it.checkpoint <= stored) {

@@ -108,11 +108,17 @@ impl IncrementalSnapshots {
 
     /// Ends the running snapshot with the result `state`, and queues any automatic snapshots that now have room.
     pub(super) fn end_job(&mut self, state: SnapshotPhase, cause: Option<&str>) {
-        self.queue.end(0, state, cause);
+        // Other jobs neither take the room of an automatic snapshot nor delay one.
+        let job = self.queue.work.jobs.front();
+        let makes_room =
+            job.is_some_and(|it| it.follows_migration || self.queue.known.needs_snapshot(it.oid));
+        if let Some(id) = self.queue.work.jobs.front_id() {
+            self.queue.end(id, state, cause);
+        }
         self.cycle.abandon_job();
         self.stream.uncommitted.scan = None;
         self.checkpoints.is_dirty = true;
-        if let Some(captured) = self.catalog.listed.clone() {
+        if makes_room && let Some(captured) = self.catalog.listed.clone() {
             self.queue_automatic(&captured);
         }
     }
@@ -296,7 +302,7 @@ impl IncrementalSnapshots {
         job.obstacle = Some((cause, since.unwrap_or_else(Instant::now)));
         if has_others && job.scan.rows == 0 {
             job.scan.suspend();
-            jobs.rotate_left(1);
+            jobs.move_front_to_back();
             self.stream.uncommitted.scan = None;
             self.checkpoints.is_dirty = true;
         }

@@ -8,7 +8,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::queue::Job;
+use super::jobs::Job;
 use super::{IncrementalSnapshots, SnapshotCall};
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::record::TableIndex;
@@ -94,13 +94,12 @@ impl IncrementalSnapshots {
         let Some(((table, wanted), setback)) = state.job.zip(state.setback) else {
             return;
         };
-        let mut jobs = self.queue.work.jobs.iter();
-        let Some(index) = jobs.position(|it| it.table == table && it.wanted == wanted) else {
+        let Some(id) = self.queue.work.jobs.find(&table, &wanted) else {
             return;
         };
         match setback {
-            Setback::Rejected(cause) => self.queue.end(index, SnapshotPhase::Failed, Some(&cause)),
-            Setback::Delayed(cause) if index == 0 => {
+            Setback::Rejected(cause) => self.queue.end(id, SnapshotPhase::Failed, Some(&cause)),
+            Setback::Delayed(cause) if self.queue.work.jobs.front_id() == Some(id) => {
                 self.postpone(&Failure::retriable(cause));
                 self.cycle.pause(PAUSE);
             }
@@ -111,6 +110,7 @@ impl IncrementalSnapshots {
 
 impl Drop for IncrementalSnapshots {
     fn drop(&mut self) {
+        self.flush_report();
         self.calls.incoming.close();
         let unread = std::iter::from_fn(|| self.calls.incoming.try_recv().ok());
         let unread = unread.filter_map(|call| match call {

@@ -19,16 +19,19 @@ mod checkpoints;
 mod chunk_flow;
 mod commands;
 mod cycle;
+mod ended;
 mod events;
 mod findings;
 mod finished;
 mod handover;
+mod jobs;
 mod obsolete;
 mod old_keys;
 mod outcome;
 mod queue;
 mod remedies;
 mod rewrites;
+mod status;
 mod stored_tables;
 
 use std::sync::Arc;
@@ -62,6 +65,7 @@ pub(super) use handover::SnapshotHandover;
 use old_keys::OldKeyDeletions;
 use queue::{Queue, StoredQueue, decode};
 use remedies::Remedies;
+use status::ReportSchedule;
 pub(super) use stored_tables::{
     StreamStart, adopt_tables, automatic_tables, detached_partitions, follow_publication,
     forget_tables, mark_truncates, stored_listing, upgrade_listing,
@@ -76,7 +80,7 @@ type SnapshotCall = (SnapshotRequest, oneshot::Sender<SnapshotReceipt>);
 /// The `schema.table` of each unfinished snapshot in an offset.
 pub(crate) fn queued_tables(work: Option<&str>) -> Vec<String> {
     let jobs = decode::<StoredQueue>(work).unwrap_or_default().jobs;
-    jobs.into_iter().map(|job| job.table).collect()
+    jobs.iter().map(|job| job.table.clone()).collect()
 }
 
 /// An event that incremental snapshots react to, such as a query result, a client's request or a timer.
@@ -85,6 +89,7 @@ pub(super) enum SnapshotInput {
     Call(StreamCall),
     CatalogChange,
     Timer,
+    ReportDue,
     /// The next batch of tombstones for a table's former keys. An empty batch means that no more follow.
     Tombstones(Vec<Record<'static>>),
 }
@@ -128,6 +133,7 @@ pub(super) struct IncrementalSnapshots {
     catalog: CatalogWatch,
     calls: ClientCalls,
     checkpoints: Checkpoints,
+    reports: ReportSchedule,
 }
 
 impl IncrementalSnapshots {
@@ -179,6 +185,7 @@ impl IncrementalSnapshots {
                 waiting: Vec::new(),
             },
             checkpoints: Checkpoints::new(),
+            reports: ReportSchedule::new(),
         };
         let unfinished = store
             .debezium_snapshots()
@@ -210,6 +217,7 @@ impl IncrementalSnapshots {
             Some(call) = this.calls.incoming.recv(), if calls < MAX_CALLS => SnapshotInput::Call(call),
             () = this.catalog.changed.notified() => SnapshotInput::CatalogChange,
             () = this.timer.until(deadline) => SnapshotInput::Timer,
+            () = this.reports.due() => SnapshotInput::ReportDue,
             batch = this.deletions.next_batch() => SnapshotInput::Tombstones(batch),
         }
     }
@@ -245,6 +253,7 @@ impl IncrementalSnapshots {
             }
             SnapshotInput::Tombstones(batch) => self.on_tombstones(batch),
             SnapshotInput::CatalogChange => self.cycle.must_list = true,
+            SnapshotInput::ReportDue => self.report_now(),
             SnapshotInput::Timer => {
                 let now = Instant::now();
                 let due = self.remedies.list_at.take_if(|at| *at <= now);
@@ -283,13 +292,6 @@ impl IncrementalSnapshots {
     /// Prevents further chunks from being published. A chunk that is partly published is still finished.
     pub(super) fn on_shutdown(&mut self) {
         self.cycle.is_stopping = true;
-    }
-
-    fn report(&self) {
-        self.telemetry.marks(self.mark_status());
-        let snapshots = self.queue.views(self.checkpoints.stored);
-        self.finished.update(&snapshots);
-        self.telemetry.table_snapshots(snapshots);
     }
 
     /// Checkpoints any change of the snapshot queue at the LSN `at`, and gives the reader thread its next command.

@@ -5,9 +5,11 @@
 //! has failed with a condition, or a mask or filter no longer applies to the table. An unfinished one also
 //! passes to a table that takes the old name.
 
+use std::collections::{HashMap, HashSet};
+
 use tracing::info;
 
-use super::queue::Queue;
+use super::queue::{Queue, index_by_oid};
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::source::incremental::Wanted;
 use crate::source::tables::CapturedTable;
@@ -39,30 +41,34 @@ impl Queue {
         tables: &'t [CapturedTable],
         successors: &mut Vec<Successor<'t>>,
     ) -> bool {
-        let count = self.work.jobs.len();
-        let mut index = 0;
-        while let Some(job) = self.work.jobs.get(index) {
-            let listed = tables.iter().find(|it| it.origin.oid == job.oid);
-            if listed.is_some_and(|it| it.label == job.current_table(tables)) {
-                index += 1;
+        let by_oid = index_by_oid(tables);
+        let by_label: HashMap<&str, &CapturedTable> =
+            tables.iter().map(|it| (it.label.as_str(), it)).collect();
+        let obsolete = self.work.jobs.ids_where(|job| {
+            let listed = by_oid.get(&job.oid);
+            listed.is_none_or(|it| it.label != job.current_table(tables))
+        });
+        for id in &obsolete {
+            let Some(job) = self.work.jobs.remove(*id) else {
                 continue;
-            }
+            };
+            let listed = by_oid.get(&job.oid).copied();
             // Named keys can be deleted, and were checked only for one table and topic.
             // The successor of an automatic snapshot would lack its guards.
             if !matches!(job.wanted, Wanted::Keys(_)) && !job.follows_migration {
                 let renamed = listed.filter(|it| may_follow_rename(it, &job.table));
-                let replacement = tables.iter().find(|it| it.label == job.table);
+                let replacement = by_label.get(job.table.as_str()).copied();
                 for table in [renamed, replacement].into_iter().flatten() {
                     let wanted = job.wanted.clone();
                     successors.push(Successor { table, wanted });
                 }
             }
-            self.end(index, SnapshotPhase::Stopped, None);
+            self.record_result(&job, SnapshotPhase::Stopped, None);
             if let Some(ended) = self.ended.last_mut().filter(|it| !it.has_failed()) {
                 show_as_stopped(&mut ended.view, listed);
             }
         }
-        self.work.jobs.len() < count
+        !obsolete.is_empty()
     }
 
     fn stop_obsolete_failures<'t>(
@@ -71,17 +77,18 @@ impl Queue {
         successors: &mut Vec<Successor<'t>>,
     ) -> bool {
         let mut has_stopped = false;
-        for failure in self.ended.iter_mut().filter(|it| it.has_failed()) {
+        let by_oid = index_by_oid(tables);
+        let mut labels: HashSet<String> = tables.iter().map(|it| it.label.clone()).collect();
+        labels.extend(tables.iter().flat_map(CapturedTable::ancestor_labels));
+        self.ended.update_failures(|failure| {
             let label = &failure.view.table;
-            let listed = tables.iter().find(|it| Some(it.origin.oid) == failure.oid);
+            let listed = failure.oid.and_then(|oid| by_oid.get(&oid).copied());
             let is_current = match failure.oid {
                 Some(_) => listed.is_some_and(|it| it.label == *label),
-                None => tables
-                    .iter()
-                    .any(|it| it.label == *label || it.ancestor_labels().contains(label)),
+                None => labels.contains(label),
             };
             if is_current {
-                continue;
+                return;
             }
             if failure.needs_all_rows
                 && let Some(table) = listed.filter(|it| may_follow_rename(it, label))
@@ -91,7 +98,7 @@ impl Queue {
             }
             show_as_stopped(&mut failure.view, listed);
             has_stopped = true;
-        }
+        });
         has_stopped
     }
 }

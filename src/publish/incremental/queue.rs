@@ -1,24 +1,24 @@
 //! The queue of incremental snapshots, and the results of the snapshots that have ended.
 
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 use tracing::info;
 
+use super::ended::{EndedSnapshot, EndedSnapshots};
 use super::findings::log_findings;
+use super::jobs::{Job, JobId, Jobs};
 use super::outcome::{Refusal, RequestOutcome};
 use super::rewrites::Rewrites;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
-use crate::common::redact::redact;
 use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
-use crate::config::key_list::{KeyGroup, NamedKeys};
+use crate::config::key_list::NamedKeys;
 use crate::observability::{SnapshotPhase, TableSnapshot};
-use crate::offset::SnapshotMembers;
+use crate::offset::{Backlog, SnapshotMembers};
 use crate::source::incremental::{Scan, Wanted};
 use crate::source::tables::{
     CapturedTable, CapturedTables, KnownTables, MissingRows, UnsentRows, compare_while_streaming,
@@ -33,66 +33,44 @@ const MAX_KEY_JOBS: usize = 4;
 /// How often the known tables are stored while all of them get snapshots with deferred progress.
 const DEFERRED_WRITES: usize = 10;
 
+/// With more jobs than this, the marks that they clear are stored in batches, because each write has all tables.
+/// After a crash, the tables of the last batch are still marked.
+const LONG_QUEUE: usize = 32;
+
 const ANOTHER: &str = "another snapshot of this table has failed: ";
-
-/// A queued or running incremental snapshot of one table, as stored in the offset.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Job {
-    pub(super) table: String,
-    pub(super) oid: u32,
-    pub(super) wanted: Wanted,
-    estimated_rows: Option<u64>,
-    pub(super) scan: Scan,
-    /// In a snapshot of named keys of a partitioned table, the keys of the partitions that are still to be read.
-    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
-    pub(super) later_keys: VecDeque<KeyGroup>,
-    /// Whether `migration.strategy=snapshot` queued this snapshot automatically after a schema change.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) follows_migration: bool,
-    /// Why the snapshot is waiting for a retry, and since when it has been waiting.
-    #[serde(skip)]
-    pub(super) obstacle: Option<(String, Instant)>,
-}
-
-/// The result of a table's last snapshot, combined with any earlier failure that the snapshot did not make up for.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct EndedSnapshot {
-    pub(super) view: TableSnapshot,
-    /// The OID of the snapshot's table. `None` if only the name identifies the table, as for a snapshot of named
-    /// keys or in the offset of an earlier release.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) oid: Option<u32>,
-    /// Whether the snapshot has failed in a way that only a snapshot of the whole table makes up for.
-    pub(super) needs_all_rows: bool,
-    /// The number of the checkpoint that records the snapshot's end; `None` until that checkpoint is taken.
-    #[serde(skip)]
-    recorded: Option<u64>,
-    /// Whether the snapshot has published all rows of its table, and has ended in the present stream.
-    #[serde(skip)]
-    is_whole: bool,
-}
-
-impl EndedSnapshot {
-    pub(super) fn has_failed(&self) -> bool {
-        self.view.state == SnapshotPhase::Failed
-    }
-}
 
 /// The unfinished and the failed incremental snapshots, in the form that the offset stores.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct StoredQueue {
     /// The requests from the signal table whose tables have not yet been looked up in the catalog.
+    #[serde(skip_serializing)]
     pub(super) signals: Vec<SnapshotRequest>,
-    /// The unfinished snapshots, in order. Only the first one runs.
-    pub(super) jobs: VecDeque<Job>,
+    #[serde(skip_serializing)]
+    pub(super) jobs: Jobs,
     failed: Vec<EndedSnapshot>,
     #[serde(skip_serializing_if = "Rewrites::is_empty")]
     pub(super) rewrites: Rewrites,
 }
 
-fn encode(value: &impl Serialize) -> Arc<str> {
-    serde_json::to_string(value).unwrap_or_default().into()
+impl StoredQueue {
+    fn is_empty(&self) -> bool {
+        self.signals.is_empty()
+            && self.jobs.is_empty()
+            && self.failed.is_empty()
+            && self.rewrites.is_empty()
+    }
+
+    /// Returns the queue as a JSON object, and the backlog that this text leaves out.
+    fn encode(&mut self) -> (Arc<str>, Option<Backlog>) {
+        let signals = serde_json::to_string(&self.signals).unwrap_or_default();
+        let mut text = format!(r#"{{"signals":{signals},"jobs":["#);
+        let backlog = self.jobs.encode(&mut text);
+        let other_members = serde_json::to_string(&*self).unwrap_or_default();
+        text.push_str("],");
+        text.push_str(other_members.trim_start_matches('{'));
+        (text.into(), backlog)
+    }
 }
 
 pub(super) fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
@@ -144,7 +122,9 @@ pub(super) struct Queue {
     pub(super) is_known_outdated: bool,
     /// How many snapshots with deferred progress have cleared their marks since then.
     unstored_completions: usize,
-    pub(super) ended: Vec<EndedSnapshot>,
+    /// How often other snapshots have changed marks since the known tables were last encoded.
+    pub(super) mark_changes: usize,
+    pub(super) ended: EndedSnapshots,
     /// The OIDs of the tables that get no automatic snapshot because a mask or filter no longer applies to them.
     pub(super) withheld: HashSet<u32>,
     /// The LSN at which the present replication stream started.
@@ -155,7 +135,7 @@ impl Queue {
     /// Restores the snapshot queue from the `stored` offset. `ended` has the results that the status showed before
     /// the stream restarted.
     pub(super) fn new(stored: SnapshotMembers, ended: Vec<TableSnapshot>, start: Lsn) -> Self {
-        let mut work: StoredQueue = decode(stored.work.as_deref()).unwrap_or_default();
+        let mut work: StoredQueue = decode(stored.whole_work().as_deref()).unwrap_or_default();
         let others = ended.into_iter().map(|view| EndedSnapshot {
             view,
             oid: None,
@@ -163,10 +143,11 @@ impl Queue {
             is_whole: false,
             recorded: None,
         });
-        let mut ended = Vec::from_iter(work.failed.drain(..).chain(others));
-        let mut seen = HashSet::new();
-        ended.retain(|it| seen.insert(it.view.table.clone()));
-        ended.iter_mut().for_each(|it| it.recorded = Some(0));
+        let mut ended = EndedSnapshots::default();
+        for snapshot in work.failed.drain(..).chain(others) {
+            ended.push(snapshot);
+        }
+        ended.on_checkpoint(0);
         let mut known = decode_tables(stored.known.as_deref());
         known.rewind_to(start);
         Self {
@@ -176,6 +157,7 @@ impl Queue {
             encoded_known: stored.known,
             is_known_outdated: false,
             unstored_completions: 0,
+            mark_changes: 0,
             ended,
             withheld: HashSet::new(),
             start,
@@ -185,26 +167,18 @@ impl Queue {
     /// Encodes the snapshot queue for the offset and passes it to `store`. Returns the checkpoint number that
     /// `store` assigns.
     pub(super) fn checkpoint(&mut self, store: impl FnOnce(SnapshotMembers) -> u64) -> u64 {
-        if self.is_known_outdated || self.are_completions_due() {
+        let mark_batch = self.work.jobs.len().saturating_sub(LONG_QUEUE) / 2;
+        if self.is_known_outdated || self.mark_changes > mark_batch || self.are_completions_due() {
             self.encode_known();
         }
-        let failed = self.ended.iter().rev().filter(|it| it.has_failed());
-        self.work.failed = failed.take(STORED_FAILURES).cloned().collect();
-        let StoredQueue {
-            signals,
-            jobs,
-            failed,
-            rewrites,
-        } = &self.work;
-        let is_empty =
-            signals.is_empty() && jobs.is_empty() && failed.is_empty() && rewrites.is_empty();
+        self.work.failed = self.ended.newest_failures(STORED_FAILURES);
+        let (work, backlog) = self.work.encode();
         let number = store(SnapshotMembers {
-            work: (!is_empty).then(|| encode(&self.work)),
+            work: (!self.work.is_empty()).then_some(work),
             known: self.encoded_known.clone(),
+            backlog,
         });
-        for ended in &mut self.ended {
-            ended.recorded.get_or_insert(number);
-        }
+        self.ended.on_checkpoint(number);
         number
     }
 
@@ -233,6 +207,7 @@ impl Queue {
             migrated: comparison.findings.migrated,
             ..Discovery::default()
         };
+        self.fail_withheld_jobs(&gaps.tables);
         for (table, missing) in gaps.tables {
             self.on_missing_rows(table, missing, &mut discovery);
         }
@@ -268,13 +243,7 @@ impl Queue {
             MissingRows::AwaitTruncate(lsn) => {
                 self.work.rewrites.expect_truncate(table.origin.oid, lsn);
             }
-            MissingRows::Withheld {
-                cause,
-                was_readable,
-            } => {
-                if was_readable {
-                    self.fail_jobs(table, &cause);
-                }
+            MissingRows::Withheld { cause, .. } => {
                 discovery.withheld.insert(cause);
             }
         }
@@ -310,6 +279,7 @@ impl Queue {
     fn encode_known(&mut self) -> bool {
         self.is_known_outdated = false;
         self.unstored_completions = 0;
+        self.mark_changes = 0;
         let encoded = self.known.encode();
         let has_changed = encoded.is_some() && encoded != self.encoded_known;
         if has_changed {
@@ -330,15 +300,21 @@ impl Queue {
         true
     }
 
-    /// Fails every queued snapshot that reads `table`, because a mask or filter no longer applies to the table.
-    fn fail_jobs(&mut self, table: &CapturedTable, cause: &str) {
-        while let Some(index) = self
-            .work
-            .jobs
-            .iter()
-            .position(|it| it.reads(table.origin.oid))
-        {
-            self.end(index, SnapshotPhase::Failed, Some(cause));
+    /// Fails every queued snapshot that reads a table which has just lost a mask or filter.
+    fn fail_withheld_jobs(&mut self, gaps: &[(&CapturedTable, MissingRows)]) {
+        let mut causes = HashMap::new();
+        for (table, missing) in gaps {
+            if let MissingRows::Withheld {
+                cause,
+                was_readable: true,
+            } = missing
+            {
+                causes.insert(table.origin.oid, cause.as_str());
+            }
+        }
+        let cause_of = |job: &Job| job.oids().find_map(|oid| causes.get(&oid).copied());
+        for (id, cause) in self.work.jobs.select(cause_of) {
+            self.end(id, SnapshotPhase::Failed, Some(cause));
         }
     }
 
@@ -405,20 +381,16 @@ impl Queue {
         let mut later_keys = VecDeque::from(named.groups.clone());
         let first = later_keys.pop_front().ok_or_else(unmatched)?;
         let is_empty = first.keys.is_empty();
-        let index = self.enqueue(Job {
-            table: label.to_owned(),
-            oid: first.oid,
-            wanted: Wanted::Keys(named.terms.clone()),
-            estimated_rows: None,
+        let wanted = Wanted::Keys(named.terms.clone());
+        let id = self.enqueue(Job {
             scan: Scan::of_keys(first.keys),
             later_keys,
-            follows_migration: false,
-            obstacle: None,
+            ..Job::new(label.to_owned(), first.oid, wanted)
         });
         info!(table = label, "queued an incremental snapshot");
         // All keys belong to other partitions, but the client still waits for a result.
         if is_empty {
-            self.end(index, SnapshotPhase::Completed, None);
+            self.end(id, SnapshotPhase::Completed, None);
         }
         Ok(())
     }
@@ -464,42 +436,34 @@ impl Queue {
     fn stop(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> RequestOutcome {
         let matcher = request.matcher();
         let mut outcome = RequestOutcome::default();
-        for index in (0..self.work.jobs.len()).rev() {
-            let job = &self.work.jobs[index];
-            let selected_as = tables
-                .iter()
-                .find(|it| it.origin.oid == job.oid)
+        let by_oid = index_by_oid(tables);
+        let stopped = self.work.jobs.select(|job| {
+            let selected_as = by_oid
+                .get(&job.oid)
                 .map_or(&job.table, |it| &it.selected_as);
-            if matcher.selects(&[job.table.as_str(), selected_as.as_str()]) {
-                outcome.tables.push(job.table.clone());
-                self.end(index, SnapshotPhase::Stopped, None);
-            }
+            let names = [job.table.as_str(), selected_as.as_str()];
+            matcher.selects(&names).then(|| job.table.clone())
+        });
+        for (id, table) in stopped.into_iter().rev() {
+            outcome.tables.push(table);
+            self.end(id, SnapshotPhase::Stopped, None);
         }
         // A stop request also acknowledges a failed snapshot.
-        for EndedSnapshot { view, .. } in self.ended.iter_mut().filter(|it| it.has_failed()) {
+        self.ended.update_failures(|EndedSnapshot { view, .. }| {
             if matcher.selects(&[view.table.as_str()]) {
                 view.state = SnapshotPhase::Stopped;
                 outcome.tables.push(view.table.clone());
             }
-        }
+        });
         outcome.tables.sort();
         outcome.tables.dedup();
         outcome
     }
 
     pub(super) fn add(&mut self, table: &CapturedTable, wanted: Wanted) -> Result<(), String> {
-        let index = self.enqueue(Job {
-            table: table.label.clone(),
-            oid: table.origin.oid,
-            wanted,
-            estimated_rows: table.estimated_rows,
-            scan: Scan::default(),
-            later_keys: VecDeque::new(),
-            follows_migration: false,
-            obstacle: None,
-        });
+        let id = self.enqueue(Job::of_table(table, wanted));
         if let Some(cause) = &table.refusal {
-            self.end(index, SnapshotPhase::Failed, Some(cause));
+            self.end(id, SnapshotPhase::Failed, Some(cause));
             return Err(cause.clone());
         }
         info!(table = table.label, "queued an incremental snapshot");
@@ -533,35 +497,39 @@ impl Queue {
         self.known.note_queued_snapshot(oid);
         // A failure is logged, and shows in the status.
         drop(self.add(table, Wanted::All));
-        for job in &mut self.work.jobs {
-            job.follows_migration |= job.oid == oid && job.wanted == Wanted::All;
+        let id = self.work.jobs.find(&table.label, &Wanted::All);
+        if let Some(job) = id.and_then(|id| self.work.jobs.get_mut(id)) {
+            job.follows_migration = true;
         }
     }
 
-    /// Queues `job` and returns its index. A queued snapshot of the same rows starts over, because the client that
+    /// Queues `job` and returns its id. A queued snapshot of the same rows starts over, because the client that
     /// asks again may have missed its first rows.
-    fn enqueue(&mut self, job: Job) -> usize {
+    fn enqueue(&mut self, job: Job) -> JobId {
         let outlasts =
             |it: &EndedSnapshot| it.has_failed() && it.needs_all_rows && job.wanted != Wanted::All;
-        self.ended
-            .retain(|it| it.view.table != job.table || outlasts(it));
-        let jobs = &mut self.work.jobs;
-        let same = jobs
-            .iter()
-            .position(|it| it.table == job.table && it.wanted == job.wanted);
-        match same {
-            Some(index) => jobs[index] = job,
-            None => jobs.push_back(job),
+        if !self.ended.get(&job.table).is_some_and(outlasts) {
+            self.ended.remove(&job.table);
         }
-        same.unwrap_or(jobs.len() - 1)
+        let jobs = &mut self.work.jobs;
+        let Some(id) = jobs.find(&job.table, &job.wanted) else {
+            return jobs.push_back(job);
+        };
+        if let Some(queued) = jobs.get_mut(id) {
+            *queued = job;
+        }
+        id
     }
 
-    /// Removes the snapshot at `index` from the queue, and records `state` as its result. A `cause` is logged as a
-    /// failure.
-    pub(super) fn end(&mut self, index: usize, state: SnapshotPhase, cause: Option<&str>) {
-        let Some(job) = self.work.jobs.remove(index) else {
-            return;
-        };
+    /// Removes the snapshot `id` from the queue, and records `state` as its result. A `cause` is logged as a failure.
+    pub(super) fn end(&mut self, id: JobId, state: SnapshotPhase, cause: Option<&str>) {
+        if let Some(job) = self.work.jobs.remove(id) {
+            self.record_result(&job, state, cause);
+        }
+    }
+
+    /// Records `state` as the result of a job that was removed from the queue.
+    pub(super) fn record_result(&mut self, job: &Job, state: SnapshotPhase, cause: Option<&str>) {
         if let Some(cause) = cause {
             warn!(
                 LogCode::IncrementalSnapshotFailed,
@@ -585,15 +553,12 @@ impl Queue {
             if was_deferred {
                 self.unstored_completions += 1;
             } else {
-                self.is_known_outdated = true;
+                self.mark_changes += 1;
             }
         } else if was_deferred {
             self.is_known_outdated = true;
         }
-        let earlier = self
-            .ended
-            .extract_if(.., |it| it.view.table == job.table)
-            .last();
+        let earlier = self.ended.remove(&job.table);
         if let Some(earlier) = earlier.filter(|it| it.has_failed() && !is_whole) {
             let earlier_cause = earlier.view.cause.unwrap_or_default();
             let earlier_cause = format!("{ANOTHER}{}", earlier_cause.trim_start_matches(ANOTHER));
@@ -606,6 +571,10 @@ impl Queue {
 
     /// Whether each of `tables` has had a snapshot of all its rows, as of the durable checkpoint `stored`.
     pub(super) fn has_published_all(&self, tables: &[CapturedTable], stored: u64) -> bool {
+        // Queuing a table removes its result, so this answers during all but the last snapshots.
+        if self.ended.count() < tables.len() {
+            return false;
+        }
         let is_durable = |it: &EndedSnapshot| it.recorded.is_some_and(|number| number <= stored);
         let whole = self.ended.iter().filter(|it| it.is_whole && is_durable(it));
         let oids: HashSet<u32> = whole.filter_map(|it| it.oid).collect();
@@ -615,8 +584,13 @@ impl Queue {
     /// Logs the completed and stopped snapshots whose results have just become durable in the offset. `before` and
     /// `stored` are the numbers of the previous and the newest durable checkpoint.
     pub(super) fn log_ends(&self, before: u64, stored: u64) {
-        let is_new = |number: Option<u64>| number.is_some_and(|it| it > before && it <= stored);
-        let ended = self.ended.iter().filter(|it| is_new(it.recorded));
+        let recorded = self
+            .ended
+            .iter()
+            .rev()
+            .skip_while(|it| it.recorded.is_none_or(|number| number > stored));
+        let newest_first = Vec::from_iter(recorded.take_while(|it| it.recorded > Some(before)));
+        let ended = newest_first.into_iter().rev();
         for it in ended.map(|it| &it.view).filter(|it| it.cause.is_none()) {
             info!(
                 table = it.table,
@@ -673,6 +647,10 @@ impl Queue {
     }
 }
 
+pub(super) fn index_by_oid(tables: &[CapturedTable]) -> HashMap<u32, &CapturedTable> {
+    tables.iter().map(|it| (it.origin.oid, it)).collect()
+}
+
 /// Whether the request has the table's exact name, and not only an expression that matches it.
 fn is_named(request: &SnapshotRequest, table: &CapturedTable) -> bool {
     let mut names = request.tables.iter();
@@ -695,34 +673,6 @@ pub(super) fn wholly_requested<'r>(
         }
     }
     requested
-}
-
-impl Job {
-    fn reads(&self, oid: u32) -> bool {
-        self.oid == oid || self.later_keys.iter().any(|group| group.oid == oid)
-    }
-
-    /// Returns the `schema.table` that the snapshot reads next. For named keys of a partitioned table that is the
-    /// current partition, or the root if the partition is gone.
-    pub(super) fn current_table(&self, tables: &[CapturedTable]) -> String {
-        let is_by_partition = matches!(&self.wanted, Wanted::Keys(terms) if terms.is_by_partition);
-        let partition = tables
-            .iter()
-            .find(|it| is_by_partition && it.origin.oid == self.oid);
-        partition.map_or(&self.table, |it| &it.label).clone()
-    }
-
-    fn view(&self, state: SnapshotPhase, cause: Option<&str>) -> TableSnapshot {
-        TableSnapshot {
-            table: self.table.clone(),
-            state,
-            rows: self.scan.rows,
-            deletes: self.scan.deletes,
-            estimated_rows: self.estimated_rows.filter(|_| self.wanted == Wanted::All),
-            cause: cause.map(|cause| redact(cause).into_owned()),
-            waiting_seconds: None,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -760,7 +710,7 @@ mod tests {
         }
         let stored = SnapshotMembers {
             known: Some("invalid".into()),
-            work: None,
+            ..SnapshotMembers::default()
         };
         let mut queue = Queue::new(stored, Vec::new(), Lsn::MIN);
         queue.dismiss_all();

@@ -149,12 +149,11 @@ impl IncrementalSnapshots {
                 None => _ = self.remedies.eligible.insert(oid),
             }
         }
-        for index in (0..self.queue.work.jobs.len()).rev() {
-            let job = &self.queue.work.jobs[index];
-            if job.follows_migration && !self.remedies.eligible.contains(&job.oid) {
-                self.queue.end(index, SnapshotPhase::Stopped, None);
-                self.checkpoints.is_dirty = true;
-            }
+        let eligible = &self.remedies.eligible;
+        let jobs = &self.queue.work.jobs;
+        for id in jobs.ids_where(|job| job.follows_migration && !eligible.contains(&job.oid)) {
+            self.queue.end(id, SnapshotPhase::Stopped, None);
+            self.checkpoints.is_dirty = true;
         }
     }
 
@@ -167,21 +166,19 @@ impl IncrementalSnapshots {
         if is_bulk && self.queue.unblocked_automatic_jobs() > 1 {
             return;
         }
+        let jobs = &self.queue.work.jobs;
+        let queued = jobs.whole_tables();
+        let mut automatic = jobs.iter().filter(|it| it.follows_migration).count();
         for table in &captured.tables {
             let oid = table.origin.oid;
             if !self.remedies.eligible.contains(&oid) || !self.queue.known.needs_snapshot(oid) {
                 continue;
             }
-            let automatic = self
-                .queue
-                .work
-                .jobs
-                .iter()
-                .filter(|it| it.follows_migration);
-            if automatic.count() >= MAX_AUTOMATIC_JOBS {
+            if automatic >= MAX_AUTOMATIC_JOBS {
                 return;
             }
-            if !self.has_whole_job(oid) {
+            if !queued.contains(&oid) {
+                automatic += 1;
                 self.queue.add_after_migration(table);
                 self.checkpoints.store_before_publishing();
                 if is_bulk {
@@ -243,7 +240,7 @@ impl IncrementalSnapshots {
                 }
             }
             known.begin_snapshot(oid);
-            self.queue.is_known_outdated = true;
+            self.queue.mark_changes += 1;
         }
     }
 
@@ -283,11 +280,12 @@ impl IncrementalSnapshots {
         let known = &self.queue.known;
         let mut marked_tables = Vec::new();
         if strategy(&self.connector) != MigrationStrategy::Log {
+            let queued = self.queue.work.jobs.whole_tables();
             for (oid, mut table) in known.marked() {
                 if table.has(MarkKind::StaleValues) {
                     table.no_snapshot = self.remedies.obstacles.get(&oid).cloned();
                     table.awaits_snapshot = self.remedies.eligible.contains(&oid)
-                        && (known.needs_snapshot(oid) || self.has_whole_job(oid));
+                        && (known.needs_snapshot(oid) || queued.contains(&oid));
                 }
                 if self.queue.withheld.contains(&oid) {
                     table.no_repair = Some(RepairObstacle::LostRule);
