@@ -19,6 +19,13 @@ pub(crate) enum MigrationStrategy {
     Log,
 }
 
+/// How the existing rows are read when `snapshot.mode` asks for them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SnapshotMethod {
+    Transaction,
+    Incremental,
+}
+
 /// The options of a connector that publishes whatever no router takes as a change event.
 #[derive(Debug, Clone)]
 pub(crate) struct ChangeEvents {
@@ -30,6 +37,7 @@ pub(crate) struct ChangeEvents {
     pub(crate) propagated_types: Vec<Pattern>,
     /// `snapshot.include.collection.list`; empty for all tables.
     pub(crate) snapshot_tables: Vec<Pattern>,
+    pub(crate) snapshot_method: SnapshotMethod,
     /// `signal.data.collection`.
     pub(crate) signals: Option<SignalTable>,
     /// `incremental.snapshot.chunk.size`.
@@ -74,6 +82,10 @@ impl ChangeEvents {
             identities: replica_identity::read(&view, findings),
             propagated_types: view.patterns(PROPAGATED_TYPES),
             snapshot_tables: view.patterns(SNAPSHOT_TABLES),
+            snapshot_method: match own.choice("snapshot.method") {
+                "incremental" => SnapshotMethod::Incremental,
+                _ => SnapshotMethod::Transaction,
+            },
             signals: SignalTable::read(&view, tables, findings),
             chunk_rows: view.number("incremental.snapshot.chunk.size"),
             is_chunk_size_set: view

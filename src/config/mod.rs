@@ -86,7 +86,7 @@ pub use crate::compat::types::{
     Config, Connector, Database, Definition, Loaded, Notice, ReadModel, Reconciliation, Router,
     Routing, SinkConnector, SourceConnector, Transform, TransformKind,
 };
-pub(crate) use change_events::{ChangeEvents, MigrationStrategy};
+pub(crate) use change_events::{ChangeEvents, MigrationStrategy, SnapshotMethod};
 pub(crate) use computed::{ComputedColumn, ComputedKind};
 pub(crate) use connection::url_query;
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};

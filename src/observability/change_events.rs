@@ -59,12 +59,26 @@ pub(crate) struct TableSnapshot {
     pub(crate) waiting_seconds: Option<f64>,
 }
 
+/// The progress of the tables that `snapshot.method=incremental` reads while streaming.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct InitialLoad {
+    /// `Failed` once the load has ended with `tables_failed` above 0.
+    pub(crate) state: SnapshotPhase,
+    pub(crate) tables: usize,
+    pub(crate) tables_done: usize,
+    /// The number of tables whose snapshots have failed or were stopped.
+    pub(crate) tables_failed: usize,
+    pub(crate) rows: u64,
+    pub(crate) estimated_rows: Option<u64>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct ChangeEventReports {
     /// The number of acknowledged records by operation, such as `create`. The map is empty unless
     /// the connector publishes change events.
     pub(super) operations: BTreeMap<&'static str, u64>,
     pub(super) tables: Vec<TableSnapshot>,
+    pub(super) load: Option<InitialLoad>,
     pub(super) marks: MarkStatus,
     /// A reference to the [`StreamingGuard`], which is alive while the connector streams.
     stream: Weak<()>,
@@ -82,6 +96,8 @@ pub(crate) struct ChangeEventStatus {
     pub(crate) operations: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) incremental_snapshots: Vec<TableSnapshot>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) initial_load: Option<InitialLoad>,
     #[serde(flatten)]
     pub(crate) marks: MarkStatus,
 }
@@ -95,6 +111,7 @@ impl ChangeEventStatus {
                 .map(|(operation, count)| (operation.to_owned(), count))
                 .collect(),
             incremental_snapshots: reports.table_snapshots(state),
+            initial_load: reports.initial_load(state),
             marks: reports.marks(state),
         }
     }
@@ -114,6 +131,18 @@ impl ChangeEventReports {
             return MarkStatus::default();
         }
         self.marks.clone()
+    }
+
+    /// Returns the progress of the initial load. A standby reports none.
+    fn initial_load(&self, state: &State) -> Option<InitialLoad> {
+        if matches!(SlotRole::of(state), SlotRole::Standby) {
+            return None;
+        }
+        let mut load = self.load.clone()?;
+        if self.stream.strong_count() == 0 && !load.state.has_ended() {
+            load.state = SnapshotPhase::Waiting;
+        }
+        Some(load)
     }
 
     /// Returns the progress of each table's incremental snapshot. A standby reports none, because

@@ -46,7 +46,7 @@ mod status;
 mod telemetry;
 mod unresolved;
 
-pub(crate) use change_events::{SnapshotPhase, StreamingGuard, TableSnapshot};
+pub(crate) use change_events::{InitialLoad, SnapshotPhase, StreamingGuard, TableSnapshot};
 pub(crate) use comparisons::{Recoveries, VerificationStatus};
 pub(crate) use concerns::{Concern, ConcernKind};
 pub(crate) use exposition::MetricsFormat;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::change_events::{StreamingGuard, TableSnapshot};
+use super::change_events::{InitialLoad, StreamingGuard, TableSnapshot};
 use super::clock::Now;
 use super::concerns::ConcernKind;
 use super::marking::MarkProgress;
@@ -174,6 +174,10 @@ impl Telemetry {
 
     pub(crate) fn marks(&self, marks: MarkStatus) {
         self.reporter.change_events().marks = marks;
+    }
+
+    pub(crate) fn initial_load(&self, load: Option<InitialLoad>) {
+        self.reporter.change_events().load = load;
     }
 
     pub(crate) fn table_snapshots(&self, tables: Vec<TableSnapshot>) {

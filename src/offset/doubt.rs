@@ -23,6 +23,8 @@ pub(crate) enum Doubt {
     OtherTransforms,
     /// An operator has set the offset while a snapshot was unfinished or due.
     OffsetSet,
+    /// The snapshot of a table in the initial load has failed or was stopped.
+    IncompleteLoad,
 }
 
 impl Doubt {
@@ -45,6 +47,9 @@ impl Doubt {
             }
             Self::OffsetSet => {
                 "the offset was set while a snapshot was unfinished or due, so Kafka may lack its rows"
+            }
+            Self::IncompleteLoad => {
+                "the initial load of a table has failed or was stopped, so Kafka may lack its rows"
             }
             Self::SkippedSnapshot => {
                 "the connector has inherited an offset instead of taking a snapshot, and its predecessor \

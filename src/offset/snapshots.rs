@@ -105,6 +105,13 @@ impl SnapshotLog {
         self.state().current.known = Some(known);
     }
 
+    /// Sets the snapshot queue for the next offset. Call this before the stream starts.
+    pub(crate) fn set_work(&self, work: Option<Arc<str>>, backlog: Option<Backlog>) {
+        let mut state = self.state();
+        state.current.work = work;
+        state.current.backlog = backlog;
+    }
+
     /// The stream starts at `at`, which counts as stored.
     pub(crate) fn start_at(&self, at: Lsn) {
         self.state().at = Some(at);

@@ -9,7 +9,9 @@ use tokio::time::{Instant, interval};
 use tracing::info;
 
 use super::context::{Context, Learned};
-use super::incremental::{automatic_tables, detached_partitions, forget_tables, stored_listing};
+use super::incremental::{
+    automatic_tables, detached_partitions, forget_tables, plan_load, stored_listing,
+};
 use super::pipeline::{EventSource, OffsetProgress};
 use super::startup::Prepared;
 use crate::common::error::Failure;
@@ -36,7 +38,8 @@ const METRICS_INTERVAL: Duration = Duration::from_millis(500);
 /// next start takes the snapshot again.
 ///
 /// With exactly-once delivery, the rows and that offset are committed in one Kafka transaction if
-/// they fit. The tables with the OIDs `withheld` are left out.
+/// they fit. The tables with the OIDs `withheld` are left out, and so are those of the initial load, which that
+/// offset owes.
 pub(super) async fn take(
     context: &Context,
     learned: &mut Learned,
@@ -55,17 +58,22 @@ pub(super) async fn take(
             "the snapshot leaves out {table}, which has lost a rule, column list or row filter"
         );
     }
+    let mut deferred = Vec::new();
     let taken = if connector.change_events.is_some() {
         let topics = topics_of_rows(&ready.session, connector, &rows).await;
         let creation = ready.pipeline.sender.expect_topics(topics);
         let stop = &context.control.stop;
         stop.run_until_cancelled(creation).await.transpose()?;
+        context.telemetry.initial_load(None);
+        let tables = Vec::from_iter(rows.tables());
+        deferred = Box::pin(plan_load(ready, &tables, withheld)).await?;
+        rows.leave_out(&deferred);
         let mut rows = Box::pin(ChangeRows::new(rows, connector, ready)).await?;
         Box::pin(publish(context, learned, ready, &mut rows, (at, None))).await
     } else {
         publish(context, learned, ready, &mut rows, (at, None)).await
     };
-    if let Ok(Some(_)) = &taken {
+    if matches!(taken, Ok(Some(_))) && deferred.is_empty() {
         context.telemetry.snapshot_completed();
     }
     taken

@@ -83,7 +83,7 @@ pub(crate) use replica_identity::{
     with_planned_identities,
 };
 pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
-pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames};
+pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames, omits_generated_column};
 pub(crate) use selected::SelectedTables;
 pub(crate) use server::Server;
 pub(crate) use server::synchronous::SYNCHRONOUS_STANDBY;

@@ -173,6 +173,14 @@ pub(in super::super) static OWN: Family = Family {
              attention.",
         ),
         works(
+            "snapshot.method",
+            Kind::Choice(&["transaction", "incremental"]),
+            "transaction",
+            "How the initial snapshot of change events is read: in one transaction before streaming, \
+             or in resumable chunks while streaming. An outbox and `snapshot.mode=initial_only` \
+             always use a transaction.",
+        ),
+        works(
             "include.partitions",
             Kind::Flag,
             "true",

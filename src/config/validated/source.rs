@@ -7,7 +7,7 @@ use super::{
     ColumnRules, Converters, Database, Delivery, ErrorPolicy, Host, NameFilter, RecordTime,
     Renamed, TableFilter, Transform, TransformKind, ValueOptions,
 };
-use crate::config::{ChangeEvents, RecoveryOptions};
+use crate::config::{ChangeEvents, RecoveryOptions, SnapshotMethod};
 
 /// From one slot of one database to Kafka.
 #[derive(Debug, Clone)]
@@ -94,6 +94,13 @@ impl SourceConnector {
             options.snapshot_tables.clear();
         }
         connector
+    }
+
+    /// Whether a snapshot at the start leaves tables to incremental snapshots, which need a stream.
+    pub(crate) fn loads_incrementally(&self) -> bool {
+        let method = self.change_events.as_ref().map(|it| it.snapshot_method);
+        method == Some(SnapshotMethod::Incremental)
+            && self.snapshot.mode != SnapshotMode::InitialOnly
     }
 
     /// Whether a snapshot of an outbox would publish all its rows.

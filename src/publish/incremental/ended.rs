@@ -22,6 +22,9 @@ pub(super) struct EndedSnapshot {
     /// Whether the snapshot has published all rows of its table, and has ended in the present stream.
     #[serde(skip)]
     pub(super) is_whole: bool,
+    /// Whether the status omits this result, because the initial load counts it.
+    #[serde(skip)]
+    pub(super) is_unlisted: bool,
 }
 
 impl EndedSnapshot {

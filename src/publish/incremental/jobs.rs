@@ -33,6 +33,12 @@ pub(super) struct Job {
     /// Whether `migration.strategy=snapshot` queued this snapshot automatically after a schema change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) follows_migration: bool,
+    /// Whether the initial load owes this snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_initial: bool,
+    /// Whether only the initial load has asked for it, so that the status omits it while it is queued or completed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_unlisted: bool,
     /// Why the snapshot is waiting for a retry, and since when it has been waiting.
     #[serde(skip)]
     pub(super) obstacle: Option<(String, Instant)>,
@@ -48,6 +54,8 @@ impl Job {
             scan: Scan::default(),
             later_keys: VecDeque::new(),
             follows_migration: false,
+            is_initial: false,
+            is_unlisted: false,
             obstacle: None,
         }
     }
@@ -91,13 +99,14 @@ impl Job {
 /// Identifies a job in memory. Ids ascend in the order of the queue.
 pub(super) type JobId = u64;
 
-/// The unfinished snapshots. Only the first one runs. A queued job's `table` must not be changed.
+/// The unfinished snapshots. Only the first one runs. Callers must not change a job's `table` or `is_initial`.
 #[derive(Default, Deserialize)]
 #[serde(from = "Vec<Job>")]
 pub(super) struct Jobs {
     by_id: BTreeMap<JobId, Job>,
     by_table: HashMap<String, Vec<JobId>>,
     next_id: JobId,
+    initial_count: usize,
     encoded: EncodedJobs,
 }
 
@@ -175,6 +184,7 @@ impl Jobs {
     pub(super) fn push_back(&mut self, job: Job) -> JobId {
         let id = self.next_id;
         self.next_id += 1;
+        self.initial_count += usize::from(job.is_initial);
         self.by_table.entry(job.table.clone()).or_default().push(id);
         self.by_id.insert(id, job);
         id
@@ -183,6 +193,7 @@ impl Jobs {
     pub(super) fn remove(&mut self, id: JobId) -> Option<Job> {
         self.invalidate(id);
         let job = self.by_id.remove(&id)?;
+        self.initial_count -= usize::from(job.is_initial);
         if let Some(ids) = self.by_table.get_mut(&job.table) {
             ids.retain(|it| *it != id);
             if ids.is_empty() {
@@ -190,6 +201,18 @@ impl Jobs {
             }
         }
         Some(job)
+    }
+
+    /// How many jobs the initial load still has.
+    pub(super) fn initial_count(&self) -> usize {
+        self.initial_count
+    }
+
+    pub(super) fn make_initial(&mut self, id: JobId) {
+        if let Some(job) = self.get_mut(id).filter(|it| !it.is_initial) {
+            job.is_initial = true;
+            self.initial_count += 1;
+        }
     }
 
     pub(super) fn move_front_to_back(&mut self) {

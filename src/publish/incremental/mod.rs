@@ -9,6 +9,7 @@
 //!   stream.
 //! - Stored with the offset: `queue` has the jobs and the [known tables](crate::source::tables). `stored_tables`
 //!   reads and changes those tables while no stream runs.
+//! - `load` queues and follows the tables of `snapshot.method=incremental`.
 //! - Schema changes: `findings` logs them, and `remedies` acts on the marks. `old_keys` publishes the
 //!   tombstones that precede the snapshot of a table whose key has changed.
 //!
@@ -25,6 +26,7 @@ mod findings;
 mod finished;
 mod handover;
 mod jobs;
+mod load;
 mod obsolete;
 mod old_keys;
 mod outcome;
@@ -62,6 +64,7 @@ use cycle::SnapshotCycle;
 use events::StreamHistory;
 pub(crate) use finished::FinishedSnapshots;
 pub(super) use handover::SnapshotHandover;
+pub(super) use load::plan_load;
 use old_keys::OldKeyDeletions;
 use queue::{Queue, StoredQueue, decode};
 use remedies::Remedies;
@@ -272,10 +275,12 @@ impl IncrementalSnapshots {
         if stored > self.checkpoints.stored {
             self.queue.log_ends(self.checkpoints.stored, stored);
             self.checkpoints.stored = stored;
+            self.on_load_stored(stored);
             if self.store.drift().has_doubt()
                 && self.queue.has_published_all(self.catalog.tables(), stored)
             {
                 drift::clear_doubt(&self.store, &self.telemetry);
+                self.record_load_failures();
             }
             self.report();
             self.checkpoints.send_due_replies();
@@ -311,6 +316,7 @@ impl IncrementalSnapshots {
 
     /// Returns the number of the checkpoint.
     fn checkpoint(&mut self, at: Lsn, awaits_rows: bool) -> u64 {
+        self.record_load_failures();
         let log = self.store.snapshots();
         let number = self
             .queue

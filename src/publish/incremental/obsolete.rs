@@ -26,12 +26,19 @@ impl Queue {
     pub(super) fn stop_obsolete(&mut self, tables: &[CapturedTable]) -> bool {
         // The successors are queued last, because two tables may have swapped their names.
         let mut successors = Vec::new();
+        let owed = self
+            .work
+            .jobs
+            .select(|job| job.is_initial.then(|| (job.oid, job.table.clone())));
         let had_jobs = self.stop_obsolete_jobs(tables, &mut successors);
         let had_failures = self.stop_obsolete_failures(tables, &mut successors);
         for Successor { table, wanted } in successors {
             if !self.withheld.contains(&table.origin.oid) {
                 self.add_unrequested(table, wanted);
             }
+        }
+        if had_jobs {
+            self.continue_load(owed.into_iter().map(|(_, table)| table), tables);
         }
         had_jobs || had_failures
     }

@@ -10,6 +10,7 @@ use tracing::info;
 use super::ended::{EndedSnapshot, EndedSnapshots};
 use super::findings::log_findings;
 use super::jobs::{Job, JobId, Jobs};
+use super::load::LoadProgress;
 use super::outcome::{Refusal, RequestOutcome};
 use super::rewrites::Rewrites;
 use crate::common::log::{LogCode, warn};
@@ -51,18 +52,22 @@ pub(super) struct StoredQueue {
     failed: Vec<EndedSnapshot>,
     #[serde(skip_serializing_if = "Rewrites::is_empty")]
     pub(super) rewrites: Rewrites,
+    #[serde(skip_serializing_if = "LoadProgress::needs_no_storage")]
+    pub(super) load: LoadProgress,
 }
 
 impl StoredQueue {
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.signals.is_empty()
             && self.jobs.is_empty()
             && self.failed.is_empty()
             && self.rewrites.is_empty()
+            && self.load.needs_no_storage()
     }
 
     /// Returns the queue as a JSON object, and the backlog that this text leaves out.
-    fn encode(&mut self) -> (Arc<str>, Option<Backlog>) {
+    pub(super) fn encode(&mut self) -> (Arc<str>, Option<Backlog>) {
+        self.load.update(&self.jobs);
         let signals = serde_json::to_string(&self.signals).unwrap_or_default();
         let mut text = format!(r#"{{"signals":{signals},"jobs":["#);
         let backlog = self.jobs.encode(&mut text);
@@ -141,6 +146,7 @@ impl Queue {
             oid: None,
             needs_all_rows: false,
             is_whole: false,
+            is_unlisted: false,
             recorded: None,
         });
         let mut ended = EndedSnapshots::default();
@@ -179,6 +185,7 @@ impl Queue {
             backlog,
         });
         self.ended.on_checkpoint(number);
+        self.work.load.on_checkpoint(number);
         number
     }
 
@@ -208,6 +215,7 @@ impl Queue {
             ..Discovery::default()
         };
         self.fail_withheld_jobs(&gaps.tables);
+        discovery.has_obsolete_snapshots |= self.review_load(connector, &captured.tables);
         for (table, missing) in gaps.tables {
             self.on_missing_rows(table, missing, &mut discovery);
         }
@@ -516,7 +524,10 @@ impl Queue {
             return jobs.push_back(job);
         };
         if let Some(queued) = jobs.get_mut(id) {
-            *queued = job;
+            *queued = Job {
+                is_initial: queued.is_initial,
+                ..job
+            };
         }
         id
     }
@@ -524,6 +535,7 @@ impl Queue {
     /// Removes the snapshot `id` from the queue, and records `state` as its result. A `cause` is logged as a failure.
     pub(super) fn end(&mut self, id: JobId, state: SnapshotPhase, cause: Option<&str>) {
         if let Some(job) = self.work.jobs.remove(id) {
+            self.work.load.on_end(&job, state);
             self.record_result(&job, state, cause);
         }
     }
@@ -540,6 +552,7 @@ impl Queue {
         let is_whole = job.wanted == Wanted::All && state == SnapshotPhase::Completed;
         let mut ended = EndedSnapshot {
             is_whole,
+            is_unlisted: is_whole && job.is_unlisted,
             view: job.view(state, cause),
             oid: (!matches!(job.wanted, Wanted::Keys(_))).then_some(job.oid),
             needs_all_rows: cause.is_some()
@@ -609,6 +622,7 @@ impl Queue {
             .jobs
             .iter()
             .enumerate()
+            .filter(|(index, job)| *index == 0 || !job.is_unlisted || job.obstacle.is_some())
             .map(|(index, job)| match &job.obstacle {
                 Some((cause, since)) => TableSnapshot {
                     waiting_seconds: Some(since.elapsed().as_secs_f64()),
@@ -631,13 +645,13 @@ impl Queue {
                 cause: None,
                 waiting_seconds: None,
             });
-        let ended = self.ended.iter().map(|it| match it.recorded {
-            Some(number) if number <= stored => it.view.clone(),
-            _ => TableSnapshot {
+        let ended = self.ended.iter().filter_map(|it| match it.recorded {
+            Some(number) if number <= stored => (!it.is_unlisted).then(|| it.view.clone()),
+            _ => Some(TableSnapshot {
                 state: SnapshotPhase::Running,
                 cause: None,
                 ..it.view.clone()
-            },
+            }),
         });
         let mut seen = HashSet::new();
         jobs.chain(signals)

@@ -54,6 +54,8 @@ impl IncrementalSnapshots {
         let snapshots = self.queue.views(self.checkpoints.stored);
         self.finished.update(&snapshots);
         self.telemetry.table_snapshots(snapshots);
+        let work = &self.queue.work;
+        self.telemetry.initial_load(work.load.view(&work.jobs));
         let further_tables = self.catalog.tables().len().saturating_sub(FEW_TABLES);
         let interval = Duration::from_micros(MICROS_PER_TABLE * further_tables as u64);
         self.reports.not_before = Instant::now() + interval;

@@ -47,7 +47,7 @@ pub(in crate::publish) async fn adopt_tables(
     if replaces || !tables.tables.is_empty() || !comparison.losses.is_empty() {
         log_findings(&comparison.findings);
         let mut known = comparison.known;
-        // An initial snapshot is repeated until it is complete.
+        // An initial snapshot is repeated or continued until it is complete, or else raises a doubt.
         for table in &tables.tables {
             if start == StreamStart::Snapshot
                 && known.has(table)
@@ -164,7 +164,7 @@ pub(crate) fn listing_in(facts: &StartupFacts) -> LastListing {
 
 /// Lists the tables on a new session. The periodic check of the publication shares the attempt's session, and must not
 /// see the listing's older snapshot.
-async fn list_tables(connector: &SourceConnector) -> Result<CapturedTables, Failure> {
+pub(super) async fn list_tables(connector: &SourceConnector) -> Result<CapturedTables, Failure> {
     let session = Box::pin(Session::open(&connector.database, "snapshot catalog")).await?;
     captured_tables(&session, connector, route_table, record_shape).await
 }

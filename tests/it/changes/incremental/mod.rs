@@ -4,6 +4,7 @@ mod changed;
 mod debezium;
 mod incomplete;
 mod keys;
+mod load;
 mod migrated;
 mod partition_keys;
 mod requests;
