@@ -1,9 +1,12 @@
 //! Migrations at the scale of whole applications.
 
+use std::time::Duration;
+
 use crate::support::plain::plain;
 use crate::support::table_oracle::{self, TableOracle};
 use crate::support::{
-    Connector, Kafka, Postgres, Scene, Walpost, consumer, postgres, services, verification, weight,
+    Connector, Kafka, Postgres, Scene, Walpost, consumer, postgres, services, verification, wait,
+    weight,
 };
 
 const DEPLOYMENTS: u32 = 4;
@@ -140,4 +143,57 @@ fn the_offset_of_a_thousand_marked_tables_is_below_200_kb() {
         marked < 200_000,
         "{marked} bytes, and {unmarked} without marks"
     );
+}
+
+#[test]
+fn the_automatic_snapshots_of_many_tables_share_their_tables_records() {
+    const TABLES: usize = 110;
+    let mut scene = database("many_migrated");
+    for number in 0..TABLES {
+        scene.sql(&format!("create table t{number} (id int primary key)"));
+    }
+    scene.sql("insert into t99 values (1)");
+    let connector = connector(&scene)
+        .set("snapshot.mode", "initial")
+        .set("migration.strategy", "snapshot");
+    let mut walpost = start(&scene, &connector);
+    walpost.stop();
+    for number in 0..TABLES {
+        scene.sql(&format!(
+            "alter table t{number} add added int not null default 1"
+        ));
+    }
+    let mut walpost = walpost.again();
+    wait::until(
+        "all snapshots are complete",
+        Duration::from_secs(120),
+        || {
+            walpost
+                .log()
+                .matches("incremental snapshot completed")
+                .count()
+                == TABLES
+        },
+    );
+    walpost.stop();
+    let offsets = consumer::read(&scene.kafka.bootstrap(), &[&scene.offset_topic()]);
+    let rewrites = offsets
+        .iter()
+        .filter(|it| it.key_text().contains("walpost_tables_of"))
+        .count();
+    assert!(
+        (1..TABLES / 2).contains(&rewrites),
+        "{rewrites} tables records"
+    );
+
+    // The last group of results was stored too, so a restart repeats no snapshot.
+    let mut walpost = walpost.again();
+    let status = table_oracle::settle(&scene, &mut walpost).unwrap();
+    assert!(
+        status["connectors"][0]["marked_tables"].is_null(),
+        "{status}"
+    );
+    walpost.stop();
+    assert!(!walpost.log().contains("queued an incremental snapshot"));
+    assert_eq!(scene.records("public.t99").len(), 2);
 }
