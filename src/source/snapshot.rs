@@ -4,7 +4,7 @@
 //! only cursor, so memory does not depend on the table's size, and rows have the stream's layout
 //! without being copied.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -187,6 +187,7 @@ impl SnapshotReader {
 
     /// Before anything is read: removes the tables with these OIDs, and returns their names.
     pub(crate) fn leave_out(&mut self, oids: &[u32]) -> Vec<String> {
+        let oids: HashSet<u32> = oids.iter().copied().collect();
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         let (left_out, kept): (Vec<_>, _) = waiting.partition(|it| oids.contains(&it.0.oid));
         let estimated_rows = estimate(&kept);
