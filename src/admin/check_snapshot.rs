@@ -8,9 +8,11 @@ use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::records::route_table;
-use crate::source::catalog::{Publication, Storage, Table};
+use crate::source::catalog::{Storage, Table};
 use crate::source::tables::usable_key;
-use crate::source::{Catalog, ReplicationSlot, SelectedTables, TableRouting};
+use crate::source::{
+    Catalog, ReplicationSlot, SelectedTables, TableRouting, omits_generated_column,
+};
 
 /// Above this many rows, `init` writes `snapshot.method=incremental`, and `check` suggests it.
 pub(crate) const MANY_ROWS: u64 = 1_000_000;
@@ -29,20 +31,20 @@ struct SnapshotTables {
 }
 
 impl SnapshotTables {
-    fn of(connector: &SourceConnector, selected: &SelectedTables<'_>) -> Self {
+    fn of(connector: &SourceConnector, selected: &SelectedTables<'_>) -> Result<Self, Failure> {
         let publication = &selected.publication;
         let mut found = Self::default();
         for table in selected.tables.iter().filter(|it| is_read(connector, it)) {
             for sender in table.selected_senders(&connector.tables, publication.via_root) {
                 let oids = sender.with_partitions().map(|it| it.oid);
-                if allows_incremental(connector, table, sender, publication) {
+                if allows_incremental(connector, table, sender, selected)? {
                     found.by_either_method.extend(oids);
                 } else {
                     found.only_in_transaction.extend(oids);
                 }
             }
         }
-        found
+        Ok(found)
     }
 }
 
@@ -56,7 +58,7 @@ pub(super) async fn check_snapshot_size(
     if !snapshots_and_streams(session, connector).await? {
         return Ok(());
     }
-    let tables = SnapshotTables::of(connector, selected);
+    let tables = SnapshotTables::of(connector, selected)?;
     let mut in_transaction = tables.only_in_transaction;
     let mut reader = "the snapshot of the tables that cannot be read incrementally";
     if !connector.loads_incrementally() {
@@ -107,13 +109,15 @@ fn is_read(connector: &SourceConnector, table: &Table) -> bool {
     })
 }
 
+/// Predicts what `publish/incremental/load` decides once the publication exists.
 /// `sender` is the selected `table`, or one of its partitions.
 fn allows_incremental(
     connector: &SourceConnector,
     table: &Table,
     sender: &Table,
-    publication: &Publication,
-) -> bool {
+    selected: &SelectedTables<'_>,
+) -> Result<bool, Failure> {
+    let publication = &selected.publication;
     let overrides = &connector.snapshot.select_overrides;
     let has_statement = overrides.contains_key(&configured_label(connector, table))
         || overrides.contains_key(&sender.label());
@@ -124,7 +128,11 @@ fn allows_incremental(
     };
     let (schema, name) = sender.configured_name(&connector.tables);
     let routing = route_table(connector, &schema, &name);
-    has_key && !has_statement && matches!(routing, TableRouting::ChangeEvents(_))
+    if !has_key || has_statement || !matches!(routing, TableRouting::ChangeEvents(_)) {
+        return Ok(false);
+    }
+    let (relation, _) = selected.resolve(table, sender)?;
+    Ok(table.may_select && !omits_generated_column(connector, table, &relation))
 }
 
 fn suggestion() -> Outcome {
