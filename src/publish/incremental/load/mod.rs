@@ -89,7 +89,13 @@ fn job_for(
     } else if omits_generated_column(connector, table, &listed.definition.relation) {
         "an incremental snapshot would omit its generated columns"
     } else {
-        return Ok(Job::of_table(listed, Wanted::All));
+        let mut job = Job::of_table(listed, Wanted::All);
+        // A table that was just filled has not been analyzed yet.
+        let live_rows = listed.definition.live_rows;
+        if job.estimated_rows.unwrap_or(0) == 0 && live_rows > 0 {
+            job.estimated_rows = Some(live_rows);
+        }
+        return Ok(job);
     };
     Err(reason.to_owned())
 }
