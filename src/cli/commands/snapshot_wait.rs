@@ -19,6 +19,9 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Deserialize)]
 struct Listing {
     connector_state: String,
+    /// The status warns that Kafka may lack existing rows, for example after an abandoned snapshot.
+    #[serde(default)]
+    may_lack_rows: bool,
     initial_load: Option<InitialLoad>,
     snapshots: Vec<TableSnapshot>,
 }
@@ -61,8 +64,9 @@ fn outcome(body: &Value) -> Result<Option<(String, u8)>, Failure> {
     if !states.iter().all(|state| state.has_ended()) {
         return Ok(None);
     }
-    if states.contains(&SnapshotPhase::Failed) {
-        return Ok(Some((render_listing(body), INCOMPLETE)));
+    if listing.may_lack_rows || states.contains(&SnapshotPhase::Failed) {
+        let output = render_listing(body) + "Kafka may lack rows; see `walpost status`\n";
+        return Ok(Some((output, INCOMPLETE)));
     }
     let output = render_load(&body["initial_load"]) + "no snapshot is in progress\n";
     Ok(Some((output, 0)))
@@ -101,6 +105,9 @@ mod tests {
             let code = outcome(&body).unwrap().map(|(_, code)| code);
             assert_eq!(code, expected, "{body}");
         }
+        let mut abandoned = listing("streaming", None, "completed");
+        abandoned["may_lack_rows"] = true.into();
+        assert_eq!(outcome(&abandoned).unwrap().unwrap().1, INCOMPLETE);
     }
 
     #[tokio::test(start_paused = true)]

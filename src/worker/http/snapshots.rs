@@ -79,6 +79,7 @@ async fn list(
         "snapshots": figures.change_events.incremental_snapshots,
         "initial_load": figures.change_events.initial_load,
         "connector_state": figures.state,
+        "may_lack_rows": figures.source.loss_causes.iter().any(|it| it.existing_rows),
     })))
 }
 
