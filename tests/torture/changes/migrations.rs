@@ -28,6 +28,8 @@ pub(super) struct Migrated {
     ledger: u32,
     /// The first ids of the spare partitions of `events`.
     partitions: Vec<u32>,
+    /// Whether a migration may have left a table without its hiding rules, which no snapshot may then read.
+    pub(super) has_lost_rules: bool,
 }
 
 impl Migrated {
@@ -40,7 +42,11 @@ impl Migrated {
             let found = tables.iter().filter(move |(name, _)| name == table.name);
             found.map(|(_, number)| u32::try_from(*number).unwrap())
         };
+        let losses = stage.ask_surely(
+            "select '', count(*) from migrations where kind in ('replaced', 'detached', 'unrestricted')",
+        );
         Self {
+            has_lost_rules: losses[0].1 > 0,
             ledger: numbers(LEDGER).next().unwrap(),
             partitions: Vec::from_iter(numbers(EVENTS).filter(|it| *it >= FIRST_SPARE_ROW)),
         }
@@ -63,6 +69,7 @@ impl Migrated {
         let number = |prefix| label.strip_prefix(prefix)?.parse::<u32>().ok();
         number("public.events_").is_some_and(|first| self.is_detached(first))
             || number("public.ledger_").is_some_and(|suffix| suffix != self.ledger)
+            || (label == "public.contracts" && self.has_lost_rules)
     }
 
     fn is_detached(&self, first: u32) -> bool {

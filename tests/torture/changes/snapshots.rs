@@ -86,7 +86,9 @@ pub(super) fn completed(stage: &Stage, migrated: &Migrated) -> Result<(), String
         return Err(format!("{} processes are streaming", active.len()));
     };
     let load = &status["initial_load"];
-    if !load.is_null() && load["state"] != "completed" {
+    // The fold shows whether the load has given up any table but a withheld one.
+    let is_excused = load["state"] == "failed" && migrated.has_lost_rules;
+    if !load.is_null() && load["state"] != "completed" && !is_excused {
         return Err(format!("the initial load is not complete: {load}"));
     }
     let mut snapshots = status["incremental_snapshots"]
