@@ -35,6 +35,8 @@ pub(crate) enum ConcernKind {
     UnsentPartition,
     /// Postgres rejects the updates and deletes of a published table, which has no replica identity.
     RejectedWrites,
+    /// A long read, such as a snapshot, holds a lock that another session is waiting for.
+    BlockedSession,
     /// A starting connector is waiting for a table that it can publish.
     AwaitedTable,
     /// Rows may have been deleted from a new outbox table before the waiting connector created its
@@ -53,6 +55,7 @@ impl ConcernKind {
             Self::LargeOffset => LogCode::OffsetLarge,
             Self::UnsentPartition => LogCode::TablePartitionUnsent,
             Self::RejectedWrites => LogCode::PublicationMismatch,
+            Self::BlockedSession => LogCode::SessionBlocked,
             Self::AwaitedTable => LogCode::TableMissing,
             Self::DeletedBeforePublication => LogCode::RowsDeletedBeforePublication,
             Self::LostOffset => LogCode::OffsetLost,

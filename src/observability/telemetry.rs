@@ -117,6 +117,14 @@ impl Telemetry {
         self.reporter.board().source.concerns.retain(kind, &causes);
     }
 
+    /// Returns a function that replaces the warnings about the database sessions that the connector blocks.
+    pub(crate) fn blocked_sessions_listener(
+        &self,
+    ) -> impl Fn(BTreeSet<String>) + Send + Sync + use<> {
+        let telemetry = self.clone();
+        move |causes| telemetry.set_concerns(ConcernKind::BlockedSession, causes)
+    }
+
     /// Adds events that were just delivered or applied to the latency histogram. Each item is a
     /// commit time or record timestamp, in microseconds since the Unix epoch, and a number of
     /// events.

@@ -1,7 +1,7 @@
 //! Notices when a long read blocks another session, and warns or ends the read. The application's
 //! statements queue behind that session's lock request, and nothing in its log points to walpost.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,6 +19,59 @@ pub(crate) const BACKEND: &str = "SELECT pg_backend_pid() || ' ' || extract(epoc
 
 /// First version with `pg_locks.waitstart`. On older ones, a wait counts once two queries in a row have seen it.
 const WAIT_START_SINCE: u32 = 14;
+
+/// Receives a warning for each blocked session whenever those change, and logs the new ones.
+type Listener = Arc<dyn Fn(BTreeSet<String>) + Send + Sync>;
+
+tokio::task_local! {
+    static LISTENER: Listener;
+}
+
+/// Runs `work`. Every [`BlockingWatch`] that it starts passes its warnings to `listener` instead of the log.
+pub(crate) fn report_blocked_sessions<F: Future>(
+    listener: impl Fn(BTreeSet<String>) + Send + Sync + 'static,
+    work: F,
+) -> impl Future<Output = F::Output> {
+    let listener: Listener = Arc::new(listener);
+    LISTENER.scope(listener, Box::pin(work))
+}
+
+/// An SQL array of a reader's `pid` and that of the WAL sender that has exported its snapshot. `CREATE INDEX
+/// CONCURRENTLY` waits for both, but for one at a time.
+pub(crate) fn snapshot_holders(pid: &str) -> String {
+    format!(
+        "{pid} || ARRAY(SELECT s.pid FROM pg_stat_activity r JOIN pg_stat_activity s \
+         USING (datid, usesysid, backend_xmin) WHERE r.pid = {pid} AND s.backend_type = 'walsender')"
+    )
+}
+
+/// The warnings about the sessions that are blocked now. Dropping it withdraws them.
+struct Warnings {
+    listener: Option<Listener>,
+    current: BTreeSet<String>,
+}
+
+impl Warnings {
+    fn replace(&mut self, warnings: BTreeSet<String>) {
+        if warnings == self.current {
+            return;
+        }
+        if let Some(listener) = &self.listener {
+            listener(warnings.clone());
+        } else {
+            for warning in warnings.difference(&self.current) {
+                warn!(LogCode::SessionBlocked, "{warning}");
+            }
+        }
+        self.current = warnings;
+    }
+}
+
+impl Drop for Warnings {
+    fn drop(&mut self) {
+        self.replace(BTreeSet::new());
+    }
+}
 
 /// Dropping it ends the watch.
 pub(crate) struct BlockingWatch {
@@ -62,8 +115,11 @@ impl BlockingWatch {
         let has_yielded = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&has_yielded);
         let reader = backend.to_owned();
+        let mut reported = Warnings {
+            listener: LISTENER.try_with(Arc::clone).ok(),
+            current: BTreeSet::new(),
+        };
         let task = async move {
-            let mut reported = Vec::new();
             while let Err(error) = reaction.watch(&reader, &mut reported, &flag).await {
                 if error.class() != Class::Retriable {
                     warn!(
@@ -89,7 +145,7 @@ impl Reaction {
     async fn watch(
         &self,
         backend: &str,
-        reported: &mut Vec<String>,
+        reported: &mut Warnings,
         has_yielded: &AtomicBool,
     ) -> Result<(), Failure> {
         let (pid, alive_at) = backend.split_once(' ').unwrap_or_default();
@@ -115,12 +171,12 @@ impl Reaction {
             "WITH locks AS (SELECT * FROM pg_locks) SELECT w.pid, coalesce(w.relation, (\
              SELECT min(relation) FROM locks WHERE pid = w.pid AND mode = 'ShareUpdateExclusiveLock'\
              ))::regclass FROM locks w WHERE CASE WHEN {waits} \
-             THEN {}::int = ANY (pg_blocking_pids(w.pid)) END",
-            literal(pid)
+             THEN ({}) && pg_blocking_pids(w.pid) END",
+            snapshot_holders(&format!("{}::int", literal(pid)))
         );
         let mut seen = HashSet::<String>::new();
         loop {
-            let mut waiting = Vec::new();
+            let mut waiting = BTreeSet::new();
             let seen_before = std::mem::take(&mut seen);
             for row in session.rows("look for blocked sessions", &sql).await? {
                 let blocked = row.get(0).unwrap_or_default();
@@ -139,19 +195,15 @@ impl Reaction {
                     return session.run("yield to a lock request", &sql).await;
                 }
                 let table = row.get(1);
-                if !reported.iter().any(|known| known == blocked) {
-                    warn!(
-                        LogCode::SessionBlocked,
-                        "a read by walpost (pid {pid}) blocks the session with pid {blocked}, which waits \
-                         for a lock{}; the application's statements may queue behind it. Run SELECT \
-                         pg_cancel_backend({blocked}) and repeat its statement after the read, or stop \
-                         walpost until that session has finished",
-                        table.map(|name| format!(" on {name}")).unwrap_or_default()
-                    );
-                }
-                waiting.push(blocked.to_owned());
+                waiting.insert(format!(
+                    "a read by walpost (pid {pid}) blocks the session with pid {blocked}, which waits \
+                     for a lock{}; the application's statements may queue behind it. Run SELECT \
+                     pg_cancel_backend({blocked}) and repeat its statement after the read, or stop \
+                     walpost until that session has finished",
+                    table.map(|name| format!(" on {name}")).unwrap_or_default()
+                ));
             }
-            *reported = waiting;
+            reported.replace(waiting);
             tokio::time::sleep(interval).await;
         }
     }

@@ -30,7 +30,7 @@ mod tls;
 mod transactional;
 mod watchdog;
 
-pub(crate) use blocking::{BACKEND, BlockingWatch};
+pub(crate) use blocking::{BACKEND, BlockingWatch, report_blocked_sessions, snapshot_holders};
 pub(crate) use buffer::Frame;
 pub(crate) use connection::{Connection, Purpose, TextRow, unexpected_tag};
 pub(crate) use cursor::Cursor;

@@ -29,6 +29,7 @@ use crate::config::{OffsetStorage, Worker};
 use crate::kafka::missing_key_advice;
 use crate::observability::{About, Direction, Observability, State, Telemetry};
 use crate::outbound::backoff::Backoff;
+use crate::postgres::report_blocked_sessions;
 
 /// The backoff is reset after an attempt that stored a newer offset or, for idle servers, ran this
 /// long.
@@ -175,7 +176,8 @@ async fn run_attempts(
         context.telemetry.state(State::Starting);
         let began = Instant::now();
         let stored = learned.stored;
-        let end = attempt::run(context, learned).await;
+        let blocked = context.telemetry.blocked_sessions_listener();
+        let end = report_blocked_sessions(blocked, attempt::run(context, learned)).await;
         context.monitor.set_stream(None);
         let (reason, failure, aborted) = match end {
             AttemptEnd::Failed {

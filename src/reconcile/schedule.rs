@@ -14,6 +14,7 @@ use crate::common::log::warn;
 use crate::config::internal::{Connector, Definition, Reconciliation};
 use crate::observability::{About, Direction, State, Telemetry};
 use crate::outbound::credentials::{self, CredentialSource, Credentials};
+use crate::postgres::report_blocked_sessions;
 
 /// After a run that failed, unless the next one comes sooner anyway. Each further pause is twice as long.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -61,8 +62,10 @@ pub(crate) async fn run(
             .await;
         let reconciliation = current(&source).unwrap_or_else(|| Arc::clone(&reconciliation));
         telemetry.assigned();
+        let blocked = telemetry.blocked_sessions_listener();
+        let comparing = report_blocked_sessions(blocked, once(&reconciliation, &telemetry));
         let outcome = tokio::select! {
-            outcome = once(&reconciliation, &telemetry) => outcome.map_err(with_remedy),
+            outcome = comparing => outcome.map_err(with_remedy),
             () = stop.cancelled() => break,
         };
         let wait = match outcome {

@@ -189,6 +189,14 @@ fn concern(concern: &Concern) -> ProblemNote {
             )
             .caused_by(Some(&concern.cause));
         }
+        ConcernKind::BlockedSession => {
+            return ProblemNote::new(
+                "Another database session is blocked",
+                "Cancel that session's statement and repeat it after the read, or stop the connector meanwhile.",
+                "troubleshooting.md#postgres-errors",
+            )
+            .caused_by(Some(&concern.cause));
+        }
         ConcernKind::AwaitedTable => {
             return ProblemNote::new(
                 "Waiting for a table",

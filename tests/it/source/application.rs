@@ -4,7 +4,7 @@ use crate::source::tenants::{expect_keys, insert};
 use crate::support::command::run_files;
 use crate::support::postgres::PASSWORD;
 use crate::support::sources::variant;
-use crate::support::{Connector, Scene, Walpost};
+use crate::support::{Connector, Scene, Walpost, verification};
 
 fn start(scene: &Scene, connector: &Connector, allowed: &str) -> Walpost {
     let mut walpost = Walpost::start(&scene.worker(), &[connector]).allowing(allowed);
@@ -168,8 +168,12 @@ fn a_stalled_snapshot_names_the_session_that_it_blocks() {
         client.batch_execute("alter table outbox add unlogged_name text")
     });
     walpost.wait_complaint(&[&format!("pg_cancel_backend({pid})"), "outbox"]);
+    verification::wait_for(&mut walpost, |status| {
+        status["concerns"][0]["kind"] == "blocked_session"
+    });
     scene.sql("select pg_advisory_unlock(1)");
     walpost.wait_streaming();
+    verification::wait_for(&mut walpost, |status| status["concerns"].is_null());
     migration.join().unwrap().unwrap();
     expect_keys(&mut scene.tail("order"), &["k"]);
     walpost.stop();
