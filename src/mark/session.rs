@@ -21,7 +21,7 @@ use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
-use crate::postgres::{Prepared, Session, WRITE, number};
+use crate::postgres::{LockTimeout, Prepared, Session, WRITE, number};
 use crate::source::{ComparedTable, Server};
 
 const ATTEMPT: &str = "run mark.sent.statement";
@@ -33,7 +33,7 @@ pub(super) const LEFT_UNSENT: &str = "rows still meet mark.unsent.condition afte
 /// are often stale. A `timestamp` marker needs the time zone in which the application writes.
 const SETTINGS: &str = "SET default_transaction_isolation = 'read committed'; \
     SET plan_cache_mode = force_custom_plan; SET enable_seqscan = off; SET jit = off; \
-    SET lock_timeout = '5s'; SET TimeZone = DEFAULT";
+    SET TimeZone = DEFAULT";
 
 /// Far below `deadlock_timeout`, so that marking gives way and the application never loses a deadlock.
 const ROW_LOCK_TIMEOUT: &str = "SET lock_timeout = '10ms'";
@@ -107,7 +107,7 @@ impl MarkSession {
         let statement = connector.recovery.mark_statement.as_ref();
         let statement =
             statement.ok_or_else(|| Failure::internal("mark rows without a statement"))?;
-        let settings = format!("{WRITE}; {SETTINGS}");
+        let settings = format!("{WRITE}; {SETTINGS}; {}", LockTimeout::Long.for_session());
         session.run("configure the session", &settings).await?;
         let tables = checked_tables(&session, connector).await?;
         verify_distinct_ids(&tables)?;

@@ -14,6 +14,7 @@ mod cursor;
 mod encoding;
 mod epoch;
 mod fallback;
+mod lock_wait;
 mod named_row;
 mod planning;
 mod pooling;
@@ -37,6 +38,9 @@ pub(crate) use cursor::Cursor;
 pub use cursor::Malformed;
 pub(crate) use encoding::to_utf8;
 pub(crate) use epoch::{epoch_microseconds, epoch_seconds};
+pub(crate) use lock_wait::{
+    LockTimeout, LockWait, is_lock_conflict, lock_against_migrations, try_with_locks,
+};
 pub(crate) use named_row::NamedRow;
 pub(crate) use planning::Planning;
 pub(crate) use pooling::transaction_pooler;

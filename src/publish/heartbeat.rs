@@ -23,7 +23,7 @@ use crate::config::internal::SourceConnector;
 use crate::observability::Telemetry;
 use crate::offset::OffsetStore;
 use crate::outbound::credentials::CredentialSource;
-use crate::postgres::Session;
+use crate::postgres::{LockTimeout, Session};
 use crate::producer::Producer;
 use crate::records::{Pending, RecordBuilder};
 use crate::registry::Resolver;
@@ -181,7 +181,10 @@ async fn run_action_query(connector: &SourceConnector, credentials: &Arc<Credent
                 Some(open) => open,
                 None => {
                     let database = credentials.database(&connector.database);
-                    Session::open(&database, "heartbeat").await?
+                    let open = Session::open(&database, "heartbeat").await?;
+                    let timeout = LockTimeout::Long.for_session();
+                    open.run("configure the session", &timeout).await?;
+                    open
                 }
             };
             open.execute(query).await?;

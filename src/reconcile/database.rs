@@ -10,7 +10,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::Database;
 use crate::config::{Parameter, Query, Statement};
-use crate::postgres::{BACKEND, BlockingWatch, Prepared, Rows, Session};
+use crate::postgres::{BACKEND, BlockingWatch, LockTimeout, LockWait, Prepared, Rows, Session};
 use crate::source::catalog::locked::policies_hide_nothing;
 
 /// Nothing is older.
@@ -41,6 +41,22 @@ impl ComparedDatabase {
     pub(super) async fn open(
         database: &Database,
         queries: Vec<&Query>,
+        row_security: bool,
+        formats: &str,
+    ) -> Result<Self, Failure> {
+        let limit = Some(database.query_timeout).filter(|it| !it.is_zero());
+        let mut wait = LockWait::new(limit);
+        loop {
+            match Self::try_open(database, &queries, row_security, formats).await {
+                Err(failure) => wait.retry_after(failure).await?,
+                done => return done,
+            }
+        }
+    }
+
+    async fn try_open(
+        database: &Database,
+        queries: &[&Query],
         row_security: bool,
         formats: &str,
     ) -> Result<Self, Failure> {
@@ -90,7 +106,11 @@ impl ComparedDatabase {
     pub(super) async fn inspect(&self, sql: &str) -> Result<Vec<SimpleQueryRow>, Failure> {
         let attempt = "inspect the compared tables";
         self.session.run(attempt, "BEGIN").await?;
-        self.plan().await?;
+        let mut wait = LockWait::within_query_timeout(&self.session);
+        while let Err(failure) = self.plan().await {
+            wait.retry_after(failure).await?;
+            self.session.run(attempt, "ROLLBACK; BEGIN").await?;
+        }
         self.session.rows(attempt, &format!("{sql}; COMMIT")).await
     }
 
@@ -104,6 +124,16 @@ impl ComparedDatabase {
     /// All keys that changed since `since`, in the order of their bytes. They come on a session of their
     /// own, so that this one can be asked meanwhile.
     pub(super) async fn scan(&self, since: &str) -> Result<KeyScan, Failure> {
+        let mut wait = LockWait::within_query_timeout(&self.session);
+        loop {
+            match self.try_scan(since).await {
+                Err(failure) => wait.retry_after(failure).await?,
+                done => return done,
+            }
+        }
+    }
+
+    async fn try_scan(&self, since: &str) -> Result<KeyScan, Failure> {
         let session = reading(&self.database, self.row_security, &self.formats).await?;
         let pid = session.row("read the session's pid", BACKEND).await?;
         let sql = union(&self.queries, Some(self.order));
@@ -120,6 +150,20 @@ impl ComparedDatabase {
 
     /// What there is of these keys, as far as it changed since `since`. A key of which there is nothing is left out.
     pub(super) async fn look(
+        &self,
+        since: &str,
+        keys: &[String],
+    ) -> Result<HashMap<String, QueryStates>, Failure> {
+        let mut wait = LockWait::within_query_timeout(&self.session);
+        loop {
+            match self.try_look(since, keys).await {
+                Err(failure) => wait.retry_after(failure).await?,
+                done => return done,
+            }
+        }
+    }
+
+    async fn try_look(
         &self,
         since: &str,
         keys: &[String],
@@ -165,10 +209,11 @@ async fn reading(
     formats: &str,
 ) -> Result<Session, Failure> {
     let session = Session::open(database, "reconcile").await?;
+    let timeout = LockTimeout::Long.for_session();
     session
         .run(
             "make the session read-only",
-            &format!("{SETTINGS}; SET row_security = {row_security}; {formats}"),
+            &format!("{SETTINGS}; {timeout}; SET row_security = {row_security}; {formats}"),
         )
         .await?;
     Ok(session)

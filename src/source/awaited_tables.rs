@@ -11,7 +11,7 @@ use crate::common::error::Failure;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::TableWait;
-use crate::postgres::{ServerIdentity, Session, is_refusal};
+use crate::postgres::{LockTimeout, ServerIdentity, Session, is_refusal};
 
 /// The wait to store if the connector needs a table, and none matches its lists.
 pub(crate) async fn find_table_wait(
@@ -102,9 +102,10 @@ pub(crate) enum TableWrites {
 impl TableWrites {
     pub(crate) async fn read(session: &Session, table: &Table) -> Result<Self, Failure> {
         let tree = with_descendants(&oid_array([table.oid]));
+        let timeout = LockTimeout::Short.for_transaction();
         let name = table.qualified();
         let sql = format!(
-            "SET LOCAL lock_timeout = '100ms'; \
+            "{timeout}; \
              SELECT bool_or(has_pages OR has_inserts OR has_new_file) AS has_rows, \
              bool_or(has_deletes) \
              OR bool_or(has_pages OR has_inserts) AND NOT EXISTS (SELECT FROM {name}) AS has_removals \

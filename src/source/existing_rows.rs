@@ -4,7 +4,7 @@ use super::snapshot::tables_to_read;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
-use crate::postgres::{Session, is_refusal};
+use crate::postgres::{LockTimeout, Session, is_refusal};
 
 /// False only if every table is known to be empty. Streaming needs no access to the rows, so a missing
 /// privilege, a policy or a lock is no error.
@@ -23,8 +23,9 @@ pub(crate) async fn may_have_rows(
 async fn has_rows(session: &Session, connector: &SourceConnector) -> Result<bool, Failure> {
     let (tables, _) = tables_to_read(session, connector).await?;
     for table in tables {
+        let timeout = LockTimeout::Short.for_transaction();
         let name = table.qualified();
-        let sql = format!("SET LOCAL lock_timeout = '100ms'; SELECT 1 FROM {name} LIMIT 1");
+        let sql = format!("{timeout}; SELECT 1 FROM {name} LIMIT 1");
         let rows = session.rows("look for existing rows", &sql).await?;
         if !rows.is_empty() {
             return Ok(true);

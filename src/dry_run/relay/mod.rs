@@ -150,6 +150,7 @@ async fn read_rows(
         .is_some();
     let at = ResumePoint::slot_start(Lsn::MIN);
     let mut reader = OutboxReader::open(&connector.database, None, at).await?;
+    reader.yield_to_locks(&router.session).await?;
     for table in outbox_tables(&router.session, &connector).await? {
         let table = Arc::new(table);
         poison.has_computed |= table.columns.has_computed;

@@ -20,7 +20,7 @@ use super::{Catalog, Member, Publication, Table, oid_array, with_descendants};
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
-use crate::postgres::{is_refusal, literal};
+use crate::postgres::{LockTimeout, is_refusal, literal};
 
 /// A table that was added to the publication under another transaction id than the one that created it.
 /// See also [`Catalog::may_have_missed_rows`].
@@ -129,13 +129,14 @@ impl Catalog<'_> {
             return Ok(true);
         };
         let tree = with_descendants(&oid_array([table.oid]));
+        let timeout = LockTimeout::Short.for_transaction();
         let name = &table.name;
         let added = table.xid;
         let created = table.created_by;
         let age = format!("(SELECT least(age('{added}'::xid), age('{created}'::xid)))");
         // Open writers come first, so that one that commits meanwhile shows in the last statement.
         let sql = format!(
-            "SET LOCAL lock_timeout = '100ms'; SET LOCAL row_security = off; \
+            "{timeout}; SET LOCAL row_security = off; \
              SELECT FROM pg_class c WHERE oid IN ({tree}) \
              AND (pg_stat_get_tuples_deleted(oid) > 0 OR pg_is_in_recovery() OR relfilenode NOT IN (0, oid) \
              OR EXISTS (SELECT FROM pg_locks w JOIN pg_locks x USING (virtualtransaction) \

@@ -10,7 +10,7 @@ use crate::common::log::LogCode;
 use crate::common::xid::Xid;
 use crate::config::internal::{Database, SourceConnector};
 use crate::postgres::row::{Cell, Column, OwnedTuple, Tuple};
-use crate::postgres::{Connection, Doing, Purpose, Session, identifier, literal};
+use crate::postgres::{Connection, Doing, LockTimeout, Purpose, Session, identifier, literal};
 use crate::source::catalog::changes::shows_all_rows;
 use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
 use crate::source::resolved::{ResolvedTable, RuleNames};
@@ -20,7 +20,7 @@ use crate::source::tables::{CapturedTable, Exposure, usable_key};
 
 /// No lock outlasts these, also if this process freezes. Row estimates may call for JIT, which takes longer
 /// than a chunk.
-const LIMITS: &str = "SET lock_timeout = '1s'; SET statement_timeout = '30s'; \
+const LIMITS: &str = "SET statement_timeout = '30s'; \
     SET idle_in_transaction_session_timeout = '10s'; SET jit = off";
 
 pub(crate) struct Plan {
@@ -91,8 +91,9 @@ impl Plan {
         const ATTEMPT: &str = "read the table's definition";
         let catalog = Catalog::new(session);
         let oid = captured.origin.oid;
+        let limits = format!("{}; {LIMITS}", LockTimeout::Long.for_session());
         // Read first, so that a change during the other queries leads to another plan.
-        let sql = format!("{LIMITS}; SELECT {}, pg_is_in_recovery()", definition(oid));
+        let sql = format!("{limits}; SELECT {}, pg_is_in_recovery()", definition(oid));
         let row = session.row(ATTEMPT, &sql).await?;
         let defined = row.get(0).unwrap_or_default();
         let (attributes, files, _): (Vec<Attribute>, u64, String) =
@@ -176,7 +177,7 @@ impl Plan {
             label: table.label(),
             database: connector.database.clone(),
             settings: format!(
-                "{LIMITS}; SET enable_sort = {has_condition}; SET row_security = {}{search_path}",
+                "{limits}; SET enable_sort = {has_condition}; SET row_security = {}{search_path}",
                 reader.row_security
             ),
             lock: format!(

@@ -1,9 +1,11 @@
 //! Looks for signs that old rows leave an outbox table. Reads statistics and a bounded sample.
 
+use std::time::Duration;
+
 use super::ComparedTable;
 use super::query::column_or_null;
 use crate::common::error::Failure;
-use crate::postgres::{Session, literal, qualified};
+use crate::postgres::{LockTimeout, LockWait, Session, literal, qualified};
 
 /// Whether the cutoff in a schema's `walpost_cleanup` is that of its table with this name. The row names no
 /// table, because every release of `sql/cleanup.sql` cleans only this one.
@@ -45,10 +47,12 @@ impl CleanupSigns {
         let days = |time: &str| {
             format!("(date_part('epoch', now()) - date_part('epoch', {time})) / 86400")
         };
+        let timeout = LockTimeout::Short.for_transaction();
         let cutoffs = qualified(&table.state.name.0, "walpost_cleanup");
         let oids: Vec<String> = table.members.keys().map(u32::to_string).collect();
         let sql = format!(
-            "{LIMIT}; SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs, bytes \
+            "{LIMIT}; {timeout}; \
+             SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs, bytes \
              FROM (SELECT count(*), min(t) FROM (SELECT {} FROM {} LIMIT 10000) r (t)) s (found, oldest), \
              (SELECT sum(pg_stat_get_tuples_deleted(o)), sum(pg_stat_get_tuples_inserted(o)), \
              sum(pg_relation_size(o)) \
@@ -59,7 +63,13 @@ impl CleanupSigns {
             table.source(),
             oids.join(",")
         );
-        let row = session.row(&attempt, &sql).await?;
+        let mut wait = LockWait::new(Some(Duration::from_secs(5)));
+        let row = loop {
+            match session.row(&attempt, &sql).await {
+                Ok(row) => break row,
+                Err(failure) => wait.retry_after(failure).await?,
+            }
+        };
         let value = |column: &str| row.get(column).and_then(|text| text.parse::<f64>().ok());
         let mut signs = Self {
             has_rows: value("found") > Some(0.0),
