@@ -9,17 +9,15 @@
 //! statement that keeps those working: see [`PublicationChange::safeguard`].
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use tracing::info;
 
 use crate::common::error::Failure;
-use crate::postgres::{Session, is_refusal, sqlstate};
+use crate::postgres::{LockWait, Session, is_refusal, sqlstate};
 
-/// Longer than the default `deadlock_timeout`, after which autovacuum yields its lock.
-pub(super) const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '2s'";
-
-/// Short, because the application's statements queue behind a request for an exclusive lock.
-pub(super) const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
+/// How long a locked table may delay the events of the others.
+const LOCK_WAIT_WITH_SLOT: Duration = Duration::from_secs(2);
 
 /// The SQLSTATE for a table that the publication already contains.
 const DUPLICATE_OBJECT: &str = "42710";
@@ -48,6 +46,8 @@ pub(crate) struct Coverage {
 /// An `ALTER PUBLICATION` for one table, which mode and role allow.
 #[derive(Debug)]
 pub(super) struct PublicationChange {
+    /// The quoted name.
+    pub(super) table: String,
     pub(super) statement: String,
     /// Runs in the same transaction: gives the table a replica identity, or narrows the publication to
     /// inserts.
@@ -62,6 +62,15 @@ pub(super) struct MissingTable {
     pub(super) label: String,
     /// What to report until it is added.
     pub(super) problem: String,
+}
+
+/// The retries of a statement that changes one table. Without a slot, no event is waiting for it.
+pub(super) fn lock_wait(session: &Session, slot_exists: bool) -> LockWait {
+    if slot_exists {
+        LockWait::new(Some(LOCK_WAIT_WITH_SLOT))
+    } else {
+        LockWait::within_query_timeout(session)
+    }
 }
 
 impl Coverage {
@@ -121,23 +130,23 @@ impl Coverage {
         let mut done = Vec::new();
         // Each change stays listed until its outcome is known, so that an error hides no table.
         while let Some(PublicationChange {
+            table,
             statement,
             safeguard,
             missing,
         }) = self.changes.first()
         {
-            let mut sql = if self.slot_exists {
-                format!("{LOCK_TIMEOUT}; {statement}")
+            let wait = lock_wait(session, self.slot_exists);
+            let result = if let Some(safeguard) = safeguard {
+                let sql = format!("{statement}; {safeguard}");
+                let attempt = format!("run: {sql}");
+                wait.run_exclusive(session, &attempt, &sql, table).await
             } else {
-                statement.clone()
+                let attempt = format!("run: {statement}");
+                let tables = std::slice::from_ref(table);
+                wait.run(session, &attempt, statement, tables).await
             };
-            let mut attempt = format!("run: {statement}");
-            if let Some(safeguard) = safeguard {
-                // Second, because the first statement's weaker lock has displaced autovacuum by then.
-                sql = format!("{sql}; {EXCLUSIVE_LOCK_TIMEOUT}; {safeguard}");
-                attempt = format!("{attempt}; {safeguard}");
-            }
-            match session.run(&attempt, &sql).await {
+            match result {
                 Ok(()) => {
                     if let Some(statement) = safeguard {
                         info!(

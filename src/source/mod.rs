@@ -28,6 +28,7 @@ pub mod pgoutput;
 mod preflight;
 mod projection;
 mod publication;
+mod publication_draft;
 mod publication_probe;
 mod publication_switch;
 mod relation;
@@ -76,6 +77,7 @@ pub(crate) use preflight::{
 };
 pub use publication::PublicationReport;
 pub(crate) use publication::prepare_publication;
+pub(crate) use publication_draft::{TABLES_PER_TRANSACTION, create_in_batches};
 pub(crate) use publication_probe::{ProbedSlot, slot_lacks_publication};
 pub(crate) use publication_switch::PublicationSwitch;
 pub(crate) use replica_identity::{

@@ -2,8 +2,8 @@
 //!
 //! - The publication stays narrow, and is compared with the selected tables at startup and every 10 s. Periodic
 //!   work that locks tables opens its own session, because the stream awaits the shared one.
-//! - An outbox table without a replica identity gets `REPLICA IDENTITY FULL` in the transaction that publishes
-//!   it. Publications of keyed tables keep all operations, so that updates are noticed.
+//! - An outbox table without a replica identity gets `REPLICA IDENTITY FULL` no later than it is published.
+//!   Publications of keyed tables keep all operations, so that updates are noticed.
 //! - Nothing is removed from a publication while the database has another logical slot, or another connector
 //!   holds its setup lock to create one: the catalog does not say who reads a publication.
 //!
@@ -13,15 +13,19 @@
 
 use super::catalog::{Catalog, Publication, Table, TableName};
 use super::change_events::publication::{Operations, comment_statement, is_left_out, members};
-use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
+use super::coverage::Coverage;
 use super::preflight::{RouteTable, coverage_at_start};
+use super::publication_draft::{TABLES_PER_TRANSACTION, create_in_batches};
 use super::replica_identity::set_identities;
 use super::tables::{LastListing, LostRestriction};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{Autocreate, InvalidOp};
-use crate::postgres::{Session, identifier, qualified};
+use crate::postgres::{LockWait, Session, identifier, qualified, sqlstate, try_with_locks};
+
+/// For statements that an operator runs. The application's statements queue behind an exclusive lock request.
+const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
 
 pub(super) const WAIT_FOR_SLOT: &str = "let the connector run with the old publication until every \
     transaction that was open at the new one's creation has ended and the slot has passed that point";
@@ -60,10 +64,7 @@ pub(crate) async fn prepare_publication(
         .await?
     {
         Some(state) => verify_mode(connector, &state, switch_steps).map(|()| None)?,
-        None => {
-            let losses = earlier.losses(session, connector, routing).await?;
-            create_publication(session, connector, &losses).await?
-        }
+        None => Box::pin(create_publication(session, connector, routing, earlier)).await?,
     };
     let mut coverage = coverage_at_start(session, connector, routing, earlier).await?;
     coverage.add_problems(identity_problems);
@@ -79,26 +80,82 @@ pub(crate) async fn prepare_publication(
 async fn create_publication(
     session: &Session,
     connector: &SourceConnector,
-    losses: &[LostRestriction],
+    routing: RouteTable,
+    earlier: &LastListing,
 ) -> Result<Option<String>, Failure> {
     let name = &connector.publication.name;
     let catalog = Catalog::new(session);
-    let (_, tables) = catalog.own_tables(&connector.tables).await?;
-    let statement = create_statement(connector, &members(connector, None, tables), losses)?;
-    if connector.publication.autocreate == Autocreate::Disabled {
-        return Err(Failure::config(format!(
-            "publication \"{name}\" does not exist and publication.autocreate.mode is \
-             disabled; run: {statement}"
-        ))
-        .coded(LogCode::PublicationMissing));
+    let mut wait = LockWait::within_query_timeout(session);
+    let mut previous = String::new();
+    // Each try has its own plan, because the migration that it has waited for may have dropped a table or a key.
+    loop {
+        let losses = earlier.losses(session, connector, routing).await?;
+        let (_, tables) = catalog.own_tables(&connector.tables).await?;
+        let creation = plan_creation(connector, &members(connector, None, tables), &losses)?;
+        let statement = creation.script();
+        if connector.publication.autocreate == Autocreate::Disabled {
+            return Err(Failure::config(format!(
+                "publication \"{name}\" does not exist and publication.autocreate.mode is \
+                 disabled; run: {statement}"
+            ))
+            .coded(LogCode::PublicationMissing));
+        }
+        // One transaction for each table, because waits for exclusive locks would add up.
+        for (table, sql) in &creation.identities {
+            LockWait::within_query_timeout(session)
+                .run_exclusive(session, &format!("run: {sql}"), sql, table)
+                .await?;
+        }
+        let Err(failure) = creation.try_to_publish(session, name).await else {
+            return Ok(Some(statement));
+        };
+        if catalog.publication(name).await?.is_some() {
+            return Ok(None);
+        }
+        // A name that is unknown in two equal plans is not a migration's doing.
+        let has_unknown_name = matches!(sqlstate(&failure), Some("42P01" | "3F000"));
+        if has_unknown_name && statement != previous {
+            previous = statement;
+        } else {
+            wait.retry_after(failure).await?;
+        }
     }
-    match session.run(&format!("run: {statement}"), &statement).await {
-        Ok(()) => Ok(Some(statement)),
-        Err(failure) => catalog
-            .publication(name)
-            .await?
-            .map(|_| None)
-            .ok_or(failure),
+}
+
+/// The statements for a new publication.
+struct Creation {
+    /// `CREATE PUBLICATION` for the quoted `tables`, with the clause `with`.
+    create: String,
+    tables: Vec<String>,
+    with: String,
+    /// Quoted tables, each with the statement that gives it a replica identity.
+    identities: Vec<(String, String)>,
+    comment: Option<String>,
+}
+
+impl Creation {
+    /// The statements as an operator would run them, in one transaction.
+    fn script(&self) -> String {
+        let mut statements = vec![self.create.as_str()];
+        if !self.identities.is_empty() {
+            statements.push(EXCLUSIVE_LOCK_TIMEOUT);
+        }
+        statements.extend(self.identities.iter().map(|(_, sql)| sql.as_str()));
+        statements.extend(self.comment.as_deref());
+        statements.join("; ")
+    }
+
+    /// The tables must have their replica identities.
+    async fn try_to_publish(&self, session: &Session, name: &str) -> Result<(), Failure> {
+        let comment = self.comment.as_slice();
+        if self.tables.len() > TABLES_PER_TRANSACTION {
+            return create_in_batches(session, name, &self.tables, &self.with, comment).await;
+        }
+        let sql = match &self.comment {
+            Some(comment) => format!("{}; {comment}", self.create),
+            None => self.create.clone(),
+        };
+        try_with_locks(session, &format!("run: {sql}"), &sql, &self.tables).await
     }
 }
 
@@ -183,17 +240,19 @@ pub(super) fn inserts_only(connector: &SourceConnector) -> &'static str {
 }
 
 /// The statements with which a new publication can publish updates and deletes; `None` if it publishes
-/// only inserts. A table is altered only for a connector that [`needs_updates`].
+/// only inserts. A table is altered only for a connector that [`needs_updates`]. Each statement follows the
+/// quoted name of its table.
 pub(super) fn identity_statements(
     connector: &SourceConnector,
     tables: &[Table],
-) -> Option<Vec<String>> {
+) -> Option<Vec<(String, String)>> {
     let keyless = tables.iter().filter(|table| table.lacks_identity());
     keyless
         .map(|table| {
             table
                 .identity_statement()
                 .filter(|_| needs_updates(connector))
+                .map(|statement| (table.qualified(), statement))
         })
         .collect()
 }
@@ -204,6 +263,14 @@ pub(super) fn create_statement(
     tables: &[Table],
     losses: &[LostRestriction],
 ) -> Result<String, Failure> {
+    Ok(plan_creation(connector, tables, losses)?.script())
+}
+
+fn plan_creation(
+    connector: &SourceConnector,
+    tables: &[Table],
+    losses: &[LostRestriction],
+) -> Result<Creation, Failure> {
     let name = identifier(&connector.publication.name);
     if tables.is_empty() && !may_be_empty(connector) {
         let hint = if connector.decodes_messages() {
@@ -220,15 +287,11 @@ pub(super) fn create_statement(
         .coded(LogCode::TableMissing));
     }
     let has_tables = connector.publication.autocreate != Autocreate::NoTables;
-    let (publish, further) = if connector.change_events.is_some() {
+    let (publish, identities) = if connector.change_events.is_some() {
         let operations = Operations::for_new(connector, tables);
         (Some(operations.option()), None)
     } else if let Some(identities) = identity_statements(connector, tables) {
-        let statements = format!("{EXCLUSIVE_LOCK_TIMEOUT}; {}", identities.join("; "));
-        (
-            None,
-            (has_tables && !identities.is_empty()).then_some(statements),
-        )
+        (None, has_tables.then_some(identities))
     } else {
         (Some(inserts_only(connector).to_owned()), None)
     };
@@ -241,10 +304,13 @@ pub(super) fn create_statement(
     } else {
         format!(" WITH ({})", options.join(", "))
     };
-    let members: Vec<String> = tables
+    let tables: Vec<&Table> = tables
         .iter()
         .filter(|table| has_tables && !is_left_out(connector, table))
         .filter(|table| !losses.iter().any(|loss| loss.withholds(table)))
+        .collect();
+    let members: Vec<String> = tables
+        .iter()
         .map(|table| member(&table.name, table.has_children))
         .collect();
     let members = if members.is_empty() {
@@ -252,10 +318,13 @@ pub(super) fn create_statement(
     } else {
         format!(" FOR TABLE {}", members.join(", "))
     };
-    let mut statements = vec![format!("CREATE PUBLICATION {name}{members}{with}")];
-    statements.extend(further);
-    statements.extend(comment_statement(connector));
-    Ok(statements.join("; "))
+    Ok(Creation {
+        create: format!("CREATE PUBLICATION {name}{members}{with}"),
+        tables: tables.into_iter().map(Table::qualified).collect(),
+        with,
+        identities: identities.unwrap_or_default(),
+        comment: comment_statement(connector),
+    })
 }
 
 /// Whether the publication may be created although no table matches. An include list expects tables.

@@ -9,7 +9,7 @@ use tracing::info;
 
 use super::catalog::{Catalog, Key, Publication, Table};
 use super::change_events::publication::needs_identity;
-use super::coverage::{EXCLUSIVE_LOCK_TIMEOUT, LOCK_TIMEOUT};
+use super::coverage::lock_wait;
 use super::slot::ReplicationSlot;
 use crate::common::error::Failure;
 use crate::config::ReplicaIdentity;
@@ -394,13 +394,12 @@ pub(crate) async fn set_identities(
         statement, table, ..
     } in changes
     {
-        // The weaker lock displaces autovacuum without blocking the application.
-        let sql = format!(
-            "{LOCK_TIMEOUT}; LOCK TABLE ONLY {table} IN SHARE UPDATE EXCLUSIVE MODE; \
-             {EXCLUSIVE_LOCK_TIMEOUT}; {statement}"
-        );
+        let wait = lock_wait(session, slot.is_some());
         let attempt = format!("apply replica.identity.autoset.values with {statement}");
-        match session.run(&attempt, &sql).await {
+        match wait
+            .run_exclusive(session, &attempt, &statement, &table)
+            .await
+        {
             Ok(()) => info!(statement, "changed a replica identity"),
             Err(failure) if slot.is_some() && is_refusal(&failure) => {
                 problems.push(failure.to_string());

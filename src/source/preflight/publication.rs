@@ -7,7 +7,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::text::counted;
 use crate::config::Autocreate;
-use crate::postgres::identifier;
+use crate::postgres::{identifier, qualified};
 use crate::source::ReplicationSlot;
 use crate::source::catalog::{Catalog, Publication, Table, TableName};
 use crate::source::change_events::publication::{replaces_all_tables, takes_every_table};
@@ -318,7 +318,7 @@ impl Check<'_> {
             // Its present partitions are published, but only the root covers later ones.
             let unnamed = table.partitioned && !state.tables.contains_key(&table.oid);
             if unnamed && at_start && existing.extensible && may_alter && !breaks_writes {
-                self.change(statement, safeguard, None);
+                self.change(&table.name, statement, safeguard, None);
             }
             return;
         }
@@ -356,7 +356,7 @@ impl Check<'_> {
                 label: table.label(),
                 problem: format!("{lacks}; run: {advice}"),
             };
-            return self.change(statement, safeguard, Some(missing));
+            return self.change(&table.name, statement, safeguard, Some(missing));
         };
         self.undeliverable(table, text, existing.in_use);
     }
@@ -380,6 +380,7 @@ impl Check<'_> {
 
     fn change(
         &mut self,
+        table: &TableName,
         statement: String,
         safeguard: Option<String>,
         missing: Option<MissingTable>,
@@ -388,6 +389,7 @@ impl Check<'_> {
         self.notes
             .extend(statements.map(|statement| format!("will run: {statement}")));
         self.changes.push(PublicationChange {
+            table: qualified(&table.0, &table.1),
             statement,
             safeguard,
             missing,
@@ -422,7 +424,7 @@ impl Check<'_> {
                 continue;
             }
             if state.owned {
-                self.change(statement, None, None);
+                self.change(table, statement, None, None);
                 continue;
             }
             let text = format!(

@@ -130,6 +130,35 @@ fn a_consumer_of_its_file_gets_each_value_as_the_table_has_it() {
 }
 
 #[test]
+fn many_tables_are_published_and_granted_in_batches() {
+    let mut scene = fresh();
+    scene.sql(
+        "create schema many; do $$ begin for n in 1..201 loop
+           execute format('create table many.t%s (id int primary key)', n);
+         end loop; end $$",
+    );
+    // The second run recognizes the publication by its comment.
+    for _ in 0..2 {
+        init(
+            &scene,
+            &[
+                "--change-events",
+                "--schema",
+                "many",
+                "--install",
+                "--force",
+            ],
+        )
+        .expect(0);
+    }
+    assert_eq!(scene.number("select count(*) from pg_publication"), Some(1));
+    let readable = "select count(*) from pg_publication_rel where has_table_privilege('walpost', prrelid, 'select')";
+    assert_eq!(scene.number(readable), Some(201));
+    let transactions = "select count(distinct xmin::text) from pg_publication_rel";
+    assert_eq!(scene.number(transactions), Some(2));
+}
+
+#[test]
 fn a_schema_is_selected_with_its_future_tables() {
     let mut scene = fresh();
     scene.sql(

@@ -6,9 +6,9 @@ use super::polled::Polled;
 use super::schemas::Schemas;
 use super::survey::{PUBLICATION, Rights, Stream};
 use crate::common::error::Failure;
-use crate::postgres::{Session, identifier, literal, qualified};
-use crate::source::OutboxTable;
+use crate::postgres::{LockWait, Session, identifier, literal, lock_against_migrations, qualified};
 use crate::source::catalog::Table;
+use crate::source::{OutboxTable, TABLES_PER_TRANSACTION, create_in_batches};
 
 const OUTBOX: &str = include_str!("../../../../sql/outbox.sql");
 const PUBLICATION_SQL: &str = include_str!("../../../../sql/publication.sql");
@@ -17,6 +17,10 @@ const INBOX: &str = include_str!("../../../../sql/inbox.sql");
 
 /// The role that [`ROLE_SQL`] creates, unless another one has the name.
 pub(super) const ROLE: &str = "walpost";
+
+const ATTEMPT: &str = "install the missing database objects";
+
+const VIA_ROOT: &str = " WITH (publish_via_partition_root = true)";
 
 /// The sample's read model.
 const READ_MODEL: &str = "\
@@ -39,7 +43,7 @@ pub(super) fn read_model() -> String {
 }
 
 /// What is to be installed, in this order.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Plan {
     table: bool,
     publication: Option<String>,
@@ -49,6 +53,8 @@ pub(super) struct Plan {
     sample: bool,
     /// The statement that creates the publication, unless [`PUBLICATION_SQL`] does.
     statement: Option<String>,
+    /// For change events: the part of `statement` that follows `CREATE PUBLICATION`.
+    after_creation: Option<Vec<String>>,
     /// What the role needs to mark sent rows.
     marking: Option<String>,
     /// Quoted.
@@ -80,6 +86,7 @@ impl Plan {
             is_reused: rights.is_reused,
             sample,
             statement: polled.map(|polled| polled.publication(&stream.publication)),
+            after_creation: None,
             marking,
             schemas: vec![identifier(schema)],
             tables: vec![table.map_or_else(|| qualified(schema, "outbox"), OutboxTable::qualified)],
@@ -105,7 +112,7 @@ impl Plan {
             format!(" FOR TABLE {}", tables.join(", "))
         };
         let mut statement = format!(
-            "CREATE PUBLICATION {}{members} WITH (publish_via_partition_root = true)",
+            "CREATE PUBLICATION {}{members}{VIA_ROOT}",
             identifier(&stream.publication)
         );
         for further in after_creation {
@@ -119,6 +126,7 @@ impl Plan {
             is_reused: rights.is_reused,
             sample: false,
             statement: Some(statement),
+            after_creation: Some(after_creation.to_vec()),
             marking: None,
             schemas,
             tables,
@@ -235,22 +243,61 @@ impl Plan {
         lines.collect::<Vec<_>>().join("\n")
     }
 
-    /// Installs all of it, or nothing: it is one transaction. A new role gets this password, of which
-    /// the server and its log only see what it can be checked by.
+    /// Installs everything in one transaction, unless that would lock too many tables. A new role gets this
+    /// password, of which the server and its log only see the verifier.
     pub(super) async fn run(
         &self,
         session: &Session,
         user: &str,
         password: Option<&str>,
     ) -> Result<(), Failure> {
-        let mut sql = self.sql(user);
+        if self.tables.len() <= TABLES_PER_TRANSACTION {
+            return self.run_at_once(session, user, password).await;
+        }
+        if let (Some(name), Some(further)) = (&self.publication, &self.after_creation) {
+            create_in_batches(session, name, &self.tables, VIA_ROOT, further).await?;
+        }
+        let Some(role) = &self.role else {
+            return Ok(());
+        };
+        let only_role = Self {
+            publication: None,
+            tables: Vec::new(),
+            ..self.clone()
+        };
+        only_role.run_at_once(session, user, password).await?;
+        for batch in self.tables.chunks(TABLES_PER_TRANSACTION) {
+            let lock = self.lock_for_grant(batch);
+            let sql = format!("{lock}GRANT SELECT ON {} TO {role}", batch.join(", "));
+            let wait = LockWait::within_query_timeout(session);
+            wait.run(session, ATTEMPT, &sql, batch).await?;
+        }
+        Ok(())
+    }
+
+    /// `GRANT` locks no table, so a migration that overlaps it fails with "tuple concurrently updated". Only a
+    /// plan for change events is known to run as the tables' owner, who may lock them.
+    fn lock_for_grant(&self, tables: &[String]) -> String {
+        if self.after_creation.is_none() || self.role.is_none() || tables.is_empty() {
+            return String::new();
+        }
+        format!("{};\n", lock_against_migrations(tables))
+    }
+
+    async fn run_at_once(
+        &self,
+        session: &Session,
+        user: &str,
+        password: Option<&str>,
+    ) -> Result<(), Failure> {
+        let mut sql = self.lock_for_grant(&self.tables);
+        sql.push_str(&self.sql(user));
         if let (Some(role), Some(password)) = (&self.role, password) {
             let verifier = literal(&scram_sha_256(password.as_bytes()));
             sql.push_str(&format!("ALTER ROLE {role} PASSWORD {verifier};"));
         }
-        session
-            .run("install the missing database objects", &sql)
-            .await
+        let wait = LockWait::within_query_timeout(session);
+        wait.run(session, ATTEMPT, &sql, &self.tables).await
     }
 }
 
@@ -268,6 +315,7 @@ mod tests {
             is_reused: false,
             sample: false,
             statement: None,
+            after_creation: None,
             marking: None,
             schemas: vec!["\"Sales\"".to_owned()],
             tables: vec!["\"Sales\".\"Events\"".to_owned()],
