@@ -149,7 +149,9 @@ impl Comparison {
         let reader = OutboxReader::open(&connector.database, exported.map(|(name, _)| name), at);
         let mut reader = reader.await?;
         // A recovery keeps its locks, so that no partition with rows of the gap is dropped under it.
-        if exported.is_none() {
+        if exported.is_some() {
+            reader.keep_locked(&tables).await?;
+        } else {
             reader.yield_to_locks(session).await?;
         }
         Ok(Self {

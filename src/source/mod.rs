@@ -41,6 +41,7 @@ mod server;
 mod session_factory;
 mod slot;
 mod snapshot;
+mod snapshot_locks;
 mod stream;
 mod stream_facts;
 mod streaming;

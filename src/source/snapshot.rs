@@ -14,6 +14,9 @@ use super::catalog::{Catalog, Publication, Table};
 use super::projection::Projection;
 use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
+use super::snapshot_locks::{
+    LockOutcome, RELEASE_LOCKS, SAVEPOINT, SnapshotLocks, lock_for_override, lock_with_children,
+};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::losses;
@@ -24,7 +27,7 @@ use crate::postgres::protocol::{parse_data_row, parse_described_columns};
 use crate::postgres::row::{Span, Tuple};
 use crate::postgres::{
     BACKEND, BlockingWatch, Connection, Doing, NamedRow, Purpose, Session, TextRow, identifier,
-    number, sqlstate, unexpected_tag,
+    number, unexpected_tag,
 };
 
 /// The rows of all outbox tables at one moment.
@@ -35,8 +38,10 @@ pub struct SnapshotReader {
     waiting: VecDeque<(Table, String)>,
     state: State,
     spans: Vec<Span>,
+    /// The OIDs of the tables with a statement of the operator's.
+    overridden: HashSet<u32>,
     /// The OIDs of the tables whose rows need a projection, and that of the table being read.
-    projected: Vec<u32>,
+    projected: HashSet<u32>,
     projection: Option<Projection>,
     progress: SnapshotProgress,
     /// The OID of the table that was read last, until it has been checked for a rewrite.
@@ -46,8 +51,9 @@ pub struct SnapshotReader {
     /// Set for a sample, which may miss the rows of a table that is rewritten meanwhile, and for a table
     /// that was checked beforehand.
     pub(crate) ignores_rewrites: bool,
-    /// The error of [`SnapshotReader::lock_table`].
-    lock_failure: Option<LockFailure>,
+    /// Each table is locked before its statement runs, and released after its rows.
+    locks_each_table: bool,
+    locks: SnapshotLocks,
     blocking_watch: BlockingWatch,
 }
 
@@ -70,29 +76,10 @@ pub struct SnapshotProgress {
 enum State {
     /// No statement is running.
     Between,
-    /// See [`SnapshotReader::lock_table`].
-    Locking,
     /// A statement was sent; its columns are not described yet.
     Asked(Box<Table>),
     /// Rows arrive.
     Reading(Arc<Relation>),
-}
-
-/// Why [`SnapshotReader::lock_table`] has not locked the table.
-pub(super) enum LockFailure {
-    /// A column, the table or its schema was dropped or renamed.
-    UnknownName,
-    Denied,
-}
-
-impl LockFailure {
-    fn of(failure: &Failure) -> Option<Self> {
-        match sqlstate(failure)? {
-            "42703" | "42P01" | "3F000" => Some(Self::UnknownName),
-            "42501" => Some(Self::Denied),
-            _ => None,
-        }
-    }
 }
 
 pub(super) enum Step {
@@ -116,12 +103,15 @@ impl SnapshotReader {
         let session = Session::open(db, "snapshot catalog").await?;
         let tables = statements(&session, connector).await?;
         let estimated_rows = estimate(&tables);
+        let overridden = tables
+            .iter()
+            .filter(|it| select_override(connector, &it.0).is_some());
+        reader.overridden = overridden.map(|(table, _)| table.oid).collect();
         if connector.change_events.is_some() {
-            let overridden = tables
-                .iter()
-                .filter(|it| select_override(connector, &it.0).is_some());
-            reader.projected = overridden.map(|(table, _)| table.oid).collect();
+            reader.projected.clone_from(&reader.overridden);
         }
+        reader.query("set a savepoint", SAVEPOINT).await?;
+        reader.locks_each_table = true;
         reader.queue(tables);
         reader.progress.estimated_rows = estimated_rows;
         Ok(reader)
@@ -169,13 +159,15 @@ impl SnapshotReader {
             waiting: VecDeque::new(),
             state: State::Between,
             spans: Vec::new(),
-            projected: Vec::new(),
+            overridden: HashSet::new(),
+            projected: HashSet::new(),
             projection: None,
             progress: SnapshotProgress::default(),
             unchecked: None,
             releases_locks: false,
             ignores_rewrites: false,
-            lock_failure: None,
+            locks_each_table: false,
+            locks: SnapshotLocks::default(),
             blocking_watch: BlockingWatch::start(db, first(&backend, 0).unwrap_or_default()),
         })
     }
@@ -199,7 +191,7 @@ impl SnapshotReader {
     /// From now on, releases its table locks after each statement, and ends the transaction if another
     /// session waits for it nevertheless.
     pub(crate) async fn yield_to_locks(&mut self, session: &Session) -> Result<(), Failure> {
-        self.query("set a savepoint", "SAVEPOINT unlocked").await?;
+        self.query("set a savepoint", SAVEPOINT).await?;
         self.releases_locks = true;
         self.blocking_watch.yield_through(session.clone());
         Ok(())
@@ -234,17 +226,40 @@ impl SnapshotReader {
         !matches!(self.state, State::Between)
     }
 
-    /// Sends statements without rows that lock the next table. Their answer is awaited like rows, because it
-    /// may take as long as a migration.
-    pub(super) async fn lock_table(&mut self, sql: &str) -> Result<(), Failure> {
-        self.progress.table = self.next_statement().map(|(table, _)| table.label());
-        self.state = State::Locking;
-        let sent = self.connection.send_query(sql).await;
-        sent.map_err(|failure| self.blocking_watch.explain(failure))
+    /// Releases the previous table, and tries to lock the next one. `None` if there is none.
+    pub(super) async fn lock_next_table(&mut self) -> Result<Option<LockOutcome>, Failure> {
+        let Some((table, sql)) = self.waiting.front() else {
+            self.query("release the last table", RELEASE_LOCKS).await?;
+            return Ok(None);
+        };
+        let lock = if self.overridden.contains(&table.oid) {
+            lock_for_override(table, sql)
+        } else {
+            format!("{sql} LIMIT 0")
+        };
+        self.progress.table = Some(table.label());
+        self.try_lock(&lock).await.map(Some)
     }
 
-    pub(super) fn take_lock_failure(&mut self) -> Option<LockFailure> {
-        self.lock_failure.take()
+    /// Locks the tables together until the transaction ends, so that no later statement waits for one of them
+    /// while it holds another. Those statements report a missing table or privilege.
+    pub(super) async fn keep_locked(&mut self, tables: &[&Table]) -> Result<(), Failure> {
+        let locks: Vec<String> = tables.iter().copied().map(lock_with_children).collect();
+        let locks = locks.join("; ");
+        self.query("set a savepoint", SAVEPOINT).await?;
+        while self.try_lock(&locks).await? == LockOutcome::Busy {
+            self.locks.pause().await;
+        }
+        Ok(())
+    }
+
+    async fn try_lock(&mut self, sql: &str) -> Result<LockOutcome, Failure> {
+        let attempt = self.attempt();
+        let outcome = self
+            .locks
+            .try_lock(&mut self.connection, &attempt, sql)
+            .await;
+        outcome.map_err(|failure| self.blocking_watch.explain(failure))
     }
 
     /// Runs a query with a small result under the snapshot, while no table is being read.
@@ -281,7 +296,7 @@ impl SnapshotReader {
 
     fn with_lock_release(&self, sql: &str) -> String {
         if self.releases_locks {
-            format!("{sql}; ROLLBACK TO unlocked")
+            format!("{sql}; {RELEASE_LOCKS}")
         } else {
             sql.to_owned()
         }
@@ -302,13 +317,14 @@ impl SnapshotReader {
         self.progress.clone()
     }
 
-    /// Waits until [`SnapshotReader::next_event`] has something to read; returns at once while no
-    /// statement is running. Cancel-safe.
+    /// Waits until [`SnapshotReader::next_event`] has something to read. While no statement is running,
+    /// it only waits until a locked table is due for another try. Cancel-safe.
     ///
     /// # Errors
     /// The connection broke.
     pub async fn fill(&mut self) -> Result<(), Failure> {
         if !self.is_busy() {
+            self.locks.pause().await;
             return Ok(());
         }
         let filled = self.connection.fill_response().await;
@@ -325,6 +341,14 @@ impl SnapshotReader {
             return Ok(true);
         }
         self.check_last_table().await?;
+        if self.locks_each_table && self.lock_next_table().await? == Some(LockOutcome::Busy) {
+            return Ok(true);
+        }
+        self.read_next_table().await
+    }
+
+    /// Sends the next table's statement; `false` if there is none.
+    pub(super) async fn read_next_table(&mut self) -> Result<bool, Failure> {
         let Some((table, sql)) = self.waiting.pop_front() else {
             self.progress.table = None;
             return Ok(false);
@@ -399,7 +423,7 @@ impl SnapshotReader {
     fn reading(&self) -> Result<&Arc<Relation>, Failure> {
         match &self.state {
             State::Reading(relation) => Ok(relation),
-            State::Between | State::Locking | State::Asked(_) => {
+            State::Between | State::Asked(_) => {
                 Err(Failure::internal("a snapshot row came before its columns"))
             }
         }
@@ -408,26 +432,20 @@ impl SnapshotReader {
     pub(super) fn step(&mut self) -> Result<Option<Step>, Failure> {
         while let Some(frame) = self.connection.peek()? {
             self.connection.buffer.consume(&frame);
-            let is_locking = matches!(self.state, State::Locking);
             match frame.tag {
                 b'D' => {
                     self.row(frame.body.clone())?;
                     return Ok(Some(Step::Row(frame.body)));
                 }
-                b'T' if is_locking => {}
                 b'T' => return self.describe(frame.body).map(Some),
                 b'E' => {
                     let error = self.connection.error(&frame)?;
                     let failure = error.into_failure(&self.attempt(), Doing::Anything);
-                    let failure = self.blocking_watch.explain(failure);
-                    match LockFailure::of(&failure).filter(|_| is_locking) {
-                        None => return Err(failure),
-                        tolerated => self.lock_failure = tolerated,
-                    }
+                    return Err(self.blocking_watch.explain(failure));
                 }
                 b'Z' => {
                     self.state = State::Between;
-                    self.progress.tables_done += usize::from(!is_locking);
+                    self.progress.tables_done += 1;
                     return Ok(None);
                 }
                 b'C' | b'N' | b'S' => {}

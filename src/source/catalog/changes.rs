@@ -1,7 +1,7 @@
 //! Queries for changes that the model cannot show. They read the `xmin` of catalog rows, or the files and
 //! statistics of tables.
 
-use super::{Catalog, POLICIES_ALLOW_ALL, SCHEMAS_SINCE, oid_array, with_descendants};
+use super::{Catalog, POLICIES_ALLOW_ALL, SCHEMAS_SINCE, oid_array};
 use crate::common::error::Failure;
 use crate::postgres::literal;
 use crate::source::StartOptions;
@@ -136,11 +136,14 @@ pub(in crate::source) fn shows_all_rows(oid: u32) -> String {
 }
 
 /// A query for those of the table, its partitions and children that have a newer file than the snapshot shows. It
-/// sees `pg_class` as of the snapshot, and the function as it is now.
+/// sees `pg_class` as of the snapshot, and the function as it is now. It runs for each table, so it has no join,
+/// for which the planner may scan a whole catalog.
 pub(in crate::source) fn rewritten(oid: u32) -> String {
     format!(
-        "SELECT oid FROM pg_class WHERE oid = ANY (ARRAY({})) AND relfilenode <> pg_relation_filenode(oid)",
-        with_descendants(&oid_array([oid]))
+        "SET LOCAL jit = off; WITH RECURSIVE tree (id) AS (SELECT {oid}::oid \
+         UNION SELECT unnest(ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = id)) FROM tree \
+         WHERE (SELECT relhassubclass FROM pg_class WHERE oid = id)) \
+         SELECT id FROM tree WHERE (SELECT relfilenode FROM pg_class WHERE oid = id) <> pg_relation_filenode(id)"
     )
 }
 

@@ -7,11 +7,12 @@
 //!
 //! Such a table is removed from the offset's list, so the offset that ends the snapshot also calls for the
 //! incremental one. Locking all tables at the start would block the application's migrations for longer.
+//! A table that changes after its rows were read differs from the offset's list, as after any other migration.
 //!
 //! For a truncated or rewritten partition, the incremental snapshot has only that partition's rows. A table
 //! gets none without a key, or with `snapshot.mode=initial_only`.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use tracing::info;
 
@@ -22,11 +23,9 @@ use crate::postgres::{Session, literal};
 use crate::source::RouteTable;
 use crate::source::catalog::{Catalog, Table};
 use crate::source::replication::first;
-use crate::source::snapshot::{LockFailure, SnapshotReader, select_override, statements};
+use crate::source::snapshot::{SnapshotReader, select_override, statements};
+use crate::source::snapshot_locks::{LockOutcome, SAVEPOINT};
 use crate::source::tables::LastListing;
-
-const KEEP_LOCK: &str = "RELEASE locking";
-const RELEASE_LOCK: &str = "ROLLBACK TO locking; RELEASE locking";
 
 pub(crate) struct ChangedTables {
     connector: SourceConnector,
@@ -35,8 +34,6 @@ pub(crate) struct ChangedTables {
     incremental: HashSet<u32>,
     /// What was hidden when the snapshot began.
     listing: LastListing,
-    /// The table whose lock was requested.
-    locking: Option<Table>,
     /// The tables that have changed.
     postponed: Vec<Table>,
     /// The transaction of the exported snapshot has ended.
@@ -57,7 +54,6 @@ impl ChangedTables {
             routing,
             incremental,
             listing,
-            locking: None,
             postponed: Vec::new(),
             reads_latest: false,
             unread: BTreeSet::new(),
@@ -71,53 +67,28 @@ impl ChangedTables {
     /// [`SnapshotReader::ask`] for a reader that is not busy.
     pub(super) async fn ask(&mut self, reader: &mut SnapshotReader) -> Result<bool, Failure> {
         reader.check_last_table().await?;
-        if let Some(table) = self.locking.take() {
-            if self.is_unchanged(reader, &table).await? {
-                return reader.ask().await;
-            }
-            reader.skip_table();
-            self.postponed.push(table);
-        }
         if reader.next_statement().is_none() && !self.postponed.is_empty() {
             self.queue_postponed(reader).await?;
         }
-        let Some((table, sql)) = reader.next_statement() else {
-            return reader.ask().await;
+        let outcome = reader.lock_next_table().await?;
+        let table = reader.next_statement().map(|(table, _)| table.clone());
+        let Some((outcome, table)) = outcome.zip(table) else {
+            return reader.read_next_table().await;
         };
-        // An overridden statement cannot be extended, and may read the table's children.
-        let query = match select_override(&self.connector, table) {
-            Some(_) => format!("SELECT FROM {}", table.sql),
-            None => sql.clone(),
-        };
-        self.locking = Some(table.clone());
-        let lock = format!("SAVEPOINT locking; SET LOCAL row_security = on; {query} LIMIT 0");
-        reader.lock_table(&lock).await?;
-        Ok(true)
-    }
-
-    /// After the request for its lock: whether the table can be read. If not, the lock is released.
-    async fn is_unchanged(
-        &mut self,
-        reader: &mut SnapshotReader,
-        table: &Table,
-    ) -> Result<bool, Failure> {
-        let attempt = reader.attempt();
-        let failure = reader.take_lock_failure();
-        let is_locked = failure.is_none();
-        let is_unchanged = match failure {
-            None => self.has_all_rows(reader, table).await?,
-            Some(LockFailure::UnknownName) => false,
+        let is_unchanged = match outcome {
+            LockOutcome::Busy => return Ok(true),
+            LockOutcome::Locked => self.has_all_rows(reader, &table).await?,
+            LockOutcome::UnknownName => false,
             // An overridden statement may not need this privilege, and any other reports it.
-            Some(LockFailure::Denied) => true,
+            LockOutcome::Denied => true,
         };
-        let end = if is_locked && is_unchanged {
-            KEEP_LOCK
-        } else {
-            RELEASE_LOCK
-        };
-        reader.query(&attempt, end).await?;
-        reader.ignores_rewrites = is_locked || self.reads_latest;
-        Ok(is_unchanged)
+        if is_unchanged {
+            reader.ignores_rewrites = outcome == LockOutcome::Locked || self.reads_latest;
+            return reader.read_next_table().await;
+        }
+        reader.skip_table();
+        self.postponed.push(table);
+        Ok(true)
     }
 
     /// Whether the statement of a locked table returns its rows, except those of partitions that get an
@@ -161,8 +132,8 @@ impl ChangedTables {
     /// Decides on the postponed tables, and queues those that must be read by this snapshot.
     async fn queue_postponed(&mut self, reader: &mut SnapshotReader) -> Result<(), Failure> {
         // Describing a row filter needs a lock, which could queue behind a migration that waits for ours.
-        let begin = "COMMIT; BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY";
-        reader.query("continue the snapshot", begin).await?;
+        let begin = format!("COMMIT; BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY; {SAVEPOINT}");
+        reader.query("continue the snapshot", &begin).await?;
         self.reads_latest = true;
         let session = self.session().await?;
         let postponed = std::mem::take(&mut self.postponed).into_iter();
@@ -178,24 +149,25 @@ impl ChangedTables {
         if tables.is_empty() {
             return Ok(());
         }
-        let mut described = statements(&session, &self.connector).await?;
+        let described = statements(&session, &self.connector).await?.into_iter();
+        let mut described: HashMap<u32, _> = described.map(|it| (it.0.oid, it)).collect();
         // Read last, so that no statement is from after a loss that this does not show.
         let losses = self.listing.losses(&session, &self.connector, self.routing);
         let losses = losses.await?;
         for table in tables {
             let label = table.label();
             // Under another name, its rules and its overridden statement would not apply.
-            let is_same = |(it, _): &(Table, String)| it.oid == table.oid && it.name == table.name;
+            let is_same = |(it, _): &(Table, String)| it.name == table.name;
             let is_lost = |oid| losses.iter().any(|loss| loss.sender == oid);
             let has_loss = table.with_partitions().any(|it| is_lost(it.oid));
-            match described.iter().position(is_same) {
-                Some(index) if !has_loss => {
+            match described.remove(&table.oid).filter(is_same) {
+                Some(statement) if !has_loss => {
                     warn!(
                         LogCode::SnapshotTableChanged,
                         "{label} was truncated or altered during the snapshot, and cannot have an incremental \
                          one; its latest rows are read instead, so its changes since then may be duplicates"
                     );
-                    reader.queue_again(described.swap_remove(index));
+                    reader.queue_again(statement);
                 }
                 _ => {
                     warn!(

@@ -203,6 +203,12 @@ impl OutboxReader {
         self.snapshot.yield_to_locks(session).await
     }
 
+    /// Locks `tables` for as long as the reader lives, once no migration has locked any of them.
+    pub(crate) async fn keep_locked(&mut self, tables: &[ComparedTable]) -> Result<(), Failure> {
+        let tables: Vec<_> = tables.iter().map(|table| &table.state).collect();
+        self.snapshot.keep_locked(&tables).await
+    }
+
     /// Starts reading `selections`, in no particular order. The previous ones must be read to their end.
     pub(crate) fn select(&mut self, selections: &[Selection]) {
         let has_commit_times = self.has_commit_times;

@@ -5,6 +5,7 @@ mod boundaries;
 mod catalog;
 mod connectors;
 mod listing;
+mod locks;
 mod preflights;
 mod server;
 mod snapshots;

@@ -7,7 +7,7 @@ use crate::source::row::{Event, Operation};
 use crate::source::{Replication, SnapshotReader};
 
 /// Every row as `table:first cell`, after `table(column,column)` for its description.
-async fn read(snapshot: &mut SnapshotReader) -> Vec<String> {
+pub(super) async fn read(snapshot: &mut SnapshotReader) -> Vec<String> {
     let mut all = Vec::new();
     loop {
         while let Some(event) = snapshot.next_event().unwrap() {

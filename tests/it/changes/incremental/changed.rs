@@ -3,7 +3,7 @@
 use super::super::{ORDERS, json, scene, summary, tail};
 use super::tables::{create_topics, settle};
 use super::{assert_fold_is_table, connector, wait_cause, wait_completed};
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, verification, wait};
 
 /// Creates tables with the rows 1 and 2, and their topics.
 fn create_tables(scene: &mut Scene, keyed: &[&str], keyless: &[&str]) {
@@ -22,7 +22,8 @@ fn create_tables(scene: &mut Scene, keyed: &[&str], keyless: &[&str]) {
     create_topics(scene, &[keyed, keyless].concat());
 }
 
-/// Starts a connector for all tables, and runs `migration` while its snapshot reads `orders`, the first one.
+/// Starts a connector for all tables, and runs `migration` while its snapshot reads `orders`. Only a table
+/// named `finished` is read earlier.
 fn migrate_during_snapshot(
     scene: &mut Scene,
     connector: Connector,
@@ -33,7 +34,10 @@ fn migrate_during_snapshot(
     let property = "snapshot.select.statement.overrides";
     let overridden = format!("public.orders,{}", connector.get(property));
     let connector = connector
-        .set("table.include.list", "public.orders,public.*")
+        .set(
+            "table.include.list",
+            "public.finished,public.orders,public.*",
+        )
         .set(property, overridden.trim_end_matches(','))
         .set(
             &format!("{property}.public.orders"),
@@ -53,6 +57,21 @@ fn migrate_during_snapshot(
 
 fn records(scene: &Scene, table: &str) -> String {
     summary(tail(scene, table).complete())
+}
+
+#[test]
+fn a_finished_table_is_released_and_its_migration_outdates_its_topic() {
+    let mut scene = scene("finished");
+    create_tables(&mut scene, &["finished"], &[]);
+    let connector = connector(&scene);
+    let migration = "set lock_timeout = '20s'; alter table finished alter note type int using 7";
+    let mut walpost = migrate_during_snapshot(&mut scene, connector, false, migration);
+    let status = verification::wait_for(&mut walpost, |status| {
+        status["marked_tables"][0].is_object()
+    });
+    assert!(status["marked_tables"][0].to_string().contains("finished"));
+    assert_eq!(tail(&scene, "finished").complete().len(), 2);
+    walpost.stop();
 }
 
 #[test]
