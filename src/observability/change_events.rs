@@ -79,6 +79,7 @@ pub(super) struct ChangeEventReports {
     pub(super) operations: BTreeMap<&'static str, u64>,
     pub(super) tables: Vec<TableSnapshot>,
     pub(super) load: Option<InitialLoad>,
+    pub(super) is_listing_tables: bool,
     pub(super) marks: MarkStatus,
     /// A reference to the [`StreamingGuard`], which is alive while the connector streams.
     stream: Weak<()>,
@@ -98,6 +99,9 @@ pub(crate) struct ChangeEventStatus {
     pub(crate) incremental_snapshots: Vec<TableSnapshot>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) initial_load: Option<InitialLoad>,
+    /// Whether the stream has yet to list its tables for the first time, which may queue further snapshots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_listing_tables: bool,
     #[serde(flatten)]
     pub(crate) marks: MarkStatus,
 }
@@ -112,6 +116,7 @@ impl ChangeEventStatus {
                 .collect(),
             incremental_snapshots: reports.table_snapshots(state),
             initial_load: reports.initial_load(state),
+            is_listing_tables: reports.is_listing_tables && matches!(state, State::Streaming),
             marks: reports.marks(state),
         }
     }

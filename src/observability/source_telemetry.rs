@@ -180,6 +180,10 @@ impl Telemetry {
         self.reporter.change_events().load = load;
     }
 
+    pub(crate) fn listing_tables(&self, is_listing: bool) {
+        self.reporter.change_events().is_listing_tables = is_listing;
+    }
+
     pub(crate) fn table_snapshots(&self, tables: Vec<TableSnapshot>) {
         self.reporter.change_events().tables = tables;
     }

@@ -19,9 +19,12 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Deserialize)]
 struct Listing {
     connector_state: String,
-    /// The status warns that Kafka may lack existing rows, for example after an abandoned snapshot.
+    /// The status warns that Kafka may lack records, for example of a skipped row or a withheld table.
     #[serde(default)]
     may_lack_rows: bool,
+    /// A table that the initial snapshot has left to an incremental one may not be queued yet.
+    #[serde(default)]
+    is_listing_tables: bool,
     initial_load: Option<InitialLoad>,
     snapshots: Vec<TableSnapshot>,
 }
@@ -51,7 +54,7 @@ fn outcome(body: &Value) -> Result<Option<(String, u8)>, Failure> {
         Failure::config("--wait without --table needs the URL of walpost 0.7 or later")
     })?;
     match listing.connector_state.as_str() {
-        "streaming" => {}
+        "streaming" if !listing.is_listing_tables => {}
         state @ ("standby" | "stopped") => {
             return Err(Failure::retriable(format!(
                 "this process does not stream the connector, whose state is {state}; see `walpost status`"
@@ -105,6 +108,9 @@ mod tests {
             let code = outcome(&body).unwrap().map(|(_, code)| code);
             assert_eq!(code, expected, "{body}");
         }
+        let mut unlisted = listing("streaming", None, "completed");
+        unlisted["is_listing_tables"] = true.into();
+        assert_eq!(outcome(&unlisted).unwrap(), None);
         let mut abandoned = listing("streaming", None, "completed");
         abandoned["may_lack_rows"] = true.into();
         assert_eq!(outcome(&abandoned).unwrap().unwrap().1, INCOMPLETE);

@@ -128,7 +128,9 @@ impl IncrementalSnapshots {
             (ReaderState::Listing(requests), Ok(Answer::Tables(tables, next_xid))) => {
                 self.catalog.listing_warning.log_if_new(Ok(()));
                 self.on_tables(&tables, next_xid, requests);
-                self.catalog.listed = Some(tables);
+                if self.catalog.listed.replace(tables).is_none() {
+                    self.report_now();
+                }
             }
             (ReaderState::Listing(_), Err(failure)) => {
                 // The stream already reports an unreachable server.

@@ -56,6 +56,8 @@ impl IncrementalSnapshots {
         self.telemetry.table_snapshots(snapshots);
         let work = &self.queue.work;
         self.telemetry.initial_load(work.load.view(&work.jobs));
+        // Last, so that the status already has the snapshots that the listing has queued.
+        self.telemetry.listing_tables(self.catalog.listed.is_none());
         let further_tables = self.catalog.tables().len().saturating_sub(FEW_TABLES);
         let interval = Duration::from_micros(MICROS_PER_TABLE * further_tables as u64);
         self.reports.not_before = Instant::now() + interval;

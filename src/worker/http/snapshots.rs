@@ -20,6 +20,7 @@ use crate::config::SnapshotRequest;
 use crate::config::key_list::{
     DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
 };
+use crate::observability::ConcernKind;
 use crate::publish::requests::{ComparisonResult, SnapshotReceipt};
 use crate::worker::herder::{Herder, Refusal};
 
@@ -75,11 +76,18 @@ async fn list(
     let login = headers.get(header::AUTHORIZATION).cloned();
     let mut seen = see(&herder, vec![herder.status(&name)?], &peers, login).await;
     let figures = seen.remove(0).figures.map_err(Refusal::Failed)?;
+    let has_withheld_table = figures.concerns.iter().any(|it| {
+        matches!(
+            it.kind,
+            ConcernKind::WithheldTable | ConcernKind::WithheldSnapshot
+        )
+    });
     Ok(Json(json!({
         "snapshots": figures.change_events.incremental_snapshots,
         "initial_load": figures.change_events.initial_load,
         "connector_state": figures.state,
-        "may_lack_rows": figures.source.loss_causes.iter().any(|it| it.existing_rows),
+        "may_lack_rows": !figures.source.loss_causes.is_empty() || has_withheld_table,
+        "is_listing_tables": figures.change_events.is_listing_tables,
     })))
 }
 
