@@ -138,6 +138,10 @@ impl ChangeEventReports {
         self.marks.clone()
     }
 
+    pub(super) fn is_loading(&self) -> bool {
+        self.load.as_ref().is_some_and(|it| !it.state.has_ended())
+    }
+
     /// Returns the progress of the initial load. A standby reports none.
     fn initial_load(&self, state: &State) -> Option<InitialLoad> {
         if matches!(SlotRole::of(state), SlotRole::Standby) {

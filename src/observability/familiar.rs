@@ -128,7 +128,7 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
         let count = reporter.change_events().operations.get(operation).copied();
         add(name, help, "streaming", count.map(MetricValue::from));
     }
-    let running = board.source.snapshot_now().is_some();
+    let running = board.source.snapshot_now().is_some() || reporter.change_events().is_loading();
     let completed = !running && reporter.source.snapshot_completed.load(Relaxed);
     add(
         "debezium_metrics_SnapshotRunning",

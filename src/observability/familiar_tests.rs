@@ -1,7 +1,8 @@
 use super::*;
 use crate::common::error::Class;
 use crate::observability::{
-    About, Direction, MetricsFormat, Observability, SnapshotView, Telemetry, render,
+    About, Direction, InitialLoad, MetricsFormat, Observability, SnapshotPhase, SnapshotView,
+    Telemetry, render,
 };
 
 const TOTAL: &str = "debezium_metrics_TotalNumberOfEventsSeen";
@@ -24,6 +25,28 @@ fn value(observability: &Observability, name: &str, context: &str) -> Option<f64
     let series = format!("{name}{{plugin=\"postgres\",name=\"shop\",context=\"{context}\"}} ");
     let mut lines = page.lines();
     lines.find_map(|line| line.strip_prefix(&series)?.parse().ok())
+}
+
+#[test]
+fn an_initial_load_counts_as_a_running_snapshot() {
+    let observability = Observability::new();
+    let telemetry = source(&observability);
+    telemetry.state(State::Streaming);
+    for (state, expected) in [
+        (SnapshotPhase::Running, 1.0),
+        (SnapshotPhase::Completed, 0.0),
+    ] {
+        telemetry.initial_load(Some(InitialLoad {
+            state,
+            tables: 1,
+            tables_done: 0,
+            tables_failed: 0,
+            rows: 0,
+            estimated_rows: None,
+        }));
+        let name = "debezium_metrics_SnapshotRunning";
+        assert_eq!(value(&observability, name, "snapshot"), Some(expected));
+    }
 }
 
 #[test]

@@ -69,6 +69,7 @@ pub(super) async fn take(
         deferred = Box::pin(plan_load(ready, &tables, withheld)).await?;
         rows.leave_out(&deferred);
         let mut rows = Box::pin(ChangeRows::new(rows, connector, ready)).await?;
+        rows.snapshot.is_continued = !deferred.is_empty();
         Box::pin(publish(context, learned, ready, &mut rows, (at, None))).await
     } else {
         publish(context, learned, ready, &mut rows, (at, None)).await
@@ -132,6 +133,11 @@ pub(super) trait TableRows: EventSource {
     async fn ask(&mut self) -> Result<bool, Failure>;
 
     fn progress(&self) -> SnapshotProgress;
+
+    /// Whether the initial load reads further tables afterwards.
+    fn is_continued(&self) -> bool {
+        false
+    }
 }
 
 /// As [`take`], for any rows. `end` is the offset to store, with the delivered part of the next
@@ -190,7 +196,7 @@ async fn produce_rows<R: TableRows>(
                     }
                 }
                 Some(OffsetProgress::Stored(stored)) => {
-                    reporter.log_completion(&snapshot.progress());
+                    reporter.log_end(&snapshot.progress(), snapshot.is_continued());
                     return Ok(Some(stored));
                 }
                 None => {}
@@ -294,6 +300,10 @@ impl TableRows for ChangeRows {
     fn progress(&self) -> SnapshotProgress {
         self.snapshot.progress()
     }
+
+    fn is_continued(&self) -> bool {
+        self.snapshot.is_continued
+    }
 }
 
 impl EventSource for OutboxReader {
@@ -361,10 +371,14 @@ impl<'c> ProgressReporter<'c> {
         }
     }
 
-    fn log_completion(&self, progress: &SnapshotProgress) {
+    fn log_end(&self, progress: &SnapshotProgress, is_continued: bool) {
         let rows = self.update_metrics(progress).rows;
         let seconds = self.began.elapsed().as_secs();
-        info!(rows, seconds, "{} complete", self.name);
+        if is_continued {
+            info!(rows, seconds, "the snapshot continues while streaming");
+        } else {
+            info!(rows, seconds, "{} complete", self.name);
+        }
     }
 
     fn update_metrics(&self, progress: &SnapshotProgress) -> SnapshotView {

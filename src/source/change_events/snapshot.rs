@@ -27,6 +27,8 @@ pub(crate) struct ChangeSnapshot {
     /// The row that was yielded last.
     yielded: Row,
     has_read_all: bool,
+    /// Whether other tables are read later, so that no row of this snapshot is the last.
+    pub(crate) is_continued: bool,
 }
 
 #[derive(Default)]
@@ -52,6 +54,7 @@ impl ChangeSnapshot {
             newest: Row::default(),
             yielded: Row::default(),
             has_read_all: false,
+            is_continued: false,
         })
     }
 
@@ -96,7 +99,12 @@ impl ChangeSnapshot {
     ) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
         if self.has_read_all {
             self.yielded = std::mem::take(&mut self.newest);
-            return Ok(self.yielded_event(Some(SnapshotPlace::Last)));
+            let end = if self.is_continued {
+                SnapshotPlace::LastOfTable
+            } else {
+                SnapshotPlace::Last
+            };
+            return Ok(self.yielded_event(Some(end)));
         }
         while let Some(step) = self.reader.step()? {
             let row = match step {

@@ -152,6 +152,7 @@ fn tables_that_chunks_cannot_serve_are_read_first() {
     ] {
         let value = json(&tail(&scene, table).exactly(1)[0].value);
         assert_eq!(value["after"], row);
+        assert_ne!(value["source"]["snapshot"], "last");
         assert_eq!(
             value["source"]["snapshot"] == "incremental",
             table == "orders"
