@@ -22,7 +22,9 @@ const READ_TIME: Duration = Duration::from_millis(500);
 /// The stream is quiet after this time without a change.
 const QUIET_AFTER: Duration = Duration::from_secs(2);
 
-const MAX_ROWS: usize = 16_384;
+/// The reader's byte limit does not count a row's overhead in memory, nor its record's envelope, which dominate for
+/// narrow rows.
+const MAX_ROWS: usize = 8_192;
 
 pub(super) struct ChunkFlow {
     /// The size below which round trips, and not rows, take a chunk's time.
