@@ -60,9 +60,4 @@ impl Backlog {
             insert_at,
         })
     }
-
-    /// Whether a loaded offset has only a part of its queue, because its tables record is missing.
-    pub(super) fn is_missing_from(members: &Map<String, Value>) -> bool {
-        members.contains_key(CURSOR)
-    }
 }

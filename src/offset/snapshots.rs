@@ -78,8 +78,7 @@ impl SnapshotLog {
     pub(super) fn recalled(offset: Option<&Map<String, Value>>) -> Self {
         let member = |name| offset?.get(name)?.as_str().map(Arc::from);
         let current = SnapshotMembers {
-            // The end of a partial queue would look like the end of all its snapshots.
-            work: member(WORK).filter(|_| !offset.is_some_and(Backlog::is_missing_from)),
+            work: member(WORK),
             known: member(KNOWN),
             backlog: None,
         };

@@ -3,7 +3,7 @@ use serde_json::json;
 
 use super::*;
 use crate::offset::StoredOffset;
-use crate::offset::snapshots::{KNOWN, SnapshotLog};
+use crate::offset::snapshots::KNOWN;
 use crate::offset::value::tables_key;
 
 type Members = Map<String, Value>;
@@ -196,6 +196,5 @@ fn a_backlog_is_stored_once_and_read_as_a_part_of_the_queue() {
         let record = parse(&values.offset);
         assert_eq!(record["walpost_snapshots_cursor"], cursor);
         assert_eq!(join(&record, &tables), Some(whole(expected)));
-        assert_eq!(SnapshotLog::recalled(Some(&record)).current().work, None);
     }
 }

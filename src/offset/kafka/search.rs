@@ -191,7 +191,7 @@ fn join(offset_record: Map<String, Value>, tables_record: Option<TablesRecord>) 
         Some(tables) => FoundOffset::whole(tables.join(offset_record)),
         None => {
             let mut members = split::without_reference(offset_record);
-            // A queued snapshot must not resume without the restrictions that guard it.
+            // A queued snapshot must not resume without the restrictions that guard it, nor a queue without its backlog.
             members.shift_remove(WORK);
             FoundOffset {
                 members,
