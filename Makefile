@@ -109,6 +109,7 @@ test-long: ## hours: both transports, 200 torture rounds per mode, the injected 
 	$(MAKE) torture ROUNDS=200 MODE=sink
 	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=at-least-once
 	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=exactly-once
+	$(MAKE) torture ROUNDS=200 MODE=loads
 	$(MAKE) torture ROUNDS=200 MODE=operator
 	$(MAKE) torture MODE=reconcile
 	$(MAKE) torture-check
@@ -124,7 +125,7 @@ test-librdkafka: ## the same tests on librdkafka, also with exactly-once deliver
 	$(INSTALL) $(FOR_TESTS)
 	@WALPOST_TEST_TRANSPORT=librdkafka $(TEST) --test it -- $(TRANSPORT_TESTS)
 
-torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, changes, operator or reconcile
+torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, changes, loads, operator or reconcile
 	$(INSTALL) torture_kafka faketime debezium pgbouncer $(WALPOST_TEST_KAFKA:%=kafka-%)
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    reconcile::read_model::what_only_moves,$(TORTURE))

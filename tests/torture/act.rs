@@ -116,6 +116,14 @@ pub(crate) fn open<'a>(
             }
             return Box::new(Changes::open(servers, (seed, number), promise, &[]));
         }
+        Mode::Loads => {
+            let promise = settings.delivery.unwrap_or(source::in_turn(number));
+            return Box::new(Changes::with_interrupted_snapshot(
+                servers,
+                (seed, number),
+                promise,
+            ));
+        }
         Mode::Operator => panic!("MODE=operator has no acts"),
         Mode::Source(promise) => promise,
         Mode::Both => source::in_turn(number),

@@ -26,24 +26,27 @@ pub(crate) enum Mode {
     Sink,
     /// A source with `change.events=true`.
     Changes,
+    /// The same, with a new connector and an interrupted initial snapshot in every round.
+    Loads,
     /// An operator's steps between the starts of a source.
     Operator,
 }
 
 impl Mode {
-    const NAMES: [(Self, &str); 6] = [
+    const NAMES: [(Self, &str); 7] = [
         (Self::Both, "both"),
         (Self::Source(Promise::AtLeastOnce), "at-least-once"),
         (Self::Source(Promise::ExactlyOnce), "exactly-once"),
         (Self::Sink, "sink"),
         (Self::Changes, "changes"),
+        (Self::Loads, "loads"),
         (Self::Operator, "operator"),
     ];
 
     fn named(name: &str) -> Self {
         let known = Self::NAMES.into_iter().find(|(_, known)| *known == name);
         known.map_or_else(
-            || panic!("MODE is at-least-once, exactly-once, both, sink, changes or operator, not {name}"),
+            || panic!("MODE is at-least-once, exactly-once, both, sink, changes, loads or operator, not {name}"),
             |(mode, _)| mode,
         )
     }
@@ -55,7 +58,7 @@ impl Mode {
             Self::Sink => 50,
             // Only the first round of an act can have an initial snapshot.
             Self::Changes => 4,
-            Self::Operator => 1,
+            Self::Loads | Self::Operator => 1,
         }
     }
 
@@ -85,9 +88,9 @@ pub(crate) struct Settings {
     pub(crate) rounds: u64,
     /// `MODE`: the source with both promises in turn, unless it says otherwise.
     pub(crate) mode: Mode,
-    /// `DELIVERY`: the promise of `MODE=changes` and `MODE=operator`; otherwise both in turn.
+    /// `DELIVERY`: the promise of `MODE=changes`, `loads` and `operator`; otherwise both in turn.
     pub(crate) delivery: Option<Promise>,
-    /// `JOBS`: how many acts run at a time. 1, or 4 with `MODE=changes` and `MODE=operator`.
+    /// `JOBS`: how many acts run at a time. 1, or 4 with `MODE=changes`, `loads` and `operator`.
     pub(crate) jobs: u64,
     /// `BROKER_FAULTS`: multiplies the frequency of a source's broker faults, 1.
     pub(crate) broker_faults: u64,
@@ -119,7 +122,7 @@ impl Settings {
                 _ => panic!("DELIVERY is at-least-once or exactly-once, not {name}"),
             }),
             jobs: number("JOBS").unwrap_or(match mode {
-                Mode::Changes | Mode::Operator => 4,
+                Mode::Changes | Mode::Loads | Mode::Operator => 4,
                 _ => 1,
             }),
             broker_faults: number("BROKER_FAULTS").unwrap_or(1),

@@ -51,7 +51,7 @@ impl Servers {
             ("synchronous_standby_names", "absent"),
             ("synchronous_commit", "local"),
         ];
-        let postgres = if settings.mode == Mode::Changes {
+        let postgres = if matches!(settings.mode, Mode::Changes | Mode::Loads) {
             // For row filters and column lists.
             Postgres::at_least(15, &[SETTINGS, &delays].concat())
         } else {

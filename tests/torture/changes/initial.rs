@@ -2,9 +2,11 @@
 
 use super::event::{self, Event, Op};
 use super::tables::{self, TABLES};
-use super::{Changes, load};
+use super::{Changes, Setup, load};
 use crate::plan::{Link, mixed};
-use crate::support::checker::{Breach, Findings};
+use crate::source;
+use crate::stage::Servers;
+use crate::support::checker::{Breach, Findings, Promise};
 
 /// `snapshot.method`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +70,22 @@ impl Snapshot {
     }
 }
 
-impl Changes<'_> {
+impl<'a> Changes<'a> {
+    /// Opens act `number` of `MODE=loads`.
+    pub(crate) fn with_interrupted_snapshot(
+        servers: &'a Servers,
+        (seed, number): (u64, u64),
+        promise: Promise,
+    ) -> Self {
+        let mut rng = mixed(seed ^ 0xF125, number);
+        let store = source::store(seed, number, promise);
+        let mut setup = Setup::draw(&mut rng, seed.wrapping_add(number), promise, store);
+        let mut snapshot = Snapshot::draw(&mut rng, setup.method);
+        snapshot.interruption.get_or_insert(Interruption::Kill);
+        setup.snapshot = Some(snapshot);
+        Self::with_setup(servers, seed, &mut rng, setup, &[])
+    }
+
     /// Returns the text of the row at which the relay stalls the snapshot. An incremental one stalls inside
     /// any table, so that migrations meet finished, partly read and unread tables.
     pub(super) fn choose_stalling_row(
@@ -85,24 +102,27 @@ impl Changes<'_> {
         tables::INNER_ROW
     }
 
-    /// Changes rows while the snapshot is stalled, and ends the stall. An incremental snapshot also meets
-    /// migrations: as a backlog after a kill, and otherwise beside the stream.
+    /// Changes rows while the snapshot is stalled, and ends the stall. Migrations follow: as a backlog after a
+    /// kill, and otherwise beside the stream or the repeated transactional snapshot.
     pub(super) fn interrupt_snapshot(
         &mut self,
         interruption: Interruption,
         round: u64,
         rng: &mut fastrand::Rng,
     ) {
-        let migrations = match self.setup.method {
-            Method::Transaction => Vec::new(),
-            Method::Incremental => self.draw_migrations(round, rng),
-        };
+        let migrations = self.draw_migrations(round, rng);
         let relay = self.servers.relay(Link::Postgres);
         let scene = &self.stage.scene;
         load::write(&scene.postgres, &scene.name, &load::writer(rng, 12));
         if interruption == Interruption::Disconnect {
+            // The stalled transaction holds a lock, which a migration would wait for.
+            if self.setup.method == Method::Transaction {
+                relay.cut();
+            }
             load::write(&scene.postgres, &scene.name, &migrations);
-            relay.cut();
+            if self.setup.method == Method::Incremental {
+                relay.cut();
+            }
             return;
         }
         for walpost in &mut self.stage.walposts {

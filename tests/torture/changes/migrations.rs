@@ -88,6 +88,8 @@ pub(super) struct Migrations<'a> {
     pub(super) partition_identity: &'static str,
     /// With `snapshot.mode=no_data`, a migration must request its snapshot.
     pub(super) has_automatic_snapshots: bool,
+    /// An attached table's rows have no history, which the rows of a transactional snapshot must have.
+    pub(super) may_attach: bool,
 }
 
 impl Migrations<'_> {
@@ -265,6 +267,9 @@ impl Migrations<'_> {
 
     /// A table that was filled under an unselected name becomes a partition. Only a snapshot has most of its rows.
     fn attach(&mut self) -> Vec<Transaction> {
+        if !self.may_attach {
+            return Vec::new();
+        }
         let first = FIRST_SPARE_ROW + self.number * SPARE_ROWS;
         let loaded = format!("{STAGING}_events_{}", self.number);
         let sql = format!(

@@ -218,6 +218,7 @@ impl<'a> Changes<'a> {
             publication: &self.stage.scene.name,
             partition_identity: self.setup.partition_identity,
             has_automatic_snapshots: self.setup.snapshot.is_some(),
+            may_attach: !self.allowance.has_snapshot || self.setup.method == Method::Incremental,
         };
         let transactions = migrations.draw();
         self.has_migrations = !transactions.is_empty();
