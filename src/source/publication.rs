@@ -128,6 +128,7 @@ struct Creation {
     create: String,
     tables: Vec<String>,
     with: String,
+    is_batched: bool,
     /// Quoted tables, each with the statement that gives it a replica identity.
     identities: Vec<(String, String)>,
     comment: Option<String>,
@@ -148,7 +149,7 @@ impl Creation {
     /// The tables must have their replica identities.
     async fn try_to_publish(&self, session: &Session, name: &str) -> Result<(), Failure> {
         let comment = self.comment.as_slice();
-        if self.tables.len() > TABLES_PER_TRANSACTION {
+        if self.is_batched {
             return create_in_batches(session, name, &self.tables, &self.with, comment).await;
         }
         let sql = match &self.comment {
@@ -320,6 +321,8 @@ fn plan_creation(
     };
     Ok(Creation {
         create: format!("CREATE PUBLICATION {name}{members}{with}"),
+        // An outbox that is added in another transaction than the publication's counts as published late.
+        is_batched: connector.change_events.is_some() && tables.len() > TABLES_PER_TRANSACTION,
         tables: tables.into_iter().map(Table::qualified).collect(),
         with,
         identities: identities.unwrap_or_default(),

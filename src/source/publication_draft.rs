@@ -1,4 +1,4 @@
-//! Creates a publication with more tables than one transaction should lock.
+//! Creates a publication for change events with more tables than one transaction should lock.
 //!
 //! The tables are added in batches to a draft, which is then renamed. An interrupted creation therefore leaves
 //! no incomplete publication that a later start could take for the operator's choice of tables. A draft is named

@@ -11,7 +11,9 @@ use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::postgres::{LockWait, Session, sqlstate};
-use crate::source::{SnapshotReader, create_in_batches, prepare_publication};
+use crate::source::{
+    SnapshotReader, TABLES_PER_TRANSACTION, create_in_batches, prepare_publication,
+};
 
 const TABLES: &str = "CREATE TABLE a (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, \
     type text, payload jsonb); CREATE TABLE b (LIKE a INCLUDING ALL); CREATE TABLE c (LIKE a INCLUDING ALL)";
@@ -64,6 +66,27 @@ async fn a_publication_is_created_for_the_tables_that_a_migration_leaves() {
     );
     assert!(prepared.unwrap().0.created);
     assert_eq!(count(&session, "pg_publication_rel").await, 2);
+}
+
+#[tokio::test]
+async fn no_outbox_of_a_large_new_publication_is_late() {
+    let server = Server::start(&[]);
+    let session = server.session().await;
+    let setup = format!(
+        "{TABLES}; DO $$ BEGIN FOR n IN 0..{TABLES_PER_TRANSACTION} LOOP \
+         EXECUTE format('CREATE TABLE t%s (LIKE a)', n); END LOOP; END $$"
+    );
+    session.execute(&setup).await.unwrap();
+    let connector = connector(server.database(), "public.t[0-9]+");
+    let earlier = Default::default();
+    prepare_publication(&session, &connector, route_table, &earlier)
+        .await
+        .unwrap();
+    let original = "pg_publication_rel r JOIN pg_publication p ON r.xmin = p.xmin";
+    assert_eq!(
+        count(&session, original).await,
+        TABLES_PER_TRANSACTION as u64 + 1
+    );
 }
 
 #[tokio::test]
