@@ -20,7 +20,7 @@
 mod ambiguity;
 mod connection;
 mod cursor;
-mod keyless;
+mod empty_tables;
 #[cfg(test)]
 mod model;
 mod order;

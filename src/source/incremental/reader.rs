@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::connection::ChunkConnection;
-use super::keyless::has_empty_file;
+use super::empty_tables::find_empty_parts;
 use super::plan::Plan;
 use super::{Chunk, LatestKeys, Range, Wanted};
 use crate::common::error::Failure;
@@ -170,14 +170,10 @@ impl ChunkReader {
                     .number("read the next transaction id", NEXT_XID)
                     .await?;
                 for table in &mut captured.tables {
-                    let is_new = known
-                        .as_ref()
-                        .is_some_and(|it| !it.contains(&table.origin.oid));
-                    // pg_partman creates each partition as a table, and then attaches it.
-                    let is_attached =
-                        !table.origin.is_as_created && !table.ancestor_labels().is_empty();
-                    if is_new && (table.refusal.is_some() || is_attached) && !table.is_outbox {
-                        table.is_known_empty = has_empty_file(&session, table).await;
+                    if let Some(known) = &known
+                        && !table.is_outbox
+                    {
+                        find_empty_parts(&session, table, known).await;
                     }
                 }
                 // Names with dots can share a label, which then stands for the first table.

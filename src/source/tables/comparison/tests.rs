@@ -18,6 +18,7 @@ fn origin(oid: u32) -> Origin {
         is_as_created: true,
         is_published_from_start: true,
         rewritten_before: None,
+        is_known_empty: false,
     }
 }
 
@@ -53,7 +54,6 @@ fn table(oid: u32) -> CapturedTable {
         definition: Arc::new(definition),
         estimated_rows: None,
         refusal: None,
-        is_known_empty: false,
         exposure: Exposure::default(),
     }
 }
@@ -107,9 +107,26 @@ fn a_new_table_needs_a_snapshot_unless_all_its_rows_were_streamed() {
     assert_eq!(keyless, Some(MissingRows::AwaitTruncate(5)));
     let empty = missing(|it| {
         it.origin.is_published_from_start = false;
-        it.is_known_empty = true;
+        it.origin.is_known_empty = true;
     });
     assert_eq!(empty, None);
+}
+
+#[test]
+fn a_partition_that_is_sent_through_its_root_is_read_unless_it_was_attached_empty() {
+    let mut root = table(7);
+    for (oid, is_known_empty) in [(11, true), (12, false)] {
+        root.partitions.push(Origin {
+            is_as_created: false,
+            is_known_empty,
+            ..origin(oid)
+        });
+    }
+    let missing = apply(&mut known_after(vec![table(7)]), &listing(vec![root]), 1);
+    assert_eq!(
+        missing,
+        Some(MissingRows::Snapshot(UnsentRows::Partitions(vec![12])))
+    );
 }
 
 #[test]

@@ -65,9 +65,6 @@ impl Interval<'_> {
         table: &CapturedTable,
     ) -> Option<MissingRows> {
         let rows = self.unsent_rows(table)?;
-        if table.is_known_empty && self.has_same_lists() {
-            return None;
-        }
         if table.refusal.is_some()
             && let Some(lsn) = self.only_rewritten_before(table)
         {
@@ -83,10 +80,13 @@ impl Interval<'_> {
     }
 
     fn unsent_rows(&self, table: &CapturedTable) -> Option<UnsentRows> {
-        if !self.is_streamed(&table.origin) {
+        let is_complete = |part: &Origin| {
+            self.is_streamed(part) || (part.is_known_empty && self.has_same_lists())
+        };
+        if !is_complete(&table.origin) {
             return Some(UnsentRows::All);
         }
-        let attached = table.partitions.iter().filter(|it| !self.is_streamed(it));
+        let attached = table.partitions.iter().filter(|it| !is_complete(it));
         let oids = Vec::from_iter(attached.map(|it| it.oid));
         (!oids.is_empty()).then_some(UnsentRows::Partitions(oids))
     }

@@ -42,9 +42,6 @@ pub(crate) struct CapturedTable {
     pub(crate) estimated_rows: Option<u64>,
     /// Why it has no usable key.
     pub(crate) refusal: Option<String>,
-    /// Whether the table has no rows. This is checked only for a new table without a usable key, and for a newly
-    /// attached partition.
-    pub(crate) is_known_empty: bool,
     pub(in crate::source) exposure: Exposure,
 }
 

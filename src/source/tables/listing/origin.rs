@@ -23,6 +23,9 @@ pub(crate) struct Origin {
     pub(crate) is_published_from_start: bool,
     /// If its file was replaced, as by `TRUNCATE` or `SET LOGGED`: an LSN after that. `None` on a standby.
     pub(crate) rewritten_before: Option<u64>,
+    /// Whether it has no rows. This is checked only for a new table without a usable key, and for a newly attached
+    /// partition.
+    pub(crate) is_known_empty: bool,
 }
 
 #[derive(Deserialize)]
@@ -80,6 +83,7 @@ impl Origin {
             oid: table.oid,
             renamed: table.renamed,
             rewritten_before: history.rewritten_before,
+            is_known_empty: false,
             entry: history
                 .attachments
                 .wrapping_add(member.map_or(0, |it| it.oid)),

@@ -184,7 +184,6 @@ impl CatalogRows {
             definition: Arc::new(definition),
             estimated_rows: rows.map(|it| (it >= fewest).then_some(it as u64)).sum(),
             refusal: usable_key(table, &self.publication).err(),
-            is_known_empty: false,
             exposure: Exposure::of(table, &self.publication),
             name,
         })

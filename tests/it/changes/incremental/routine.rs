@@ -129,6 +129,34 @@ fn pg_partman_detaches_and_drops_the_partitions_of_a_pruned_table() {
         .says(&["does not contain public.orders"]);
 }
 
+/// `walpost init` writes such a publication.
+#[test]
+fn partitions_that_are_published_through_their_root_come_and_go() {
+    let mut scene = Scene::bare("rotation", Postgres::shared_at_least(15), Kafka::shared());
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "create table parts (id int primary key) partition by list (id);
+         create table parts_1 partition of parts for values in (1); insert into parts values (1);
+         create publication {name} for table parts with (publish_via_partition_root = true)"
+    ));
+    create_topics(&scene, &["parts"]);
+    let connector = connector(&scene)
+        .set("table.include.list", "public.*")
+        .set("publication.autocreate.mode", "disabled")
+        .set("publish.via.partition.root", "true")
+        .set("migration.pruned.tables", "public.parts");
+    let mut walpost = start(&scene, &connector);
+    scene.sql(
+        "create table parts_2 (like parts); alter table parts attach partition parts_2 for values in (2);
+         alter table parts detach partition parts_1",
+    );
+    assert_undisturbed(&scene, &mut walpost);
+    scene.sql("insert into parts values (2)");
+    catch_up(&mut scene);
+    assert_eq!(summary(tail(&scene, "parts").complete()), "r1 c2");
+    walpost.stop();
+}
+
 #[test]
 fn pg_repack_publishes_nothing() {
     let mut scene = Scene::bare("repack", Postgres::with_extensions(), Kafka::shared());
