@@ -15,7 +15,7 @@ use super::{MarkerOptions, Target};
 use crate::common::error::Failure;
 use crate::comparison::outbox_tables;
 use crate::config::mentions;
-use crate::postgres::{Session, identifier};
+use crate::postgres::{LockTimeout, Session, identifier};
 use crate::source::ComparedTable;
 
 const ATTEMPT: &str = "find the oldest unsent row";
@@ -76,7 +76,8 @@ async fn measure_in_session(
     for table in &tables {
         table.check(&connector.database.user, &connector.recovery)?;
     }
-    session.run(ATTEMPT, SETTINGS).await?;
+    let settings = format!("{SETTINGS}; {}", LockTimeout::Long.for_session());
+    session.run(ATTEMPT, &settings).await?;
     let opened = Instant::now();
     while opened.elapsed() < SESSION_LIFETIME {
         let began = Instant::now();

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tokio_postgres::SimpleQueryRow;
 use tracing::{debug, info};
 
 use super::{Session, array, is_refusal, literal, sqlstate};
@@ -15,6 +16,9 @@ use crate::common::error::Failure;
 
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a sample may wait for its locks, and how long its query may take.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const DEADLOCK_TIMEOUT_MS: &str =
     "extract(epoch FROM current_setting('deadlock_timeout')::interval) * 1000";
@@ -138,6 +142,37 @@ impl LockWait {
         let sql = format!("{lock}; {}; {sql}", LockTimeout::Long.for_transaction());
         try_with_locks(session, attempt, &sql, &[]).await
     }
+}
+
+/// Runs a query on the application's tables within a few seconds. Even a query on one table can hold one lock while
+/// it waits for another, if the table has partitions. The session must not be in a transaction.
+pub(crate) async fn sample_rows(
+    session: &Session,
+    attempt: &str,
+    sql: &str,
+) -> Result<Vec<SimpleQueryRow>, Failure> {
+    let sql = format!(
+        "SET LOCAL statement_timeout = {}; {}; {sql}",
+        SAMPLE_TIMEOUT.as_millis(),
+        LockTimeout::Short.for_transaction()
+    );
+    let mut wait = LockWait::new(Some(SAMPLE_TIMEOUT));
+    loop {
+        match session.rows(attempt, &sql).await {
+            Ok(rows) => return Ok(rows),
+            Err(failure) => wait.retry_after(failure).await?,
+        }
+    }
+}
+
+/// [`sample_rows`] for a query that always returns one row.
+pub(crate) async fn sample_row(
+    session: &Session,
+    attempt: &str,
+    sql: &str,
+) -> Result<SimpleQueryRow, Failure> {
+    let row = sample_rows(session, attempt, sql).await?.pop();
+    row.ok_or_else(|| Failure::internal(format!("{attempt}: no row returned")))
 }
 
 /// One try of [`LockWait::run`], for a caller that builds its statement again for each.

@@ -1,11 +1,9 @@
 //! Looks for signs that old rows leave an outbox table. Reads statistics and a bounded sample.
 
-use std::time::Duration;
-
 use super::ComparedTable;
 use super::query::column_or_null;
 use crate::common::error::Failure;
-use crate::postgres::{LockTimeout, LockWait, Session, literal, qualified};
+use crate::postgres::{Session, literal, qualified, sample_row};
 
 /// Whether the cutoff in a schema's `walpost_cleanup` is that of its table with this name. The row names no
 /// table, because every release of `sql/cleanup.sql` cleans only this one.
@@ -42,17 +40,14 @@ impl CleanupSigns {
     }
 
     pub(crate) async fn read(session: &Session, table: &ComparedTable) -> Result<Self, Failure> {
-        const LIMIT: &str = "SET LOCAL statement_timeout = '5s'";
         let attempt = format!("look for a cleanup of table {}", table.label);
         let days = |time: &str| {
             format!("(date_part('epoch', now()) - date_part('epoch', {time})) / 86400")
         };
-        let timeout = LockTimeout::Short.for_transaction();
         let cutoffs = qualified(&table.state.name.0, "walpost_cleanup");
         let oids: Vec<String> = table.members.keys().map(u32::to_string).collect();
         let sql = format!(
-            "{LIMIT}; {timeout}; \
-             SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs, bytes \
+            "SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs, bytes \
              FROM (SELECT count(*), min(t) FROM (SELECT {} FROM {} LIMIT 10000) r (t)) s (found, oldest), \
              (SELECT sum(pg_stat_get_tuples_deleted(o)), sum(pg_stat_get_tuples_inserted(o)), \
              sum(pg_relation_size(o)) \
@@ -63,13 +58,7 @@ impl CleanupSigns {
             table.source(),
             oids.join(",")
         );
-        let mut wait = LockWait::new(Some(Duration::from_secs(5)));
-        let row = loop {
-            match session.row(&attempt, &sql).await {
-                Ok(row) => break row,
-                Err(failure) => wait.retry_after(failure).await?,
-            }
-        };
+        let row = sample_row(session, &attempt, &sql).await?;
         let value = |column: &str| row.get(column).and_then(|text| text.parse::<f64>().ok());
         let mut signs = Self {
             has_rows: value("found") > Some(0.0),
@@ -82,11 +71,11 @@ impl CleanupSigns {
         };
         if signs.is_installed {
             let sql = format!(
-                "{LIMIT}; SELECT {} AS days_ago, {} AS cutoff_age_days FROM {cutoffs}",
+                "SELECT {} AS days_ago, {} AS cutoff_age_days FROM {cutoffs}",
                 days("max(recorded_at)"),
                 days("max(cutoff)")
             );
-            let row = session.row(&attempt, &sql).await?;
+            let row = sample_row(session, &attempt, &sql).await?;
             let value = |column: &str| row.get(column).and_then(|text| text.parse().ok());
             if let Some(days_ago) = value("days_ago")
                 && let Some(cutoff_age_days) = value("cutoff_age_days")

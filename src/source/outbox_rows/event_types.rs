@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::ComparedTable;
 use crate::common::error::Failure;
-use crate::postgres::{Session, identifier, literal};
+use crate::postgres::{Session, identifier, literal, sample_rows};
 use crate::source::outboxes::event_type_column;
 
 impl ComparedTable {
@@ -27,11 +27,10 @@ impl ComparedTable {
         let id = identifier(id);
         let event_type = identifier(&event_type);
         let sql = format!(
-            "SET LOCAL statement_timeout = '5s'; \
-             SELECT {id}::text AS id, {event_type}::text AS event_type FROM {} WHERE {id} IN ({ids})",
+            "SELECT {id}::text AS id, {event_type}::text AS event_type FROM {} WHERE {id} IN ({ids})",
             self.state.qualified()
         );
-        let rows = session.rows("read the types of events", &sql).await?;
+        let rows = sample_rows(session, "read the types of events", &sql).await?;
         let pairs = rows
             .iter()
             .filter_map(|row| row.get("id").zip(row.get("event_type")));

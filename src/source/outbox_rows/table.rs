@@ -12,7 +12,9 @@ use crate::common::log::LogCode;
 use crate::common::xid::{FullXid, Xid};
 use crate::config::RecoveryOptions;
 use crate::config::internal::{Router, SourceConnector};
-use crate::postgres::{Session, epoch_microseconds, identifier, literal, number, qualified};
+use crate::postgres::{
+    Session, epoch_microseconds, identifier, literal, number, qualified, sample_row, sample_rows,
+};
 use crate::source::catalog::{Catalog, Publication, Table, TableName, changes};
 use crate::source::row::Relation;
 use crate::source::snapshot::reject_row_security;
@@ -244,14 +246,11 @@ impl ComparedTable {
         session: &Session,
     ) -> Result<Vec<String>, Failure> {
         let sql = format!(
-            "SET LOCAL statement_timeout = '5s'; \
-             SELECT DISTINCT route::text FROM (SELECT {} AS route FROM {} LIMIT 10000) AS sample",
+            "SELECT DISTINCT route::text FROM (SELECT {} AS route FROM {} LIMIT 10000) AS sample",
             column_or_null(&self.columns.route, "text"),
             self.source()
         );
-        let rows = session
-            .rows(&format!("sample table {}", self.label), &sql)
-            .await?;
+        let rows = sample_rows(session, &format!("sample table {}", self.label), &sql).await?;
         Ok(rows
             .iter()
             .filter_map(|row| Some(row.get("route")?.to_owned()))
@@ -266,8 +265,7 @@ impl ComparedTable {
     ) -> Result<VersionSample, Failure> {
         let columns = &self.columns;
         let sql = format!(
-            "SET LOCAL statement_timeout = '5s'; \
-             SELECT count(*) FILTER (WHERE sorts) AS sortable, count(*) FILTER (WHERE NOT sorts) AS unsortable FROM (\
+            "SELECT count(*) FILTER (WHERE sorts) AS sortable, count(*) FILTER (WHERE NOT sorts) AS unsortable FROM (\
              SELECT version IS NOT NULL AND count(*) OVER (PARTITION BY route, key, version) = 1 FROM (\
              SELECT {}::text, {}::text, {} FROM {} ORDER BY age(xmin) LIMIT 1000\
              ) latest (route, key, version)) r (sorts)",
@@ -277,7 +275,7 @@ impl ComparedTable {
             self.source()
         );
         let attempt = format!("sample the versions of table {}", self.label);
-        let row = session.row(&attempt, &sql).await?;
+        let row = sample_row(session, &attempt, &sql).await?;
         let count = |column: &str| number(&attempt, row.get(column).unwrap_or_default());
         Ok(VersionSample {
             sortable: count("sortable")?,
@@ -294,8 +292,7 @@ impl ComparedTable {
             return Ok(false);
         };
         let sql = format!(
-            "SET LOCAL statement_timeout = '5s'; \
-             SELECT NOT EXISTS (SELECT FROM pg_attribute JOIN pg_attrdef d ON (adrelid, adnum) = (attrelid, attnum) \
+            "SELECT NOT EXISTS (SELECT FROM pg_attribute JOIN pg_attrdef d ON (adrelid, adnum) = (attrelid, attnum) \
              JOIN pg_depend ON (classid, objid) = (d.tableoid, d.oid) JOIN pg_sequence ON seqrelid = refobjid \
              WHERE attrelid = {} AND attname = {} \
              AND has_sequence_privilege('public', seqrelid, 'USAGE')) \
@@ -307,7 +304,7 @@ impl ComparedTable {
             self.source()
         );
         let attempt = format!("sample the sequence column of table {}", self.label);
-        Ok(session.row(&attempt, &sql).await?.get("has_null") == Some("t"))
+        Ok(sample_row(session, &attempt, &sql).await?.get("has_null") == Some("t"))
     }
 
     /// Fails unless the role sees every row, and the configured columns exist.

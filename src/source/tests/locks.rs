@@ -10,7 +10,7 @@ use super::snapshots::read;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
-use crate::postgres::{LockWait, Session, sqlstate};
+use crate::postgres::{LockWait, Session, sample_row, sqlstate};
 use crate::source::{
     SnapshotReader, TABLES_PER_TRANSACTION, create_in_batches, prepare_publication,
 };
@@ -141,6 +141,20 @@ async fn a_snapshot_ends_if_the_migration_that_it_waits_for_waits_for_it() {
     indexed.unwrap();
     migrated.unwrap();
     assert_eq!(failure.code(), LogCode::SessionBlocked);
+}
+
+#[tokio::test]
+async fn a_sample_holds_no_table_while_it_waits_for_another() {
+    let server = Server::start(&[]);
+    let session = server.session().await;
+    let migration = server.session().await;
+    session.execute(TABLES).await.unwrap();
+    migration.execute("BEGIN; LOCK b").await.unwrap();
+    let (row, ()) = tokio::join!(
+        sample_row(&session, "sample", "SELECT count(*) FROM a, b"),
+        finish_late(&migration, "LOCK a")
+    );
+    assert_eq!(row.unwrap().get(0), Some("0"));
 }
 
 #[tokio::test]
