@@ -1,5 +1,7 @@
 //! `walpost init --change-events`: a connector file for the change events of named tables and schemas.
 
+use std::collections::HashSet;
+
 use super::dialogue::Dialogue;
 use super::files::{self, Pairs};
 use super::install::Plan;
@@ -172,7 +174,8 @@ async fn find(session: &Session, names: &[String]) -> Result<Vec<Table>, Failure
 /// changes can be published.
 async fn with_children(session: &Session, tables: &[Table]) -> Result<Vec<Table>, Failure> {
     let catalog = Catalog::new(session);
-    let is_named = |oid: &u32| tables.iter().any(|table| table.oid == *oid);
+    let named: HashSet<u32> = tables.iter().map(|table| table.oid).collect();
+    let is_named = |oid: &u32| named.contains(oid);
     let mut children = catalog.all_tables().await?;
     children.retain(|table| !is_named(&table.oid) && table.parents.iter().any(is_named));
     let children: Vec<u32> = children.iter().map(|table| table.oid).collect();
