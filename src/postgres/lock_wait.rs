@@ -70,6 +70,7 @@ pub(crate) fn lock_against_migrations(tables: &[String]) -> String {
 }
 
 /// The retries of one transaction that needs table locks.
+#[derive(Clone)]
 pub(crate) struct LockWait {
     began: Instant,
     limit: Option<Duration>,
@@ -89,6 +90,11 @@ impl LockWait {
     /// Retries for as long as a query of the session may take.
     pub(crate) fn within_query_timeout(session: &Session) -> Self {
         Self::new(session.query_timeout)
+    }
+
+    /// Retries for half a second, for a caller that has other work and comes back later.
+    pub(crate) fn brief() -> Self {
+        Self::new(Some(Duration::from_millis(500)))
     }
 
     /// The time until the next try. It grows, because each timeout is an error in the server's log.
@@ -111,6 +117,23 @@ impl LockWait {
         }
         sleep(self.next_pause()).await;
         Ok(())
+    }
+
+    /// Runs a query on the application's tables. Even a query on one table can hold one lock while it waits for
+    /// another, if the table has partitions. The session must not be in a transaction.
+    pub(crate) async fn rows(
+        mut self,
+        session: &Session,
+        attempt: &str,
+        sql: &str,
+    ) -> Result<Vec<SimpleQueryRow>, Failure> {
+        let sql = format!("{}; {sql}", LockTimeout::Short.for_transaction());
+        loop {
+            match session.rows(attempt, &sql).await {
+                Ok(rows) => return Ok(rows),
+                Err(failure) => self.retry_after(failure).await?,
+            }
+        }
     }
 
     /// Runs `sql` as one transaction, which locks the quoted `tables` against migrations.
@@ -144,25 +167,26 @@ impl LockWait {
     }
 }
 
-/// Runs a query on the application's tables within a few seconds. Even a query on one table can hold one lock while
-/// it waits for another, if the table has partitions. The session must not be in a transaction.
+/// [`LockWait::rows`] for a query that may wait for a long migration.
+pub(crate) async fn table_rows(
+    session: &Session,
+    attempt: &str,
+    sql: &str,
+) -> Result<Vec<SimpleQueryRow>, Failure> {
+    let wait = LockWait::within_query_timeout(session);
+    wait.rows(session, attempt, sql).await
+}
+
+/// [`LockWait::rows`] for a query that must end within a few seconds.
 pub(crate) async fn sample_rows(
     session: &Session,
     attempt: &str,
     sql: &str,
 ) -> Result<Vec<SimpleQueryRow>, Failure> {
-    let sql = format!(
-        "SET LOCAL statement_timeout = {}; {}; {sql}",
-        SAMPLE_TIMEOUT.as_millis(),
-        LockTimeout::Short.for_transaction()
-    );
-    let mut wait = LockWait::new(Some(SAMPLE_TIMEOUT));
-    loop {
-        match session.rows(attempt, &sql).await {
-            Ok(rows) => return Ok(rows),
-            Err(failure) => wait.retry_after(failure).await?,
-        }
-    }
+    let timeout = SAMPLE_TIMEOUT.as_millis();
+    let sql = format!("SET LOCAL statement_timeout = {timeout}; {sql}");
+    let wait = LockWait::new(Some(SAMPLE_TIMEOUT));
+    wait.rows(session, attempt, &sql).await
 }
 
 /// [`sample_rows`] for a query that always returns one row.

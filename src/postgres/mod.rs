@@ -40,7 +40,7 @@ pub(crate) use encoding::to_utf8;
 pub(crate) use epoch::{epoch_microseconds, epoch_seconds};
 pub(crate) use lock_wait::{
     LockTimeout, LockWait, is_lock_conflict, lock_against_migrations, sample_row, sample_rows,
-    try_with_locks,
+    table_rows, try_with_locks,
 };
 pub(crate) use named_row::NamedRow;
 pub(crate) use planning::Planning;

@@ -26,10 +26,11 @@ mod types;
 use std::collections::HashMap;
 
 use serde::de::DeserializeOwned;
+use tokio_postgres::SimpleQueryRow;
 
 use crate::common::error::Failure;
 use crate::config::TableFilter;
-use crate::postgres::{Session, literal};
+use crate::postgres::{LockWait, Session, literal};
 pub(crate) use changes::members_checksum;
 pub(super) use facts::{Description, Hints};
 pub(crate) use late_tables::LateTable;
@@ -192,16 +193,37 @@ impl<'a> Catalog<'a> {
         attempt: &str,
         sql: &str,
     ) -> Result<Vec<T>, Failure> {
-        // The planner overestimates catalog queries, and compiling takes longer than the query.
-        let sql = format!("SET LOCAL jit = off; {sql}");
-        let rows = self.session.rows(attempt, &sql).await?;
-        rows.iter()
-            .map(|row| {
-                serde_json::from_str(row.get(0).unwrap_or_default())
-                    .map_err(|error| Failure::internal(attempt).caused_by(error))
-            })
-            .collect()
+        let rows = self.session.rows(attempt, &without_jit(sql)).await?;
+        from_json(attempt, &rows)
     }
+
+    /// [`Self::json`] for a query that locks tables. The session must not be in a transaction.
+    pub(crate) async fn json_with_locks<T: DeserializeOwned>(
+        self,
+        wait: LockWait,
+        attempt: &str,
+        sql: &str,
+    ) -> Result<Vec<T>, Failure> {
+        let rows = wait.rows(self.session, attempt, &without_jit(sql)).await?;
+        from_json(attempt, &rows)
+    }
+}
+
+/// The planner overestimates catalog queries, and compiling takes longer than the query.
+fn without_jit(sql: &str) -> String {
+    format!("SET LOCAL jit = off; {sql}")
+}
+
+fn from_json<T: DeserializeOwned>(
+    attempt: &str,
+    rows: &[SimpleQueryRow],
+) -> Result<Vec<T>, Failure> {
+    rows.iter()
+        .map(|row| {
+            serde_json::from_str(row.get(0).unwrap_or_default())
+                .map_err(|error| Failure::internal(attempt).caused_by(error))
+        })
+        .collect()
 }
 
 fn select(fields: &str, condition: &str) -> String {

@@ -9,7 +9,7 @@ use super::{Catalog, Column, Table, TableName, oid_array, with_ancestors, with_d
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
-use crate::postgres::literal;
+use crate::postgres::{LockWait, literal};
 
 /// First version whose publications can hold all tables of a schema.
 pub(crate) const SCHEMAS_SINCE: u32 = 15;
@@ -252,6 +252,18 @@ impl Catalog<'_> {
         publication: &Publication,
         tables: &[Table],
     ) -> Result<HashMap<u32, String>, Failure> {
+        let wait = LockWait::within_query_timeout(self.session);
+        self.row_filters_within(wait, publication, tables).await
+    }
+
+    /// [`Self::row_filters`], which retries only as long as `wait` allows.
+    pub(crate) async fn row_filters_within(
+        self,
+        wait: LockWait,
+        publication: &Publication,
+        tables: &[Table],
+    ) -> Result<HashMap<u32, String>, Failure> {
+        const ATTEMPT: &str = "read the row filters";
         let senders = tables
             .iter()
             .flat_map(|table| table.published_as(publication.via_root));
@@ -265,10 +277,17 @@ impl Catalog<'_> {
              FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
              WHERE pubname = {} AND prrelid = ANY ({})",
             literal(&publication.name),
-            oid_array(oids)
+            oid_array(oids.iter().copied())
         );
-        let filters: Vec<(u32, Option<String>)> = self.json("read the row filters", &sql).await?;
+        let filters: Vec<(u32, Option<String>)> = self.json_with_locks(wait, ATTEMPT, &sql).await?;
         let filters = filters.into_iter();
-        Ok(filters.filter_map(|(oid, sql)| Some((oid, sql?))).collect())
+        let filters: HashMap<_, _> = filters.filter_map(|(oid, sql)| Some((oid, sql?))).collect();
+        // A table that a migration has taken out of the publication must not be read without its filter.
+        if !oids.iter().all(|oid| filters.contains_key(oid)) {
+            return Err(Failure::retriable(format!(
+                "{ATTEMPT}: the publication has just changed; try again"
+            )));
+        }
+        Ok(filters)
     }
 }

@@ -1,11 +1,15 @@
 //! How large tables are, and which of their values Postgres can store out of line (TOAST).
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use serde::Deserialize;
 
 use super::{Catalog, oid_array};
 use crate::common::error::Failure;
+use crate::postgres::LockWait;
+
+const LOCK_WAIT: Duration = Duration::from_secs(2);
 
 /// The files of a table that holds rows.
 #[derive(Debug, Deserialize)]
@@ -32,11 +36,13 @@ impl Catalog<'_> {
         oids: impl IntoIterator<Item = u32>,
     ) -> Result<HashMap<u32, Storage>, Failure> {
         let sql = format!(
-            "SET LOCAL lock_timeout = '2s'; \
-             SELECT to_json(t) FROM (SELECT {FIELDS} FROM pg_class c WHERE oid = ANY ({})) t",
+            "SELECT to_json(t) FROM (SELECT {FIELDS} FROM pg_class c WHERE oid = ANY ({})) t",
             oid_array(oids)
         );
-        let tables: Vec<Storage> = self.json("read the sizes of the tables", &sql).await?;
+        let wait = LockWait::new(Some(LOCK_WAIT));
+        let tables: Vec<Storage> = self
+            .json_with_locks(wait, "read the sizes of the tables", &sql)
+            .await?;
         Ok(tables.into_iter().map(|table| (table.oid, table)).collect())
     }
 }

@@ -8,7 +8,7 @@
 use super::Key;
 use super::plan::{Plan, verify_access};
 use crate::common::error::Failure;
-use crate::postgres::{Connection, Doing, Session, array, identifier, literal, number};
+use crate::postgres::{Connection, Doing, LockWait, Session, array, identifier, literal, number};
 use crate::source::catalog::{Catalog, Publication, Table, oid_array, with_descendants};
 use crate::source::tables::{CapturedTable, usable_key};
 
@@ -91,7 +91,9 @@ impl PartitionTree {
         if relatives.first().is_none_or(|it| it.oid != table.oid) {
             return Err(Failure::retriable("the partitions have just changed"));
         }
-        let mut row_filters = catalog.row_filters(publication, &relatives).await?;
+        let mut row_filters = catalog
+            .row_filters_within(LockWait::brief(), publication, &relatives)
+            .await?;
         let has_same_key =
             |it: &Table| usable_key(it, publication).is_ok_and(|index| index.key_columns().eq(key));
         let has_root_key = relatives.iter().all(|it| {

@@ -10,7 +10,9 @@ use crate::common::log::LogCode;
 use crate::common::xid::Xid;
 use crate::config::internal::{Database, SourceConnector};
 use crate::postgres::row::{Cell, Column, OwnedTuple, Tuple};
-use crate::postgres::{Connection, Doing, LockTimeout, Purpose, Session, identifier, literal};
+use crate::postgres::{
+    Connection, Doing, LockTimeout, LockWait, Purpose, Session, identifier, literal,
+};
 use crate::source::catalog::changes::shows_all_rows;
 use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
 use crate::source::resolved::{ResolvedTable, RuleNames};
@@ -141,7 +143,7 @@ impl Plan {
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let of_key = attributes.iter().filter(|it| key.contains(&it.0));
         let filter = catalog
-            .row_filters(&publication, &tables)
+            .row_filters_within(LockWait::brief(), &publication, &tables)
             .await?
             .remove(&oid);
         let all_rows = rows_through(table, reader);

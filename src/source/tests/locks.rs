@@ -12,7 +12,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::postgres::{LockWait, Session, sample_row, sqlstate};
 use crate::source::{
-    SnapshotReader, TABLES_PER_TRANSACTION, create_in_batches, prepare_publication,
+    Catalog, SnapshotReader, TABLES_PER_TRANSACTION, create_in_batches, prepare_publication,
 };
 
 const TABLES: &str = "CREATE TABLE a (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, \
@@ -155,6 +155,40 @@ async fn a_sample_holds_no_table_while_it_waits_for_another() {
         finish_late(&migration, "LOCK a")
     );
     assert_eq!(row.unwrap().get(0), Some("0"));
+}
+
+#[tokio::test]
+async fn a_row_filter_is_read_after_a_migration_and_never_omitted() {
+    let server = Server::start(&[]);
+    let session = server.session().await;
+    let migration = server.session().await;
+    let setup = format!("{TABLES}; CREATE PUBLICATION p FOR TABLE a WHERE (type <> '')");
+    session.execute(&setup).await.unwrap();
+    let catalog = Catalog::new(&session);
+    let publication = catalog.publication("p").await.unwrap().unwrap();
+    let tables = [catalog.table_named("a").await.unwrap().unwrap()];
+
+    migration.execute("BEGIN; LOCK a").await.unwrap();
+    let busy = catalog.row_filters_within(LockWait::brief(), &publication, &tables);
+    assert_eq!(sqlstate(&busy.await.unwrap_err()), Some("55P03"));
+    let (filters, ()) = tokio::join!(
+        catalog.row_filters(&publication, &tables),
+        finish_late(&migration, "LOCK b")
+    );
+    assert_eq!(filters.unwrap().len(), 1);
+
+    migration
+        .execute("ALTER PUBLICATION p DROP TABLE a")
+        .await
+        .unwrap();
+    let failure = catalog
+        .row_filters(&publication, &tables)
+        .await
+        .unwrap_err();
+    assert!(
+        failure.to_string().contains("has just changed"),
+        "{failure}"
+    );
 }
 
 #[tokio::test]

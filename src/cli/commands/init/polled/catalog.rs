@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::computed::Computed;
 use crate::common::error::Failure;
-use crate::postgres::Session;
+use crate::postgres::{LockWait, Session, number, table_rows};
 use crate::source::Catalog;
 use crate::source::catalog::{self, oid_array};
 
@@ -254,8 +254,12 @@ pub(super) async fn plausible(session: &Session) -> Result<Vec<Table>, Failure> 
 
 async fn tables(session: &Session, found: Vec<catalog::Table>) -> Result<Vec<Table>, Failure> {
     let sql = COLUMNS.replace("$1", &oid_array(found.iter().map(|table| table.oid)));
-    let columns =
-        Catalog::new(session).json::<(u32, Vec<Column>)>("read the columns of outbox tables", &sql);
+    let wait = LockWait::within_query_timeout(session);
+    let columns = Catalog::new(session).json_with_locks::<(u32, Vec<Column>)>(
+        wait,
+        "read the columns of outbox tables",
+        &sql,
+    );
     let mut columns: HashMap<u32, Vec<Column>> = columns.await?.into_iter().collect();
     let tables = found.into_iter().filter_map(|table| {
         let columns = columns.remove(&table.oid)?.into_iter();
@@ -278,8 +282,9 @@ pub(super) async fn count(
 ) -> Result<u64, Failure> {
     let attempt = format!("count rows of {}", table.label());
     let sql = format!("SELECT count(*) FROM {} WHERE {condition}", table.rows());
-    let row = session.row(&attempt, &sql).await?;
-    crate::postgres::number(&attempt, row.get(0).unwrap_or_default())
+    let rows = table_rows(session, &attempt, &sql).await?;
+    let count = rows.first().and_then(|row| row.get(0));
+    number(&attempt, count.unwrap_or_default())
 }
 
 /// Whether any row satisfies `condition`.
@@ -290,8 +295,6 @@ pub(super) async fn any(
 ) -> Result<bool, Failure> {
     let attempt = format!("read rows of {}", table.label());
     let sql = format!("SELECT FROM {} WHERE {condition} LIMIT 1", table.rows());
-    let row = session
-        .row(&attempt, &format!("SELECT EXISTS ({sql})"))
-        .await?;
-    Ok(row.get(0) == Some("t"))
+    let rows = table_rows(session, &attempt, &format!("SELECT EXISTS ({sql})")).await?;
+    Ok(rows.iter().any(|row| row.get(0) == Some("t")))
 }

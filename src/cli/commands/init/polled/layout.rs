@@ -10,7 +10,7 @@ use super::questions::Questions;
 use crate::common::error::Failure;
 use crate::common::shell::quoted;
 use crate::dry_run::relay::RelayRows;
-use crate::postgres::Session;
+use crate::postgres::{Session, table_rows};
 use crate::records::is_topic;
 
 const PAYLOAD_OPTIONS: &str = "--payload-column, or --computed 'json.value=TEMPLATE' if the relay \
@@ -186,9 +186,7 @@ impl<'t> Layout<'t> {
             "SELECT DISTINCT {sql}::text FROM (SELECT {sql} FROM {} LIMIT 100000) r ORDER BY 1 LIMIT 20",
             self.table.rows()
         );
-        let rows = session
-            .rows("read the topics of the outbox", &query)
-            .await?;
+        let rows = table_rows(session, "read the topics of the outbox", &query).await?;
         let topics = rows
             .iter()
             .filter_map(|row| Some(self.topic.with(row.get(0)?)));

@@ -12,7 +12,7 @@ use super::marker::Part;
 use super::questions::Questions;
 use super::sent_time;
 use crate::common::error::Failure;
-use crate::postgres::{Session, literal, number};
+use crate::postgres::{Session, literal, number, table_rows};
 
 pub(super) const SENT: &str = "sent published processed dispatched delivered relayed produced emitted \
     forwarded completed complete done finished handled success succeeded successful acked \
@@ -141,7 +141,7 @@ impl<'t> Status<'t> {
             table.rows(),
             VALUES_MAX + 1
         );
-        let rows = session.rows(&attempt, &sql).await?;
+        let rows = table_rows(session, &attempt, &sql).await?;
         if rows.len() > VALUES_MAX {
             return Err(Failure::config(format!(
                 "{} has more than {VALUES_MAX} distinct values, so it is no status; name the marker \
