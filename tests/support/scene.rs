@@ -245,6 +245,32 @@ impl Scene {
         });
     }
 
+    /// Runs `work` beside a migration that begins with `first`. The migration continues with `rest` when `work`
+    /// has waited for a lock in `mode` for longer than `deadlock_timeout`, and must succeed.
+    pub(crate) fn beside_migration<T>(
+        &self,
+        first: &str,
+        mode: &str,
+        rest: &str,
+        work: impl FnOnce() -> T,
+    ) -> T {
+        let mut client = self.connect();
+        client.batch_execute(&format!("begin; {first}")).unwrap();
+        let rest = format!(
+            "set local statement_timeout = '60s';
+             do $$ begin
+               while not exists (select from pg_locks join pg_database d on d.oid = database
+                                 where datname = current_database() and mode = '{mode}' and not granted)
+               loop perform pg_sleep(0.02); end loop;
+             end $$;
+             select pg_sleep(1.2); {rest}; commit"
+        );
+        let migration = std::thread::spawn(move || client.batch_execute(&rest));
+        let result = work();
+        migration.join().unwrap().expect("the migration succeeds");
+        result
+    }
+
     /// The server's current write position.
     pub(crate) fn position(&mut self) -> i64 {
         self.number("select (pg_current_wal_lsn() - '0/0')::bigint")

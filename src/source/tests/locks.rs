@@ -69,6 +69,37 @@ async fn a_publication_is_created_for_the_tables_that_a_migration_leaves() {
 }
 
 #[tokio::test]
+async fn a_publication_is_planned_again_if_its_statement_finds_a_table_dropped() {
+    let server = Server::start(&[]);
+    let session = server.session().await;
+    let migration = server.session().await;
+    // The trigger holds the statement before it resolves its names.
+    let setup = format!(
+        "{TABLES}; SELECT pg_advisory_lock(1); \
+         CREATE FUNCTION hold() RETURNS event_trigger LANGUAGE plpgsql SET lock_timeout = 0 \
+         AS 'BEGIN PERFORM pg_advisory_xact_lock(1); END'; \
+         CREATE EVENT TRIGGER hold ON ddl_command_start WHEN TAG IN ('CREATE PUBLICATION') EXECUTE FUNCTION hold()"
+    );
+    migration.execute(&setup).await.unwrap();
+    let connector = connector(server.database(), "public.[abc]");
+    let earlier = Default::default();
+    let dropping = async {
+        wait_for(&migration, WAITING).await;
+        migration.execute("DROP TABLE c").await.unwrap();
+        migration
+            .execute("SELECT pg_advisory_unlock(1)")
+            .await
+            .unwrap();
+    };
+    let (prepared, ()) = tokio::join!(
+        prepare_publication(&session, &connector, route_table, &earlier),
+        dropping
+    );
+    assert!(prepared.unwrap().0.created);
+    assert_eq!(count(&session, "pg_publication_rel").await, 2);
+}
+
+#[tokio::test]
 async fn no_outbox_of_a_large_new_publication_is_late() {
     let server = Server::start(&[]);
     let session = server.session().await;
@@ -141,6 +172,24 @@ async fn a_snapshot_ends_if_the_migration_that_it_waits_for_waits_for_it() {
     indexed.unwrap();
     migrated.unwrap();
     assert_eq!(failure.code(), LogCode::SessionBlocked);
+}
+
+#[tokio::test]
+async fn a_recovery_locks_all_of_its_tables_or_none() {
+    let server = Server::start(&[]);
+    let migration = server.session().await;
+    migration.execute(TABLES).await.unwrap();
+    let mut snapshot = start_snapshot(&connector(server.database(), "public.[ab]")).await;
+    let tables = Vec::from_iter(snapshot.tables().cloned());
+    let tables = Vec::from_iter(&tables);
+    migration.execute("BEGIN; LOCK b").await.unwrap();
+    let (locked, ()) = tokio::join!(
+        snapshot.keep_locked(&tables),
+        finish_late(&migration, "LOCK a")
+    );
+    locked.unwrap();
+    let held = "pg_locks WHERE relation IN ('a'::regclass, 'b'::regclass)";
+    assert_eq!(count(&migration, held).await, 2);
 }
 
 #[tokio::test]

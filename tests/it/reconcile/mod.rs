@@ -87,7 +87,9 @@ fn an_order_without_its_event_is_found_and_the_event_sent_after_all() {
     let file = orders(&scene);
     let found = "MISSING_EVENT   O-1004  business CONFIRMED, log none";
     let totals = "5 keys, 1 difference, 0 in flight";
-    expect(reconcile(&scene, &[], &file), 3, &[found, totals]);
+    let run = || reconcile(&scene, &[], &file);
+    let finished = scene.beside_migration("lock outbox", "AccessShareLock", "lock orders", run);
+    expect(finished, 3, &[found, totals]);
     let json = reconcile(&scene, &["--format", "json"], &file).expect(3);
     let lines: Vec<&str> = json.stdout.lines().collect();
     assert_eq!(
