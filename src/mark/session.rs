@@ -20,8 +20,9 @@ use super::tables::{
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
+use crate::config::Statement;
 use crate::config::internal::SourceConnector;
-use crate::postgres::{LockTimeout, Prepared, Session, WRITE, number};
+use crate::postgres::{LockTimeout, LockWait, Prepared, Session, WRITE, number};
 use crate::source::{ComparedTable, Server};
 
 const ATTEMPT: &str = "run mark.sent.statement";
@@ -37,6 +38,9 @@ const SETTINGS: &str = "SET default_transaction_isolation = 'read committed'; \
 
 /// Far below `deadlock_timeout`, so that marking gives way and the application never loses a deadlock.
 const ROW_LOCK_TIMEOUT: &str = "SET lock_timeout = '10ms'";
+
+/// How long a new session retries while a migration has locked the outbox.
+const TABLE_LOCK_WAIT: Duration = Duration::from_secs(5);
 
 /// How often to verify that rows which the statement has changed no longer count as unsent.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
@@ -63,7 +67,7 @@ pub(crate) async fn check(
     connector: &SourceConnector,
 ) -> Result<Outcome, Failure> {
     let Some(statement) = &connector.recovery.mark_statement else {
-        checked_tables(session, connector).await?;
+        checked_tables(session, connector, &LockWait::within_query_timeout(session)).await?;
         let text = "without mark.sent.statement, delivered rows stay unsent";
         return Ok(Outcome::Warning(text.to_owned()));
     };
@@ -109,7 +113,8 @@ impl MarkSession {
             statement.ok_or_else(|| Failure::internal("mark rows without a statement"))?;
         let settings = format!("{WRITE}; {SETTINGS}; {}", LockTimeout::Long.for_session());
         session.run("configure the session", &settings).await?;
-        let tables = checked_tables(&session, connector).await?;
+        let mut wait = LockWait::new(Some(TABLE_LOCK_WAIT));
+        let tables = checked_tables(&session, connector, &wait).await?;
         verify_distinct_ids(&tables)?;
         let guard = InsertGuard::new(&session, &tables).await?;
         let may_share_ids = may_share_ids(&tables);
@@ -119,8 +124,13 @@ impl MarkSession {
                 .run("configure the session", "SET row_security = off")
                 .await?;
         }
-        let statement = session.prepare_untyped(ATTEMPT, statement).await?;
-        try_without_ids(&session, &statement, &tables).await?;
+        let statement = loop {
+            match prepare_and_try(&session, statement, &tables).await {
+                Ok(prepared) => break prepared,
+                Err(failure) => wait.retry_after(failure).await?,
+            }
+            session.run(ATTEMPT, "ROLLBACK").await?;
+        };
         session
             .run("configure the session", ROW_LOCK_TIMEOUT)
             .await?;
@@ -194,14 +204,15 @@ impl MarkSession {
     }
 }
 
-/// Runs the statement for no ids in a transaction that is rolled back. Unlike `EXPLAIN`, this also
-/// reveals a read-only server and a missing replica identity.
-async fn try_without_ids(
+/// Prepares the statement, and runs it for no ids in a transaction that is rolled back. Unlike `EXPLAIN`, this
+/// also reveals a read-only server and a missing replica identity. An error of the server leaves the transaction open.
+async fn prepare_and_try(
     session: &Session,
-    statement: &Prepared,
+    statement: &Statement,
     tables: &[ComparedTable],
-) -> Result<(), Failure> {
+) -> Result<Prepared, Failure> {
     session.run(ATTEMPT, "BEGIN").await?;
+    let statement = session.prepare_untyped(ATTEMPT, statement).await?;
     let rows = statement.run(&[Some("{}")]).await?;
     verify_locked_by_statement(session, tables).await?;
     // A statement that calls a function returns a row without changing any.
@@ -211,7 +222,7 @@ async fn try_without_ids(
             "mark.sent.statement changes rows whose ids are not in :ids; correct its WHERE clause",
         ));
     }
-    Ok(())
+    Ok(statement)
 }
 
 /// Which committed transactions a new statement sees, at least.

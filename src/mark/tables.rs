@@ -4,7 +4,7 @@ use crate::common::error::Failure;
 use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
 use crate::config::mentions;
-use crate::postgres::Session;
+use crate::postgres::{LockWait, Session};
 use crate::source::ComparedTable;
 use crate::source::catalog::{self, oid_array};
 
@@ -12,10 +12,11 @@ use crate::source::catalog::{self, oid_array};
 pub(crate) async fn checked_tables(
     session: &Session,
     connector: &SourceConnector,
+    wait: &LockWait,
 ) -> Result<Vec<ComparedTable>, Failure> {
     let tables = outbox_tables(session, connector).await?;
     for table in &tables {
-        table.count_unsent(session, "{}").await?;
+        table.verify_unsent_condition(session, wait.clone()).await?;
     }
     Ok(tables)
 }

@@ -22,7 +22,7 @@ use crate::config::internal::SourceConnector;
 use crate::mark::checked_tables;
 use crate::observability::{SnapshotView, State};
 use crate::offset::{OffsetStore, Partial, Stored};
-use crate::postgres::Session;
+use crate::postgres::{LockWait, Session};
 use crate::records::{fixed_change_topic, is_topic, route_table};
 use crate::source::catalog::{Catalog, Table};
 use crate::source::row::{Details, Event};
@@ -112,7 +112,8 @@ pub(super) async fn effective_connector(
         SourceConnector::clone(&context.connector)
     };
     if context.connector.recovery.unsent_condition.is_some() {
-        for table in checked_tables(&ready.session, &connector).await? {
+        let wait = LockWait::within_query_timeout(&ready.session);
+        for table in checked_tables(&ready.session, &connector, &wait).await? {
             let overrides = &mut connector.snapshot.select_overrides;
             let statement = table.select_unsent();
             overrides.entry(table.label).or_insert(statement);

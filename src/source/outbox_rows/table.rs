@@ -13,7 +13,8 @@ use crate::common::xid::{FullXid, Xid};
 use crate::config::RecoveryOptions;
 use crate::config::internal::{Router, SourceConnector};
 use crate::postgres::{
-    Session, epoch_microseconds, identifier, literal, number, qualified, sample_row, sample_rows,
+    LockWait, Session, epoch_microseconds, identifier, literal, number, qualified, sample_row,
+    sample_rows,
 };
 use crate::source::catalog::{Catalog, Publication, Table, TableName, changes};
 use crate::source::row::Relation;
@@ -225,10 +226,28 @@ impl ComparedTable {
 
     /// How many rows with the ids in this array are unsent; 0 without an unsent condition.
     pub(crate) async fn count_unsent(&self, session: &Session, ids: &str) -> Result<u64, Failure> {
-        let Some((condition, id)) = self.unsent_condition.as_ref().zip(self.columns.id.as_ref())
-        else {
-            return Ok(0);
-        };
+        match self.unsent_count_query(ids) {
+            Some((attempt, sql)) => session.number(&attempt, &sql).await,
+            None => Ok(0),
+        }
+    }
+
+    /// Fails if Postgres rejects the unsent condition.
+    pub(crate) async fn verify_unsent_condition(
+        &self,
+        session: &Session,
+        wait: LockWait,
+    ) -> Result<(), Failure> {
+        if let Some((attempt, sql)) = self.unsent_count_query("{}") {
+            wait.rows(session, &attempt, &sql).await?;
+        }
+        Ok(())
+    }
+
+    /// The description and the SQL of the query.
+    fn unsent_count_query(&self, ids: &str) -> Option<(String, String)> {
+        let condition = self.unsent_condition.as_ref()?;
+        let id = self.columns.id.as_ref()?;
         let attempt = format!("evaluate mark.unsent.condition for table {}", self.label);
         // IS TRUE hides the condition from a partial index, which stale statistics make look empty.
         let sql = format!(
@@ -237,7 +256,7 @@ impl ComparedTable {
             identifier(id),
             literal(ids)
         );
-        session.number(&attempt, &sql).await
+        Some((attempt, sql))
     }
 
     /// The distinct routing values of up to 10,000 rows. The routing column must not be computed.

@@ -451,8 +451,10 @@ fn check_rejects_wrong_properties_and_changes_no_row() {
     let mut outbox = marked();
     with_sequence_ids(&mut outbox);
     outbox.insert(1..=3);
+    let (indexing, check) = ("lock outbox in share mode", || outbox.run(&["check"]));
     outbox
-        .run(&["check"])
+        .scene
+        .beside_migration(indexing, "RowExclusiveLock", "lock outbox", check)
         .expect(0)
         .says(&["mark.unsent.condition work"]);
     let (statement, condition) = ("mark.sent.statement", "mark.unsent.condition");
