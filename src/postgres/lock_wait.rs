@@ -61,6 +61,11 @@ pub(crate) fn is_lock_conflict(failure: &Failure) -> bool {
     matches!(sqlstate(failure), Some("55P03" | "40P01"))
 }
 
+/// Whether a statement names a table or a schema that does not exist, as after a migration that it has waited for.
+pub(crate) fn is_unknown_table(failure: &Failure) -> bool {
+    matches!(sqlstate(failure), Some("42P01" | "3F000"))
+}
+
 /// The statement that keeps migrations and vacuum off the quoted `tables`, but allows reads and writes.
 pub(crate) fn lock_against_migrations(tables: &[String]) -> String {
     format!(

@@ -39,8 +39,8 @@ pub use cursor::Malformed;
 pub(crate) use encoding::to_utf8;
 pub(crate) use epoch::{epoch_microseconds, epoch_seconds};
 pub(crate) use lock_wait::{
-    LockTimeout, LockWait, is_lock_conflict, lock_against_migrations, sample_row, sample_rows,
-    table_rows, try_with_locks,
+    LockTimeout, LockWait, is_lock_conflict, is_unknown_table, lock_against_migrations, sample_row,
+    sample_rows, table_rows, try_with_locks,
 };
 pub(crate) use named_row::NamedRow;
 pub(crate) use planning::Planning;

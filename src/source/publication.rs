@@ -22,7 +22,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{Autocreate, InvalidOp};
-use crate::postgres::{LockWait, Session, identifier, qualified, sqlstate, try_with_locks};
+use crate::postgres::{LockWait, Session, identifier, is_unknown_table, qualified, try_with_locks};
 
 /// For statements that an operator runs. The application's statements queue behind an exclusive lock request.
 const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
@@ -113,8 +113,7 @@ async fn create_publication(
             return Ok(None);
         }
         // A name that is unknown in two equal plans is not a migration's doing.
-        let has_unknown_name = matches!(sqlstate(&failure), Some("42P01" | "3F000"));
-        if has_unknown_name && statement != previous {
+        if is_unknown_table(&failure) && statement != previous {
             previous = statement;
         } else {
             wait.retry_after(failure).await?;

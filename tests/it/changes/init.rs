@@ -208,7 +208,14 @@ fn a_schema_is_selected_with_its_future_tables() {
             scene.sql(statement);
         }
     }
-    init(&scene, &mixed).expect(0).says(&[
+    scene.sql("create table sales.obsolete (id int primary key)");
+    let finished = scene.beside_migration(
+        "alter table sales.log add parent int",
+        "ShareUpdateExclusiveLock",
+        "alter table sales.log add foreign key (parent) references orders; drop table sales.obsolete",
+        || init(&scene, &mixed),
+    );
+    finished.expect(0).says(&[
         "public.orders, Sales.new_table, sales.keyless, sales.log, sales.parts, future tables",
         ".changes_2.SCHEMA",
         "it is unlogged",

@@ -14,7 +14,7 @@ use crate::admin::check_snapshot::{INCREMENTAL_EFFECTS, MANY_ROWS};
 use crate::admin::shell::program;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
-use crate::postgres::{Session, identifier, literal};
+use crate::postgres::{Session, identifier, is_unknown_table, literal};
 use crate::records::shared_default_topics;
 use crate::source::catalog::{Catalog, Publication, Table};
 use crate::source::{ReplicationSlot, Server, full_identity_conflict};
@@ -48,12 +48,10 @@ pub(crate) async fn init_change_events(
         .map_err(unchanged)?;
     let named = find(&session, names).await.map_err(unchanged)?;
     let comment = schemas.comment(&named);
-    let others = schemas.other_tables(&session, &named).await?;
-    let tables = [named, others].concat();
-    let members = with_children(&session, &tables).await.map_err(unchanged)?;
+    let mut members = select(&session, named, &schemas).await.map_err(unchanged)?;
     let database = &login.database.dbname;
     let stream = stream(&session, request, database, &members, comment.as_deref()).await;
-    let (name, stream) = stream.map_err(unchanged)?;
+    let (name, mut stream) = stream.map_err(unchanged)?;
     let publication = &stream.publication;
     let mut after_creation = Vec::new();
     if let Some(comment) = &comment {
@@ -84,8 +82,17 @@ pub(crate) async fn init_change_events(
     let kafka = request.kafka(dialogue)?;
     let place = request.place(&name, dialogue)?;
     let login = role::choose(&session, &place, None, &mut rights, login, dialogue).await?;
-    let plan = Plan::for_change_events(&members, &schemas, &after_creation, &stream, &rights);
-    let login = install(&session, request, dialogue, &plan, login).await?;
+    let (plan, login) = loop {
+        let plan = Plan::for_change_events(&members, &schemas, &after_creation, &stream, &rights);
+        let failure = match install(&session, request, dialogue, &plan, login.clone()).await {
+            Ok(login) => break (plan, login),
+            Err(failure) => failure,
+        };
+        members = select_again(&session, names, &schemas, &members, failure).await?;
+        // With many tables, the publication is committed before the grants.
+        let existing = has_exactly(&session, publication, &members, comment.as_deref()).await?;
+        stream.published = existing == Some(true);
+    };
     warn_of_own_credentials(&login, &rights, dialogue);
     if let Some(statement) = plan.left_to_owner().filter(|_| !stream.published) {
         dialogue.tell(format!(
@@ -121,6 +128,34 @@ pub(crate) async fn init_change_events(
         labels(&members, &schemas).join(", ")
     ))?;
     Ok(code)
+}
+
+/// The tables to publish: the `named` ones, those of the schemas, and their children.
+async fn select(
+    session: &Session,
+    named: Vec<Table>,
+    schemas: &Schemas,
+) -> Result<Vec<Table>, Failure> {
+    let others = schemas.other_tables(session, &named).await?;
+    with_children(session, &[named, others].concat()).await
+}
+
+/// The tables to publish after a migration has dropped or renamed one of the `previous` ones. Returns the
+/// installation's `failure` if it has another cause.
+async fn select_again(
+    session: &Session,
+    names: &[String],
+    schemas: &Schemas,
+    previous: &[Table],
+    failure: Failure,
+) -> Result<Vec<Table>, Failure> {
+    if is_unknown_table(&failure) {
+        let members = select(session, find(session, names).await?, schemas).await?;
+        if labels(&members, schemas) != labels(previous, schemas) {
+            return Ok(members);
+        }
+    }
+    Err(failure)
 }
 
 async fn has_many_rows(session: &Session, members: &[Table]) -> Result<bool, Failure> {
