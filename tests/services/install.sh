@@ -14,6 +14,7 @@
 #       patroni              Patroni, and etcd from conda-forge; needs micromamba
 #       pg_upgrade           Postgres 17 with pg_upgrade from conda-forge; needs micromamba
 #       postgis              PostGIS for Debian's Postgres
+#       maintenance          pg_partman and pg_repack for Debian's Postgres, which this may upgrade
 #       pgvector             Postgres 17 with pgvector from conda-forge; needs micromamba
 #       faketime             a wall clock that jumps
 #       valgrind             counts the instructions of a benchmark

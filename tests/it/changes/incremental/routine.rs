@@ -9,6 +9,8 @@ use crate::support::command::run_files;
 use crate::support::postgres::USER;
 use crate::support::{Kafka, Postgres, Scene, Walpost};
 
+const PARTS: &str = "create table parts (id int primary key, secret text) partition by range (id)";
+
 #[track_caller]
 fn assert_undisturbed(scene: &Scene, walpost: &mut Walpost) {
     settle(scene, walpost);
@@ -82,14 +84,37 @@ fn a_publication_switch_snapshots_only_the_changed_tables() {
 #[test]
 fn pg_partman_detaches_and_drops_the_partitions_of_a_pruned_table() {
     let mut scene = Scene::bare("partman", Postgres::with_extensions(), Kafka::shared());
+    scene.sql(&format!(
+        "{PARTS}; create schema partman; create extension pg_partman schema partman;
+         select partman.create_parent('public.parts', 'id', 'native', '10', p_premake := 2);
+         update partman.part_config set retention = '10'"
+    ));
+    assert_pruning_is_routine(
+        scene,
+        "select partman.run_maintenance()",
+        "select partman.drop_partition_id('public.parts', 1, p_keep_table := false)",
+    );
+}
+
+#[test]
+fn the_partitions_of_a_pruned_table_are_detached_and_dropped() {
+    let mut scene = Scene::bare("pruned", Postgres::shared_at_least(15), Kafka::shared());
+    scene.sql(&format!(
+        "{PARTS}; create table parts_p0 partition of parts for values from (0) to (10);
+         create table parts_p10 partition of parts for values from (10) to (20);
+         create table parts_p20 partition of parts for values from (20) to (30)"
+    ));
+    let rotation = "create table parts_p30 (like parts);
+        alter table parts attach partition parts_p30 for values from (30) to (40);
+        alter table parts detach partition parts_p0";
+    assert_pruning_is_routine(scene, rotation, "drop table parts_p10");
+}
+
+/// `rotation` attaches new partitions and detaches `parts_p0`, and `removal` drops another partition.
+fn assert_pruning_is_routine(mut scene: Scene, rotation: &str, removal: &str) {
     let name = scene.name.clone();
     scene.sql(&format!(
-        "create schema partman; create extension pg_partman schema partman;
-         create table parts (id int primary key, secret text) partition by range (id);
-         select partman.create_parent('public.parts', 'id', 'native', '10', p_premake := 2);
-         update partman.part_config set retention = '10';
-         insert into parts values (1), (25);
-         create publication {name} for table parts"
+        "insert into parts values (1), (25); create publication {name} for table parts"
     ));
     create_topics(
         &scene,
@@ -108,14 +133,14 @@ fn pg_partman_detaches_and_drops_the_partitions_of_a_pruned_table() {
         .set("column.exclude.list", "public.parts.secret")
         .set("migration.pruned.tables", "public.parts");
     let mut walpost = start(&scene, &connector);
-    scene.sql("select partman.run_maintenance()");
+    scene.sql(rotation);
     assert_undisturbed(&scene, &mut walpost);
     walpost.wait_log("public.parts_p0 is a detached partition");
     let url = format!("127.0.0.1:{}", walpost.port());
     run_files(&["verify", "--url", &url], &scene.worker(), &[&connector]).expect(0);
     walpost.stop();
 
-    scene.sql("select partman.drop_partition_id('public.parts', 1, p_keep_table := false)");
+    scene.sql(removal);
     let mut walpost = start(&scene, &connector.clone().set("snapshot.mode", "always"));
     assert_undisturbed(&scene, &mut walpost);
     assert_eq!(summary(tail(&scene, "parts_p0").complete()), "r1");
@@ -160,11 +185,40 @@ fn partitions_that_are_published_through_their_root_come_and_go() {
 #[test]
 fn pg_repack_publishes_nothing() {
     let mut scene = Scene::bare("repack", Postgres::with_extensions(), Kafka::shared());
+    scene.sql("create extension pg_repack");
+    assert_repack_publishes_nothing(scene, |scene| {
+        let output = Command::new(scene.postgres.bin().join("pg_repack"))
+            .arg("--host")
+            .arg(scene.postgres.socket_folder())
+            .args(["--port", &scene.postgres.port().to_string()])
+            .args(["--username", USER, "--dbname", &scene.name])
+            .args(["--table", "orders"])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let rewritten =
+            "select count(*) from pg_class where relname = 'orders' and relfilenode <> oid";
+        assert_eq!(scene.number(rewritten), Some(1));
+    });
+}
+
+#[test]
+fn the_work_tables_of_a_repack_are_not_published() {
+    let mut scene = Scene::bare("repack", Postgres::shared(), Kafka::shared());
+    scene.sql("create schema repack");
+    assert_repack_publishes_nothing(scene, |scene| {
+        scene.sql("create table repack.table_2 as table orders");
+        scene.sql("vacuum full orders");
+        scene.sql("drop table repack.table_2");
+    });
+}
+
+fn assert_repack_publishes_nothing(mut scene: Scene, repack: impl FnOnce(&mut Scene)) {
     let name = scene.name.clone();
     scene.sql(ORDERS);
     // An interrupted run leaves its log table behind.
     scene.sql(&format!(
-        "create extension pg_repack; insert into orders values (1, 'marker');
+        "insert into orders values (1, 'marker');
          create table repack.log_1 (id serial primary key, \"row\" orders);
          insert into repack.log_1 (\"row\") select orders from orders;
          create publication {name} for all tables"
@@ -186,16 +240,7 @@ fn pg_repack_publishes_nothing() {
             &format!("{name}.public.orders"),
         );
     let mut walpost = start(&scene, &connector);
-    let output = Command::new(scene.postgres.bin().join("pg_repack"))
-        .arg("--host")
-        .arg(scene.postgres.socket_folder())
-        .args(["--port", &scene.postgres.port().to_string()])
-        .args(["--username", USER, "--dbname", &name, "--table", "orders"])
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let rewritten = "select count(*) from pg_class where relname = 'orders' and relfilenode <> oid";
-    assert_eq!(scene.number(rewritten), Some(1));
+    repack(&mut scene);
 
     scene.sql("insert into repack.log_1 default values; insert into orders values (2)");
     catch_up(&mut scene);
