@@ -36,8 +36,14 @@ async fn wait_for(session: &Session, rows: &str) {
 
 async fn start_snapshot(connector: &SourceConnector) -> SnapshotReader {
     let at = ResumePoint::slot_start(Lsn::MIN);
-    let reader = SnapshotReader::start(&connector.database, connector, None, at);
-    reader.await.unwrap()
+    // Without an imported snapshot, the reader would have none until its first table.
+    let exporter = Session::open(&connector.database, "test").await.unwrap();
+    let sql = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_export_snapshot()";
+    let name = exporter.row("export a snapshot", sql).await.unwrap();
+    let reader = SnapshotReader::start(&connector.database, connector, name.get(0), at);
+    let reader = reader.await.unwrap();
+    exporter.execute("COMMIT").await.unwrap();
+    reader
 }
 
 /// Ends the open migration with `sql`, once a session that kept waiting would have looked for a deadlock.
