@@ -31,11 +31,10 @@ const STORED_FAILURES: usize = 20;
 /// How many snapshots of named keys may be queued. Their keys enlarge every offset.
 const MAX_KEY_JOBS: usize = 4;
 
-/// How often the known tables are stored while all of them get snapshots with deferred progress.
-const DEFERRED_WRITES: usize = 10;
+/// A batch of changed marks is the number of tables divided by this.
+const MARK_BATCHES: usize = 10;
 
-/// With more jobs than this, the marks that they clear are stored in batches, because each write has all tables.
-/// After a crash, the tables of the last batch are still marked.
+/// With more jobs than this, changed marks are stored in batches.
 const LONG_QUEUE: usize = 32;
 
 const ANOTHER: &str = "another snapshot of this table has failed: ";
@@ -125,9 +124,7 @@ pub(super) struct Queue {
     pub(super) listed_oids: Option<BTreeSet<u32>>,
     /// Whether the known tables have changed since they were last encoded.
     pub(super) is_known_outdated: bool,
-    /// How many snapshots with deferred progress have cleared their marks since then.
-    unstored_completions: usize,
-    /// How often other snapshots have changed marks since the known tables were last encoded.
+    /// How often snapshots have changed marks since the known tables were last encoded.
     pub(super) mark_changes: usize,
     pub(super) ended: EndedSnapshots,
     /// The OIDs of the tables that get no automatic snapshot because a mask or filter no longer applies to them.
@@ -162,7 +159,6 @@ impl Queue {
             known,
             encoded_known: stored.known,
             is_known_outdated: false,
-            unstored_completions: 0,
             mark_changes: 0,
             ended,
             withheld: HashSet::new(),
@@ -173,8 +169,7 @@ impl Queue {
     /// Encodes the snapshot queue for the offset and passes it to `store`. Returns the checkpoint number that
     /// `store` assigns.
     pub(super) fn checkpoint(&mut self, store: impl FnOnce(SnapshotMembers) -> u64) -> u64 {
-        let mark_batch = self.work.jobs.len().saturating_sub(LONG_QUEUE) / 2;
-        if self.is_known_outdated || self.mark_changes > mark_batch || self.are_completions_due() {
+        if self.is_known_outdated || self.mark_changes > self.max_unstored_marks() {
             self.encode_known();
         }
         self.work.failed = self.ended.newest_failures(STORED_FAILURES);
@@ -271,10 +266,17 @@ impl Queue {
         self.is_known_outdated = true;
     }
 
-    fn are_completions_due(&self) -> bool {
-        let tables = self.listed_oids.as_ref().map_or(0, BTreeSet::len);
-        self.unstored_completions > tables / DEFERRED_WRITES
-            || (self.unstored_completions > 0 && self.unblocked_automatic_jobs() == 0)
+    /// While many tables await a snapshot, changed marks are stored in batches, because each write has all tables.
+    /// After a crash, the tables of the last batch are still marked.
+    fn max_unstored_marks(&self) -> usize {
+        let jobs = &self.work.jobs;
+        let is_one_of_many =
+            |job: &Job| job.obstacle.is_none() && self.known.is_progress_deferred(job.oid);
+        if jobs.len() > LONG_QUEUE || jobs.iter().any(is_one_of_many) {
+            self.listed_oids.as_ref().map_or(0, BTreeSet::len) / MARK_BATCHES
+        } else {
+            0
+        }
     }
 
     pub(super) fn unblocked_automatic_jobs(&self) -> usize {
@@ -286,7 +288,6 @@ impl Queue {
     /// Encodes the known tables for the next checkpoint, and returns whether their text has changed.
     fn encode_known(&mut self) -> bool {
         self.is_known_outdated = false;
-        self.unstored_completions = 0;
         self.mark_changes = 0;
         let encoded = self.known.encode();
         let has_changed = encoded.is_some() && encoded != self.encoded_known;
@@ -563,11 +564,7 @@ impl Queue {
         // Other rows do not make up for those that a failure has left out.
         if is_whole && self.known.is_marked(job.oid) {
             self.known.complete_snapshot(job.oid);
-            if was_deferred {
-                self.unstored_completions += 1;
-            } else {
-                self.mark_changes += 1;
-            }
+            self.mark_changes += 1;
         } else if was_deferred {
             self.is_known_outdated = true;
         }
@@ -710,6 +707,23 @@ mod tests {
             (discovery.must_be_stored, discovery.has_other_tables)
         });
         assert_eq!(found, [(true, true), (false, false), (true, false)]);
+    }
+
+    #[test]
+    fn only_a_long_queue_stores_marks_in_batches() {
+        let mut queue = Queue::new(SnapshotMembers::default(), Vec::new(), Lsn::MIN);
+        queue.listed_oids = Some((0..1_000).collect());
+        for oid in 0..1_000 {
+            queue.enqueue(Job::new(format!("s.t{oid}"), oid, Wanted::All));
+        }
+        let mut writes = 0;
+        while let Some(id) = queue.work.jobs.front_id() {
+            queue.work.jobs.remove(id);
+            queue.mark_changes += 1;
+            queue.checkpoint(|_| 0);
+            writes += usize::from(queue.mark_changes == 0);
+        }
+        assert_eq!((writes, queue.mark_changes), (MARK_BATCHES + LONG_QUEUE, 0));
     }
 
     #[test]
