@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -24,6 +27,12 @@ const FORMAT: &str = "walpost-offsets";
 const VERSION: u32 = 1;
 /// The magic number of Java serialization, which starts a file of Connect's FileOffsetBackingStore.
 const JAVA_MAGIC: [u8; 2] = [0xAC, 0xED];
+
+/// The rate at which an initial load rewrites the file.
+const LOAD_BYTES_PER_MILLISECOND: u64 = 200;
+
+/// Well below the time after which an unstored offset fails readiness.
+const MAX_LOAD_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Offsets by key, as in the offsets topic.
 type Entries = BTreeMap<String, Map<String, Value>>;
@@ -58,6 +67,8 @@ pub(super) fn check_location(path: &Path) -> Result<String, Failure> {
 pub(super) struct FileStore {
     path: PathBuf,
     key: String,
+    /// The size of the file at this store's last write.
+    size: Arc<AtomicU64>,
 }
 
 impl FileStore {
@@ -67,6 +78,7 @@ impl FileStore {
         let store = Self {
             path: path.to_owned(),
             key: String::from_utf8_lossy(&key).into_owned(),
+            size: Arc::default(),
         };
         store
             .with_lock(|store| store.read_entries(Phase::Startup).map(|_| ()))
@@ -76,6 +88,13 @@ impl FileStore {
 
     pub(super) fn describe(&self) -> String {
         format!("file {}", self.path.display())
+    }
+
+    /// The time between two writes of an initial load. Both the file's size and the load's duration grow with the
+    /// number of tables, so with a fixed interval the bytes written would grow with its square.
+    pub(super) fn load_interval(&self) -> Duration {
+        Duration::from_millis(self.size.load(Relaxed) / LOAD_BYTES_PER_MILLISECOND)
+            .min(MAX_LOAD_INTERVAL)
     }
 
     #[cfg(test)]
@@ -164,7 +183,9 @@ impl FileStore {
 
     fn write_entries_atomically(&self, entries: &Entries) -> Result<(), Failure> {
         let temporary = self.path_with_suffix("tmp");
-        let written = write_synced(&temporary, &serialize(entries))
+        let bytes = serialize(entries);
+        self.size.store(bytes.len() as u64, Relaxed);
+        let written = write_synced(&temporary, &bytes)
             .and_then(|()| fs::rename(&temporary, &self.path))
             .and_then(|()| sync_parent_directory(&self.path));
         written.map_err(|error| {
@@ -313,6 +334,7 @@ mod tests {
 
     fn store(path: &Path, name: &str) -> FileStore {
         FileStore {
+            size: Arc::default(),
             path: path.to_owned(),
             key: String::from_utf8(value::key(name, "p")).unwrap(),
         }
@@ -347,6 +369,17 @@ mod tests {
         first.write(None).await.unwrap();
         assert_eq!(first.read().await.unwrap(), None);
         assert!(store(&path, "c1").read().await.unwrap().is_some());
+    }
+
+    #[tokio::test]
+    async fn a_load_writes_a_larger_file_less_often() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store(&directory.path().join("offsets"), "c");
+        for (bytes, seconds) in [(0, 0), (200_000, 1), (2_000_000, 10), (4_000_000, 15)] {
+            let members = Map::from_iter([("tables".to_owned(), "x".repeat(bytes).into())]);
+            store.write(Some(members)).await.unwrap();
+            assert_eq!(store.load_interval().as_secs(), seconds);
+        }
     }
 
     #[test]

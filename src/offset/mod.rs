@@ -29,6 +29,7 @@ mod write_requests;
 
 use std::path::Path;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use serde_json::{Map, Value};
 
@@ -306,6 +307,16 @@ impl OffsetStore {
             || self
                 .snapshots_if_any()
                 .is_some_and(SnapshotLog::has_unstored)
+    }
+
+    /// The shortest time between two writes, if an initial load would otherwise rewrite a large file too often.
+    pub(crate) fn load_interval(&self) -> Option<Duration> {
+        let Backend::File(store) = &self.backend else {
+            return None;
+        };
+        let may_delay =
+            self.metadata.snapshots.may_delay() && !self.metadata.write_requests.is_due();
+        may_delay.then(|| store.load_interval())
     }
 
     pub(crate) fn write_requests(&self) -> &WriteRequests {

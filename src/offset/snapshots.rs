@@ -54,6 +54,7 @@ struct SnapshotVersions {
     /// How many versions have been put into an offset, and into one that is durable.
     encoded: u64,
     stored: u64,
+    may_delay: bool,
 }
 
 #[derive(Debug)]
@@ -148,6 +149,15 @@ impl SnapshotLog {
 
     pub(crate) fn awaits_rows(&self) -> bool {
         self.state().later.iter().any(|version| version.awaits_rows)
+    }
+
+    /// Sets whether an initial load is running, and neither a chunk nor a client waits for the next offset.
+    pub(crate) fn set_may_delay(&self, may_delay: bool) {
+        self.state().may_delay = may_delay;
+    }
+
+    pub(super) fn may_delay(&self) -> bool {
+        self.state().may_delay
     }
 
     /// The offset that was encoded last is durable.

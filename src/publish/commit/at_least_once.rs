@@ -20,6 +20,9 @@ use crate::publish::timer::Timer;
 pub(super) struct AtLeastOnce {
     store: Arc<OffsetStore>,
     schedule: StoreSchedule,
+    flush_interval: Duration,
+    /// When the last write ended, with or without a new LSN.
+    written_at: Option<Instant>,
     /// The next offset to write; a newer one replaces it.
     waiting: Option<(Delivered, Option<Partial>)>,
     /// What the producer has delivered since the last write.
@@ -35,6 +38,8 @@ impl AtLeastOnce {
         Self {
             store,
             schedule: StoreSchedule::new(flush_interval),
+            flush_interval,
+            written_at: None,
             waiting: None,
             since_write: Unstored::default(),
             acknowledged_records: 0,
@@ -60,6 +65,14 @@ impl AtLeastOnce {
     fn due_at(&self, position: &Position) -> Option<Instant> {
         let (delivered, _) = self.waiting.as_ref()?;
         self.schedule.due_at(self.unstored(delivered, position))
+    }
+
+    /// The earliest time for any write during an initial load; see [`OffsetStore::load_interval`].
+    fn load_due_at(&self, position: &Position) -> Option<Instant> {
+        if position.is_confirmation_awaited || self.since_write.has_new_state {
+            return None;
+        }
+        Some(self.written_at? + self.store.load_interval()?.min(self.flush_interval))
     }
 
     /// Starts writing the waiting offset or, without one, a change of the outbox tables.
@@ -130,7 +143,8 @@ impl Committer for AtLeastOnce {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Stored>, Failure>> {
         if self.in_progress.is_none() {
-            if let Some(due) = self.due_at(position).filter(|_| !position.closing) {
+            let due = self.due_at(position).max(self.load_due_at(position));
+            if let Some(due) = due.filter(|_| !position.closing) {
                 ready!(self.timer.poll_until(due, cx));
             }
             self.in_progress = self.start_write(position);
@@ -140,6 +154,7 @@ impl Committer for AtLeastOnce {
         };
         let written = ready!(write.as_mut().poll(cx));
         self.in_progress = None;
+        self.written_at = Some(Instant::now());
         if written.is_ok() {
             self.store.on_stored();
         }

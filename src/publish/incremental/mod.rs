@@ -284,6 +284,7 @@ impl IncrementalSnapshots {
             }
             self.report();
             self.checkpoints.send_due_replies();
+            self.update_write_delay();
         }
     }
 
@@ -322,6 +323,7 @@ impl IncrementalSnapshots {
             .queue
             .checkpoint(|members| log.push(at, members, awaits_rows));
         self.checkpoints.on_taken(number);
+        self.update_write_delay();
         self.report();
         number
     }

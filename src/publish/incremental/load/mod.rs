@@ -188,6 +188,15 @@ impl IncrementalSnapshots {
         }
     }
 
+    /// Lets the offset store delay its writes during the load, unless a chunk or a client waits for one.
+    pub(super) fn update_write_delay(&self) {
+        let is_loading = self.queue.work.jobs.initial_count() > 0;
+        let is_awaited = !self.checkpoints.allow_publishing() || self.checkpoints.has_replies();
+        self.store
+            .snapshots()
+            .set_may_delay(is_loading && !is_awaited);
+    }
+
     /// Completes the load if the durable checkpoint `stored` has its end.
     pub(super) fn on_load_stored(&mut self, stored: u64) {
         if !self.queue.work.load.on_stored(stored) {

@@ -7,7 +7,7 @@ use super::tables::create_topics;
 use super::{assert_fold_is_table, post, request, start};
 use crate::support::command::run_files;
 use crate::support::pause::{Pause, Pauses};
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, cleanup, wait};
 
 const ROWS: &str = "insert into orders select n, 'a' from generate_series(1, 20) n";
 
@@ -100,7 +100,12 @@ fn a_load_delays_neither_changes_nor_migrations_nor_the_slot() {
     let connector = loading(&scene, "public.small,public.orders");
     let pauses = Pauses::new();
     let chunk = pauses.at("chunk_read");
-    let mut walpost = pauses.start(&scene.worker(), &[&connector]);
+    let file = cleanup::folder("load").join("offsets");
+    let worker = scene
+        .worker()
+        .without("offset.storage.topic")
+        .set("offset.storage.file.filename", file.to_str().unwrap());
+    let mut walpost = pauses.start(&worker, &[&connector]);
     walpost.wait_streaming();
     advance_to(&mut walpost, &chunk, 3);
 
