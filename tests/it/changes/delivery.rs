@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::json;
 
+use super::status::spawn_snapshot_wait;
 use super::{ORDERS, connector, json, scene, summary, tail, topic};
 use crate::support::relay::Weather;
 use crate::support::{Kafka, Postgres, Relay, Scene, Tail, Walpost, wait};
@@ -73,6 +74,8 @@ fn a_tolerated_row_is_skipped_whole_and_alone() {
     assert_eq!(summary(tail.exactly(3)), "c1 c4 c7");
     let skipped = walpost.metrics().sum("walpost_dropped_events_total", &[]);
     assert_eq!(skipped.to_string(), "4");
+    let script = spawn_snapshot_wait(&scene, &mut walpost).join().unwrap();
+    script.expect(3).says(&["Kafka may lack rows"]);
     walpost.stop();
 }
 

@@ -1,9 +1,12 @@
 //! What the metrics, `/status` and the web UI show of change events.
 
+use std::thread::{self, JoinHandle};
+
 use serde_json::json;
 
 use super::{connector, scene, tail};
-use crate::support::command::run;
+use crate::support::command::{Finished, run};
+use crate::support::pause::Pauses;
 use crate::support::{Kafka, Postgres, Relay, Scene, Walpost, wait};
 
 #[test]
@@ -104,15 +107,26 @@ fn a_table_that_loses_its_key_needs_attention_until_the_advice_is_followed() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn an_incremental_initial_snapshot_shows_its_progress_and_a_script_waits_for_it() {
     let mut scene = scene("load_status");
     scene.sql(
-        "create table items (id int primary key); insert into items values (1), (2);
-         insert into orders values (1, 'the stalling row'); analyze items, orders",
+        "create table items (id int primary key) with (autovacuum_enabled = off);
+         insert into orders values (1, 'the stalling row'); analyze orders",
     );
+    // Only live tuples estimate this table. A session reports them when it ends.
     scene
-        .kafka
-        .create_topic(&super::topic(&scene, "items"), 1, &[]);
+        .connect()
+        .batch_execute("insert into items values (1), (2)")
+        .unwrap();
+    wait::until("the statistics have the rows", wait::SOON, || {
+        scene.number("select pg_stat_get_live_tuples('items'::regclass)") == Some(2)
+    });
+    for table in ["items", "late"] {
+        scene
+            .kafka
+            .create_topic(&super::topic(&scene, table), 1, &[]);
+    }
     let relay = Relay::to(scene.postgres.port());
     relay.go_silent_at(&["the stalling row"]);
     let connector = connector(&scene)
@@ -122,11 +136,7 @@ fn an_incremental_initial_snapshot_shows_its_progress_and_a_script_waits_for_it(
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
     walpost.wait_streaming();
     let address = format!("127.0.0.1:{}", walpost.port());
-    let script = std::thread::spawn({
-        let name = scene.name.clone();
-        let address = address.clone();
-        move || run(&["snapshot", &name, "--wait", "--url", &address])
-    });
+    let script = spawn_snapshot_wait(&scene, &mut walpost);
     let progress = "of about 3, 1 of 2 tables done";
     let status = wait::value("the first table is done", wait::SOON, || {
         Some(run(&["status", &address]))
@@ -146,4 +156,32 @@ fn an_incremental_initial_snapshot_shows_its_progress_and_a_script_waits_for_it(
         .says(&["completed", "2 of 2 tables"]);
     assert_eq!(super::summary(tail(&scene, "orders").complete()), "r1");
     walpost.stop();
+
+    // Only the stream's first listing queues the snapshot of a table that is new at a start.
+    scene.sql("create table late (id int primary key); insert into late values (1)");
+    let pauses = Pauses::new();
+    let startup = pauses.at("startup_before_stream");
+    let connector = connector.set("table.include.list", "public.*");
+    let mut walpost = pauses
+        .start(&scene.worker(), &[&connector])
+        .allowing_any_warning();
+    startup.wait();
+    let listing = pauses.at("listing_has_read_names");
+    drop(startup);
+    walpost.wait_streaming();
+    let script = spawn_snapshot_wait(&scene, &mut walpost);
+    let snapshots = walpost.get(&format!("/connectors/{}/snapshots", scene.name));
+    assert_eq!(snapshots.json()["is_listing_tables"], true);
+    assert!(!script.is_finished());
+    listing.release();
+    script.join().unwrap().expect(0);
+    assert_eq!(super::summary(tail(&scene, "late").complete()), "r1");
+    walpost.stop();
+}
+
+/// Runs `walpost snapshot --wait` without a table.
+pub(super) fn spawn_snapshot_wait(scene: &Scene, walpost: &mut Walpost) -> JoinHandle<Finished> {
+    let name = scene.name.clone();
+    let address = format!("127.0.0.1:{}", walpost.port());
+    thread::spawn(move || run(&["snapshot", &name, "--wait", "--url", &address]))
 }

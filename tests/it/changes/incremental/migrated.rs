@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::super::status::spawn_snapshot_wait;
 use super::super::{connector, scene, summary, tail};
 use super::tables::create_topics;
 use super::{post, request, start, wait_cause, wait_completed, without_rows};
@@ -57,6 +58,9 @@ fn a_snapshot_follows_a_rename_and_ends_with_a_drop() {
     assert!(tail(&scene, "exposed").complete().is_empty());
     let unfinished = post(&scene, &mut walpost, "/stop", &json!({})).json();
     assert_eq!(unfinished["tables"], json!([]));
+    // No snapshot has failed, but a table is withheld.
+    let script = spawn_snapshot_wait(&scene, &mut walpost).join().unwrap();
+    script.expect(3).says(&["Kafka may lack rows"]);
     walpost.stop();
 }
 
