@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 /// Names from other tools, and the properties that they mean. The first that the file can set applies.
 #[rustfmt::skip] // one row per meaning
-const SYNONYMS: [(&str, &[&str]); 14] = [
+const SYNONYMS: [(&str, &[&str]); 15] = [
     ("host hostname database.host database.hosts database.hostname database.server database.address \
       database.url connection.url connection.host connection.string jdbc.url", &["database.hostname", "connection.url"]),
     ("port database.port connection.port", &["database.port", "connection.url"]),
@@ -18,6 +18,7 @@ const SYNONYMS: [(&str, &[&str]); 14] = [
     ("table tables table.name table.list outbox.table database.table", &["table.include.list"]),
     ("slot replication.slot replication.slot.name database.slot", &["slot.name"]),
     ("publication database.publication", &["publication.name"]),
+    ("snapshot", &["snapshot.mode"]),
     // Not `topic.prefix`, which does not name an outbox's topics.
     ("topic topic.name kafka.topic kafka.topics", &["topics", "route.topic.replacement"]),
     ("schema.registry.url", &["value.converter.schema.registry.url"]),
