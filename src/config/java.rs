@@ -51,6 +51,23 @@ pub(super) fn anywhere(text: &str) -> Result<Regex, RegexError> {
     build(&checked(text)?.0)
 }
 
+/// The ASCII text with which every match of `text` begins, apart from its case. It may be empty.
+///
+/// # Errors
+/// As [`whole`].
+pub(super) fn literal_prefix(text: &str) -> Result<String, RegexError> {
+    let tree =
+        Expr::parse_tree(&translate(text)?).map_err(|error| RegexError(error.to_string()))?;
+    let Expr::Concat(parts) = &tree.expr else {
+        return Ok(String::new());
+    };
+    let literals = parts.iter().map_while(|part| match part {
+        Expr::Literal { val, .. } if val.is_ascii() => Some(val.as_str()),
+        _ => None,
+    });
+    Ok(literals.collect())
+}
+
 /// The estimated memory of `text` when compiled, in bytes.
 ///
 /// # Errors

@@ -578,9 +578,8 @@ pub(super) async fn tables_to_read(
     if let Some(options) = &connector.change_events {
         let position = |patterns: &[Pattern], table: &Table| {
             let (schema, name) = table.configured_name(&connector.tables);
-            patterns
-                .iter()
-                .position(|pattern| pattern.matches(&format!("{schema}.{name}")))
+            let label = format!("{schema}.{name}");
+            patterns.iter().position(|pattern| pattern.matches(&label))
         };
         let wanted = &options.snapshot_tables;
         tables.retain(|table| !connector.reads_only_signals(&table.name.0, &table.name.1));

@@ -1,5 +1,7 @@
 //! Which tables and columns, by Java's expressions.
 
+use std::sync::Arc;
+
 use crate::config::java;
 use crate::config::java::RegexError;
 
@@ -28,8 +30,10 @@ impl NameFilter {
 /// One anchored, case-insensitive expression.
 #[derive(Debug, Clone)]
 pub struct Pattern {
-    text: String,
-    regex: fancy_regex::Regex,
+    text: Arc<str>,
+    /// The start of every matching name, in lower case. It rules out most entries of a long list cheaply.
+    prefix: Arc<str>,
+    regex: Arc<fancy_regex::Regex>,
 }
 
 impl Pattern {
@@ -39,8 +43,9 @@ impl Pattern {
     /// The expression is not valid.
     pub fn new(text: &str) -> Result<Self, RegexError> {
         Ok(Self {
-            text: text.to_owned(),
-            regex: java::whole_ignoring_case(text)?,
+            text: text.into(),
+            regex: Arc::new(java::whole_ignoring_case(text)?),
+            prefix: java::literal_prefix(text)?.to_ascii_lowercase().into(),
         })
     }
 
@@ -52,7 +57,14 @@ impl Pattern {
     /// Whether the whole of `name` matches. An expression that runs out of its backtracking budget
     /// does not match.
     pub fn matches(&self, name: &str) -> bool {
-        self.regex.is_match(name).unwrap_or(false)
+        self.may_match(name) && self.regex.is_match(name).unwrap_or(false)
+    }
+
+    /// Compares only ASCII, because other letters, such as the Kelvin sign, can match an ASCII letter.
+    fn may_match(&self, name: &str) -> bool {
+        let ascii = name.bytes().take_while(u8::is_ascii);
+        let mut pairs = ascii.zip(self.prefix.bytes());
+        pairs.all(|(found, wanted)| found.to_ascii_lowercase() == wanted)
     }
 }
 
@@ -160,5 +172,32 @@ impl ColumnRules {
     pub(crate) fn can_hide(&self) -> bool {
         let has_list = !self.filter.include.is_empty() || !self.filter.exclude.is_empty();
         has_list || !self.mask.is_empty() || !self.truncate.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_prefix_rules_out_no_matching_name() {
+        for (text, prefix, name) in [
+            (r"Shop1\..*", "shop1.", "sHOP1.orders"),
+            ("shop.orders", "shop", "shop_orders"),
+            ("abc?d", "ab", "abd"),
+            ("abc{0}d", "ab", "abd"),
+            ("ab|cd", "", "cd"),
+            ("a(b|c)d", "a", "acd"),
+            (r"\Qa.b\E*c", "a.", "a.c"),
+            ("(?!ab)cd", "", "cd"),
+            ("aäb", "a", "AÄB"),
+            ("akb", "akb", "a\u{212A}b"),
+            ("a\u{212A}b", "a", "akb"),
+        ] {
+            let pattern = Pattern::new(text).unwrap();
+            assert_eq!(&*pattern.prefix, prefix, "{text}");
+            assert!(pattern.matches(name), "{text}");
+            assert_eq!(pattern.may_match("other"), prefix.is_empty(), "{text}");
+        }
     }
 }

@@ -32,7 +32,11 @@ impl UnpublishedTable {
             return None;
         }
         let label = table.label();
-        let is_exact = |it: &Pattern| it.as_str().replace('\\', "").eq_ignore_ascii_case(&label);
+        let is_exact = |it: &Pattern| {
+            let unescaped = it.as_str().bytes().filter(|byte| *byte != b'\\');
+            let lower = |byte: u8| byte.to_ascii_lowercase();
+            unescaped.map(lower).eq(label.bytes().map(lower))
+        };
         if filter.tables.include.iter().any(is_exact) {
             return None;
         }
