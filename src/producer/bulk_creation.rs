@@ -15,7 +15,10 @@ use super::topics::creation_group;
 use crate::common::error::Failure;
 use crate::common::foreign::TopicHandle;
 use crate::config::TopicCreation;
-use crate::kafka::{Inspector, Leaders, TopicSpec, list_topics, spawn_detached};
+use crate::kafka::{
+    Inspector, Leaders, LoggingContext, PolledProducer, Settings, TopicSpec, list_topics,
+    spawn_detached,
+};
 
 /// A KRaft controller creates at most 10,000 partitions in one request.
 const TOPICS_PER_REQUEST: usize = 250;
@@ -25,6 +28,9 @@ const TOPICS_PER_LOOKUP: usize = 1_000;
 
 /// How long to wait for the next topic to appear.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// A broker lists no further topics while it creates the logs of those that have appeared.
+const PATIENCE_PER_TOPIC: Duration = Duration::from_millis(50);
+const MAX_PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Creates those of the `topics` that are missing, by the `topic.creation` groups or else by the broker. Returns
@@ -32,6 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) async fn create_missing(
     mut topics: BTreeSet<String>,
     producer: &Client,
+    lookup_settings: Settings,
     creation: Option<(&TopicCreation, Inspector)>,
     on_progress: impl Fn() + Send + Sync + 'static,
 ) -> Result<Leaders, Failure> {
@@ -54,15 +61,22 @@ pub(super) async fn create_missing(
         let list = || list_topics(client.client()).unwrap_or_default();
         let topics = Vec::from_iter(topics);
         if !asks_broker {
-            return wait_for(&topics, list, &on_progress);
+            return wait_for(&topics, 0, list, &on_progress);
         }
         let mut listed = Leaders::new();
-        for group in topics.chunks(TOPICS_PER_LOOKUP) {
+        for (index, group) in topics.chunks(TOPICS_PER_LOOKUP).enumerate() {
+            // librdkafka never forgets a topic that had a handle, and visits each one at every request.
+            let Some(creator) = connect(&lookup_settings) else {
+                break;
+            };
             // librdkafka asks for all new handles in one metadata request, which creates their topics with the
             // broker's defaults. CreateTopics would use those of the controller.
-            let _handles =
-                Vec::from_iter(group.iter().map(|topic| TopicHandle::new(&client, topic)));
-            listed = wait_for(group, list, &on_progress);
+            let _handles = Vec::from_iter(
+                group
+                    .iter()
+                    .map(|topic| TopicHandle::new(creator.client(), topic)),
+            );
+            listed = wait_for(group, index * TOPICS_PER_LOOKUP, list, &on_progress);
             if !group.iter().any(|topic| listed.contains_key(topic)) {
                 break;
             }
@@ -70,6 +84,13 @@ pub(super) async fn create_missing(
         listed
     });
     Ok(appeared.await.unwrap_or_default())
+}
+
+/// Returns a temporary client that has reached a broker. Blocks.
+fn connect(settings: &Settings) -> Option<PolledProducer<LoggingContext>> {
+    let producer = PolledProducer::start(settings, LoggingContext::default()).ok()?;
+    list_topics(producer.client().client()).ok()?;
+    Some(producer)
 }
 
 async fn create_by_groups(
@@ -98,8 +119,13 @@ async fn create_by_groups(
     Ok(())
 }
 
-/// Lists the topics until all have appeared, or no further one does. Blocks.
-fn wait_for(topics: &[String], list: impl Fn() -> Leaders, on_progress: &impl Fn()) -> Leaders {
+/// Lists the topics until all have appeared, or no further one does. `earlier` topics were just created. Blocks.
+fn wait_for(
+    topics: &[String],
+    earlier: usize,
+    list: impl Fn() -> Leaders,
+    on_progress: &impl Fn(),
+) -> Leaders {
     let mut most = 0;
     let mut progressed_at = Instant::now();
     loop {
@@ -111,7 +137,8 @@ fn wait_for(topics: &[String], list: impl Fn() -> Leaders, on_progress: &impl Fn
             on_progress();
             progressed_at = Instant::now();
         }
-        if count == topics.len() || progressed_at.elapsed() > PATIENCE {
+        let patience = PATIENCE + PATIENCE_PER_TOPIC * (earlier + most) as u32;
+        if count == topics.len() || progressed_at.elapsed() > patience.min(MAX_PATIENCE) {
             return listed;
         }
         // Large listings would otherwise take the CPU time that the broker needs for the new topics.

@@ -68,7 +68,6 @@ use dispatcher::{Dispatcher, Urgency};
 pub(crate) use limits::RecordLimits;
 pub(crate) use preparing::Lateness;
 use queued::Tracking;
-use rules::Rules;
 use topics::Topics;
 pub(crate) use topics::creation_group;
 use transaction::{CommitError, Transactions};
@@ -186,7 +185,7 @@ impl Producer {
         let topics = Topics::new(
             options.delivery.topic_creation.clone(),
             options.admin.clone(),
-            Rules::new(&settings),
+            &settings,
         );
         let max_clients = options.delivery.producer.get("pool.max.clients");
         let max_clients = max_clients.and_then(|count| count.parse().ok());

@@ -11,13 +11,14 @@ use super::bulk_creation::create_missing;
 use super::client::Client;
 use super::retention::Retention;
 use super::rules::Rules;
+use super::transport::lookup_settings;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::record::Record;
 use crate::config::{KafkaProperties, TopicCreation, TopicGroup};
 use crate::kafka::{
-    Creation, Inspector, Leaders, RequestError, TopicSpec, describe, failed_with, find_topic,
-    list_topics, spawn_detached,
+    Creation, Inspector, Leaders, RequestError, Settings, TopicSpec, describe, failed_with,
+    find_topic, list_topics, spawn_detached,
 };
 
 /// How long to wait for a topic that is being created.
@@ -60,6 +61,7 @@ pub(super) struct Topics {
     listing_used_at: Instant,
     creation: Option<TopicCreation>,
     admin_properties: KafkaProperties,
+    lookup_settings: Settings,
     /// The admin client, with the time of its last use.
     admin: Option<(Inspector, Instant)>,
     freshness: Freshness,
@@ -71,7 +73,7 @@ impl Topics {
     pub(super) fn new(
         creation: Option<TopicCreation>,
         admin_properties: KafkaProperties,
-        rules: Rules,
+        settings: &Settings,
     ) -> Self {
         Self {
             partitions: BTreeMap::new(),
@@ -81,9 +83,10 @@ impl Topics {
             listing_used_at: Instant::now(),
             creation,
             admin_properties,
+            lookup_settings: lookup_settings(settings),
             admin: None,
             freshness: Freshness(Instant::now()),
-            rules,
+            rules: Rules::new(settings),
             retention: Retention::default(),
         }
     }
@@ -150,7 +153,8 @@ impl Topics {
         }
         let admin = self.creation.is_some().then(|| self.admin()).transpose()?;
         let creation = self.creation.as_ref().zip(admin);
-        let mut listed = create_missing(topics, producer, creation, on_progress).await?;
+        let settings = self.lookup_settings.clone();
+        let mut listed = create_missing(topics, producer, settings, creation, on_progress).await?;
         listed.retain(|name, _| !self.partitions.contains_key(name));
         self.listing = Some((listed, Instant::now()));
         Ok(())
