@@ -54,6 +54,8 @@ impl Freshness {
 pub(super) struct Topics {
     /// Number of partitions, and when they were counted.
     partitions: BTreeMap<String, (i32, Instant)>,
+    /// How many topics were prepared, and in what time, since a listing was last discarded.
+    lookups: usize,
     lookup_time: Duration,
     /// When each unfinished lookup began. Its caller may cancel and repeat it, such as for a commit.
     unfinished: BTreeMap<String, Instant>,
@@ -77,6 +79,7 @@ impl Topics {
     ) -> Self {
         Self {
             partitions: BTreeMap::new(),
+            lookups: 0,
             lookup_time: Duration::ZERO,
             unfinished: BTreeMap::new(),
             listing: None,
@@ -135,6 +138,7 @@ impl Topics {
             Some(listed) => listed,
             None => (self.find_or_create(topic, producer).await?, Instant::now()),
         };
+        self.lookups += 1;
         self.lookup_time += began.elapsed();
         let counted = (leaders.len() as i32, at);
         self.partitions.insert(topic.to_owned(), counted);
@@ -167,8 +171,18 @@ impl Topics {
         topic: &str,
         producer: &Client,
     ) -> Option<(Vec<i32>, Instant)> {
+        if let Some((_, at)) = &self.listing
+            && self.listing_used_at.max(*at).elapsed() > LISTING_IDLE
+        {
+            self.listing = None;
+            self.lookups = 0;
+            self.lookup_time = Duration::ZERO;
+        }
         let (lookups, time) = LIST_AFTER;
-        if self.listing.is_none() && self.partitions.len() >= lookups && self.lookup_time >= time {
+        if self.listing.is_none()
+            && self.lookups.min(self.partitions.len()) >= lookups
+            && self.lookup_time >= time
+        {
             let client = Arc::clone(producer.client());
             let listed = spawn_detached(move || list_topics(client.client()).unwrap_or_default());
             let mut listed = listed.await.unwrap_or_default();
@@ -177,9 +191,6 @@ impl Topics {
             self.listing = Some((listed, Instant::now()));
         }
         let (listed, at) = self.listing.as_mut()?;
-        if self.listing_used_at.max(*at).elapsed() > LISTING_IDLE {
-            listed.clear();
-        }
         let leaders = listed.remove(topic)?;
         self.listing_used_at = Instant::now();
         Some((leaders, *at))
