@@ -109,7 +109,8 @@ impl Pool {
 
     /// In the background, connects a client to the leaders of new partitions, or adds a client.
     /// Only one at a time, because managed services limit the rate of new connections.
-    pub(super) fn grow(&mut self, queues: usize, topics: impl FnOnce() -> Vec<Arc<str>>) {
+    /// `topics_from` returns the topics of the partition queues from an index on.
+    pub(super) fn grow(&mut self, queues: usize, topics_from: impl FnOnce(usize) -> Vec<Arc<str>>) {
         let outdated = self
             .members
             .iter()
@@ -120,7 +121,7 @@ impl Pool {
         }
         let known = Arc::clone(self.client(outdated.unwrap_or(0)));
         let settings = Arc::clone(&self.settings);
-        let topics = topics();
+        let topics = topics_from(outdated.map_or(0, |index| self.members[index].queues));
         self.connecting = Some(spawn_detached(move || {
             let client = match outdated {
                 Some(_) => known,

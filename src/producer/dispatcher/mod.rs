@@ -268,8 +268,10 @@ impl Dispatcher {
         self.resize_pool(now);
         // More connections do not help while no broker responds.
         if !acknowledged.is_empty() {
-            let topics = || self.topics.keys().cloned().collect();
-            self.pool.grow(self.queues.len(), topics);
+            self.pool.grow(self.queues.len(), |first| {
+                let topics = self.queues[first..].iter().map(|it| Arc::clone(&it.topic));
+                Vec::from_iter(BTreeSet::from_iter(topics))
+            });
         }
         self.diagnosis.update(&self.pool, &self.queues, &self.acks);
     }
