@@ -140,7 +140,7 @@ impl Telemetry {
         self.reporter.board().source.snapshot(progress, Now::read());
     }
 
-    /// Reports that Kafka has created topics for the initial snapshot, or acknowledged some of its records.
+    /// Reports progress of the initial snapshot without a new row: a finished step, new topics or acknowledgements.
     pub(crate) fn snapshot_advanced(&self) {
         self.reporter.board().snapshot_advanced(Now::read());
     }

@@ -61,12 +61,14 @@ pub(super) async fn take(
     let mut deferred = Vec::new();
     let taken = if connector.change_events.is_some() {
         let topics = topics_of_rows(&ready.session, connector, &rows).await;
+        context.telemetry.snapshot_advanced();
         let creation = ready.pipeline.sender.expect_topics(topics);
         let stop = &context.control.stop;
         stop.run_until_cancelled(creation).await.transpose()?;
         context.telemetry.initial_load(None);
         let tables = Vec::from_iter(rows.tables());
         deferred = Box::pin(plan_load(ready, &tables, withheld)).await?;
+        context.telemetry.snapshot_advanced();
         rows.leave_out(&deferred);
         let mut rows = Box::pin(ChangeRows::new(rows, connector, ready)).await?;
         rows.snapshot.is_continued = !deferred.is_empty();
