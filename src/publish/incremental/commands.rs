@@ -308,6 +308,10 @@ impl IncrementalSnapshots {
             self.stream.uncommitted.scan = None;
             self.checkpoints.is_dirty = true;
         }
+        // Blocked tables must not delay the next group of automatic snapshots.
+        if let Some(captured) = self.catalog.listed.clone() {
+            self.queue_automatic(&captured);
+        }
         self.report();
     }
 }

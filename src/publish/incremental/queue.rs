@@ -279,12 +279,6 @@ impl Queue {
         }
     }
 
-    pub(super) fn unblocked_automatic_jobs(&self) -> usize {
-        let jobs = self.work.jobs.iter();
-        jobs.filter(|it| it.follows_migration && it.obstacle.is_none())
-            .count()
-    }
-
     /// Encodes the known tables for the next checkpoint, and returns whether their text has changed.
     fn encode_known(&mut self) -> bool {
         self.is_known_outdated = false;

@@ -10,6 +10,7 @@ use tracing::info;
 
 use super::IncrementalSnapshots;
 use super::findings::log_finding;
+use super::jobs::Job;
 use crate::config::internal::SourceConnector;
 use crate::config::{MigrationStrategy, SnapshotRequest};
 use crate::observability::{MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
@@ -25,13 +26,17 @@ const QUIET: Duration = Duration::from_secs(10);
 /// The longest time for which a series of schema changes can delay automatic snapshots.
 const LONGEST_BURST: Duration = Duration::from_secs(300);
 
-/// How many automatic snapshots after schema changes may be queued at once, because each enlarges the offset.
+/// How many automatic snapshots after schema changes are usually queued at once, because each enlarges the offset.
 /// Further tables stay marked until there is room.
 const MAX_AUTOMATIC_JOBS: usize = 8;
 
 /// Above this many automatic snapshots, the offset records their completion in groups. Each change of a mark
 /// rewrites the state of all tables.
 const BULK_SNAPSHOTS: usize = 100;
+
+/// The snapshots of all tables are then queued in at most this many groups. Each group waits for an offset with
+/// the state of all tables, and a requested snapshot waits for only one group.
+const BULK_GROUPS: usize = 10;
 
 /// A series of schema changes in quick succession. Automatic snapshots wait for its end.
 #[derive(Clone, Copy)]
@@ -161,12 +166,18 @@ impl IncrementalSnapshots {
         if self.remedies.burst.is_some() || self.remedies.eligible.is_empty() {
             return;
         }
-        let is_bulk = self.remedies.eligible.len() > BULK_SNAPSHOTS;
         // Each addition waits for an offset, so several share one.
-        if is_bulk && self.queue.unblocked_automatic_jobs() > 1 {
+        let jobs = &self.queue.work.jobs;
+        let is_unblocked = |job: &&Job| job.follows_migration && job.obstacle.is_none();
+        if jobs.iter().filter(is_unblocked).nth(1).is_some() {
             return;
         }
-        let jobs = &self.queue.work.jobs;
+        let is_bulk = self.remedies.eligible.len() > BULK_SNAPSHOTS;
+        let limit = if is_bulk {
+            BULK_SNAPSHOTS.max(captured.tables.len() / BULK_GROUPS)
+        } else {
+            MAX_AUTOMATIC_JOBS
+        };
         let queued = jobs.whole_tables();
         let mut automatic = jobs.iter().filter(|it| it.follows_migration).count();
         for table in &captured.tables {
@@ -174,7 +185,7 @@ impl IncrementalSnapshots {
             if !self.remedies.eligible.contains(&oid) || !self.queue.known.needs_snapshot(oid) {
                 continue;
             }
-            if automatic >= MAX_AUTOMATIC_JOBS {
+            if automatic >= limit {
                 return;
             }
             if !queued.contains(&oid) {
