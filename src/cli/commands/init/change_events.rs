@@ -27,6 +27,9 @@ const MIGRATIONS: &str = "with migration.strategy=snapshot, a table's rows are p
 const RETENTION: &str = "only a compacted or unexpiring topic can be fully verified; for new topics, set \
     topic.creation.default.cleanup.policy=compact or topic.creation.default.retention.ms=-1";
 
+/// librdkafka visits all its partitions for each request, which is noticeable above this many topics.
+const MANY_TABLES: usize = 500;
+
 /// As [`super::init`], for the tables with these `names` and those in the named schemas.
 pub(crate) async fn init_change_events(
     request: &InitRequest,
@@ -108,6 +111,7 @@ pub(crate) async fn init_change_events(
         pairs.push(("snapshot.method".to_owned(), "incremental".to_owned()));
         method = incremental_advice(&name);
     }
+    let transport = choose_transport(members.len(), request.worker.is_some(), &mut pairs);
     place.write(&place.connector, &files::connector(&name, pairs))?;
     let user = &login.database.user;
     let advice = schemas.advice(&session, publication, user).await?;
@@ -123,7 +127,7 @@ pub(crate) async fn init_change_events(
     };
     answer(&format!(
         "wrote {file} for the change events of {}\nthe topics are {name}.SCHEMA.TABLE, and the first \
-         start publishes all existing rows\n{method}{MIGRATIONS}\n{RETENTION}\n{advice}\nNext:\n{preview}  {program} check \
+         start publishes all existing rows\n{method}{transport}{MIGRATIONS}\n{RETENTION}\n{advice}\nNext:\n{preview}  {program} check \
          {files}\n  {program} run {files}\n",
         labels(&members, &schemas).join(", ")
     ))?;
@@ -162,6 +166,19 @@ async fn has_many_rows(session: &Session, members: &[Table]) -> Result<bool, Fai
     let tables = members.iter().flat_map(Table::with_partitions);
     let oids = Vec::from_iter(tables.map(|table| table.oid));
     Ok(Catalog::new(session).estimated_rows(&oids).await? > MANY_ROWS)
+}
+
+/// Adds the transport for many tables to `pairs`, and returns a line for the user. A worker's file may choose the
+/// transport itself, or forbid overrides.
+fn choose_transport(tables: usize, has_worker: bool, pairs: &mut Pairs) -> &'static str {
+    if tables <= MANY_TABLES {
+        ""
+    } else if has_worker {
+        "librdkafka is slow with this many topics; set producer.transport=auto in the worker's file\n"
+    } else {
+        pairs.push(("producer.override.transport".to_owned(), "auto".to_owned()));
+        "librdkafka is slow with this many topics, so producer.override.transport=auto prefers the batching transport\n"
+    }
 }
 
 fn incremental_advice(connector: &str) -> String {
@@ -355,4 +372,21 @@ fn properties(name: &str, tables: &[Table], schemas: &Schemas) -> Pairs {
         ("value.converter.replace.null.with.default", "false"),
     ];
     Vec::from(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_tables_get_the_batching_transport_unless_a_worker_decides() {
+        let mut pairs = Pairs::new();
+        assert_eq!(choose_transport(MANY_TABLES, false, &mut pairs), "");
+        let advice = choose_transport(MANY_TABLES + 1, true, &mut pairs);
+        assert!(advice.contains("set producer.transport=auto"));
+        assert!(pairs.is_empty());
+        let notice = choose_transport(MANY_TABLES + 1, false, &mut pairs);
+        let (name, value) = &pairs[0];
+        assert!(notice.contains(&format!("{name}={value}")));
+    }
 }
