@@ -23,7 +23,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) fn measure(options: &Options) {
     let [few, many] = options.scale_tables;
     report::headline(&format!("scale: {few} and {many} tables with one row each"));
-    let [small, large] = [few, many].map(|count| Tenants::create(count).measure());
+    let [small, large] = [few, many].map(|count| Tenants::create(count, options).measure());
     let limit = TARGET * many as f64 / few as f64;
     for ((case, small), (_, large)) in small.into_iter().zip(large) {
         offsets::print_target(&format!("ratio of {case}"), large / small, limit);
@@ -49,7 +49,7 @@ struct Tenants {
 }
 
 impl Tenants {
-    fn create(count: usize) -> Self {
+    fn create(count: usize, options: &Options) -> Self {
         let kafka = Kafka::start(&kafka::Options {
             properties: &[
                 ("auto.create.topics.enable", "true"),
@@ -59,9 +59,19 @@ impl Tenants {
             ..kafka::Options::default()
         });
         let tables = Tables::on(Postgres::private(&[("fsync", "off")]), kafka, 0);
-        let connector = tables.connector().set("migration.strategy", "snapshot");
+        let schemas = 0..count.div_ceil(TABLES_PER_SCHEMA);
+        let list = Vec::from_iter(schemas.clone().map(|schema| format!(r"s{schema}\..*")));
+        // These are the settings of `init --schema` that affect the growth.
+        let mut connector = tables
+            .connector()
+            .set("table.include.list", &list.join(","))
+            .set("migration.strategy", "snapshot")
+            .set("producer.override.transport", "auto");
+        for (name, value) in &options.properties {
+            connector = connector.set(name, value);
+        }
         let mut scene = tables.scene;
-        for schema in 0..count.div_ceil(TABLES_PER_SCHEMA) {
+        for schema in schemas {
             scene.sql(&format!("create schema s{schema}"));
         }
         for table in (0..count).map(table) {
