@@ -130,7 +130,7 @@ torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers;
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    reconcile::read_model::what_only_moves,$(TORTURE))
 	@# The takeovers from Debezium concern only a full run of a source.
-	@$(if $(FROM)$(filter sink changes operator reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
+	@$(if $(FROM)$(filter sink changes loads operator reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
 	    --nocapture takeover::a_cluster takeover::a_killed)
 
 torture-check: ## verify that the tests detect injected bugs (ROUNDS for longer)
