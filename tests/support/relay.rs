@@ -146,15 +146,19 @@ impl Drop for Relay {
 }
 
 impl State {
-    fn silences(&self, bytes: &[u8]) -> bool {
+    fn silences(&self, earlier: &[u8], bytes: &[u8]) -> bool {
         let texts = &mut self.inner.lock().unwrap().silent_at;
-        let found = texts.iter().position(|text| contains(bytes, text));
+        let found = texts
+            .iter()
+            .position(|text| completes(earlier, bytes, text));
         found.map(|index| texts.remove(index)).is_some()
     }
 
-    fn stall_if_awaited(&self, bytes: &[u8]) {
+    fn stall_if_awaited(&self, earlier: &[u8], bytes: &[u8]) {
         let mut inner = self.inner.lock().unwrap();
-        let found = inner.stall_at.take_if(|text| contains(bytes, text));
+        let found = inner
+            .stall_at
+            .take_if(|text| completes(earlier, bytes, text));
         if found.is_some() {
             inner.weather = Weather::Stall;
         }
@@ -166,8 +170,14 @@ impl State {
     }
 }
 
-fn contains(bytes: &[u8], text: &str) -> bool {
-    let mut parts = bytes.windows(text.len());
+/// How many bytes of a read are kept, to find a text that continues in the next read.
+const OVERLAP: usize = 256;
+
+/// Whether `text` ends in `bytes`, which follow `earlier`.
+fn completes(earlier: &[u8], bytes: &[u8], text: &str) -> bool {
+    let start = earlier.len().saturating_sub(text.len() - 1);
+    let joined = [&earlier[start..], bytes].concat();
+    let mut parts = joined.windows(text.len());
     parts.any(|part| part == text.as_bytes())
 }
 
@@ -229,6 +239,7 @@ enum Line {
 /// Carries bytes one way until either side ends.
 fn pump(mut from: &TcpStream, mut to: &TcpStream, state: &State) -> Line {
     let mut buffer = vec![0; 64 * 1024];
+    let mut earlier = Vec::new();
     while let Some(weather) = state.weather() {
         match weather {
             Weather::HalfOpen => return Line::Dead,
@@ -254,10 +265,11 @@ fn pump(mut from: &TcpStream, mut to: &TcpStream, state: &State) -> Line {
             }
             Err(_) => return Line::Closed,
         };
-        if state.silences(&buffer[..count]) {
+        if state.silences(&earlier, &buffer[..count]) {
             return Line::Dead;
         }
-        state.stall_if_awaited(&buffer[..count]);
+        state.stall_if_awaited(&earlier, &buffer[..count]);
+        buffer[count.saturating_sub(OVERLAP)..count].clone_into(&mut earlier);
         // The weather may have turned while the read waited.
         match wait_out_stall(state) {
             None => return Line::Closed,
