@@ -85,6 +85,9 @@ pub(super) fn completed(stage: &Stage, migrated: &Migrated) -> Result<(), String
     let [status] = &active[..] else {
         return Err(format!("{} processes are streaming", active.len()));
     };
+    if status["is_listing_tables"] == true {
+        return Err("the stream has not listed its tables".to_owned());
+    }
     let load = &status["initial_load"];
     // The fold shows whether the load has given up any table but a withheld one.
     let is_excused = load["state"] == "failed" && migrated.has_lost_rules;
