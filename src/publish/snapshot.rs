@@ -52,6 +52,9 @@ pub(super) async fn take(
     report_state(context);
     let mut rows = SnapshotReader::start(&connector.database, connector, snapshot_name, at).await?;
     rows.leave_out(&detached_partitions(&ready.store));
+    let lost = Box::pin(tables_with_lost_rules(ready)).await?;
+    forget_tables(&ready.store, &lost);
+    let withheld = &Vec::from_iter(withheld.iter().copied().chain(lost));
     for table in rows.leave_out(withheld) {
         warn!(
             LogCode::TableWithheld,
@@ -80,6 +83,19 @@ pub(super) async fn take(
         context.telemetry.snapshot_completed();
     }
     taken
+}
+
+/// The OIDs of the tables that have lost a mask or filter since the offset listed them. That listing precedes the
+/// slot, whose creation waits for running migrations. Call this after the snapshot has described its tables.
+async fn tables_with_lost_rules(ready: &Prepared) -> Result<BTreeSet<u32>, Failure> {
+    let connector = &ready.connector;
+    if connector.change_events.is_none() {
+        return Ok(BTreeSet::new());
+    }
+    let session = Session::open(&connector.database, "snapshot catalog").await?;
+    let listing = stored_listing(&ready.store);
+    let losses = listing.losses(&session, connector, route_table).await?;
+    Ok(losses.iter().map(|loss| loss.sender).collect())
 }
 
 /// The topics that a snapshot of change events will probably write to. A table without a page has no rows,
