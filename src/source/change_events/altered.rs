@@ -194,15 +194,22 @@ impl ChangedTables {
 
 /// A query for whether the names of the table and its columns still mean the same, because rules go by name.
 /// Unlike `pg_attribute` in an older snapshot, these functions show the latest catalog.
+///
+/// The table must also have had its name at the snapshot's LSN. The stream sends the changes before a rename to the old
+/// name's topic, so the new one would keep the rows that they delete.
 fn has_same_names(table: &Table) -> String {
     let oid = table.oid;
     let numbers = table.columns.iter().map(|it| it.number.to_string());
     let names = table.columns.iter().map(|it| literal(&it.name));
     format!(
         "SELECT to_regclass({})::oid = {oid} AND NOT EXISTS (\
+         SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+         WHERE c.oid = {oid} AND (nspname <> {} OR relname <> {})) AND NOT EXISTS (\
          SELECT FROM unnest(ARRAY[{}]::int[], ARRAY[{}]::text[]) described (number, name) \
          WHERE name IS DISTINCT FROM (pg_identify_object_as_address('pg_class'::regclass, {oid}, number)).object_names[3])",
         literal(&table.sql),
+        literal(&table.name.0),
+        literal(&table.name.1),
         Vec::from_iter(numbers).join(", "),
         Vec::from_iter(names).join(", ")
     )

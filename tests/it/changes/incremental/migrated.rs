@@ -7,6 +7,39 @@ use super::super::{connector, scene, summary, tail};
 use super::tables::create_topics;
 use super::{post, request, start, wait_cause, wait_completed, without_rows};
 use crate::support::pause::Pauses;
+use crate::support::relay::Weather;
+use crate::support::{Relay, Walpost, wait};
+
+#[test]
+fn a_rename_between_the_slot_and_the_initial_snapshot_publishes_no_hidden_or_deleted_row() {
+    let mut scene = scene("after_slot");
+    create_topics(&scene, &["renamed", "exposed"]);
+    scene.sql(
+        "insert into orders values (1), (2);
+         create table people (id int primary key, ssn text); insert into people values (3, 'x')",
+    );
+    let relay = Relay::to(scene.postgres.port());
+    let connector = connector(&scene)
+        .set("table.include.list", "public.*")
+        .set("column.exclude.list", "public.people.ssn")
+        .set("database.port", &relay.port().to_string());
+    relay.stall_at("SET TRANSACTION SNAPSHOT");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector])
+        .allowing_codes(&["table_published_late", "table_withheld"]);
+    wait::until("the snapshot begins", wait::SOON, || relay.is_stalled());
+    scene.sql(
+        "delete from orders where id = 1;
+         alter table orders rename to renamed; alter table people rename to exposed",
+    );
+    relay.set(Weather::Fair);
+
+    walpost.wait_streaming();
+    wait_completed(&scene, &mut walpost, "renamed");
+    let records = ["renamed", "exposed"].map(|table| summary(tail(&scene, table).complete()));
+    assert_eq!(records, ["r2", ""]);
+    walpost.wait_log("the snapshot leaves out public.exposed");
+    walpost.stop();
+}
 
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
