@@ -16,8 +16,9 @@ pub(super) enum Method {
 }
 
 impl Method {
-    pub(super) fn draw(act: u64) -> Self {
-        if mixed(0x3E7D, act).bool() {
+    /// A bug that `environment` injects must show as its own kind of breach, not as a misplaced snapshot row.
+    pub(super) fn draw(act: u64, environment: &[(&str, &str)]) -> Self {
+        if environment.is_empty() && mixed(0x3E7D, act).bool() {
             Self::Incremental
         } else {
             Self::Transaction
@@ -28,6 +29,15 @@ impl Method {
         match self {
             Self::Transaction => "transaction",
             Self::Incremental => "incremental",
+        }
+    }
+
+    /// The rows of each table in a large snapshot, which takes several Kafka transactions.
+    pub(super) fn many_rows(self) -> u32 {
+        match self {
+            Self::Transaction => 150,
+            // Three chunks. Each takes several round trips through the relays.
+            Self::Incremental => 55,
         }
     }
 
@@ -60,8 +70,7 @@ impl Snapshot {
     pub(super) fn draw(rng: &mut fastrand::Rng, method: Method) -> Self {
         let interruptions = [Interruption::Kill, Interruption::Disconnect];
         Self {
-            // Only the smaller one fits into a Kafka transaction.
-            rows_per_table: if rng.bool() { 30 } else { 150 },
+            rows_per_table: if rng.bool() { 30 } else { method.many_rows() },
             interruption: rng.choice(interruptions).filter(|_| match method {
                 Method::Transaction => rng.bool(),
                 Method::Incremental => rng.u8(..4) > 0,
@@ -79,7 +88,7 @@ impl<'a> Changes<'a> {
     ) -> Self {
         let mut rng = mixed(seed ^ 0xF125, number);
         let store = source::store(seed, number, promise);
-        let mut setup = Setup::draw(&mut rng, seed.wrapping_add(number), promise, store);
+        let mut setup = Setup::draw(&mut rng, seed.wrapping_add(number), promise, store, &[]);
         let mut snapshot = Snapshot::draw(&mut rng, setup.method);
         snapshot.interruption.get_or_insert(Interruption::Kill);
         setup.snapshot = Some(snapshot);

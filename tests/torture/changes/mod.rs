@@ -62,8 +62,14 @@ struct Setup {
 }
 
 impl Setup {
-    fn draw(rng: &mut fastrand::Rng, act: u64, promise: Promise, store: Store) -> Self {
-        let method = Method::draw(act);
+    fn draw(
+        rng: &mut fastrand::Rng,
+        act: u64,
+        promise: Promise,
+        store: Store,
+        environment: &[(&str, &str)],
+    ) -> Self {
+        let method = Method::draw(act, environment);
         let snapshot = Snapshot::draw(rng, method);
         let has_standby = rng.u8(..3) == 0 && store == Store::Topic;
         Self {
@@ -111,16 +117,13 @@ impl<'a> Changes<'a> {
         environment: &[(&'a str, &'a str)],
     ) -> Self {
         let mut rng = mixed(seed ^ 0xC4A6, number);
-        let mut setup = Setup::draw(
+        let setup = Setup::draw(
             &mut rng,
             seed.wrapping_add(number),
             promise,
             source::store(seed, number, promise),
+            environment,
         );
-        if !environment.is_empty() {
-            // An injected bug must show as its own kind of breach, not as a misplaced snapshot row.
-            setup.method = Method::Transaction;
-        }
         Self::with_setup(servers, seed, &mut rng, setup, environment)
     }
 

@@ -52,13 +52,15 @@ impl<'a> Repairs<'a> {
     ) -> Self {
         let mut rng = mixed(seed ^ 0x4E9A, number);
         let store = source::store(seed, number, promise);
+        let act = seed.wrapping_add(number);
+        let drawn = Setup::draw(&mut rng, act, promise, store, environment);
         let setup = Setup {
             processes: 1,
             snapshot: Some(Snapshot {
-                rows_per_table: 150,
+                rows_per_table: drawn.method.many_rows(),
                 interruption: None,
             }),
-            ..Setup::draw(&mut rng, seed.wrapping_add(number), promise, store)
+            ..drawn
         };
         let mut changes = Changes::with_setup(servers, seed, &mut rng, setup, environment);
         let (worker, connector) = files(servers, &changes.stage, setup, &changes.offset_file);
