@@ -97,10 +97,12 @@ impl History {
         }
         let streamed = events.iter().filter(|event| event.op != Op::Read);
         let xids: HashSet<i64> = streamed.map(|event| event.xid).collect();
-        let reads = events.iter().filter(|event| event.op == Op::Read);
+        let lsns = |op| events.iter().filter(move |it| it.op == op).map(|it| it.lsn);
+        // An incremental initial snapshot can start over only before its first row.
+        let last_attempt = lsns(Op::Read).max().or_else(|| lsns(Op::Incremental).min());
         let repeats_before = match (allowance.repeats_changes, allowance.repeats_snapshot) {
             (true, _) => i64::MAX,
-            (false, true) => reads.map(|event| event.lsn).max().unwrap_or(0),
+            (false, true) => last_attempt.unwrap_or(0),
             (false, false) => 0,
         };
         let mut duplicates = 0;

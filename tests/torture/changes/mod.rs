@@ -365,8 +365,9 @@ impl Act for Changes<'_> {
         self.allowance = Allowance {
             has_snapshot: snapshot.is_some(),
             // A snapshot also starts over if a table is rewritten before it is read.
-            repeats_snapshot: snapshot
-                .is_some_and(|it| it.interruption.is_some() || has_faults || load.has_ddl),
+            repeats_snapshot: !interrupts_stream
+                && snapshot
+                    .is_some_and(|it| it.interruption.is_some() || has_faults || load.has_ddl),
             repeats_changes: (has_faults || interrupts_stream)
                 && self.setup.promise == Promise::AtLeastOnce,
         };
