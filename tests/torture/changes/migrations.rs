@@ -67,9 +67,16 @@ impl Migrated {
     /// Whether `label` is a former partition or a former name, whose snapshot may have stopped for that reason.
     pub(super) fn has_left(&self, label: &str) -> bool {
         let number = |prefix| label.strip_prefix(prefix)?.parse::<u32>().ok();
-        number("public.events_").is_some_and(|first| self.is_detached(first))
+        self.is_former_partition(label)
             || number("public.ledger_").is_some_and(|suffix| suffix != self.ledger)
             || (label == "public.contracts" && self.has_lost_rules)
+    }
+
+    pub(super) fn is_former_partition(&self, label: &str) -> bool {
+        let first = label
+            .strip_prefix("public.events_")
+            .and_then(|it| it.parse().ok());
+        first.is_some_and(|first| self.is_detached(first))
     }
 
     fn is_detached(&self, first: u32) -> bool {

@@ -100,7 +100,14 @@ pub(super) fn completed(stage: &Stage, migrated: &Migrated) -> Result<(), String
         .flatten();
     let is_obsolete =
         |it: &Value| it["state"] == "stopped" && migrated.has_left(it["table"].as_str().unwrap());
-    match snapshots.find(|it| it["state"] != "completed" && !is_obsolete(it)) {
+    // The rules of its root no longer match a detached partition, although it may still be published.
+    let is_withheld = |it: &Value| {
+        let cause = it["cause"].as_str().unwrap_or_default();
+        it["state"] == "failed"
+            && cause.contains("takes no snapshot of it")
+            && migrated.is_former_partition(it["table"].as_str().unwrap())
+    };
+    match snapshots.find(|it| it["state"] != "completed" && !is_obsolete(it) && !is_withheld(it)) {
         Some(snapshot) => Err(format!("a snapshot is not complete: {snapshot}")),
         None => Ok(()),
     }
