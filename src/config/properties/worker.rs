@@ -23,7 +23,7 @@ pub(in super::super) static WORKER: Family = Family {
         works("offset.storage.replication.factor", Kind::Number(-1, 32767), "-1", "Replication factor of the offsets topic; -1 uses the broker default. Connect's default is 3."),
         works("offset.storage.file.filename", Kind::Path, "", "Offsets file, instead of a topic."),
         works("offset.storage.<topic setting…>", Kind::Text, "", "Settings for creating the offsets topic."),
-        works("offset.flush.interval.ms", Kind::Millis(0), "60000", "Maximum interval between offset commits while events arrive, with at-least-once delivery; capped at 1 s. A lower value reduces the duplicates after a crash. 0 counts as 50 ms, with a warning."),
+        works("offset.flush.interval.ms", Kind::Millis(0), "60000", "Maximum interval between offset commits while events arrive, with at-least-once delivery; capped at 1 s, except in an initial load with a [large offsets file](known-limits.md#number-of-tables). A lower value reduces the duplicates after a crash. 0 counts as 50 ms, with a warning."),
         no_effect("offset.flush.timeout.ms", Kind::Millis(1), "5000", "Offset commit timeout.", "offset commits are retried until they succeed"),
         works("task.shutdown.graceful.timeout.ms", Kind::Millis(0), "10000", "Graceful shutdown timeout. Connect's default is 5000."),
         works("listeners", Kind::Listeners, "http://127.0.0.1:8083", "Addresses for metrics, probes, web UI and REST API. Port 0 picks a free port. In cluster mode the default is `http://:8083`, all interfaces."),
