@@ -28,7 +28,7 @@ pub(crate) struct TopicHandle<'p, C: ProducerContext> {
 }
 
 #[expect(unsafe_code, reason = "rdkafka has no topic handles for producers")]
-impl<'p, C: ProducerContext<DeliveryOpaque = usize>> TopicHandle<'p, C> {
+impl<'p, C: ProducerContext> TopicHandle<'p, C> {
     pub(crate) fn new(producer: &'p BaseProducer<C>, name: &str) -> Self {
         let client = producer.client().native_ptr();
         let topic = CString::new(name).ok().and_then(|name| {
@@ -44,7 +44,10 @@ impl<'p, C: ProducerContext<DeliveryOpaque = usize>> TopicHandle<'p, C> {
         partition: i32,
         record: RawRecord<'r, impl ExactSizeIterator<Item = RawHeader<'r>>>,
         opaque: usize,
-    ) -> Result<(), Code> {
+    ) -> Result<(), Code>
+    where
+        C: ProducerContext<DeliveryOpaque = usize>,
+    {
         let topic = self.topic.ok_or(Code::InvalidArgument)?;
         let key = raw_parts(record.key);
         let value = raw_parts(record.value);
