@@ -2,6 +2,7 @@
 //! offsets.
 
 use std::future::poll_fn;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -16,6 +17,10 @@ use crate::publish::dead_letters::next_audit;
 use crate::publish::forced_commits::Aborted;
 use crate::source::row::Relation;
 use crate::source::{ResolvedTable, Unfinished};
+
+/// A batch ends at the first table lookup after this time. The buffer can have thousands of tables, and no record
+/// counts as delivered before its batch has ended.
+const LONGEST_BATCH: Duration = Duration::from_secs(1);
 
 /// An advance of the delivered or stored offset.
 pub(in crate::publish) enum OffsetProgress {
@@ -168,6 +173,7 @@ impl Pipeline {
         session: &Session,
         to_commit: bool,
     ) -> Result<(), Failure> {
+        let began = Instant::now();
         while let Some(needed) = self.process_buffered(events, to_commit)? {
             match needed {
                 Lookup::Binding(relation, stream) => {
@@ -185,6 +191,9 @@ impl Pipeline {
                     let is_streaming = self.position.is_streaming();
                     let observed = self.observer.on_relation(&relation, session, is_streaming);
                     events.with_keepalive(observed).await?;
+                    if began.elapsed() > LONGEST_BATCH {
+                        break;
+                    }
                 }
                 Lookup::Topic if self.position.is_commit_forced => break,
                 Lookup::Topic => {
