@@ -25,7 +25,8 @@ const NO_MODIFIER: i32 = -1;
 /// A true array is what its element names as its array: `name` and `point` have elements too. The
 /// vectors (22 and 30) pass for arrays, as they do in Debezium.
 ///
-/// This runs for each table, which has two types of its own. A join with `wanted` would scan all of them.
+/// This runs for each table, which has two types of its own. A join with `wanted` would scan all of them, and
+/// one without `OFFSET` all schemas.
 const TYPES: &str = "WITH RECURSIVE wanted (oid) AS (\
     SELECT unnest($1) UNION \
     SELECT (SELECT CASE t.typtype WHEN 'd' THEN t.typbasetype ELSE t.typelem END \
@@ -36,7 +37,7 @@ const TYPES: &str = "WITH RECURSIVE wanted (oid) AS (\
     CASE WHEN e.typarray = t.oid OR t.oid IN (22, 30) THEN t.typelem::bigint ELSE 0 END AS element, \
     ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder) AS labels, \
     n.nspname = ANY (current_schemas(true)) AS is_in_search_path \
-    FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace \
+    FROM pg_type t CROSS JOIN LATERAL (SELECT nspname FROM pg_namespace WHERE oid = t.typnamespace OFFSET 0) n \
     LEFT JOIN pg_type e ON e.oid = t.typelem WHERE t.oid = ANY (ARRAY(TABLE wanted))) r";
 
 #[derive(Debug, Deserialize)]
