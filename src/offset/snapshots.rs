@@ -32,6 +32,13 @@ pub(crate) struct SnapshotMembers {
 }
 
 impl SnapshotMembers {
+    /// Whether a table of the initial load is still queued, has failed or was stopped.
+    pub(crate) fn has_unfinished_load(&self) -> bool {
+        let work = self.work.as_deref();
+        work.and_then(|text| serde_json::from_str::<Value>(text).ok())
+            .is_some_and(|work| work["load"]["is_unfinished"] == true)
+    }
+
     /// Returns `work` with its backlog.
     pub(crate) fn whole_work(&self) -> Option<Arc<str>> {
         let work = self.work.as_ref()?;

@@ -402,6 +402,7 @@ async fn load_and_decide(
     let mut facts =
         StartupFacts::new(connector, stored, horizon.unwrap_or_default(), slot, server).await?;
     facts.inheritance = inheritance;
+    facts.snapshots = store.loaded_snapshots();
     facts.other_offsets = store.loaded_others().to_vec();
     let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
     wal_check::on_start(context, session, store, &mut facts, lock, &mut replication).await?;

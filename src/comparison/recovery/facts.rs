@@ -46,7 +46,7 @@ pub(crate) struct StartupFacts {
     /// their existing rows yet.
     pub(crate) has_waited: bool,
     mode: Mode,
-    /// The state of incremental snapshots in the stored offset. Only [`StartupFacts::read`] sets this field.
+    /// The state of incremental snapshots in the stored offset. [`StartupFacts::new`] leaves it empty.
     pub(crate) snapshots: SnapshotMembers,
     /// The stored warning that topics may differ from their tables. Only [`StartupFacts::read`] sets this field.
     pub(crate) drift: Option<DriftMark>,
@@ -276,7 +276,21 @@ impl StartupFacts {
         if self.wal_differs && !self.has_unfinished_snapshot() {
             return decide_with_other_wal(stored, slot.as_ref(), &server, policy, self.mode);
         }
-        let decision = decide_in_mode(stored, slot.as_ref(), &server, policy, self.mode);
+        let mut decision = decide_in_mode(stored, slot.as_ref(), &server, policy, self.mode);
+        // Only a stream continues the initial load, and `snapshot.mode=initial_only` has none.
+        if matches!(decision, Decision::Done) && self.snapshots.has_unfinished_load() {
+            let unfinished = stored.map(|stored| StoredOffset {
+                snapshot: SnapshotState::Unfinished,
+                ..stored.clone()
+            });
+            decision = decide_in_mode(
+                unfinished.as_ref(),
+                slot.as_ref(),
+                &server,
+                policy,
+                self.mode,
+            );
+        }
         let decision = self.inheritance.apply(decision, policy);
         if self.has_waited {
             decision.with_existing_rows()

@@ -69,6 +69,7 @@ fn an_unloaded_table_needs_a_whole_snapshot_or_a_drop() {
     assert!(queue.work.load.forget_failures_of(|oid| oid == 1));
     for wanted in [Wanted::Where("id > 1".to_owned()), Wanted::All] {
         assert_eq!(state(&queue), Some(SnapshotPhase::Failed));
+        assert!(checkpoint(&mut queue, 1).has_unfinished_load());
         queue.work.jobs.push_back(Job { wanted, ..job(0) });
         end_front(&mut queue, SnapshotPhase::Completed);
         checkpoint(&mut queue, 1);

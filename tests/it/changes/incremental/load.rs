@@ -126,6 +126,28 @@ fn a_load_delays_neither_changes_nor_migrations_nor_the_slot() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn initial_only_repeats_an_unfinished_load() {
+    let mut scene = scene("load_only");
+    scene.sql(ROWS);
+    let connector = loading(&scene, "public.orders");
+    let worker = scene.worker();
+    let pauses = Pauses::new();
+    let chunk = pauses.at("chunk_read");
+    let mut walpost = pauses.start(&worker, &[&connector]);
+    chunk.wait();
+    walpost.kill();
+
+    let connector = connector.set("snapshot.mode", "initial_only");
+    for text in ["the last snapshot did not finish", "already complete"] {
+        run_files(&["run"], &worker, &[&connector])
+            .expect(0)
+            .says(&[text]);
+        assert_eq!(tail(&scene, "orders").complete().len(), 20);
+    }
+}
+
+#[test]
 fn tables_that_chunks_cannot_serve_are_read_first() {
     let mut scene = scene("load_first");
     create_topics(&scene, &["keyless", "filtered", "derived"]);
