@@ -7,11 +7,11 @@ use crate::common::error::Failure;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
-use crate::records::route_table;
-use crate::source::catalog::{Storage, Table};
+use crate::records::{hides_any_column, route_table};
+use crate::source::catalog::{Key, Storage, Table};
 use crate::source::tables::usable_key;
 use crate::source::{
-    Catalog, ReplicationSlot, SelectedTables, TableRouting, omits_generated_column,
+    Catalog, ReplicationSlot, RuleNames, SelectedTables, TableRouting, omits_generated_column,
 };
 
 /// Above this many rows, `init` writes `snapshot.method=incremental`, and `check` suggests it.
@@ -121,18 +121,25 @@ fn allows_incremental(
     let overrides = &connector.snapshot.select_overrides;
     let has_statement = overrides.contains_key(&configured_label(connector, table))
         || overrides.contains_key(&sender.label());
-    let has_key = if sender.oid == table.oid {
-        usable_key(table, publication).is_ok()
+    let columns = |key: &Key| Vec::from_iter(key.key_columns().cloned());
+    let key = if sender.oid == table.oid {
+        usable_key(table, publication).map(columns)
     } else {
-        usable_key(&table.described_partition(sender), publication).is_ok()
+        usable_key(&table.described_partition(sender), publication).map(columns)
+    };
+    let Ok(key) = key else {
+        return Ok(false);
     };
     let (schema, name) = sender.configured_name(&connector.tables);
     let routing = route_table(connector, &schema, &name);
-    if !has_key || has_statement || !matches!(routing, TableRouting::ChangeEvents(_)) {
+    if has_statement || !matches!(routing, TableRouting::ChangeEvents(_)) {
         return Ok(false);
     }
-    let (relation, _) = selected.resolve(table, sender)?;
-    Ok(table.may_select && !omits_generated_column(connector, table, &relation))
+    let (relation, resolved) = selected.resolve(table, sender)?;
+    let names = RuleNames::of(sender, &connector.tables);
+    Ok(table.may_select
+        && !omits_generated_column(connector, table, &relation)
+        && !hides_any_column(connector, &relation, &resolved.facts, &names, &key))
 }
 
 fn suggestion() -> Outcome {

@@ -25,7 +25,7 @@ pub(super) use envelope::{Blocks, Body, Envelope, Metadata, SOURCE_SCHEMA, Table
 pub(crate) use identity::{KeyOverlap, delete_refusal, shares_keys};
 pub(super) use key::with_record_key;
 pub(crate) use layout::{KeyPart, ValueLayout};
-pub(crate) use shape::record_shape;
+pub(crate) use shape::{hides_any_column, record_shape};
 use template::Template;
 pub(super) use unavailable::ToastGaps;
 

@@ -1,13 +1,14 @@
-//! Which columns a table's change events have before the transforms, for finding the migrations that alter them.
+//! Which columns a table's change events have, for finding the migrations that alter them and the values that they hide.
 
 use super::with_record_key;
 use crate::config::internal::SourceConnector;
 use crate::records::columns::Table;
-use crate::records::null_defaults;
-use crate::source::ColumnRule;
+use crate::records::{null_defaults, transform};
 use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::RecordShape;
+use crate::source::{ColumnRule, Hiding, RuleNames};
 
+/// The columns before the transforms.
 pub(crate) fn record_shape(
     connector: &SourceConnector,
     relation: &Relation,
@@ -26,4 +27,35 @@ pub(crate) fn record_shape(
         key_schemas: table.key.iter().map(|it| it.schema.json(false)).collect(),
         replaces_null: has_nullable_default && !null_defaults::remedies(connector).is_empty(),
     }
+}
+
+/// Whether a rule or a transform may keep one of the `columns` out of both the key and the value.
+pub(crate) fn hides_any_column(
+    connector: &SourceConnector,
+    relation: &Relation,
+    facts: &TableFacts,
+    names: &RuleNames,
+    columns: &[String],
+) -> bool {
+    let options = connector.change_events.as_ref();
+    let keyed = options.map(|it| with_record_key(relation, facts, it));
+    let keyed = keyed.as_ref().unwrap_or(facts);
+    let has_transforms = !connector.routing.transforms.is_empty();
+    let transformed = if has_transforms {
+        transform::hidden_columns(connector, relation, facts)
+    } else {
+        vec![Hiding::Nothing; relation.columns.len()]
+    };
+    let all = relation.columns.iter().enumerate();
+    all.filter(|(_, column)| columns.contains(&column.name))
+        .any(|(index, column)| {
+            let rule = names.rule(&connector.routing.columns, &column.name);
+            let has_rule = Hiding::of(&rule) > Hiding::Nothing;
+            if keyed.columns[index].key.is_some() {
+                // Rules do not apply to the key, but a transform may replace it.
+                transformed[index] == Hiding::All || (has_rule && has_transforms)
+            } else {
+                has_rule || transformed[index] > Hiding::Nothing
+            }
+        })
 }

@@ -503,6 +503,10 @@ fn check_names_what_will_surprise_consumers() {
     check(&scene, &incremental)
         .expect(0)
         .says(&["cannot be read incrementally reads about 0 MB"]);
+    let hidden_key = incremental
+        .set("message.key.columns", "public.docs:body")
+        .set("column.exclude.list", "public.docs.id");
+    check(&scene, &hidden_key).warns(&["cannot be read incrementally"]);
 
     create_topics(&scene, &["plain", "small", "docs", "log"]);
     scene.sql("truncate docs");

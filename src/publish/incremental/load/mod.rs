@@ -21,10 +21,11 @@ use crate::observability::SnapshotPhase;
 use crate::offset::Doubt;
 use crate::publish::drift;
 use crate::publish::startup::Prepared;
+use crate::records::hides_any_column;
 use crate::source::catalog::Table;
 use crate::source::incremental::Wanted;
-use crate::source::omits_generated_column;
 use crate::source::tables::{CapturedTable, snapshot_exclusion};
+use crate::source::{RuleNames, omits_generated_column};
 pub(super) use progress::LoadProgress;
 
 /// Queues incremental snapshots for those of the initial snapshot's `tables` that can have one, and returns their
@@ -82,12 +83,17 @@ fn job_for(
     if let Some(setting) = snapshot_exclusion(connector, listed) {
         return Err(format!("of {setting}"));
     }
+    let relation = &listed.definition.relation;
+    let facts = &listed.definition.facts;
+    let names = RuleNames::of(table, &connector.tables);
     let reason = if listed.refusal.is_some() {
         "it has no usable key"
     } else if !table.may_select {
         "the role lacks SELECT on the whole table"
-    } else if omits_generated_column(connector, table, &listed.definition.relation) {
+    } else if omits_generated_column(connector, table, relation) {
         "an incremental snapshot would omit its generated columns"
+    } else if hides_any_column(connector, relation, facts, &names, &listed.chunk_key) {
+        "an incremental snapshot would store values of its hidden key in the offset"
     } else {
         let mut job = Job::of_table(listed, Wanted::All);
         // A table that was just filled has not been analyzed yet.

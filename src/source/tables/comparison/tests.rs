@@ -53,6 +53,7 @@ fn table(oid: u32) -> CapturedTable {
         partitions: Vec::new(),
         definition: Arc::new(definition),
         estimated_rows: None,
+        chunk_key: Vec::new(),
         refusal: None,
         exposure: Exposure::default(),
     }

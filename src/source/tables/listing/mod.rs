@@ -40,6 +40,8 @@ pub(crate) struct CapturedTable {
     pub(crate) partitions: Vec<Origin>,
     pub(crate) definition: Arc<TableDefinition>,
     pub(crate) estimated_rows: Option<u64>,
+    /// The columns of its usable key, whose values the offset stores as a snapshot's cursor.
+    pub(crate) chunk_key: Vec<String>,
     /// Why it has no usable key.
     pub(crate) refusal: Option<String>,
     pub(in crate::source) exposure: Exposure,

@@ -167,6 +167,7 @@ impl CatalogRows {
         let rows = table.published_as(false).into_iter().map(|leaf| leaf.rows);
         // Before Postgres 14, a table that was never analyzed has 0 rows instead of -1.
         let fewest = if table.server_major < 14 { 1.0 } else { 0.0 };
+        let key = usable_key(table, &self.publication);
         Some(CapturedTable {
             label: table.label(),
             selected_as: format!("{schema}.{selected}"),
@@ -183,7 +184,12 @@ impl CatalogRows {
                 .collect(),
             definition: Arc::new(definition),
             estimated_rows: rows.map(|it| (it >= fewest).then_some(it as u64)).sum(),
-            refusal: usable_key(table, &self.publication).err(),
+            chunk_key: key
+                .iter()
+                .flat_map(|it| it.key_columns())
+                .cloned()
+                .collect(),
+            refusal: key.err(),
             exposure: Exposure::of(table, &self.publication),
             name,
         })

@@ -20,7 +20,7 @@ pub(crate) enum Hiding {
 }
 
 impl Hiding {
-    pub(super) fn of(rule: &ColumnRule) -> Self {
+    pub(crate) fn of(rule: &ColumnRule) -> Self {
         if !rule.is_shown || rule.mask.is_some() {
             Self::All
         } else if rule.truncate.is_some() {

@@ -150,20 +150,23 @@ fn initial_only_repeats_an_unfinished_load() {
 #[test]
 fn tables_that_chunks_cannot_serve_are_read_first() {
     let mut scene = scene("load_first");
-    create_topics(&scene, &["keyless", "filtered", "derived"]);
+    create_topics(&scene, &["keyless", "filtered", "derived", "people"]);
     scene.sql(
         "insert into orders values (1, 'hidden');
          alter table orders add loud text generated always as (upper(note)) stored;
          create table keyless (id int); alter table keyless replica identity full; insert into keyless values (1);
          create table filtered (id int primary key); insert into filtered values (1), (2);
          create table derived (id int primary key, twice int generated always as (id * 2) stored);
+         create table people (email text primary key, id int); alter table people replica identity full;
+         insert into people values ('hidden', 1);
          insert into derived values (1)",
     );
     let connector = loading(&scene, "public.*")
         .set(
             "column.exclude.list",
-            "public.orders.note,public.orders.loud",
+            "public.orders.note,public.orders.loud,public.people.email",
         )
+        .set("message.key.columns", "public.people:id")
         .set("snapshot.select.statement.overrides", "public.filtered")
         .set(
             "snapshot.select.statement.overrides.public.filtered",
@@ -173,6 +176,7 @@ fn tables_that_chunks_cannot_serve_are_read_first() {
     assert_eq!(wait_load(&mut walpost, "completed")["tables"], 1);
     for (table, row) in [
         ("orders", json!({ "id": 1 })),
+        ("people", json!({ "id": 1 })),
         ("keyless", json!({ "id": 1 })),
         ("filtered", json!({ "id": 2 })),
         ("derived", json!({ "id": 1, "twice": 2 })),
