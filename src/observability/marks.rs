@@ -125,6 +125,14 @@ impl MarkedTable {
         self.causes.iter().any(|cause| cause.kind() == kind)
     }
 
+    /// Whether the topic may lack rows or deletes, and not only the new values of a migrated column.
+    pub(crate) fn may_lack_records(&self) -> bool {
+        self.causes.iter().any(|cause| {
+            cause.kind() != MarkKind::StaleValues
+                || matches!(cause, MarkCause::RowsDiffer | MarkCause::RowsUnsent)
+        })
+    }
+
     pub(crate) fn explanation(&self) -> String {
         let causes = Vec::from_iter(self.causes.iter().map(|cause| cause.text())).join(", and ");
         match &self.no_snapshot {

@@ -68,7 +68,8 @@ fn outcome(body: &Value) -> Result<Option<(String, u8)>, Failure> {
         return Ok(None);
     }
     if listing.may_lack_rows || states.contains(&SnapshotPhase::Failed) {
-        let output = render_listing(body) + "Kafka may lack rows; see `walpost status`\n";
+        let output =
+            render_listing(body) + "Kafka may lack rows or deletes; see `walpost status`\n";
         return Ok(Some((output, INCOMPLETE)));
     }
     let output = render_load(&body["initial_load"]) + "no snapshot is in progress\n";

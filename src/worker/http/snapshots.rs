@@ -20,7 +20,7 @@ use crate::config::SnapshotRequest;
 use crate::config::key_list::{
     DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
 };
-use crate::observability::ConcernKind;
+use crate::observability::{ConcernKind, MarkedTable};
 use crate::publish::requests::{ComparisonResult, SnapshotReceipt};
 use crate::worker::herder::{Herder, Refusal};
 
@@ -82,11 +82,15 @@ async fn list(
             ConcernKind::WithheldTable | ConcernKind::WithheldSnapshot
         )
     });
+    let marked = &figures.change_events.marks.marked_tables;
+    let may_lack_rows = !figures.source.loss_causes.is_empty()
+        || has_withheld_table
+        || marked.iter().any(MarkedTable::may_lack_records);
     Ok(Json(json!({
         "snapshots": figures.change_events.incremental_snapshots,
         "initial_load": figures.change_events.initial_load,
         "connector_state": figures.state,
-        "may_lack_rows": !figures.source.loss_causes.is_empty() || has_withheld_table,
+        "may_lack_rows": may_lack_rows,
         "is_listing_tables": figures.change_events.is_listing_tables,
     })))
 }

@@ -176,6 +176,13 @@ fn an_incremental_initial_snapshot_shows_its_progress_and_a_script_waits_for_it(
     listing.release();
     script.join().unwrap().expect(0);
     assert_eq!(super::summary(tail(&scene, "late").complete()), "r1");
+
+    scene.sql("truncate late");
+    wait::until("the status shows the truncate", wait::SOON, || {
+        walpost.get("/status").body.contains("truncated")
+    });
+    let script = spawn_snapshot_wait(&scene, &mut walpost).join().unwrap();
+    script.expect(3).says(&["may lack rows or deletes"]);
     walpost.stop();
 }
 
