@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
+use tracing::info;
 
 use super::status::{request_to, text};
 use crate::common::error::Failure;
@@ -14,6 +15,26 @@ use crate::outbound::http_client::{HttpClient, HttpOptions};
 /// Between two looks at the snapshots. A few named keys take less than the longest one.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Logs why a snapshot is waiting, whenever the table or the cause changes.
+#[derive(Default)]
+pub(super) struct WaitLog {
+    last: String,
+}
+
+impl WaitLog {
+    pub(super) fn report(&mut self, snapshots: &[Value]) {
+        let Some(waiting) = snapshots.iter().find(|it| it["state"] == "waiting") else {
+            return;
+        };
+        let [table, cause] = ["table", "cause"].map(|member| text(waiting, member));
+        let line = format!("the snapshot of {table} is waiting: {cause}");
+        if line != self.last {
+            info!("{line}");
+            self.last = line;
+        }
+    }
+}
 
 pub(super) struct ConnectorApi {
     /// It may have a password.
@@ -50,8 +71,11 @@ impl ConnectorApi {
             )
         };
         let mut interval = FIRST_POLL_INTERVAL;
+        let mut log = WaitLog::default();
         loop {
             let mut snapshots = self.snapshots().await?;
+            // Another table may hold up the queue.
+            log.report(&snapshots);
             snapshots.retain(|it| tables.contains(&it["table"]));
             if snapshots.len() < tables.len() {
                 return Err(Failure::retriable(

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use super::connector_api::WaitLog;
 use super::snapshot::{INCOMPLETE, render_listing, render_load};
 use crate::common::error::{Class, Failure};
 use crate::observability::{InitialLoad, SnapshotPhase, TableSnapshot};
@@ -34,8 +35,15 @@ pub(super) async fn wait_for_all(
     list: impl AsyncFn() -> Result<Value, Failure>,
 ) -> Result<(String, u8), Failure> {
     let mut seen_at = Instant::now();
+    let mut log = WaitLog::default();
     loop {
-        match list().await.and_then(|body| outcome(&body)) {
+        let listing = list().await;
+        if let Ok(body) = &listing
+            && let Some(snapshots) = body["snapshots"].as_array()
+        {
+            log.report(snapshots);
+        }
+        match listing.and_then(|body| outcome(&body)) {
             Ok(Some(outcome)) => return Ok(outcome),
             Ok(None) => seen_at = Instant::now(),
             Err(failure) => {

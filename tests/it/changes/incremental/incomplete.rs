@@ -1,5 +1,7 @@
 //! A snapshot that cannot publish all rows says so, and does not stop the stream.
 
+use std::process::Command;
+
 use serde_json::json;
 
 use super::super::{scene, summary, tail, topic};
@@ -7,6 +9,7 @@ use super::tables::{create_topics, settle};
 use super::{
     assert_fold_is_table, connector, post, request, start, wait_cause, wait_completed, without_rows,
 };
+use crate::support::command::binary;
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 const CHUNK: &str = "incremental.snapshot.chunk.size";
@@ -141,7 +144,16 @@ fn a_snapshot_waits_while_a_policy_is_narrowed() {
         "row-level security may hide rows of public.orders",
     );
     wait_cause(&scene, &mut walpost, "orders", hidden);
+    let url = format!("127.0.0.1:{}", walpost.port());
+    let mut command = Command::new(binary());
+    command
+        .env_clear()
+        .args(["snapshot", &name, "--wait", "--url", &url]);
+    command.args(["--log-format", "json"]);
+    let mut script = Walpost::watch(command);
+    script.wait_log(hidden.1);
     scene.sql("alter policy even on orders using (true)");
+    script.expect_exit(0, &[]);
     assert_eq!(wait_completed(&scene, &mut walpost, "orders")["rows"], 60);
     assert_fold_is_table(&mut scene, "orders");
     walpost.stop();
