@@ -4,7 +4,7 @@
 //! only cursor, so memory does not depend on the table's size, and rows have the stream's layout
 //! without being copied.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -537,6 +537,30 @@ pub(crate) async fn check_snapshot(
     connector: &SourceConnector,
 ) -> Result<(), Failure> {
     tables_to_read(session, connector).await.map(drop)
+}
+
+/// As [`check_snapshot`], and checks that the role may read the partitions that are published under their own names.
+/// They do not inherit their root's privileges. The snapshot leaves out the OIDs in `detached`.
+pub(crate) async fn check_snapshot_and_partitions(
+    session: &Session,
+    connector: &SourceConnector,
+    detached: &BTreeSet<u32>,
+) -> Result<(), Failure> {
+    let (mut tables, publication) = tables_to_read(session, connector).await?;
+    tables.retain(|it| !it.may_select && !it.ancestors.is_empty() && !detached.contains(&it.oid));
+    // Another statement or a column list may need fewer privileges.
+    tables
+        .retain(|it| select_override(connector, it).is_none() && !publication.has_column_list(it));
+    if tables.is_empty() || connector.recovery.unsent_condition.is_some() {
+        return Ok(());
+    }
+    let user = &connector.database.user;
+    let grants = Vec::from_iter(tables.iter().map(|it| it.grant_statements(user)));
+    Err(Failure::config(format!(
+        "permission denied: the snapshot reads each partition under its own name; run: {}",
+        grants.join("; ")
+    ))
+    .coded(LogCode::PostgresPrivilegeMissing))
 }
 
 pub(super) fn reject_row_security(tables: &[Table], user: &str) -> Result<(), Failure> {

@@ -4,7 +4,7 @@ pub(crate) mod broker;
 
 use std::sync::Arc;
 
-use super::incremental::listing_in;
+use super::incremental::{known_in, listing_in};
 use super::ownership;
 use super::producer_options;
 use super::slot_owner;
@@ -26,8 +26,8 @@ use crate::producer::{BatchSize, RecordLimits, probe_transport};
 use crate::records::route_table;
 use crate::source::{
     Deselected, Inventory, LastListing, Preflight, ProbedSlot, Replication, ReplicationSlot,
-    SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot, find_table_wait,
-    follow_outboxes,
+    SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot,
+    check_snapshot_and_partitions, find_table_wait, follow_outboxes,
 };
 use broker::{check_transaction_timeout, topic_creation_warning};
 
@@ -338,7 +338,7 @@ async fn decision(
         return Ok(Outcome::Warning(text));
     }
     if let Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } = decision {
-        check_snapshot(session, connector).await?;
+        check_snapshot_and_partitions(session, connector, known_in(facts).detached()).await?;
     } else if let Some(doubt) = facts.doubt(connector, session).await? {
         checks.warn(Subject::Startup, doubt.warning());
     }

@@ -154,6 +154,26 @@ fn assert_pruning_is_routine(mut scene: Scene, rotation: &str, removal: &str) {
         .says(&["does not contain public.orders"]);
 }
 
+#[test]
+fn check_asks_for_select_on_partitions_that_are_published_under_their_own_names() {
+    let mut scene = Scene::bare("leaf_grant", Postgres::shared(), Kafka::shared());
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "{PARTS}; create table parts_p0 partition of parts default; create publication {name} for table parts;
+         create role {name} login replication password 'secret-{name}'; grant select on parts to {name}"
+    ));
+    let connector = connector(&scene)
+        .set("table.include.list", "public.parts")
+        .set("publication.autocreate.mode", "disabled")
+        .set("database.user", &name)
+        .set("database.password", &format!("secret-{name}"));
+    let check = |scene: &Scene| run_files(&["check"], &scene.worker(), &[&connector]);
+    let grant = format!(r#"GRANT SELECT ON "public"."parts_p0" TO "{name}""#);
+    check(&scene).expect(2).says(&[&grant]);
+    scene.sql(&grant);
+    check(&scene).expect(0);
+}
+
 /// `walpost init` writes such a publication.
 #[test]
 fn partitions_that_are_published_through_their_root_come_and_go() {
