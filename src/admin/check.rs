@@ -19,6 +19,7 @@ use crate::kafka::sample::Samples;
 use crate::kafka::{Inspector, KeyPartitioner};
 use crate::postgres::{Transactional, is_missing_publication};
 use crate::publish::check::{check_dead_letters, check_startup, probe};
+use crate::publish::listing_in;
 use crate::sink;
 
 /// One line of the report.
@@ -74,8 +75,8 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
         return;
     };
     let mut topics = BTreeSet::new();
-    if let Some(facts) = facts {
-        match Backlog::read(worker, &source, &facts, BTreeSet::new()).await {
+    if let Some(facts) = &facts {
+        match Backlog::read(worker, &source, facts, BTreeSet::new()).await {
             Ok(backlog) => {
                 checks.add(Subject::Events, backlog_outcome(&backlog, &source));
                 topics = backlog.topics;
@@ -102,7 +103,8 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
     if source.change_events.is_none() {
         check_recovery_order(&session, &source, &tables, checks).await;
     } else {
-        match check_change_events(&session, &source, checks).await {
+        let earlier = facts.as_ref().map(listing_in).unwrap_or_default();
+        match check_change_events(&session, &source, &earlier, checks).await {
             Ok(named) => topics.extend(named),
             Err(failure) => checks.add(Subject::Records, Outcome::NotChecked(failure.to_string())),
         }

@@ -14,7 +14,7 @@ use crate::records::{
 };
 use crate::source::catalog::{Key, Publication, Storage, Table};
 use crate::source::{
-    Catalog, RuleNames, SelectedTables, TableRouting, full_identity_conflict,
+    Catalog, LastListing, RuleNames, SelectedTables, TableRouting, full_identity_conflict,
     instead_of_full_identity, with_planned_identities,
 };
 
@@ -25,11 +25,18 @@ const NAMED_TABLES: usize = 20;
 pub(super) async fn check_change_events(
     session: &Session,
     connector: &SourceConnector,
+    earlier: &LastListing,
     checks: &mut Checks,
 ) -> Result<BTreeSet<String>, Failure> {
     let catalog = Catalog::new(session);
     let publications = catalog.publications(None).await?;
-    let tables = with_planned_identities(session, connector).await?;
+    let mut tables = with_planned_identities(session, connector).await?;
+    let partitions = &earlier.partitions;
+    if !partitions.is_empty()
+        && let Some(publication) = catalog.publication(&connector.publication.name).await?
+    {
+        partitions.remove_detached(&mut tables, &publication, &connector.tables);
+    }
     let selected = SelectedTables::of(session, connector, tables).await?;
     let SelectedTables {
         publication,

@@ -21,7 +21,7 @@ use super::replication::{Foreign, Replication};
 use super::server::{Server, UNMANAGED};
 use super::slot::{ReplicationSlot, SlotState};
 use super::snapshot::is_read_with_parent;
-use super::tables::{LastListing, LostRestriction, UnpublishedTable};
+use super::tables::{LastListing, LostRestriction};
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -380,10 +380,8 @@ impl<'a> Check<'a> {
     /// A detached partition is no new table, so it is neither added to the publication nor missing from it.
     fn leave_out_detached(&mut self, tables: &mut Vec<Table>, publication: &Publication) {
         let selected = tables.len();
-        tables.retain(|table| {
-            UnpublishedTable::of(table, publication, &self.connector.tables)
-                .is_none_or(|it| !self.earlier.partitions.is_detached(&it))
-        });
+        let partitions = &self.earlier.partitions;
+        partitions.remove_detached(tables, publication, &self.connector.tables);
         let detached = selected - tables.len();
         if detached > 0 {
             self.notes.push(format!(

@@ -91,6 +91,17 @@ impl KnownPartitions {
                 && !self.names.values().any(|oid| *oid == table.oid))
     }
 
+    pub(crate) fn remove_detached(
+        &self,
+        tables: &mut Vec<Table>,
+        publication: &Publication,
+        filter: &TableFilter,
+    ) {
+        tables.retain(|table| {
+            UnpublishedTable::of(table, publication, filter).is_none_or(|it| !self.is_detached(&it))
+        });
+    }
+
     /// Returns the `schema.table` of the detached partitions in `captured`, and of their leaves.
     pub(crate) fn detached_labels<'c>(&self, captured: &'c CapturedTables) -> HashSet<&'c str> {
         let mut labels = HashSet::new();

@@ -21,7 +21,7 @@ pub(crate) use comparison::{
     Finding, Findings, MissingRows, UnsentRows, changed_keys, compare_at_start,
     compare_while_streaming, snapshot_exclusion,
 };
-pub(crate) use detached::{KnownPartitions, UnpublishedTable};
+pub(crate) use detached::KnownPartitions;
 pub(crate) use known::KnownTables;
 pub(crate) use known::layouts::LayoutEffect;
 pub(crate) use known::published::{PublishedTable, PublishedTables};

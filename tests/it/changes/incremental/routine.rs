@@ -147,7 +147,8 @@ fn assert_pruning_is_routine(mut scene: Scene, rotation: &str, removal: &str) {
     walpost.stop();
 
     let check = |scene: &Scene| run_files(&["check"], &scene.worker(), &[&connector]);
-    check(&scene).expect(0).says(&["no longer published: 1"]);
+    let checked = check(&scene).expect(0).says(&["no longer published: 1"]);
+    assert!(!checked.stdout.contains("parts_p0"), "{checked:#?}");
     scene.sql(ORDERS);
     check(&scene)
         .expect(2)
