@@ -336,6 +336,9 @@ fn a_snapshot_is_stalled_only_while_neither_tables_nor_kafka_advance() {
     finish_empty_table(2, 130);
     assert_eq!(stalls_at(140), "");
     assert!(stalls_at(141).contains("nothing has arrived"));
+    let shown =
+        crate::observability::obstacles::obstacles(&reporter, &reporter.board(), later(start, 141));
+    assert_eq!(shown[0].what, "the snapshot waits for postgres");
 
     // Records of an open Kafka transaction do not count as delivered.
     reporter.board().queue(waiting(), 0, later(start, 150));

@@ -268,6 +268,11 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     };
     let starved = match board.source.standby_wait.as_deref() {
         Some(cause) => ("postgres waits for a standby", Some(cause), STANDBY_REMEDY),
+        None if matches!(board.current_state(), State::Snapshotting) => (
+            "the snapshot waits for postgres",
+            None,
+            "resumes automatically; look for a slow query or a lock in pg_stat_activity",
+        ),
         None => (
             "postgres is ahead, and nothing arrives from it",
             None,
