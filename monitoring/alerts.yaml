@@ -35,6 +35,16 @@ groups:
           summary: The process of connector {{ $labels.connector }} has ended
           runbook_url: docs/alerts.md#walpostgone
 
+      - alert: WalpostNeedsAttention
+        # Covers every problem of `walpost status`. The level is no label of the alert, so that a
+        # change between these levels does not restart the wait.
+        expr: max by (connector) (walpost_status_level{level=~"failed|stalled|attention"}) == 1
+        for: 4m
+        labels: { severity: warning }
+        annotations:
+          summary: Connector {{ $labels.connector }} needs attention; run walpost status
+          runbook_url: docs/alerts.md#walpostneedsattention
+
       - alert: WalpostLate
         expr: walpost_lag_seconds{stage="delivered"} > 60
         for: 5m

@@ -400,3 +400,26 @@ tests:
             exp_annotations:
               summary: Topics of shop may differ from their tables
               runbook_url: docs/alerts.md#walposttopicsmaydiffer
+
+  - name: a lasting problem in the status alerts, unlike a brief one, a wait or a pause
+    interval: 1m
+    input_series:
+      - { series: 'walpost_status_level{instance="a", connector="shop", level="attention"}', values: "1 1 0x8" }
+      - { series: 'walpost_status_level{instance="a", connector="shop", level="stalled"}', values: "0 0 1 0x7" }
+      - { series: 'walpost_status_level{instance="a", connector="shop", level="failed"}', values: "0 0 0 1x3 0x3" }
+      - { series: 'walpost_status_level{instance="b", connector="shop", level="attention"}', values: "0x10" }
+      - { series: 'walpost_status_level{instance="b", connector="shop", level="well"}', values: "1x10" }
+      - { series: 'walpost_status_level{instance="a", connector="brief", level="attention"}', values: "0 0 1 1 1 0x5" }
+      - { series: 'walpost_status_level{instance="a", connector="starting", level="waiting"}', values: "1x10" }
+      - { series: 'walpost_status_level{instance="a", connector="paused", level="paused"}', values: "1x10" }
+    alert_rule_test:
+      - alertname: WalpostNeedsAttention
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: warning, connector: shop }
+            exp_annotations:
+              summary: Connector shop needs attention; run walpost status
+              runbook_url: docs/alerts.md#walpostneedsattention
+      - alertname: WalpostNeedsAttention
+        eval_time: 7m
+        exp_alerts: []

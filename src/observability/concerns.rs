@@ -47,6 +47,19 @@ pub(crate) enum ConcernKind {
 }
 
 impl ConcernKind {
+    /// Whether whichever process streams checks this condition again. A standby does not report
+    /// such a condition, because it would not notice the fix.
+    pub(super) fn is_rechecked_by_stream(self) -> bool {
+        matches!(
+            self,
+            Self::ExposedColumn
+                | Self::WithheldTable
+                | Self::WithheldSnapshot
+                | Self::LargeOffset
+                | Self::RejectedWrites
+        )
+    }
+
     pub(super) fn code(self) -> LogCode {
         match self {
             Self::ExposedColumn => LogCode::ColumnExposed,

@@ -21,7 +21,7 @@ fn source(observability: &Observability) -> Telemetry {
 
 /// The value of a series of Debezium's.
 fn value(observability: &Observability, name: &str, context: &str) -> Option<f64> {
-    let page = render(observability, MetricsFormat::Prometheus, Some(&[])).unwrap();
+    let page = render(observability, MetricsFormat::Prometheus, Some(&[]), &[]).unwrap();
     let series = format!("{name}{{plugin=\"postgres\",name=\"shop\",context=\"{context}\"}} ");
     let mut lines = page.lines();
     lines.find_map(|line| line.strip_prefix(&series)?.parse().ok())
@@ -139,6 +139,7 @@ fn states_are_labels_as_the_exporters_rules_write_them() {
         &Observability::new(),
         MetricsFormat::Prometheus,
         Some(&connect_states),
+        &[],
     )
     .unwrap();
     let mut ours: Vec<_> = page
@@ -164,6 +165,6 @@ fn states_are_labels_as_the_exporters_rules_write_them() {
 fn who_turns_them_off_sees_none() {
     let observability = Observability::new();
     source(&observability).state(State::Streaming);
-    let page = render(&observability, MetricsFormat::Prometheus, None).unwrap();
+    let page = render(&observability, MetricsFormat::Prometheus, None, &[]).unwrap();
     assert!(!page.contains("debezium_"), "{page}");
 }

@@ -28,12 +28,30 @@ const STATES: [&str; 9] = [
     "stopped",
 ];
 
+/// Every value of `walpost_status_level`'s label.
+const LEVELS: [&str; 6] = [
+    "failed",
+    "stalled",
+    "attention",
+    "waiting",
+    "paused",
+    "well",
+];
+
+/// The level that the status shows for a connector.
+#[derive(Debug)]
+pub(crate) struct StatusLevel {
+    pub(crate) connector: String,
+    pub(crate) level: &'static str,
+}
+
 /// Returns the body of `/metrics`. With `connect_states`, it also has the metrics of Kafka Connect
 /// and Debezium that [`familiar`] defines.
 pub(crate) fn render(
     observability: &Observability,
     format: MetricsFormat,
     connect_states: Option<&[ConnectStates]>,
+    levels: &[StatusLevel],
 ) -> Result<String, fmt::Error> {
     let now = Now::read();
     let mut families = Families::default();
@@ -43,6 +61,19 @@ pub(crate) fn render(
         if connect_states.is_some() {
             familiar::debezium(&mut families, &reporter, now);
         }
+    }
+    for status in levels {
+        let mut series = Series {
+            families: &mut families,
+            connector: &status.connector,
+        };
+        series.one_hot(
+            "walpost_status_level",
+            "Level of the connector's status; 1 for the current level",
+            "level",
+            LEVELS,
+            status.level,
+        );
     }
     for states in connect_states.unwrap_or_default() {
         familiar::connect(&mut families, states);

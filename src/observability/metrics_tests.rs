@@ -19,7 +19,7 @@ fn connector(observability: &Observability) -> Telemetry {
 }
 
 fn page(observability: &Observability) -> String {
-    render(observability, MetricsFormat::Prometheus, None).unwrap()
+    render(observability, MetricsFormat::Prometheus, None, &[]).unwrap()
 }
 
 /// The value of the one series that begins with `series`.
@@ -314,7 +314,7 @@ fn open_metrics_comes_only_on_request() {
     }
     let observability = Observability::new();
     connector(&observability);
-    let page = render(&observability, MetricsFormat::OpenMetrics, None).unwrap();
+    let page = render(&observability, MetricsFormat::OpenMetrics, None, &[]).unwrap();
     assert!(page.ends_with("# EOF\n"), "{page}");
     assert!(page.contains("# TYPE walpost_errors counter\n"), "{page}");
     assert!(page.contains("walpost_errors_total{"), "{page}");
@@ -338,7 +338,7 @@ fn delays_are_counted_by_size() {
         (MetricsFormat::Prometheus, "1"),
         (MetricsFormat::OpenMetrics, "1.0"),
     ] {
-        let page = render(&observability, format, None).unwrap();
+        let page = render(&observability, format, None, &[]).unwrap();
         let type_line = "# TYPE walpost_delivery_seconds histogram\n";
         assert!(page.contains(type_line), "{page}");
         // The two write their labels in a different order.

@@ -64,7 +64,7 @@ pub(crate) use marking::{MarkProgress, MarkingStatus};
 pub(crate) use marks::{
     ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle,
 };
-pub(crate) use metrics::render;
+pub(crate) use metrics::{StatusLevel, render};
 pub(crate) use obstacles::Obstacle;
 pub use process::Observability;
 pub(crate) use proof::{LossCause, LossCauseStatus, UnverifiedReport, VerificationReport};

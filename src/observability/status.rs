@@ -192,6 +192,10 @@ impl ConnectorStatus {
             Some(_) => SinkStatus::default(),
             None => SinkStatus::new(&board.sink, now),
         };
+        let mut concerns = board.source.concerns.listed();
+        if SlotRole::of(state) == SlotRole::Standby {
+            concerns.retain(|it| !it.kind.is_rechecked_by_stream());
+        }
         let change_events = ChangeEventStatus::new(&reporter.change_events(), state);
         Self {
             name: reporter.about.name.clone(),
@@ -213,7 +217,7 @@ impl ConnectorStatus {
             offsets: redact(&reporter.about.offsets).into_owned(),
             topics: topics(reporter),
             change_events,
-            concerns: board.source.concerns.listed(),
+            concerns,
             counters: Counters::new(reporter, &board),
             dead_letters: DeadLetterStatus::new(reporter, &board, now),
             reconciliation: board.reconciled.as_ref().map(|last| last.status(now)),

@@ -30,7 +30,7 @@ use crate::common::log::LogCode;
 use crate::config::internal::{Config, Definition};
 use crate::config::{Endpoints, KafkaProperties, Properties};
 use crate::kafka::Inspector;
-use crate::observability::{MetricsFormat, Observability, render};
+use crate::observability::{MetricsFormat, Observability, StatusLevel, render};
 use crate::worker::cluster::{self, Cluster};
 use crate::worker::fleet::{ConnectorAssignment, Fleet, RunState};
 
@@ -170,7 +170,11 @@ impl Herder {
     }
 
     /// All metrics of the process.
-    pub(crate) fn metrics(&self, format: MetricsFormat) -> Result<String, fmt::Error> {
+    pub(crate) fn metrics(
+        &self,
+        format: MetricsFormat,
+        levels: &[StatusLevel],
+    ) -> Result<String, fmt::Error> {
         let standings = self.familiar_metrics.then(|| {
             // Connector states are omitted until the cluster's topics have been read.
             let names = self.names().unwrap_or_default();
@@ -178,7 +182,7 @@ impl Herder {
             let standings = statuses.map(|status| status.seen_by(&self.worker_id));
             standings.collect::<Vec<_>>()
         });
-        render(self.observability(), format, standings.as_deref())
+        render(self.observability(), format, standings.as_deref(), levels)
     }
 
     /// Whether the connectors come from files, which are read only at startup.

@@ -7,7 +7,7 @@ use axum::http::HeaderValue;
 use tokio::task::JoinSet;
 
 use super::peers::{PeerError, Peers};
-use crate::observability::ConnectorStatus;
+use crate::observability::{ConnectorStatus, Direction};
 use crate::worker::herder::{Herder, Refusal, Status};
 use crate::worker::verdict::{ConfigFiles, ObservedConnector, figures};
 
@@ -28,15 +28,11 @@ pub(super) async fn see(
     login: Option<HeaderValue>,
 ) -> Vec<ObservedConnector> {
     let own = figures::own(herder.observability());
-    let worker = |status: &Status| {
-        let task = status.tasks.first().map(|task| &task.standing);
-        task.unwrap_or(&status.connector).worker_id.clone()
-    };
     let mut asked = JoinSet::new();
     let mut by_worker = BTreeMap::from([(herder.worker_id().to_owned(), Ok(own))]);
     let tasks = statuses.iter().flat_map(|status| &status.tasks);
     let of_tasks = tasks.map(|task| task.standing.worker_id.clone());
-    for worker in BTreeSet::from_iter(statuses.iter().map(worker).chain(of_tasks)) {
+    for worker in BTreeSet::from_iter(statuses.iter().map(owner).chain(of_tasks)) {
         if worker != herder.worker_id() {
             asked.spawn(ask(peers.clone(), worker, login.clone()));
         }
@@ -46,7 +42,7 @@ pub(super) async fn see(
     statuses
         .into_iter()
         .map(|status| {
-            let worker = worker(&status);
+            let worker = owner(&status);
             ObservedConnector {
                 figures: of(&by_worker, &worker, &status.name),
                 worker: is_cluster.then_some(worker),
@@ -56,6 +52,37 @@ pub(super) async fn see(
             }
         })
         .collect()
+}
+
+/// Returns the connectors that this worker owns, and its share of each sink. It asks no other
+/// worker, so that a scrape never waits. The list is empty until the cluster's topics are read.
+pub(super) fn see_own(herder: &Herder) -> Vec<ObservedConnector> {
+    let worker = herder.worker_id();
+    let own = figures::own(herder.observability());
+    let by_worker = BTreeMap::from([(worker.to_owned(), Ok(own))]);
+    let mut seen = Vec::new();
+    for status in statuses(herder).unwrap_or_default() {
+        let figures = of(&by_worker, worker, &status.name);
+        let is_sink = figures
+            .as_ref()
+            .is_ok_and(|it| it.direction == Direction::Sink);
+        if is_sink || owner(&status) == worker {
+            seen.push(ObservedConnector {
+                figures,
+                worker: None,
+                is_from_file: herder.has_files(),
+                files: config_files(herder, &status.name),
+                status,
+            });
+        }
+    }
+    seen
+}
+
+/// Returns the id of the worker that runs the connector's first task.
+fn owner(status: &Status) -> String {
+    let task = status.tasks.first().map(|task| &task.standing);
+    task.unwrap_or(&status.connector).worker_id.clone()
 }
 
 fn config_files(herder: &Herder, name: &str) -> ConfigFiles {

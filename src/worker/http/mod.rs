@@ -80,7 +80,8 @@ async fn metrics(State(herder): State<Herder>, headers: HeaderMap) -> Response {
         .get(header::ACCEPT)
         .and_then(|value| value.to_str().ok());
     let format = MetricsFormat::negotiate(accept);
-    match herder.metrics(format) {
+    let levels = verdict::levels(&gather::see_own(&herder), herder.config_loss().as_deref());
+    match herder.metrics(format, &levels) {
         Ok(page) => ([(header::CONTENT_TYPE, format.content_type())], page).into_response(),
         Err(_) => error(StatusCode::INTERNAL_SERVER_ERROR, "write the metrics"),
     }

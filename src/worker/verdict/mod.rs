@@ -6,6 +6,8 @@ mod delivery;
 #[cfg(test)]
 mod delivery_tests;
 pub(super) mod figures;
+#[cfg(test)]
+mod level_tests;
 pub(super) mod marks;
 pub(crate) mod notes;
 pub(super) mod snapshot;
@@ -15,7 +17,7 @@ pub(super) mod words;
 
 use serde::Serialize;
 
-use crate::observability::{ConnectorStatus, Direction};
+use crate::observability::{ConnectorStatus, Direction, StatusLevel};
 use crate::worker::cluster::CONFIG_LOSS_REMEDY;
 use crate::worker::herder::{KafkaOutage, Refusal, State, Status};
 pub(crate) use commands::ConfigFiles;
@@ -195,6 +197,20 @@ impl Verdict {
             ..self
         }
     }
+}
+
+/// Returns each connector's level for the metrics: that of a verdict on this connector alone. The
+/// Kafka probe is left out, because it runs only for a viewer, on whom an alert must not depend.
+pub(super) fn levels(seen: &[ObservedConnector], config_loss: Option<&str>) -> Vec<StatusLevel> {
+    let level = |connector: &ObservedConnector| {
+        let verdict = Verdict::new(Ok(std::slice::from_ref(connector)), None)
+            .with_config_loss(config_loss.map(str::to_owned));
+        StatusLevel {
+            connector: connector.status.name.clone(),
+            level: verdict.level.label(),
+        }
+    };
+    seen.iter().map(level).collect()
 }
 
 fn headline(

@@ -49,6 +49,18 @@ pub(crate) enum Severity {
 }
 
 impl Severity {
+    /// Returns the name that this severity has in `/status` and in the metrics.
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Severity::Failed => "failed",
+            Severity::Stalled => "stalled",
+            Severity::Attention => "attention",
+            Severity::Waiting => "waiting",
+            Severity::Paused => "paused",
+            Severity::Well => "well",
+        }
+    }
+
     /// Returns the CSS class with which the web UI shows this severity.
     pub(crate) fn class(self) -> &'static str {
         match self {

@@ -7,7 +7,7 @@ use crate::observability::{
 };
 use crate::worker::herder::{InstanceStatus, KafkaOutage, Kind, State, Status};
 
-fn about(name: &str, direction: Direction) -> About {
+pub(super) fn about(name: &str, direction: Direction) -> About {
     About {
         name: name.to_owned(),
         direction,

@@ -71,7 +71,10 @@ fn wait_attention(walpost: &mut Walpost, text: &str) {
 fn wait_attention_in_status(walpost: &mut Walpost, text: &str) {
     wait::until("the verdict asks for attention", wait::SOON, || {
         let verdict = verdict(walpost);
-        verdict["level"] == "attention" && verdict.to_string().contains(text)
+        let exported = walpost
+            .metrics()
+            .sum("walpost_status_level", &[("level", "attention")]);
+        verdict["level"] == "attention" && verdict.to_string().contains(text) && exported > 0.0
     });
 }
 
