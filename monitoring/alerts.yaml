@@ -84,7 +84,11 @@ groups:
           runbook_url: docs/alerts.md#walpostslotatrisk
 
       - alert: WalpostSlotNearLimit
-        expr: walpost_slot_safe_wal_bytes < 5e9 or walpost_slot_seconds_to_limit < 4 * 3600
+        # A healthy slot grows and shrinks, so the forecast counts only from a quarter of the limit.
+        expr: |
+          walpost_slot_safe_wal_bytes / (walpost_slot_safe_wal_bytes + walpost_slot_retained_bytes) < 0.25
+            or (walpost_slot_seconds_to_limit < 4 * 3600
+              unless walpost_slot_retained_bytes / walpost_slot_limit_bytes < 0.25)
         for: 5m
         labels: { severity: critical }
         annotations:

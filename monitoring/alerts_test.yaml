@@ -423,3 +423,30 @@ tests:
       - alertname: WalpostNeedsAttention
         eval_time: 7m
         exp_alerts: []
+
+  - name: a slot is near its limit by its share of that limit
+    interval: 1m
+    input_series:
+      - { series: 'walpost_slot_retained_bytes{instance="a", connector="healthy"}', values: "1e8x10" }
+      - { series: 'walpost_slot_safe_wal_bytes{instance="a", connector="healthy"}', values: "3.9e9x10" }
+      - { series: 'walpost_slot_limit_bytes{instance="a", connector="healthy"}', values: "4e9x10" }
+      - { series: 'walpost_slot_seconds_to_limit{instance="a", connector="healthy"}', values: "3600x10" }
+      - { series: 'walpost_slot_retained_bytes{instance="a", connector="full"}', values: "3.5e9x10" }
+      - { series: 'walpost_slot_safe_wal_bytes{instance="a", connector="full"}', values: "5e8x10" }
+      - { series: 'walpost_slot_limit_bytes{instance="a", connector="full"}', values: "4e9x10" }
+      - { series: 'walpost_slot_retained_bytes{instance="a", connector="dropping"}', values: "2e9x10" }
+      - { series: 'walpost_slot_safe_wal_bytes{instance="a", connector="dropping"}', values: "98e9x10" }
+      - { series: 'walpost_slot_limit_bytes{instance="a", connector="dropping"}', values: "4e9x10" }
+      - { series: 'walpost_slot_seconds_to_limit{instance="a", connector="dropping"}', values: "3600x10" }
+    alert_rule_test:
+      - alertname: WalpostSlotNearLimit
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a, connector: full }
+            exp_annotations:
+              summary: The slot of full is close to its WAL retention limit
+              runbook_url: docs/alerts.md#walpostslotnearlimit
+          - exp_labels: { severity: critical, instance: a, connector: dropping }
+            exp_annotations:
+              summary: The slot of dropping is close to its WAL retention limit
+              runbook_url: docs/alerts.md#walpostslotnearlimit

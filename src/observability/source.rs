@@ -345,6 +345,12 @@ impl Series<'_> {
             sample.safe_wal_size,
         );
         self.gauge(
+            "walpost_slot_limit_bytes",
+            "Retained WAL at which the slot reaches its nearest limit; absent without a limit",
+            None,
+            sample.limit_bytes,
+        );
+        self.gauge(
             "walpost_slot_seconds_to_limit",
             "Seconds until the slot reaches its WAL retention limit at the current rate",
             None,

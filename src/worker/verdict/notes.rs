@@ -540,7 +540,11 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
     }
     if let Some(slot) = &figures.source.slot {
         let left = slot.seconds_to_limit.map(|left| left as f64);
-        let near = left.filter(|left| *left < NEAR);
+        // A healthy slot grows and shrinks, so the forecast counts only from a quarter of the limit,
+        // as in the alert `WalpostSlotNearLimit`.
+        let usage = slot.retained_bytes.zip(slot.limit_bytes);
+        let retains_little = usage.is_some_and(|(retained, limit)| retained < limit / 4);
+        let near = left.filter(|left| *left < NEAR && !retains_little);
         if near.is_some() || slot.wal_status.as_deref() == Some("unreserved") {
             let left = near.map_or(String::new(), |left| format!(" in {}", lasting(left)));
             notes.push(ProblemNote::new(
