@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::exposition::Sample;
 use super::marks::MarkStatus;
-use super::reports::State;
+use super::reports::{SnapshotView, State};
 use super::role::SlotRole;
 use super::series::Series;
 
@@ -152,6 +152,19 @@ impl ChangeEventReports {
             load.state = SnapshotPhase::Waiting;
         }
         Some(load)
+    }
+
+    /// Returns an unfinished initial load in the form of a transactional snapshot, so that both
+    /// have the same metrics. The rate is not measured, and no metric has it.
+    pub(super) fn load_progress(&self, state: &State) -> Option<SnapshotView> {
+        let load = self.initial_load(state)?;
+        (!load.state.has_ended()).then_some(SnapshotView {
+            rows: load.rows,
+            estimated_rows: load.estimated_rows,
+            tables_done: load.tables_done,
+            tables: load.tables,
+            rows_per_second: 0.0,
+        })
     }
 
     /// Returns the progress of each table's incremental snapshot. A standby reports none, because

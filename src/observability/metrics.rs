@@ -133,7 +133,8 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
         if let Some(reconciled) = &board.reconciled {
             series.reconciliation(reconciled);
         }
-        series.snapshot(&board.source);
+        let load = reporter.change_events().load_progress(state);
+        series.snapshot(board.source.snapshot_now().or(load));
         series.comparisons(&reporter.source.comparisons(), state, now);
     }
 }

@@ -401,8 +401,8 @@ impl Series<'_> {
         );
     }
 
-    pub(super) fn snapshot(&mut self, board: &SourceBoard) {
-        let Some(snapshot) = board.snapshot_now() else {
+    pub(super) fn snapshot(&mut self, snapshot: Option<SnapshotView>) {
+        let Some(snapshot) = snapshot else {
             return;
         };
         let mut gauge = |name, help, value: Option<u64>| self.gauge(name, help, None, value);

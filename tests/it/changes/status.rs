@@ -147,6 +147,13 @@ fn an_incremental_initial_snapshot_shows_its_progress_and_a_script_waits_for_it(
     let page = walpost.get(&format!("/page/connectors/{}", scene.name));
     assert!(page.body.contains(progress), "{page:?}");
     assert!(!script.is_finished());
+    let metrics = walpost.metrics();
+    assert_eq!(metrics.sum("walpost_snapshot_rows", &[]), 2.0);
+    assert_eq!(metrics.sum("walpost_snapshot_tables_done", &[]), 1.0);
+    assert_eq!(
+        metrics.sum("walpost_status_level", &[("level", "attention")]),
+        0.0
+    );
 
     relay.cut();
     script
@@ -154,6 +161,7 @@ fn an_incremental_initial_snapshot_shows_its_progress_and_a_script_waits_for_it(
         .unwrap()
         .expect(0)
         .says(&["completed", "2 of 2 tables"]);
+    assert!(!walpost.metrics().text().contains("walpost_snapshot_rows"));
     assert_eq!(super::summary(tail(&scene, "orders").complete()), "r1");
     walpost.stop();
 

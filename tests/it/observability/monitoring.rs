@@ -12,7 +12,7 @@ use crate::sink::{EFFECT, VIEW, sink};
 use crate::sql::file;
 use crate::support::plain::plain;
 use crate::support::prometheus::{Prometheus, program};
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, http, wait};
+use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, http, wait};
 
 fn published(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -83,10 +83,32 @@ fn the_dashboard_counts_a_connector_whose_process_has_ended_as_inactive() {
     promtool(&["test", "rules", file.to_str().unwrap()], Stdio::null());
 }
 
-/// A source, a sink of its events, a comparison, a source that fails, and one that marks rows.
+/// A source of change events, and the relay that keeps its incremental initial snapshot unfinished.
+fn loading_source(scene: &mut Scene) -> (Connector, Relay) {
+    scene.sql(crate::changes::ORDERS);
+    scene.sql("insert into orders values (1, 'the stalling row'); analyze orders");
+    let name = format!("{}_changes", scene.name);
+    scene
+        .kafka
+        .create_topic(&format!("{name}.public.orders"), 1, &[]);
+    let relay = Relay::to(scene.postgres.port());
+    relay.go_silent_at(&["the stalling row"]);
+    let connector = crate::changes::connector(scene)
+        .named(&name)
+        .set("slot.name", &name)
+        .set("publication.name", &name)
+        .set("topic.prefix", &name)
+        .set("database.port", &relay.port().to_string())
+        .set("snapshot.method", "incremental");
+    (connector, relay)
+}
+
+/// A source, a sink of its events, a comparison, a source that fails, one that marks rows, and one
+/// of change events.
 struct Everything {
     scene: Scene,
     walpost: Walpost,
+    _relay: Relay,
 }
 
 impl Everything {
@@ -136,11 +158,23 @@ impl Everything {
             .set("topic.prefix", "failing")
             .set("table.include.list", "public.nowhere");
         scene.kafka.create_topic(&scene.topic("loan"), 1, &[]);
-        let files: [&Connector; 5] = [&source, &sink(&scene, EFFECT), &compare, &failing, &marking];
+        let (loading, relay) = loading_source(&mut scene);
+        let files: [&Connector; 6] = [
+            &source,
+            &sink(&scene, EFFECT),
+            &compare,
+            &failing,
+            &marking,
+            &loading,
+        ];
         // It cannot begin the snapshot before it is told to wait in it.
         scene.sql("begin; lock table outbox");
         let walpost = Walpost::start(&scene.worker(), &files).allowing_any_warning();
-        let mut all = Self { scene, walpost };
+        let mut all = Self {
+            scene,
+            walpost,
+            _relay: relay,
+        };
         all.direct("pause");
         all.scene.sql("commit");
         all
@@ -191,6 +225,11 @@ impl Everything {
 fn queries(board: &Value) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let panels = board["panels"].as_array().unwrap().iter();
+    // A collapsed row contains its panels.
+    let folded = panels
+        .clone()
+        .flat_map(|row| row["panels"].as_array().into_iter().flatten());
+    let panels = panels.chain(folded);
     for target in panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten()) {
         let query = target["expr"].as_str().unwrap();
         let query = query
@@ -263,6 +302,8 @@ fn every_query_of_board_and_rules_finds_what_it_asks_for() {
     );
     let source = &all.scene.name;
     wanted.extend([
+        format!(r#"walpost_status_level{{connector="{source}-failing",level="failed"}} == 1"#),
+        format!(r#"walpost_status_level{{connector="{source}-view",level="well"}} == 1"#),
         format!(r#"debezium_metrics_SnapshotRunning{{name="{source}",context="snapshot"}} == 1"#),
         format!(r#"debezium_metrics_SnapshotCompleted{{name="{source}",context="snapshot"}} == 1"#),
         format!(r#"debezium_metrics_TotalNumberOfEventsSeen{{name="{source}",context="snapshot"}} == 3"#),
