@@ -16,6 +16,9 @@ use crate::outbound::http_client::{HttpClient, HttpOptions};
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// With two standbys behind a load balancer, all attempts miss the active process once in 190,000 times.
+const ATTEMPTS_TO_REACH_ACTIVE: usize = 30;
+
 /// Logs why a snapshot is waiting, whenever the table or the cause changes.
 #[derive(Default)]
 pub(super) struct WaitLog {
@@ -105,6 +108,23 @@ impl ConnectorApi {
     pub(super) async fn post(&self, route: &str, body: &Value) -> Result<Answer, Failure> {
         self.send(Method::POST, route, body.to_string().into())
             .await
+    }
+
+    /// Repeats a request that a standby rejects. Each attempt has a new connection, which a load
+    /// balancer such as a Kubernetes Service may pass to the active process.
+    pub(super) async fn post_to_active(
+        &self,
+        route: &str,
+        body: &Value,
+    ) -> Result<Answer, Failure> {
+        for _ in 1..ATTEMPTS_TO_REACH_ACTIVE {
+            let answer = self.post(route, body).await?;
+            if answer.status != StatusCode::CONFLICT {
+                return Ok(answer);
+            }
+            tokio::time::sleep(FIRST_POLL_INTERVAL).await;
+        }
+        self.post(route, body).await
     }
 
     async fn send(&self, method: Method, route: &str, body: Bytes) -> Result<Answer, Failure> {

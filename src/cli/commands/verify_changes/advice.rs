@@ -272,6 +272,11 @@ impl Advice<'_> {
             ..
         } = self.outcome;
         if let Some(failure) = &marks.failure {
+            if marks.tables.is_empty() && report.verdict() == Verdict::Different {
+                return format!(
+                    "the connector has not confirmed this result, so no alert may follow: {failure}\n"
+                );
+            }
             if marks.tables.is_empty() && repaired.is_none() {
                 return String::new();
             }

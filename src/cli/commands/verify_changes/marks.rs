@@ -59,7 +59,7 @@ pub(super) async fn send(
     api: &ConnectorApi,
     result: &ComparisonResult,
 ) -> Result<Vec<MarkedTable>, Failure> {
-    let answer = api.post("drift/comparison", &json!(result)).await;
+    let answer = api.post_to_active("drift/comparison", &json!(result)).await;
     let mut body = answer.map_err(with_url_hint)?.into_body()?;
     Ok(serde_json::from_value(body["marked_tables"].take()).unwrap_or_default())
 }

@@ -9,6 +9,7 @@ mod marks;
 mod old_keys;
 mod partitions;
 mod procedure;
+mod scheduled;
 
 use serde_json::Value;
 
