@@ -50,6 +50,14 @@ pub(crate) fn connector(scene: &Scene) -> Connector {
         .set("value.converter.schemas.enable", "false")
 }
 
+/// Runs `sql` without change events.
+pub(crate) fn without_events(scene: &mut Scene, sql: &str) {
+    let alter = format!("alter publication {} set", scene.name);
+    scene.sql(&format!(
+        "{alter} (publish = 'truncate'); {sql}; {alter} (publish = 'insert, update, delete')"
+    ));
+}
+
 pub(crate) fn topic(scene: &Scene, table: &str) -> String {
     format!("{}.public.{table}", scene.name)
 }

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::{wait_metric, wait_outdated_topic};
+use crate::changes::without_events;
 use crate::packaging::image::shop;
 use crate::support::command::{Finished, run};
 use crate::support::image::Image;
@@ -402,11 +404,8 @@ fn a_pod_of_the_chart_runs_and_reads_a_changed_secret() {
     walpost.stop();
 }
 
-#[test]
-fn commands_in_a_pod_of_the_chart_reach_the_listener_that_accepts_writes() {
-    let (tools, image) = (services::drivers("helm"), Image::built());
-    let mut scene = Scene::new("exec");
-    scene.sql("insert into other default values");
+/// The values for the change events of the table `other`.
+fn with_change_events(scene: &Scene) -> Value {
     let connector = scene
         .connector()
         .set("change.events", "true")
@@ -415,10 +414,18 @@ fn commands_in_a_pod_of_the_chart_reach_the_listener_that_accepts_writes() {
         .set("table.include.list", "public.other");
     let properties = connector.properties();
     let properties = properties.filter(|(name, _)| !name.starts_with("transforms"));
-    let mut values = here(&scene);
+    let mut values = here(scene);
     values["connectors"]["shop"] = Value::from_iter(properties);
     values["connectors"]["shop"]["verify.interval.ms"] = json!("0");
-    let manifests = rendered(&tools, &values);
+    values
+}
+
+#[test]
+fn commands_in_a_pod_of_the_chart_reach_the_listener_that_accepts_writes() {
+    let (tools, image) = (services::drivers("helm"), Image::built());
+    let mut scene = Scene::new("exec");
+    scene.sql("insert into other default values");
+    let manifests = rendered(&tools, &with_change_events(&scene));
     let spec = &the(&manifests, "Deployment")["spec"]["template"]["spec"];
     let pod = Pod::new(&manifests, spec, &BTreeMap::new());
     let mut walpost = Walpost::watch(pod.command(image)).allowing_any_warning();
@@ -433,5 +440,66 @@ fn commands_in_a_pod_of_the_chart_reach_the_listener_that_accepts_writes() {
         assert!(output.status.success(), "{line}: {output:#?}");
     }
     scene.tail("public.other").exactly(2);
+    walpost.stop();
+}
+
+/// The chart's manifests with the values that the `CronJob` needs, and the `CronJob`.
+fn with_cron_job(tools: &Path, values: &Value) -> Vec<Value> {
+    let example = root().join("kubernetes/verify");
+    let more = cleanup::folder("helm").join("values.json");
+    fs::write(&more, values.to_string()).unwrap();
+    let mut command = plain(tools.join("helm"));
+    command
+        .args(["template", "walpost"])
+        .arg(root().join("charts/walpost"));
+    for file in [root().join(VALUES), example.join("values.yaml"), more] {
+        command.arg("--values").arg(file);
+    }
+    let chart = command.output().unwrap();
+    assert!(chart.status.success(), "{chart:#?}");
+    let job = fs::read(example.join("cronjob.yaml")).unwrap();
+    held_to_schemas(tools, &[chart.stdout, b"\n---\n".to_vec(), job].concat())
+}
+
+#[test]
+fn the_cron_job_reports_differences_through_the_port_of_the_service() {
+    let (tools, image) = (services::drivers("helm"), Image::built());
+    let mut scene = Scene::new("cron");
+    scene.sql("insert into other default values");
+    let manifests = with_cron_job(&tools, &with_change_events(&scene));
+    let service = the(&manifests, "Service");
+    let address = format!("{}:8083", service["metadata"]["name"].as_str().unwrap());
+    let port: u16 = serde_json::from_value(service["spec"]["ports"][0]["port"].clone()).unwrap();
+    let secret = texts(&json!({"password": "planted-rest", "users": "verify=planted-rest"}));
+    // Resolves the Secret, the variable and the Service's name, as Kubernetes would.
+    let pod = |spec: &Value| {
+        let mut spec = spec.clone();
+        let env = &mut spec["containers"][0]["env"];
+        let password = &secret[env[0]["valueFrom"]["secretKeyRef"]["key"].as_str().unwrap()];
+        let reference = format!("$({})", env[0]["name"].as_str().unwrap());
+        let url = env[1]["value"]
+            .as_str()
+            .unwrap()
+            .replace(&reference, password);
+        env[0]["value"] = json!(password);
+        env[1]["value"] = json!(url.replace(&address, &format!("127.0.0.1:{port}")));
+        Pod::new(&manifests, &spec, &secret)
+    };
+    let server = pod(&the(&manifests, "Deployment")["spec"]["template"]["spec"]);
+    let job = pod(&the(&manifests, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"]);
+    assert_eq!(
+        job.spec["containers"][0]["image"],
+        server.spec["containers"][0]["image"]
+    );
+
+    let mut walpost = Walpost::watch(server.command(image)).allowing_any_warning();
+    wait_metric(
+        port,
+        r#"walpost_state{connector="shop",state="streaming"} 1"#,
+    );
+    without_events(&mut scene, "delete from other");
+    let output = job.command(image).output().unwrap();
+    assert_eq!(output.status.code(), Some(3), "{output:#?}");
+    wait_outdated_topic(port, "shop");
     walpost.stop();
 }

@@ -6,11 +6,12 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::changes;
 use crate::support::cleanup::{self, Service, Signal};
 use crate::support::command::binary;
 use crate::support::connector::write_files;
 use crate::support::plain::plain;
-use crate::support::{Scene, Walpost, postgres, random, services, wait};
+use crate::support::{Scene, Walpost, ports, postgres, random, services, wait};
 
 /// Runs a command to its end and gives what it printed.
 #[track_caller]
@@ -220,6 +221,29 @@ fn inside(init: &str) -> Command {
     command
 }
 
+/// Enables the timer for a source of change events, and runs its service on a topic that differs.
+fn assert_timer_reports_differences(machine: &Machine) {
+    let mut scene = changes::scene("timer");
+    scene.sql("insert into orders values (1, 'a')");
+    let port = ports::free();
+    let listeners = format!("http://:{port},http://127.0.0.1:{}", ports::free());
+    let connector = changes::connector(&scene).set("listeners", &listeners).set(
+        "offset.storage.file.filename",
+        "/var/lib/walpost/shop.offsets",
+    );
+    machine.write("/etc/walpost/shop.json", &connector.json());
+    machine.run("systemd-analyze verify --man=no walpost-verify@shop.timer");
+    machine.run("systemctl enable --now walpost@shop walpost-verify@shop.timer");
+    machine.wait("walpost@shop", "StatusText", "ready: 1 streaming");
+
+    changes::without_events(&mut scene, "update orders set note = 'b'");
+    let service = machine.show("walpost-verify@shop.timer", "Unit");
+    machine.run(&format!("! systemctl start {service}"));
+    assert_eq!(machine.show(&service, "ExecMainStatus"), "3");
+    super::wait_outdated_topic(port, &scene.name);
+    machine.run("systemctl stop walpost@shop");
+}
+
 #[test]
 fn a_connector_is_a_service_from_the_package_to_its_purge() {
     let machine = Machine::boot(&package());
@@ -273,6 +297,8 @@ fn a_connector_is_a_service_from_the_package_to_its_purge() {
     machine.wait("walpost@broken", "ActiveState", "failed");
     assert_eq!(machine.show("walpost@broken", "ExecMainStatus"), "2");
     assert_eq!(machine.show("walpost@broken", "NRestarts"), "0");
+
+    assert_timer_reports_differences(&machine);
 
     machine.run("dpkg -r walpost");
     assert_eq!(machine.show(unit, "ActiveState"), "inactive");

@@ -81,10 +81,7 @@ impl Site {
 
     /// Runs `sql` without change events.
     fn hide(&mut self, sql: &str) {
-        let alter = format!("alter publication {} set", self.scene.name);
-        self.scene.sql(&format!(
-            "{alter} (publish = 'truncate'); {sql}; {alter} (publish = 'insert, update, delete')"
-        ));
+        super::without_events(&mut self.scene, sql);
     }
 
     fn warnings(&mut self) -> String {
