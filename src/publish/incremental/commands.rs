@@ -10,6 +10,7 @@ use tracing::info;
 
 use super::IncrementalSnapshots;
 use super::cycle::{JobState, PlannedJob, ReaderState, WaitingRequests};
+use super::jobs::JobObstacle;
 use super::queue::wholly_requested;
 use crate::common::background;
 use crate::common::error::Failure;
@@ -287,7 +288,7 @@ impl IncrementalSnapshots {
         let has_others = jobs.len() > 1;
         let Some(job) = jobs.front_mut() else { return };
         let cause = failure.to_string();
-        let (before, since) = job.obstacle.take().unzip();
+        let (before, since) = job.obstacle.take().map(|it| (it.cause, it.since)).unzip();
         if before.as_ref() != Some(&cause) {
             if failure.is_about_access() {
                 warn!(
@@ -301,7 +302,11 @@ impl IncrementalSnapshots {
                 );
             }
         }
-        job.obstacle = Some((cause, since.unwrap_or_else(Instant::now)));
+        job.obstacle = Some(JobObstacle {
+            cause,
+            since: since.unwrap_or_else(Instant::now),
+            is_about_access: failure.is_about_access(),
+        });
         if has_others && job.scan.rows == 0 {
             job.scan.suspend();
             jobs.move_front_to_back();

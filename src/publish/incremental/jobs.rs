@@ -41,7 +41,23 @@ pub(super) struct Job {
     pub(super) is_unlisted: bool,
     /// Why the snapshot is waiting for a retry, and since when it has been waiting.
     #[serde(skip)]
-    pub(super) obstacle: Option<(String, Instant)>,
+    pub(super) obstacle: Option<JobObstacle>,
+}
+
+/// The failure of a snapshot's last attempt.
+pub(super) struct JobObstacle {
+    pub(super) cause: String,
+    pub(super) since: Instant,
+    /// Whether access was denied, which lasts until an operator grants it.
+    pub(super) is_about_access: bool,
+}
+
+impl JobObstacle {
+    /// Returns how long the failure has lasted, if that is known. A snapshot is not retried while another one runs,
+    /// so the lock or transaction that postponed it may be long gone.
+    pub(super) fn waiting_seconds(&self, is_another_running: bool) -> Option<f64> {
+        (self.is_about_access || !is_another_running).then(|| self.since.elapsed().as_secs_f64())
+    }
 }
 
 impl Job {

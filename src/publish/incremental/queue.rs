@@ -608,6 +608,11 @@ impl Queue {
     /// Returns one snapshot status for each table. An ended snapshot shows as running until its end is durable;
     /// `stored` is the number of the newest durable checkpoint.
     pub(super) fn views(&self, stored: u64) -> Vec<TableSnapshot> {
+        let is_running = self
+            .work
+            .jobs
+            .front()
+            .is_some_and(|it| it.obstacle.is_none());
         let jobs = self
             .work
             .jobs
@@ -615,9 +620,9 @@ impl Queue {
             .enumerate()
             .filter(|(index, job)| *index == 0 || !job.is_unlisted || job.obstacle.is_some())
             .map(|(index, job)| match &job.obstacle {
-                Some((cause, since)) => TableSnapshot {
-                    waiting_seconds: Some(since.elapsed().as_secs_f64()),
-                    ..job.view(SnapshotPhase::Waiting, Some(cause))
+                Some(obstacle) => TableSnapshot {
+                    waiting_seconds: obstacle.waiting_seconds(is_running),
+                    ..job.view(SnapshotPhase::Waiting, Some(&obstacle.cause))
                 },
                 None if index == 0 => job.view(SnapshotPhase::Running, None),
                 None => job.view(SnapshotPhase::Queued, None),
