@@ -42,6 +42,7 @@ impl<'a> Image<'a> {
                 details.snapshot = Some(SnapshotRow {
                     place: SnapshotPlace::Incremental,
                     xid: FullXid::ZERO,
+                    time_us: None,
                 });
                 (Operation::Read { new }, None)
             }

@@ -18,6 +18,7 @@ mod others;
 mod ownership;
 mod publication_names;
 mod snapshots;
+mod source_time;
 mod split;
 mod startup;
 mod table_wait;
@@ -55,6 +56,7 @@ pub(crate) use ownership::is_complete;
 pub use ownership::{Own, OwnTables, Ownership};
 pub(crate) use publication_names::PublicationNames;
 pub(crate) use snapshots::{SnapshotLog, SnapshotMembers};
+use source_time::SourceTime;
 pub(crate) use split::TablesReceipt;
 #[cfg(feature = "fuzzing")]
 pub use split::check_tables_record;
@@ -218,6 +220,8 @@ impl OffsetStore {
             self.metadata.snapshots.forget_known();
         }
         self.metadata.drift = Drift::recalled(members);
+        let position = stored.and_then(|stored| stored.position);
+        self.metadata.source_time = SourceTime::recalled(members, position.map(ResumePoint::lsn));
         self.metadata.stamp = self.next_stamp();
         self.metadata.publications = PublicationNames::recalled(members);
     }
@@ -244,6 +248,11 @@ impl OffsetStore {
     /// What later offsets record about the WAL before them.
     pub(crate) fn wal_evidence(&self) -> &EvidenceLog {
         &self.metadata.wal_evidence
+    }
+
+    /// The greatest published source time, from [`OffsetStore::recall`] on.
+    pub(crate) fn source_time(&self) -> &SourceTime {
+        &self.metadata.source_time
     }
 
     /// Whether topics may differ from their tables, from [`OffsetStore::recall`] on.

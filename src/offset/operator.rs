@@ -140,6 +140,8 @@ impl OffsetStore {
         };
         let skips = to.map(ResumePoint::lsn) > loaded.position.map(ResumePoint::lsn);
         if skips {
+            // A killed run may have published some of the skipped changes, with later times.
+            self.metadata.source_time.forget();
             self.metadata.drift.raise(DriftCause::Gap);
         }
     }

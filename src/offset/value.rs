@@ -16,6 +16,7 @@ use super::ownership;
 use super::ownership::{OwnTables, Ownership, Roots};
 use super::publication_names::PublicationNames;
 use super::snapshots::SnapshotLog;
+use super::source_time::SourceTime;
 use super::wal_evidence::EvidenceLog;
 use super::write_requests::WriteRequests;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
@@ -95,6 +96,7 @@ pub(super) struct OffsetMetadata {
     pub(super) horizon: HorizonTracker,
     pub(super) wal_evidence: EvidenceLog,
     pub(super) snapshots: SnapshotLog,
+    pub(super) source_time: SourceTime,
     pub(super) drift: Drift,
     pub(super) stamp: StartStamp,
     pub(super) write_requests: WriteRequests,
@@ -298,6 +300,7 @@ pub(super) fn with_metadata(
         metadata
             .snapshots
             .add_to_offset(&mut draft, at.map(ResumePoint::lsn));
+        metadata.source_time.add_to_offset(&mut draft.members);
     }
     metadata.drift.add_to_offset(&mut draft.members);
     let horizon = at.and_then(|at| metadata.horizon.encode_for_offset(at.lsn()));

@@ -16,7 +16,9 @@ use super::slot_reader::SlotReader;
 use super::startup::{Prepared, Start, prepare};
 use super::stream::RunningStream;
 use super::table_wait::{self, deleted_rows};
-use super::{Recovered, catch_up, drift, publication, slot_creation, snapshot, wal_check};
+use super::{
+    Recovered, catch_up, drift, publication, slot_creation, snapshot, source_time, wal_check,
+};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::losses;
@@ -321,6 +323,7 @@ impl<'c> Attempt<'c> {
             // that an operator prepared.
             ready.pipeline.begin_snapshot().await?;
         }
+        let time_us = source_time::advance_to_server(&ready).await?;
         let created = self.create_slot(&ready, &mut replication, slot).await?;
         let (snapshot, at) = match (created, slot) {
             (Some(created), _) => (Some(created.snapshot_name), created.consistent_point),
@@ -356,6 +359,7 @@ impl<'c> Attempt<'c> {
                 &mut ready,
                 snapshot.as_deref(),
                 at,
+                time_us,
                 &withheld,
             )
             .await?;
@@ -506,6 +510,9 @@ impl<'c> Attempt<'c> {
         let expected = ready
             .slot_confirmed
             .map_or(at.lsn(), |seen| seen.max(at.lsn()));
+        if stored.is_none() {
+            source_time::resume(&ready, expected).await?;
+        }
         let mut source = if self.learned.streaming.is_usable(ready.server.version) {
             let switch = ProtocolSwitch {
                 streaming: self.learned.streaming.clone(),

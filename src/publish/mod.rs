@@ -31,6 +31,7 @@ mod slot_monitor;
 pub(crate) mod slot_owner;
 mod slot_reader;
 mod snapshot;
+mod source_time;
 mod startup;
 mod stream;
 mod supervisor;

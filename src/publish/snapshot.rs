@@ -39,13 +39,14 @@ const METRICS_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// With exactly-once delivery, the rows and that offset are committed in one Kafka transaction if
 /// they fit. The tables with the OIDs `withheld` are left out, and so are those of the initial load, which that
-/// offset owes.
+/// offset owes. `time_us` is the source time of change events.
 pub(super) async fn take(
     context: &Context,
     learned: &mut Learned,
     ready: &mut Prepared,
     snapshot_name: Option<&str>,
     at: ResumePoint,
+    time_us: Option<i64>,
     withheld: &[u32],
 ) -> Result<Option<Stored>, Failure> {
     let connector = &effective_connector(context, ready).await?;
@@ -74,6 +75,7 @@ pub(super) async fn take(
         context.telemetry.snapshot_advanced();
         rows.leave_out(&deferred);
         let mut rows = Box::pin(ChangeRows::new(rows, connector, ready)).await?;
+        rows.snapshot.time_us = time_us;
         rows.snapshot.is_continued = !deferred.is_empty();
         Box::pin(publish(context, learned, ready, &mut rows, (at, None))).await
     } else {

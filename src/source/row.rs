@@ -162,6 +162,8 @@ pub(crate) struct SnapshotRow {
     pub(crate) place: SnapshotPlace,
     /// The newest transaction id that the snapshot could see.
     pub(crate) xid: FullXid,
+    /// `source.ts_us`; `None` for a row that is only previewed or compared.
+    pub(crate) time_us: Option<i64>,
 }
 
 /// Where a row is in its snapshot.

@@ -141,6 +141,7 @@ impl IncrementalSnapshots {
             reader,
             chunk,
             batch_end,
+            time_us: self.store.source_time().greatest_us(),
         };
         let unpublished = pipeline.unpublished_events;
         let outcome = pipeline.read(&mut batch, session, false).await;
@@ -452,6 +453,8 @@ struct ChunkRows<'a, 'c> {
     chunk: &'a mut OutgoingChunk,
     /// The index of the first row that is left to the next batch.
     batch_end: usize,
+    /// The greatest published source time. The rows include every published change, and no later one.
+    time_us: Option<i64>,
 }
 
 impl EventSource for ChunkRows<'_, '_> {
@@ -479,6 +482,7 @@ impl EventSource for ChunkRows<'_, '_> {
             snapshot: Some(SnapshotRow {
                 place: SnapshotPlace::Incremental,
                 xid: FullXid::ZERO,
+                time_us: self.time_us,
             }),
             ..Details::default()
         };

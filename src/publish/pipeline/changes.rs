@@ -100,7 +100,13 @@ impl Pipeline {
         if matches!(&details.snapshot, Some(row) if row.place == SnapshotPlace::Incremental) {
             origin.table = TableIndex::CHUNK;
         }
-        let is_enqueued = match self.enqueue_row(item, details, origin, now)? {
+        let outcome = self.enqueue_row(item, details, origin, now)?;
+        if matches!(outcome, RowOutcome::Enqueued | RowOutcome::Hold(..))
+            && let Some(commit) = item.commit()
+        {
+            self.store.source_time().raise(commit.time_us);
+        }
+        let is_enqueued = match outcome {
             RowOutcome::Dropped => return Ok(false),
             RowOutcome::Hold(parts, ops) => {
                 self.hold(item, parts, origin);

@@ -34,9 +34,11 @@ pub(in crate::records) struct Metadata<'a> {
 }
 
 impl Metadata<'_> {
-    /// When the change was committed, or else read.
+    /// The time of the commit or the snapshot. A non-transactional message has only the time of its conversion.
     pub(super) fn source_us(&self) -> i64 {
-        self.commit.map_or(self.now_us, |commit| commit.time_us)
+        let of_commit = self.commit.map(|commit| commit.time_us);
+        let of_snapshot = self.details.snapshot.and_then(|row| row.time_us);
+        of_commit.or(of_snapshot).unwrap_or(self.now_us)
     }
 
     /// Such a row has neither `source.txId` nor `source.lsn`.

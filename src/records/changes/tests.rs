@@ -179,6 +179,7 @@ fn the_template_writes_what_the_envelope_writes() {
                     place: [SnapshotPlace::LastOfTable, SnapshotPlace::Incremental]
                         [random.usize(..2)],
                     xid: FullXid::new(1 << 33),
+                    time_us: Some(NOW_US - 7_654_321),
                 }),
             };
             let expected = records(&mut general, change, &details);

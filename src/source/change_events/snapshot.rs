@@ -29,6 +29,8 @@ pub(crate) struct ChangeSnapshot {
     has_read_all: bool,
     /// Whether other tables are read later, so that no row of this snapshot is the last.
     pub(crate) is_continued: bool,
+    /// See [`SnapshotRow::time_us`].
+    pub(crate) time_us: Option<i64>,
 }
 
 #[derive(Default)]
@@ -55,6 +57,7 @@ impl ChangeSnapshot {
             yielded: Row::default(),
             has_read_all: false,
             is_continued: false,
+            time_us: None,
         })
     }
 
@@ -147,6 +150,7 @@ impl ChangeSnapshot {
             snapshot: Some(SnapshotRow {
                 place,
                 xid: self.xid,
+                time_us: self.time_us,
             }),
             ..Details::default()
         };

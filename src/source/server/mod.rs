@@ -7,7 +7,7 @@ pub(super) mod synchronous;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::postgres::Session;
+use crate::postgres::{Session, number};
 pub(super) use service::UNMANAGED;
 
 const STANDBY_CANNOT_DECODE: &str = "effective_wal_level is replica on this standby, but logical \
@@ -67,6 +67,24 @@ impl<'a> Server<'a> {
             "SELECT pg_is_in_recovery() AND NOT current_setting('hot_standby_feedback')::boolean";
         let row = self.session.row("read hot_standby_feedback", sql).await?;
         Ok((row.get(0) == Some("t")).then_some(NO_STANDBY_FEEDBACK))
+    }
+
+    /// A time between the commits that the server has and those that follow, in microseconds since the Unix epoch.
+    ///
+    /// A standby lags and has another clock than the commits, so its time is that of the last replayed transaction. If
+    /// it has replayed none since it started, its time is that of the primary's checkpoint.
+    pub(crate) async fn commit_clock_us(self) -> Result<i64, Failure> {
+        let attempt = "read the server's time";
+        let sql = "SELECT (extract(epoch FROM CASE WHEN pg_is_in_recovery() \
+                   THEN pg_last_xact_replay_timestamp() ELSE clock_timestamp() END) * 1000000)::bigint";
+        let row = self.session.row(attempt, sql).await?;
+        if let Some(time_us) = row.get(0) {
+            return number(attempt, time_us);
+        }
+        // A separate statement, because managed services may restrict this function.
+        let sql = "SELECT (extract(epoch FROM checkpoint_time) * 1000000)::bigint \
+                   FROM pg_control_checkpoint()";
+        self.session.number(attempt, sql).await
     }
 
     /// No slot has been sent anything beyond this position.

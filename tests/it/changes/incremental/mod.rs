@@ -10,6 +10,7 @@ mod partition_keys;
 mod requests;
 mod routine;
 mod rule;
+mod source_time;
 mod tables;
 
 use std::collections::BTreeMap;
