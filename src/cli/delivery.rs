@@ -109,6 +109,7 @@ pub(crate) struct VerifyChanges {
     pub(crate) max_deletes: Option<u64>,
     /// For each table whose key has changed, publish a tombstone for each old key, and then a snapshot.
     /// Until the snapshot arrives, a consumer may see live rows deleted.
+    /// A JDBC sink may stop or empty its table. If the consumers were migrated too, use --dismiss instead.
     #[arg(long, requires = "repair")]
     pub(crate) delete_old_keys: bool,
     /// Compare nothing, and clear the warnings that Kafka may lack rows, events or changes, and the marks that

@@ -80,6 +80,7 @@ fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
     init(&scene, &other).expect(0).says(&[
         ".changes_2.SCHEMA",
         "topic.creation.default.cleanup.policy=compact",
+        "docs/change-events-consumers.md",
     ]);
     // A child is listed, because it needs a topic of its own.
     scene.sql("alter table child add primary key (id)");

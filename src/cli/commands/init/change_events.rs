@@ -27,6 +27,9 @@ const MIGRATIONS: &str = "with migration.strategy=snapshot, a table's rows are p
 const RETENTION: &str = "only a compacted or unexpiring topic can be fully verified; for new topics, set \
     topic.creation.default.cleanup.policy=compact or topic.creation.default.retention.ms=-1";
 
+const CONSUMERS: &str = "snapshots and repairs publish rows again, which ClickHouse can ignore and Flink can count \
+    twice; see docs/change-events-consumers.md";
+
 /// librdkafka visits all its partitions for each request, which is noticeable above this many topics.
 const MANY_TABLES: usize = 500;
 
@@ -127,7 +130,7 @@ pub(crate) async fn init_change_events(
     };
     answer(&format!(
         "wrote {file} for the change events of {}\nthe topics are {name}.SCHEMA.TABLE, and the first \
-         start publishes all existing rows\n{method}{transport}{MIGRATIONS}\n{RETENTION}\n{advice}\nNext:\n{preview}  {program} check \
+         start publishes all existing rows\n{method}{transport}{MIGRATIONS}\n{RETENTION}\n{CONSUMERS}\n{advice}\nNext:\n{preview}  {program} check \
          {files}\n  {program} run {files}\n",
         labels(&members, &schemas).join(", ")
     ))?;

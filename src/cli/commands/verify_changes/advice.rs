@@ -28,6 +28,10 @@ const UNMARKED_ROWS: &str =
     "a snapshot of the table would replace records that could be another connector's";
 const LIVE_ROWS: &str = "a consumer that treats an old and a new key as one row sees live rows deleted until \
     the snapshot arrives";
+const JDBC_SINKS: &str = "if this connector unwraps its records, the tombstones of old keys can stop a JDBC sink, \
+    or empty its table if it lags; see docs/change-events-consumers.md#jdbc-sinks\n";
+const REPAIRED_ROWS: &str = "a consumer can ignore a repair's records or count them twice; \
+    see docs/change-events-consumers.md\n";
 
 pub(super) struct Advice<'a> {
     pub(super) outcome: &'a Outcome,
@@ -66,6 +70,7 @@ pub(super) fn shared_topic_risk(outcome: &Outcome, connector: &SourceConnector) 
 impl Advice<'_> {
     pub(super) fn text(&self) -> String {
         [
+            self.consumers(),
             self.nulls(),
             self.shared_topics(),
             self.old_keys().unwrap_or_else(|| self.repair()),
@@ -76,6 +81,13 @@ impl Advice<'_> {
             self.warning(),
         ]
         .concat()
+    }
+
+    fn consumers(&self) -> String {
+        match &self.outcome.repaired {
+            Some(done) if done.rows + done.deletes > 0 => REPAIRED_ROWS.to_owned(),
+            _ => String::new(),
+        }
     }
 
     fn nulls(&self) -> String {
@@ -96,10 +108,12 @@ impl Advice<'_> {
         let report = &self.outcome.report;
         let mut text = String::new();
         let mut may_be_shared = false;
+        let mut rekeyed = Vec::new();
         for (name, table) in &report.tables {
             may_be_shared |= table.repair.may_be_shared || table.risks.unmarked_rows > 0;
             if let Ok(old) = table.deletable_old_keys() {
                 may_be_shared |= old.may_be_shared;
+                rekeyed.push(table_expression(name));
                 let keys = counted(table.old_key_count(), "old key", "old keys");
                 text += &format!("{}: its topic has {keys}", printable(name));
                 if let Some(cause) = &table.without_snapshot {
@@ -130,7 +144,13 @@ impl Advice<'_> {
         if may_be_shared {
             purpose += ", provided that no other connector writes to these topics";
         }
-        Some(text + &advice(&purpose, &self.verify(&self.options.tables, &words)))
+        text += JDBC_SINKS;
+        text += &advice(&purpose, &self.verify(&self.options.tables, &words));
+        text += &advice(
+            "or, if the consumers were migrated too, to keep the old keys and clear the warning",
+            &self.verify(&rekeyed, &["--dismiss"]),
+        );
+        Some(text)
     }
 
     /// For the tables whose old keys were deleted. No comparison shows whether consumers have lost rows by that.

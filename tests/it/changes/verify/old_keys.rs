@@ -94,17 +94,26 @@ fn the_advised_commands_replace_old_keys_in_one_and_in_several_partitions() {
     let mut site = start(scene, worker, connector, &Pauses::new());
     site.deliver("alter table item drop id, add primary key (a, b); alter type mood rename value 'sad' to 'blue'");
 
-    let refused = site
-        .verify(DELETE)
-        .expect(3)
-        .says(&["and 0 deletes", "live rows deleted"]);
+    let refused = site.verify(DELETE).expect(3).says(&[
+        "and 0 deletes",
+        "live rows deleted",
+        "empty its table",
+    ]);
     let output = paste(&refused.stdout, "--delete-old-keys --max-deletes 102");
     assert!(output.contains("103 rows and 102 deletes"), "{output}");
+    assert!(output.contains("change-events-consumers.md"), "{output}");
     assert_eq!(live_keys(&site, "item"), 101);
     assert_eq!(live_keys(&site, "orders"), 2);
     assert_eq!(marks(&mut site), ["item second_snapshot_due"]);
     paste(&output, "--wait");
     assert!(marks(&mut site).is_empty());
+
+    site.deliver("alter table orders rename id to code");
+    let advised = site.verify(&[]).expect(3).says(&["were migrated too"]);
+    assert!(!marks(&mut site).is_empty());
+    paste(&advised.stdout, "--dismiss");
+    assert!(marks(&mut site).is_empty());
+    assert_eq!(live_keys(&site, "orders"), 2);
 }
 
 #[test]
