@@ -24,6 +24,7 @@
 #       collector            what the OpenTelemetry Collector receives spans with; needs Go
 #       watermill            an application with Watermill's outbox, relay, forwarder and consumer; needs Go
 #       wagtail              a Django application with a long history of migrations; needs Python
+#       clickhouse           chdb, an embedded ClickHouse; needs Python
 #       browser              Chromium with its WebDriver, and an accessibility checker
 #       pngquant             shrinks the screenshots
 #       image                buildah, and the packages that the container image's base consists of
@@ -454,6 +455,12 @@ wagtail() {
 
 drivers_for_wagtail() { drivers_for_python "$@"; }
 
+clickhouse() {
+    driver clickhouse pip3 chdb==4.6.0 chdb-core==26.12.0
+}
+
+drivers_for_clickhouse() { drivers_for_python "$@"; }
+
 # See tests/image/stand-ins. What checks the compose file comes with it.
 image() {
     local folder=$cache/image-base base=(libc6 libgcc-s1 libssl3 ca-certificates tzdata)
@@ -539,9 +546,9 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | maintenance | pgvector) "$part" ;;
-        book | pngquant | registry | semver | watermill | wagtail | torture_kafka) "$part" ;;
+        book | pngquant | registry | semver | watermill | wagtail | clickhouse | torture_kafka) "$part" ;;
         kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
         [0-9]*) postgres "$part"; dump_tools "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, wagtail, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
     esac
 done

@@ -10,7 +10,7 @@ mod procedures;
 mod recipes;
 pub(crate) mod references;
 mod regressions;
-mod samples;
+pub(crate) mod samples;
 mod screenshots;
 mod web_ui;
 

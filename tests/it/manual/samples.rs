@@ -21,7 +21,7 @@ const ENVIRONMENT: [(&str, &str); 3] = [
 ];
 
 /// The first code block in `language` on `page`.
-pub(super) fn sample(page: &str, language: &str) -> String {
+pub(crate) fn sample(page: &str, language: &str) -> String {
     let page = read(page);
     let (_, rest) = page.split_once(&format!("```{language}\n")).unwrap();
     rest.split_once("```").unwrap().0.to_owned()

@@ -1,5 +1,6 @@
 //! `walpost verify` for change events.
 
+mod clickhouse;
 mod concurrent;
 mod coverage;
 mod formats;
