@@ -15,7 +15,7 @@ use super::credentials::{IAM_INVALID, IAM_UNAVAILABLE};
 use super::errors::log_code;
 use super::{Acknowledged, Rebootstrap, RebootstrapContext, UNCONFIRMED, classify, code_of};
 use crate::common::error::Class;
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{CodedMessage, LogCode, warn};
 use crate::common::redact::redact;
 
 /// The latest connection error of a client. librdkafka retries these internally and does not return
@@ -38,6 +38,7 @@ struct RecentErrors {
 #[derive(Debug, Clone)]
 struct LatestError {
     code: RDKafkaErrorCode,
+    logged_as: LogCode,
     text: String,
     since: Instant,
 }
@@ -78,13 +79,19 @@ impl ClientErrors {
             Some(latest) if latest.code == code => {
                 tracing::debug!("kafka: {text}");
                 text.clone_into(&mut latest.text);
+                latest.logged_as = logged_as;
             }
             _ => {
                 warn!(logged_as, "kafka: {text}");
                 let known = recent.error.as_ref();
                 let since = known.map_or_else(Instant::now, |latest| latest.since);
                 let text = text.to_owned();
-                recent.error = Some(LatestError { code, text, since });
+                recent.error = Some(LatestError {
+                    code,
+                    logged_as,
+                    text,
+                    since,
+                });
             }
         }
     }
@@ -101,11 +108,11 @@ impl ClientErrors {
     }
 
     /// The latest error message, and the time since the first error after the last success.
-    pub(crate) fn current(&self) -> Option<(String, Duration)> {
-        self.lock()
-            .error
-            .as_ref()
-            .map(|latest| (latest.text.clone(), latest.since.elapsed()))
+    pub(crate) fn current(&self) -> Option<(CodedMessage, Duration)> {
+        let recent = self.lock();
+        let latest = recent.error.as_ref()?;
+        let message = CodedMessage::new(latest.logged_as, &latest.text);
+        Some((message, latest.since.elapsed()))
     }
 
     /// The latest error message, or else the latest disconnect or request timeout.
@@ -298,7 +305,8 @@ mod tests {
             &error,
             &format!("{NO_TOKEN}: {{\"echo\": \"secret\"}}"),
         );
-        let (text, _) = errors.current().unwrap();
+        let (CodedMessage { code, text }, _) = errors.current().unwrap();
+        assert_eq!(code, LogCode::CredentialsUnavailable);
         assert!(!text.contains("secret"), "{text}");
         assert!(errors.config_error().is_none(), "it is asked again");
     }
@@ -356,10 +364,10 @@ mod tests {
         assert_eq!(errors.current(), None);
         errors.record(RDKafkaErrorCode::Authentication, "bad password");
         errors.record(RDKafkaErrorCode::AllBrokersDown, "all brokers are down");
-        assert_eq!(errors.current().unwrap().0, "bad password");
+        assert_eq!(errors.current().unwrap().0.text, "bad password");
         assert!(errors.config_error().is_some());
         errors.record(RDKafkaErrorCode::BrokerTransportFailure, "refused");
-        assert_eq!(errors.current().unwrap().0, "refused");
+        assert_eq!(errors.current().unwrap().0.text, "refused");
         assert!(errors.config_error().is_none(), "it passes by itself");
         errors.clear();
         assert_eq!(errors.current(), None);

@@ -13,6 +13,7 @@ use super::source::SourceFigures;
 use super::source_board::{SourceBoard, Stage};
 use super::unresolved::{Attempt, UnresolvedError};
 use crate::common::error::Class;
+use crate::common::log::{CodedMessage, LogCode};
 
 /// A connector's most recent error, as `/status` shows it.
 #[derive(Debug, Clone)]
@@ -37,6 +38,8 @@ pub(super) struct Board {
     acknowledged: u64,
     delivery: StallTimer,
     last_error: Option<LastError>,
+    /// The log code of the latest state that has an error. [`State`] is public, and cannot hold it.
+    pub(super) error_code: LogCode,
     pub(super) unresolved: Option<UnresolvedError>,
     blocked: Option<BlockedAggregates>,
     pub(super) dead_letter_count: DeadLetterCount,
@@ -66,6 +69,7 @@ impl Board {
             acknowledged: 0,
             delivery: StallTimer::default(),
             last_error: None,
+            error_code: LogCode::TransientError,
             unresolved: None,
             blocked: None,
             dead_letter_count: Default::default(),
@@ -151,7 +155,7 @@ impl Board {
             (State::Streaming | State::Snapshotting, State::Retrying { error, .. }) => {
                 let earlier = self.unresolved.take();
                 self.unresolved = Some(UnresolvedError {
-                    error: error.clone(),
+                    error: CodedMessage::new(self.error_code, error),
                     since: earlier.map_or(now.monotonic, |earlier| earlier.since),
                     at: now.monotonic,
                     progress: *self.source.positions(),
@@ -289,6 +293,12 @@ impl Board {
 
     pub(super) fn state_age(&self, now: Now) -> Duration {
         now.since(self.state_since)
+    }
+
+    /// The text and log code of the last error, unless that error was only counted.
+    pub(super) fn last_message(&self) -> Option<CodedMessage> {
+        let text = self.last_error()?.text.as_ref()?;
+        Some(CodedMessage::new(self.error_code, text))
     }
 
     pub(super) fn last_error(&self) -> Option<&LastError> {

@@ -60,7 +60,7 @@ impl ConcernKind {
         )
     }
 
-    pub(super) fn code(self) -> LogCode {
+    pub(crate) fn code(self) -> LogCode {
         match self {
             Self::ExposedColumn => LogCode::ColumnExposed,
             Self::UnknownTable => LogCode::TablePartitionUnknown,

@@ -158,18 +158,18 @@ pub(crate) fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
         }
         State::Standby { .. } => {}
         State::Reconciling => {}
-        State::Paused => reasons.extend(board.source.known_troubles().map(str::to_owned)),
+        State::Paused => reasons.extend(board.source.known_troubles()),
         State::Snapshotting | State::Streaming => {
             stalls(&board, now, &mut reasons);
             let unresolved = board.unresolved.as_ref();
-            reasons.extend(unresolved.map(|it| format!("no progress since: {}", it.error)));
+            reasons.extend(unresolved.map(|it| format!("no progress since: {}", it.error.text)));
         }
         State::Starting if board.source.waits_for_table() => {
             reasons.push("waiting for a table that can be published".to_owned());
         }
         State::Starting => {
             reasons.push(starting(reporter, &board));
-            reasons.extend(board.source.known_troubles().map(str::to_owned));
+            reasons.extend(board.source.known_troubles());
         }
         State::Retrying { error, attempt, .. } => {
             reasons.push(format!("waiting for attempt {attempt} after: {error}"));
@@ -220,7 +220,7 @@ fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
             "{} for {} s: {}",
             stall.subject(),
             now.since(stall.since).as_secs(),
-            stall.cause
+            stall.cause.text
         )
     }));
     let waited = board.undelivered_for(now);
@@ -298,7 +298,7 @@ fn stalls(board: &Board, now: Now, reasons: &mut Vec<String>) {
         ));
         reasons.extend(board.source.standby_wait.clone());
     }
-    reasons.extend(board.source.known_troubles().map(str::to_owned));
+    reasons.extend(board.source.known_troubles());
     if reasons.is_empty() {
         reasons.extend(growing_lag(board, now));
     }

@@ -1,5 +1,6 @@
 use super::*;
 use crate::common::error::Class;
+use crate::common::log::{LogCode, OngoingError};
 use crate::common::lsn::Lsn;
 use crate::observability::reports::{
     About, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, Trouble,
@@ -440,13 +441,14 @@ fn a_lost_slot_makes_it_unready() {
 #[test]
 fn a_known_trouble_makes_it_unready_until_it_is_over_or_a_new_attempt_begins() {
     let (reporter, now) = reporter();
-    let trouble = || Some("the publication does not publish inserts".to_owned());
+    let text = "the publication does not publish inserts";
+    let trouble = || Some(OngoingError::new(LogCode::TableNotPublished, text));
     reporter.board().state(State::Streaming, now);
     reporter
         .board()
         .source
         .trouble(Trouble::Publication, trouble());
-    assert_eq!(not_ready(&reporter, now), Vec::from_iter(trouble()));
+    assert_eq!(not_ready(&reporter, now), [text]);
     reporter.board().source.trouble(Trouble::Publication, None);
     assert!(not_ready(&reporter, now).is_empty());
     reporter
@@ -513,6 +515,7 @@ fn a_cause_stays_until_delivery_makes_progress_or_nothing_is_left() {
         ("idle, without a sample", 11, 1_000, 0, false, None, true),
     ] {
         let (reporter, start) = reporter();
+        reporter.board().error_code = LogCode::KafkaAclMissing;
         let is_named = |now| {
             let shown = format!("{:?}", obstacles(&reporter, &reporter.board(), now));
             let is_named = shown.contains("topic t") && shown.contains("grant the permission");

@@ -33,6 +33,7 @@ mod process;
 mod proof;
 mod recent;
 mod reconciliation;
+mod remedies;
 mod reports;
 mod role;
 mod series;
@@ -69,6 +70,7 @@ pub(crate) use obstacles::Obstacle;
 pub use process::Observability;
 pub(crate) use proof::{LossCause, LossCauseStatus, UnverifiedReport, VerificationReport};
 pub(crate) use recent::RecentActivity;
+pub(crate) use remedies::corrective_action;
 pub use reports::{
     About, Awaited, Backlog, Direction, Progress, Queue, SAMPLE_INTERVAL, ServerHealth,
     SnapshotView, State, Trouble,

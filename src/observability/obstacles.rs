@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::board::Board;
 use super::clock::Now;
+use super::remedies::{self, SINK_TOPIC_REMEDY};
 use super::reports::{Awaited, State, Trouble};
 use super::source_board::REGISTRY_WAIT;
 use super::telemetry::Reporter;
 use super::unresolved::SETTLED;
-use crate::common::error::Class;
+use crate::common::log::{CodedMessage, LogCode};
 
 /// The shortest wait that the status shows as an obstacle. Shorter waits are normal.
 const NOTICEABLE: Duration = Duration::from_secs(3);
@@ -35,12 +36,8 @@ const ATTEMPT_REMEDY: &str =
 const SETUP_REMEDY: &str = "the connector continues once the reported problem is fixed; a new slot \
                         captures no change from before its creation has finished";
 
-const TOPIC_REMEDY: &str = "create the topic, and delivery resumes automatically; or set \
-                        topic.creation.default.partitions and topic.creation.default.replication.factor, \
-                        and restart the process if they are in a file";
 const LOOKUP_REMEDY: &str = "if the topic does not exist, create it or set topic.creation.*; otherwise \
                          check the brokers in bootstrap.servers";
-const SINK_TOPIC_REMEDY: &str = "create the topic, or correct its name in topics or topics.regex; a source may also create it with its first event";
 
 /// The title of the only obstacle that does not block delivery. The text must not change, because
 /// it also identifies the obstacle in the status of a worker that runs another release.
@@ -48,21 +45,6 @@ const UNCOVERED_TABLES: &str = "the publication does not cover the selected tabl
 const TABLES_REMEDY: &str = "this does not stop the stream, but changes may be missing until you apply the \
                          remedy that the warning names; a fix in the database is noticed within 10 s, \
                          and a changed connector file needs a restart of the process";
-
-/// Pairs of a phrase and a remedy. If an obstacle's cause contains the phrase, that remedy replaces
-/// the general one.
-const SPECIFIC: [(&str, &str); 3] = [
-    ("create the topic, set topic.creation", TOPIC_REMEDY),
-    (
-        "; grant ",
-        "grant the permission that the error names; delivery then resumes automatically",
-    ),
-    (
-        "advertised.listeners",
-        "start the broker if it is down; otherwise set its advertised.listeners to an address that \
-         this host can reach, or check the network and bootstrap.servers",
-    ),
-];
 
 /// A condition that keeps a connector from delivering events, or soon will, as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -75,40 +57,54 @@ pub(crate) struct Obstacle {
     pub(crate) cause: Option<String>,
     /// What an operator can do about the obstacle.
     pub(crate) remedy: String,
+    /// The log code of the cause. Workers before 0.7.0 send none.
+    pub(crate) code: Option<LogCode>,
 }
 
 impl Obstacle {
-    fn new(what: &str, lasted: Duration, cause: Option<&str>, remedy: &'static str) -> Self {
+    fn new(what: &str, code: LogCode, remedy: &str) -> Self {
         Self {
             what: what.to_owned(),
-            seconds: Some(lasted.as_secs_f64()),
-            cause: cause.map(str::to_owned),
+            seconds: None,
+            cause: None,
             remedy: remedy.to_owned(),
+            code: Some(code),
         }
+    }
+
+    fn lasting(self, lasted: Duration) -> Self {
+        let seconds = Some(lasted.as_secs_f64());
+        Self { seconds, ..self }
+    }
+
+    fn caused_by(self, cause: &str) -> Self {
+        let cause = Some(cause.to_owned());
+        Self { cause, ..self }
+    }
+
+    /// Explains a wait by the `error` that the connector retries, if there is one. The error's code
+    /// replaces that of the wait, and so does its remedy if the code has one.
+    fn retrying(mut self, error: Option<&CodedMessage>, reporter: &Reporter) -> Self {
+        let Some(error) = error else {
+            return self;
+        };
+        self.code = Some(error.code);
+        if let Some(remedy) = remedies::while_retrying(error.code, reporter.about.direction) {
+            self.remedy = remedy;
+        }
+        self.caused_by(&error.text)
     }
 
     pub(crate) fn blocks_delivery(&self) -> bool {
         self.what != UNCOVERED_TABLES
-    }
-
-    /// Creates an obstacle that the connector retries automatically. It gets the `general` remedy
-    /// unless [`SPECIFIC`] has one for `cause`.
-    fn retried(what: &str, lasted: Duration, cause: Option<&str>, general: &'static str) -> Self {
-        let mut specific = SPECIFIC.iter();
-        let specific = specific.find(|(phrase, _)| cause.is_some_and(|it| it.contains(phrase)));
-        Self::new(what, lasted, cause, specific.map_or(general, |it| it.1))
     }
 }
 
 /// Creates the obstacle for an unresponsive connector thread. `silence` is the message of the
 /// liveness check.
 pub(super) fn stuck(silence: String) -> Obstacle {
-    Obstacle {
-        what: silence,
-        seconds: None,
-        cause: None,
-        remedy: "restart the process; nothing is lost".to_owned(),
-    }
+    let remedy = "restart the process; nothing is lost";
+    Obstacle::new(&silence, LogCode::ConnectorUnresponsive, remedy)
 }
 
 /// Returns the conditions that currently hold up a connector, the most severe first.
@@ -119,13 +115,9 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
             class,
             error: Some(error),
         } => {
-            let lasted = board.state_age(now);
-            found.push(Obstacle::new(
-                "stopped",
-                lasted,
-                Some(error),
-                remedy_after_failure(*class),
-            ));
+            let remedy = remedies::after_failure(board.error_code, *class);
+            let stopped = Obstacle::new("stopped", board.error_code, &remedy);
+            found.push(stopped.lasting(board.state_age(now)).caused_by(error));
         }
         State::Stopped { .. } | State::Standby { .. } | State::Stopping | State::Reconciling => {
             return found;
@@ -133,38 +125,38 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
         State::Retrying { error, .. } => {
             let lasted = board.interrupted_for(now).max(board.undelivered_for(now));
             let unresolved = board.unresolved.as_ref().map(|it| it.age(now));
-            found.push(interrupted(
-                lasted.max(unresolved.unwrap_or_default()),
-                error,
-            ));
+            let lasted = lasted.max(unresolved.unwrap_or_default());
+            let error = CodedMessage::new(board.error_code, error);
+            found.push(interrupted(reporter, lasted, &error));
         }
         State::Starting if board.source.waits_for_table() => {}
         State::Starting => {
             let is_new = board.unresolved.is_none() || board.state_age(now) > SETTLED;
             found.extend(starting(reporter, board, now).filter(|_| is_new));
-            found.extend(unresolved(board, now));
+            found.extend(unresolved(reporter, board, now));
         }
         State::Snapshotting | State::Streaming if reporter.about.slot.is_none() => {
-            found.extend(unapplied(board, now).or_else(|| unresolved(board, now)));
-            found.extend(board.sink.missing_topics.iter().map(|cause| Obstacle {
-                what: "a topic is missing".to_owned(),
-                seconds: None,
-                cause: Some(cause.clone()),
-                remedy: SINK_TOPIC_REMEDY.to_owned(),
+            found.extend(
+                unapplied(reporter, board, now).or_else(|| unresolved(reporter, board, now)),
+            );
+            found.extend(board.sink.missing_topics.iter().map(|cause| {
+                Obstacle::new(
+                    "a topic is missing",
+                    LogCode::TopicMissing,
+                    SINK_TOPIC_REMEDY,
+                )
+                .caused_by(cause)
             }));
             let stalls = board.sink.stalls.iter().take(super::stalls::SHOWN);
             found.extend(stalls.map(|stall| {
-                Obstacle::new(
-                    &stall.subject(),
-                    now.since(stall.since),
-                    Some(&stall.cause),
-                    ATTEMPT_REMEDY,
-                )
+                Obstacle::new(&stall.subject(), LogCode::SinkStalled, ATTEMPT_REMEDY)
+                    .lasting(now.since(stall.since))
+                    .retrying(Some(&stall.cause), reporter)
             }));
         }
         State::Snapshotting | State::Streaming => {
             found.extend(waits(reporter, board, now));
-            found.extend(unresolved(board, now));
+            found.extend(unresolved(reporter, board, now));
         }
         State::Paused => {}
     }
@@ -172,57 +164,55 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
     found
 }
 
-fn interrupted(lasted: Duration, error: &str) -> Obstacle {
-    Obstacle::retried("interrupted", lasted, Some(error), ATTEMPT_REMEDY)
+fn interrupted(reporter: &Reporter, lasted: Duration, error: &CodedMessage) -> Obstacle {
+    Obstacle::new("interrupted", error.code, ATTEMPT_REMEDY)
+        .lasting(lasted)
+        .retrying(Some(error), reporter)
 }
 
-fn unresolved(board: &Board, now: Now) -> Option<Obstacle> {
+fn unresolved(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     let unresolved = board.unresolved.as_ref()?;
-    Some(interrupted(unresolved.age(now), &unresolved.error))
+    Some(interrupted(
+        reporter,
+        unresolved.age(now),
+        &unresolved.error,
+    ))
 }
 
-/// Returns the remedy for a connector that an error of `class` has stopped.
-fn remedy_after_failure(class: Option<Class>) -> &'static str {
-    match class {
-        Some(Class::Retriable) => {
-            "retries are exhausted: fix the reported problem, then restart the connector"
-        }
-        Some(Class::Poison) => {
-            "a poison event blocks the connector: apply the remedy in the message, then restart the connector"
-        }
-        Some(Class::Gap) => {
-            "events may be missing: choose a recovery from the message, then restart the \
-             connector"
-        }
-        Some(Class::Internal) => {
-            "restart the connector; if that does not help, report the message with the log around it"
-        }
-        Some(Class::Config) | None => "fix the reported problem, then restart the connector",
-    }
+fn kafka_wait(what: &str) -> Obstacle {
+    Obstacle::new(what, LogCode::KafkaAwaited, KAFKA_REMEDY)
+}
+
+fn postgres_wait(what: &str) -> Obstacle {
+    Obstacle::new(what, LogCode::PostgresAwaited, POSTGRES_REMEDY)
+}
+
+fn offset_wait(what: &str) -> Obstacle {
+    Obstacle::new(what, LogCode::OffsetAwaited, OFFSETS_REMEDY)
 }
 
 fn starting(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     let lasted = board.interrupted_for(now);
-    let (what, remedy) = match board.source.awaited() {
-        Awaited::Postgres => ("starting, waiting for postgres", POSTGRES_REMEDY),
-        Awaited::Kafka => ("starting, waiting for kafka", KAFKA_REMEDY),
-        Awaited::Offsets if reporter.about.offsets.starts_with("topic") => (
-            "starting, waiting for kafka to return the stored offset",
-            KAFKA_REMEDY,
-        ),
-        Awaited::Offsets => ("starting, waiting for the stored offset", OFFSETS_REMEDY),
+    let wait = match board.source.awaited() {
+        Awaited::Postgres => postgres_wait("starting, waiting for postgres"),
+        Awaited::Kafka => kafka_wait("starting, waiting for kafka"),
+        Awaited::Offsets if reporter.about.has_offsets_topic() => {
+            kafka_wait("starting, waiting for kafka to return the stored offset")
+        }
+        Awaited::Offsets => offset_wait("starting, waiting for the stored offset"),
     };
-    let cause = board.last_error().and_then(|last| last.text.as_deref());
-    (lasted >= NOTICEABLE).then(|| Obstacle::retried(what, lasted, cause, remedy))
+    let wait = wait.retrying(board.last_message().as_ref(), reporter);
+    (lasted >= NOTICEABLE).then(|| wait.lasting(lasted))
 }
 
-fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
+fn unapplied(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     let lasted = board.undelivered_for(now);
-    let recent = board
+    let is_recent = board
         .last_error()
-        .filter(|last| now.since(last.at) <= lasted);
-    let unresolved = board.unresolved.as_ref().map(|it| it.error.as_str());
-    let cause = recent.and_then(|last| last.text.as_deref()).or(unresolved);
+        .is_some_and(|last| now.since(last.at) <= lasted);
+    let recent = board.last_message().filter(|_| is_recent);
+    let unresolved = board.unresolved.as_ref().map(|it| &it.error);
+    let error = recent.as_ref().or(unresolved);
     let (what, remedy) = match board.sink.backlog_now() {
         Some(_) => (
             "records are pending, and none is being applied",
@@ -233,51 +223,45 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
             ANSWERS_REMEDY,
         ),
     };
-    (lasted >= NOTICEABLE).then(|| Obstacle::retried(what, lasted, cause, remedy))
+    let wait = Obstacle::new(what, LogCode::SinkStalled, remedy).retrying(error, reporter);
+    (lasted >= NOTICEABLE).then(|| wait.lasting(lasted))
 }
 
 /// Returns what a running source is waiting for: the schema registry, Kafka, the offset store or
 /// Postgres. Only the first of these waits is reported, because it causes the later ones.
 fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     if board.source.waits_for_registry {
-        return Some(Obstacle::new(
-            REGISTRY_WAIT,
-            board.undelivered_for(now),
-            None,
-            REGISTRY_REMEDY,
-        ));
+        let wait = Obstacle::new(REGISTRY_WAIT, LogCode::RegistryUnreachable, REGISTRY_REMEDY);
+        return Some(wait.lasting(board.undelivered_for(now)));
     }
-    let kafka = board.source.trouble_with(Trouble::Kafka).map(without_time);
+    let kafka = board.source.trouble_with(Trouble::Kafka);
     // Without an error of its own, a young attempt most likely waits for what ended the last one.
     if kafka.is_none() && board.unresolved.is_some() && board.state_age(now) <= SETTLED {
         return None;
     }
-    let lookup = board
-        .source
-        .awaited_topic
-        .as_ref()
-        .map(|topic| format!("topic {topic:?} has not been found yet"));
-    let delivery = match (kafka, lookup.as_deref()) {
-        (None, Some(lookup)) => ("waiting for kafka", Some(lookup), LOOKUP_REMEDY),
-        _ => ("waiting for kafka", kafka, KAFKA_REMEDY),
+    let delivery = match (kafka, &board.source.awaited_topic) {
+        (None, Some(topic)) => {
+            Obstacle::new("waiting for kafka", LogCode::TopicAwaited, LOOKUP_REMEDY)
+                .caused_by(&format!("topic {topic:?} has not been found yet"))
+        }
+        _ => kafka_wait("waiting for kafka").retrying(kafka, reporter),
     };
-    let stored = if reporter.about.offsets.starts_with("topic") {
-        ("waiting for kafka to store the offset", kafka, KAFKA_REMEDY)
+    let stored = if reporter.about.has_offsets_topic() {
+        kafka_wait("waiting for kafka to store the offset").retrying(kafka, reporter)
     } else {
-        ("waiting for the offset to be stored", None, OFFSETS_REMEDY)
+        offset_wait("waiting for the offset to be stored")
     };
-    let starved = match board.source.standby_wait.as_deref() {
-        Some(cause) => ("postgres waits for a standby", Some(cause), STANDBY_REMEDY),
-        None if matches!(board.current_state(), State::Snapshotting) => (
+    let starved = match &board.source.standby_wait {
+        Some(cause) => {
+            let what = "postgres waits for a standby";
+            Obstacle::new(what, LogCode::ReplicaAwaited, STANDBY_REMEDY).caused_by(cause)
+        }
+        None if matches!(board.current_state(), State::Snapshotting) => Obstacle::new(
             "the snapshot waits for postgres",
-            None,
+            LogCode::PostgresAwaited,
             "resumes automatically; look for a slow query or a lock in pg_stat_activity",
         ),
-        None => (
-            "postgres is ahead, and nothing arrives from it",
-            None,
-            POSTGRES_REMEDY,
-        ),
+        None => postgres_wait("postgres is ahead, and nothing arrives from it"),
     };
     let candidates = [
         (board.undelivered_for(now), delivery),
@@ -287,14 +271,8 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     let mut lasting = candidates
         .into_iter()
         .filter(|(lasted, _)| *lasted >= NOTICEABLE);
-    let (lasted, (what, cause, remedy)) = lasting.next()?;
-    Some(Obstacle::retried(what, lasted, cause, remedy))
-}
-
-/// Removes the suffix " (for …)" from a Kafka error, because an obstacle shows its duration
-/// separately.
-fn without_time(text: &str) -> &str {
-    text.rsplit_once(" (for ").map_or(text, |(text, _)| text)
+    let (lasted, wait) = lasting.next()?;
+    Some(wait.lasting(lasted))
 }
 
 /// Returns the obstacles that concern a source's replication slot or publication.
@@ -313,12 +291,8 @@ fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
         ),
     ];
     let known = known.into_iter().filter_map(|(trouble, what, remedy)| {
-        Some(Obstacle {
-            what: what.to_owned(),
-            seconds: None,
-            cause: Some(board.source.trouble_with(trouble)?.to_owned()),
-            remedy: remedy.to_owned(),
-        })
+        let cause = board.source.trouble_with(trouble)?;
+        Some(Obstacle::new(what, cause.code, remedy).caused_by(&cause.text))
     });
     let sample = board.source.fresh_sample(now);
     let lost = sample
@@ -329,6 +303,7 @@ fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
             cause: sample.invalidation_reason.clone(),
             remedy: "events may be missing; see docs/troubleshooting.md#gaps-exit-code-3"
                 .to_owned(),
+            code: Some(LogCode::SlotInvalidated),
         });
     lost.into_iter().chain(known).collect()
 }

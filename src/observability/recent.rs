@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::clock::Now;
 use super::proof::VerificationReport;
-use super::reports::State;
-use crate::common::error::Class;
+use crate::common::log::LogCode;
 use crate::common::redact::redact;
 
 const MAX_ENTRIES: usize = 20;
@@ -43,25 +42,8 @@ impl ActivityLog {
         self.0.truncate(MAX_ENTRIES);
     }
 
-    fn add_error(&mut self, class: Option<Class>, text: &str) {
-        let runbook = match class {
-            Some(Class::Poison) => "docs/troubleshooting.md#poison-events-exit-code-4",
-            Some(Class::Gap) => "docs/troubleshooting.md#gaps-exit-code-3",
-            _ => "docs/troubleshooting.md#symptoms",
-        };
-        self.add("error", text, runbook);
-    }
-
-    /// Adds the error that has put a connector into `state`, if there is one.
-    pub(super) fn add_error_of(&mut self, state: &State) {
-        match state {
-            State::Retrying { error, .. } => self.add_error(None, error),
-            State::Stopped {
-                class,
-                error: Some(error),
-            } => self.add_error(*class, error),
-            _ => {}
-        }
+    pub(super) fn add_error(&mut self, code: LogCode, text: &str) {
+        self.add("error", text, &code.runbook());
     }
 
     pub(super) fn add_recovery(&mut self, cause: &str, published_rows: u64) {
@@ -102,7 +84,7 @@ mod tests {
         let mut recent = ActivityLog::default();
         recent.add("recovery", "slot_missing", "docs/recovery.md");
         for _ in 0..100 {
-            recent.add_error(None, "refused");
+            recent.add_error(LogCode::KafkaUnreachable, "refused");
         }
         let texts = |recent: &ActivityLog| -> Vec<String> {
             let list = recent.list(Now::read()).into_iter();
@@ -110,7 +92,7 @@ mod tests {
         };
         assert_eq!(texts(&recent), ["refused", "slot_missing"]);
         for number in 0..100 {
-            recent.add_error(Some(Class::Poison), &number.to_string());
+            recent.add_error(LogCode::PoisonEvent, &number.to_string());
         }
         assert_eq!(texts(&recent).len(), MAX_ENTRIES);
         assert_eq!(texts(&recent)[0], "99");

@@ -45,6 +45,11 @@ pub struct About {
 }
 
 impl About {
+    /// Whether the offsets are stored in Kafka. The first word of `offsets` is the kind of store.
+    pub(super) fn has_offsets_topic(&self) -> bool {
+        self.offsets.starts_with("topic")
+    }
+
     /// Whether the connector delivers events, as sources and sinks do and reconciliations do not.
     pub(super) fn moves_events(&self) -> bool {
         self.direction != Direction::Reconciliation
@@ -89,6 +94,17 @@ pub enum State {
         /// The message of the error that has stopped the connector, if any.
         error: Option<String>,
     },
+}
+
+impl State {
+    /// The error that has put the connector into this state.
+    pub(super) fn error(&self) -> Option<&str> {
+        match self {
+            State::Retrying { error, .. } => Some(error),
+            State::Stopped { error, .. } => error.as_deref(),
+            _ => None,
+        }
+    }
 }
 
 /// The system that a [starting](State::Starting) connector is waiting for.

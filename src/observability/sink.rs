@@ -9,6 +9,7 @@ use super::clock::Now;
 use super::reports::Backlog;
 use super::series::Series;
 use super::stalls::{SinkStall, StallStatus};
+use crate::common::log::{CodedMessage, LogCode};
 use crate::common::redact::redact;
 
 /// The counters and gauges that a sink connector sets directly. Each field is a member of `/status`
@@ -36,7 +37,7 @@ pub(super) struct SinkBoard {
     pub(super) missing_topics: Option<String>,
     /// The reasons why the sink's read model may be wrong, although its events are applied without
     /// errors.
-    pub(super) warnings: Vec<String>,
+    pub(super) warnings: Vec<CodedMessage>,
 }
 
 /// The members of a sink connector in `/status`.
@@ -53,6 +54,9 @@ pub(crate) struct SinkStatus {
     /// The reasons why the sink's read model may be wrong, although its events are applied without
     /// errors.
     pub(crate) warnings: Vec<String>,
+    /// The log code of each of the `warnings`. Workers before 0.7.0 send none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warning_codes: Vec<LogCode>,
 }
 
 impl SinkBoard {
@@ -84,7 +88,8 @@ impl SinkStatus {
             oldest_waiting_seconds: backlog.map(|backlog| backlog.oldest.as_secs()),
             figures: Some(board.figures.clone()),
             stalls: board.stalls.iter().map(|stall| stall.status(now)).collect(),
-            warnings: warnings.map(|it| redact(it).into_owned()).collect(),
+            warnings: warnings.map(|it| redact(&it.text).into_owned()).collect(),
+            warning_codes: board.warnings.iter().map(|it| it.code).collect(),
         }
     }
 

@@ -7,6 +7,7 @@ use super::reports::Backlog;
 use super::sink::SinkFigures;
 use super::stalls::SinkStall;
 use super::telemetry::Telemetry;
+use crate::common::log::CodedMessage;
 
 impl Telemetry {
     /// Changes a sink's counters and gauges. `update` runs under a lock, and must not call [`Telemetry`].
@@ -33,7 +34,7 @@ impl Telemetry {
 
     /// Replaces the reasons why a sink's read model may be wrong, although its events are applied
     /// without errors.
-    pub(crate) fn warnings(&self, warnings: Vec<String>) {
+    pub(crate) fn warnings(&self, warnings: Vec<CodedMessage>) {
         self.reporter.board().sink.warnings = warnings;
     }
 

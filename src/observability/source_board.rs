@@ -10,6 +10,7 @@ use super::delivery_progress::DeliveryProgress;
 use super::reports::{
     Awaited, Lag, Progress, Queue, SAMPLE_INTERVAL, ServerHealth, SnapshotView, State, Trouble,
 };
+use crate::common::log::{CodedMessage, OngoingError};
 use crate::common::lsn::Lsn;
 
 /// The age at which a [`ServerHealth`] sample expires, so that its values count as unknown.
@@ -109,7 +110,7 @@ pub(super) struct SourceBoard {
     /// The topic that must become available before a source can send its next record.
     pub(super) awaited_topic: Option<String>,
     pub(super) concerns: Concerns,
-    troubles: BTreeMap<Trouble, String>,
+    troubles: BTreeMap<Trouble, OngoingError>,
     /// Whether a record has waited unusually long for a schema id from the registry.
     pub(super) waits_for_registry: bool,
     /// Why Postgres withholds changes until a standby has them.
@@ -233,15 +234,15 @@ impl SourceBoard {
         self.awaited
     }
 
-    pub(super) fn trouble(&mut self, with: Trouble, text: Option<String>) {
-        match text {
-            Some(text) => self.troubles.insert(with, text),
+    pub(super) fn trouble(&mut self, with: Trouble, error: Option<OngoingError>) {
+        match error {
+            Some(error) => self.troubles.insert(with, error),
             None => self.troubles.remove(&with),
         };
     }
 
-    pub(super) fn trouble_with(&self, with: Trouble) -> Option<&str> {
-        self.troubles.get(&with).map(String::as_str)
+    pub(super) fn trouble_with(&self, with: Trouble) -> Option<&CodedMessage> {
+        self.troubles.get(&with).map(|it| &it.message)
     }
 
     pub(super) fn server(&mut self, sample: Option<ServerHealth>, now: Now) {
@@ -375,10 +376,10 @@ impl SourceBoard {
         self.snapshot
     }
 
-    pub(super) fn known_troubles(&self) -> impl Iterator<Item = &str> {
-        let registry = self.waits_for_registry.then_some(REGISTRY_WAIT);
+    pub(super) fn known_troubles(&self) -> impl Iterator<Item = String> {
+        let registry = self.waits_for_registry.then(|| REGISTRY_WAIT.to_owned());
         registry
             .into_iter()
-            .chain(self.troubles.values().map(String::as_str))
+            .chain(self.troubles.values().map(ToString::to_string))
     }
 }

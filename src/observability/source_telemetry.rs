@@ -13,6 +13,7 @@ use super::proof::{LossCause, VerificationReport};
 use super::reports::{Awaited, Progress, Queue, ServerHealth, SnapshotView, Trouble};
 use super::source::SourceFigures;
 use super::telemetry::Telemetry;
+use crate::common::log::{LogCode, OngoingError};
 
 impl Telemetry {
     /// Changes a source's counters and gauges. `update` runs under a lock, and must not call [`Telemetry`].
@@ -68,7 +69,18 @@ impl Telemetry {
     /// Reports a problem that makes a source unready without stopping it; a `text` of `None` clears
     /// the problem. The next start clears all problems but [`Trouble::Slot`].
     pub fn trouble(&self, with: Trouble, text: Option<String>) {
-        self.reporter.board().source.trouble(with, text);
+        let code = match with {
+            Trouble::Publication => LogCode::TableNotPublished,
+            Trouble::Kafka => LogCode::KafkaError,
+            Trouble::Slot => LogCode::SlotRetainsWal,
+            Trouble::SetUp => LogCode::SlotCreationBlocked,
+        };
+        self.coded_trouble(with, text.map(|text| OngoingError::new(code, text)));
+    }
+
+    /// As [`Telemetry::trouble`], for a problem that has a more specific log code.
+    pub(crate) fn coded_trouble(&self, with: Trouble, error: Option<OngoingError>) {
+        self.reporter.board().source.trouble(with, error);
     }
 
     /// Whether a record has waited unusually long for a schema id. The connector is not ready meanwhile.

@@ -5,6 +5,7 @@ use std::time::Instant;
 use serde::Serialize;
 
 use super::clock::Now;
+use crate::common::log::{CodedMessage, LogCode};
 
 /// The maximum number of a sink's stalls that the readiness check and the web UI list.
 pub(super) const SHOWN: usize = 10;
@@ -17,7 +18,7 @@ pub(crate) struct SinkStall {
     /// The stalled partition; `None` if the stall concerns a task or a whole topic.
     pub(crate) partition: Option<i32>,
     pub(crate) since: Instant,
-    pub(crate) cause: String,
+    pub(crate) cause: CodedMessage,
     /// Whether the stall cannot end by itself, in which case the readiness check fails at once.
     pub(crate) is_certain: bool,
 }
@@ -29,13 +30,14 @@ pub(super) struct StallStatus {
     partition: Option<i32>,
     seconds: u64,
     cause: String,
+    code: LogCode,
 }
 
 impl SinkStall {
     pub(crate) fn of_partition(
         (topic, partition): &(String, i32),
         since: Instant,
-        cause: String,
+        cause: CodedMessage,
     ) -> Self {
         Self {
             topic: Some(topic.clone()),
@@ -61,7 +63,8 @@ impl SinkStall {
             topic: self.topic.clone(),
             partition: self.partition,
             seconds: now.since(self.since).as_secs(),
-            cause: self.cause.clone(),
+            cause: self.cause.text.clone(),
+            code: self.cause.code,
         }
     }
 }

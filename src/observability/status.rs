@@ -25,6 +25,7 @@ use super::sink::SinkStatus;
 use super::source::SourceStatus;
 use super::telemetry::Reporter;
 use crate::common::error::Class;
+use crate::common::log::LogCode;
 use crate::common::redact::redact;
 
 /// The version, health and connectors of this process, as `/status` shows them.
@@ -133,6 +134,7 @@ struct ErrorStatus {
     class: Option<&'static str>,
     error: Option<String>,
     seconds_ago: f64,
+    code: Option<LogCode>,
 }
 
 /// A connector's throughput and lag over the last hour in `/status`, oldest first. Unknown values
@@ -225,6 +227,7 @@ impl ConnectorStatus {
                 class: last.class.map(Class::label),
                 error: last.text.clone(),
                 seconds_ago: now.since(last.at).as_secs_f64(),
+                code: board.last_message().map(|it| it.code),
             }),
             skipped_events: reporter.skipped.load(Relaxed),
             recent,

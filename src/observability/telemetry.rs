@@ -15,7 +15,7 @@ use super::recent::ActivityLog;
 use super::reconciliation::ReconciliationRun;
 use super::reports::{About, State};
 use super::source::SourceReports;
-use crate::common::error::Class;
+use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error, warn};
 
 const BEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -47,10 +47,37 @@ impl Telemetry {
 
     /// Reports that the connector has entered `state`, which also counts as a liveness heartbeat.
     pub fn state(&self, state: State) {
+        let code = match &state {
+            State::Stopped {
+                class: Some(class), ..
+            } => class.code(),
+            _ => LogCode::TransientError,
+        };
+        self.enter(state, code);
+    }
+
+    /// Reports `state`. If the state has an error, `code` is its log code.
+    fn enter(&self, state: State, code: LogCode) {
         self.reporter.source.comparisons().enter(&state);
-        self.reporter.recent().add_error_of(&state);
-        self.reporter.board().state(state, Now::read());
+        if let Some(error) = state.error() {
+            self.reporter.recent().add_error(code, error);
+        }
+        let mut board = self.reporter.board();
+        if state.error().is_some() {
+            board.error_code = code;
+        }
+        board.state(state, Now::read());
         self.beat();
+    }
+
+    /// Reports that `failure` has interrupted the connector, which starts `attempt` after `next_in`.
+    pub(crate) fn retrying(&self, failure: &Failure, attempt: u32, next_in: Duration) {
+        let state = State::Retrying {
+            error: failure.to_string(),
+            attempt,
+            next_in,
+        };
+        self.enter(state, failure.code());
     }
 
     /// Logs the `error` that has ended the connector, and reports the connector as stopped.
@@ -62,10 +89,11 @@ impl Telemetry {
     /// connector as stopped.
     pub(crate) fn failed_with(&self, code: LogCode, class: Class, error: String) {
         error!(code, error, class = class.label(), "stopped");
-        self.state(State::Stopped {
+        let state = State::Stopped {
             class: Some(class),
             error: Some(error),
-        });
+        };
+        self.enter(state, code);
     }
 
     /// Reports that a sink's consumer group has rebalanced, or that a reconciliation run has begun.
@@ -168,10 +196,7 @@ impl Telemetry {
     }
 
     /// The number of pending dead-letter records, or why it is unknown.
-    pub(crate) fn dead_letters_pending(
-        &self,
-        pending: Result<usize, &crate::common::error::Failure>,
-    ) {
+    pub(crate) fn dead_letters_pending(&self, pending: Result<usize, &Failure>) {
         let count = &mut self.reporter.board().dead_letter_count;
         count.pending = pending.ok().map(|records| records as u64);
         count.error = pending.err().map(ToString::to_string);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::clock::Now;
 use super::reports::{Progress, ServerHealth};
+use crate::common::log::CodedMessage;
 
 /// How long a source must run after a retry before its previous error would have recurred, even
 /// after a wait such as for a topic's creation.
@@ -12,7 +13,7 @@ pub(super) const SETTLED: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct UnresolvedError {
-    pub(super) error: String,
+    pub(super) error: CodedMessage,
     /// When the first of the connector's consecutive failures occurred.
     pub(super) since: Instant,
     /// When the latest of the connector's consecutive failures occurred.

@@ -25,7 +25,7 @@ use super::transaction::PositionRecord;
 use super::transport::{Transport, batching_settings, lookup_settings};
 use crate::common::error::{Failure, Restart};
 use crate::common::foreign::TopicHandle;
-use crate::common::log::LogCode;
+use crate::common::log::{CodedMessage, LogCode};
 use crate::common::record::{Origin, Record};
 use crate::kafka::{self, CachedClusterId, ClientErrors, PolledProducer, Settings};
 
@@ -220,7 +220,7 @@ impl Client {
 
     /// The error that is being retried, and its age. A broker's response explains a stall better than
     /// a failed connection to another broker.
-    pub(super) fn retried_error(&self) -> Option<(String, Duration)> {
+    pub(super) fn retried_error(&self) -> Option<(CodedMessage, Duration)> {
         let from_broker = match &self.transport {
             Transport::Librdkafka => None,
             Transport::Batching(batching) => batching.driver.retried_error(),

@@ -76,7 +76,7 @@ pub(crate) use transport::validate_transport;
 use window::Window;
 
 use crate::common::error::Failure;
-use crate::common::log::LogCode;
+use crate::common::log::{LogCode, OngoingError};
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
 use crate::config::{Delivery, KafkaProperties};
@@ -464,11 +464,19 @@ impl Producer {
     /// The error that the client is retrying, and for how long; `None` if a delivery has succeeded
     /// since.
     pub fn trouble(&self) -> Option<String> {
-        if let Some(message) = self.dispatcher.diagnosis.message() {
-            return Some(message.to_owned());
+        self.retried_error().map(|error| error.to_string())
+    }
+
+    /// As [`Producer::trouble`], with the error's log code.
+    pub(crate) fn retried_error(&self) -> Option<OngoingError> {
+        if let Some(text) = self.dispatcher.diagnosis.message() {
+            return Some(OngoingError::new(LogCode::KafkaRequestTooLarge, text));
         }
-        let (text, since) = self.dispatcher.trouble()?;
-        Some(format!("{text} (for {} s)", since.as_secs()))
+        let (message, age) = self.dispatcher.trouble()?;
+        Some(OngoingError {
+            message,
+            age: Some(age),
+        })
     }
 
     /// Fails the producer, for an error that only a new client may overcome.

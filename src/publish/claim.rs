@@ -11,7 +11,7 @@ use super::attempt::open_producer;
 use super::context::{Context, Learned};
 use crate::common::control::SlotPermit;
 use crate::common::error::Failure;
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{LogCode, OngoingError, warn};
 use crate::observability::{Awaited, State, Trouble};
 use crate::postgres::Session;
 use crate::producer::Producer;
@@ -141,9 +141,10 @@ impl<'c> SlotWait<'c> {
         info!(slot, "waiting: {BEHIND}");
         self.context.monitor.set_standby(true);
         self.context.telemetry.state(State::Starting);
+        let error = OngoingError::new(LogCode::SlotInUse, BEHIND);
         self.context
             .telemetry
-            .trouble(Trouble::SetUp, Some(BEHIND.to_owned()));
+            .coded_trouble(Trouble::SetUp, Some(error));
         self.logged_reason = Some(BEHIND.to_owned());
     }
 

@@ -290,11 +290,7 @@ async fn wait_to_retry(
         debug!(error = %failure, attempt, next_in_ms, "interrupted again");
     }
     context.telemetry.retry();
-    context.telemetry.state(State::Retrying {
-        error: failure.to_string(),
-        attempt,
-        next_in: wait,
-    });
+    context.telemetry.retrying(&failure, attempt, wait);
     tokio::select! {
         () = context.control.stop.cancelled() => {}
         () = tokio::time::sleep(wait) => {}

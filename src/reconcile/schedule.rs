@@ -158,10 +158,6 @@ fn bear(
         _ => debug!(error = %failure, attempt, "reconciliation failed"),
     }
     telemetry.retry();
-    telemetry.state(State::Retrying {
-        error: failure.to_string(),
-        attempt,
-        next_in,
-    });
+    telemetry.retrying(&failure, attempt, next_in);
     Ok(())
 }

@@ -23,6 +23,7 @@ use super::position::{Checkpoint, Position, TopicId, TopicPartition};
 use super::progress::PartitionReport;
 use super::resume::{Resumption, Resumptions};
 use crate::common::error::Failure;
+use crate::common::log::{CodedMessage, LogCode};
 use crate::config::internal::SinkConnector;
 
 /// Decoded bytes at which a batch is full.
@@ -410,12 +411,12 @@ impl<'g> Assignment<'g> {
             let report = PartitionReport {
                 position: state.checkpoints.get(topic_partition).map(|it| it.position),
                 blocked: if active.is_none() && self.deferred.contains_key(topic_partition) {
-                    Some(
-                        "a producer's open transaction blocks the search for the sink's position"
-                            .to_owned(),
-                    )
+                    Some(CodedMessage::new(
+                        LogCode::KafkaTransactionOpen,
+                        "a producer's open transaction blocks the search for the sink's position",
+                    ))
                 } else {
-                    blocked.map(|blocked| blocked.cause.clone())
+                    blocked.map(|it| CodedMessage::new(LogCode::SinkParentAwaited, &it.cause))
                 },
             };
             (topic_partition.clone(), report)

@@ -20,7 +20,7 @@ use super::position::{Checkpoint, TopicPartition};
 use super::topics;
 use crate::common::error::{Class, Failure};
 use crate::common::foreign::with_utf8_header_names;
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{CodedMessage, LogCode, warn};
 use crate::config::internal::SinkConnector;
 use crate::kafka::{
     CachedClusterId, Role, Settings, classify, failed, partition_list, rebootstrap_if_lost,
@@ -165,10 +165,10 @@ impl Group {
 
     /// The consumer's latest error, unless it is older than the default session timeout and the
     /// consumer is in the group.
-    pub(super) fn recent_error(&self) -> Option<String> {
-        let (at, text) = self.state().error.clone()?;
+    pub(super) fn recent_error(&self) -> Option<CodedMessage> {
+        let (at, error) = self.state().error.clone()?;
         // Outside the group, some errors are reported only once.
-        (at.elapsed() < DEFAULT_SESSION_TIMEOUT || !self.state().is_joined).then_some(text)
+        (at.elapsed() < DEFAULT_SESSION_TIMEOUT || !self.state().is_joined).then_some(error)
     }
 
     /// Sets the fetch positions of paused partitions.

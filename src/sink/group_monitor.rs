@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use super::position::{Commit, PartitionLog, Position, TopicPartition};
 use super::progress::TaskReport;
 use super::store::StoredOffsets;
+use crate::common::log::{CodedMessage, LogCode};
 use crate::observability::SinkStall;
 
 /// A member of the same database notices a restore within two seconds, and commits within another.
@@ -83,6 +84,7 @@ impl GroupMonitor {
                     "another member of consumer group {group:?} has consumed records that this database \
                      lacks; each database needs its own group (consumer.override.group.id)"
                 );
+                let cause = CodedMessage::new(LogCode::ConsumerGroupConflict, cause);
                 let stall = SinkStall {
                     is_certain: true,
                     ..SinkStall::of_partition(topic_partition, since, cause)

@@ -15,6 +15,7 @@ use super::position::{PartitionLog, TopicPartition};
 use super::progress::{Progress, StallClocks, TaskReport, unjoined_stall};
 use super::{Context, blocks};
 use crate::common::error::Failure;
+use crate::common::log::{CodedMessage, LogCode};
 use crate::config::Versions;
 use crate::observability::{Backlog, SinkStall};
 use crate::postgres::{Transactional, literal, number};
@@ -162,8 +163,10 @@ impl LagMonitor {
                 topic: Some(topic),
                 partition: None,
                 since,
-                cause: "not authorized; grant the Read ACL on the topic to the sink's principal"
-                    .to_owned(),
+                cause: CodedMessage::new(
+                    LogCode::KafkaAclMissing,
+                    "not authorized; grant the Read ACL on the topic to the sink's principal",
+                ),
                 is_certain: true,
             }
         });

@@ -17,7 +17,10 @@ use tracing::info;
 
 use super::credentials::AuthenticatedOnce;
 use super::position::{Checkpoint, TopicPartition};
-use crate::kafka::{LoggingContext, Rebootstrap, RebootstrapContext, code_of, is_refusal};
+use crate::common::log::{CodedMessage, LogCode};
+use crate::kafka::{
+    LoggingContext, Rebootstrap, RebootstrapContext, code_of, is_refusal, log_code,
+};
 
 /// The consumer's rdkafka context, which handles rebalances and errors.
 #[derive(Default)]
@@ -39,7 +42,7 @@ pub(super) struct ConsumerState {
     /// When partitions were revoked, until the next assignment.
     pub(super) revoked_at: Option<Instant>,
     /// The latest error of the consumer.
-    pub(super) error: Option<(Instant, String)>,
+    pub(super) error: Option<(Instant, CodedMessage)>,
     /// The consumer must be replaced.
     pub(super) needs_replacement: bool,
     /// What the database has committed for our partitions.
@@ -158,7 +161,12 @@ impl ClientContext for Membership {
             Code::Authentication if !is_refusal(reason) => error.to_string(),
             _ => reason.to_owned(),
         };
-        self.state().error = Some((Instant::now(), text));
+        let logged_as = if is_refusal(reason) {
+            LogCode::KafkaUnreachable
+        } else {
+            log_code(code)
+        };
+        self.state().error = Some((Instant::now(), CodedMessage::new(logged_as, text)));
         // The task finds out why an offset is out of range, and reports that.
         if code != Code::AutoOffsetReset {
             self.log.error(error, reason);

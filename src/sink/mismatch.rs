@@ -19,7 +19,7 @@ use super::needs::{self, Need};
 use super::offset_client::OffsetClient;
 use crate::common::check_result::{Outcome, name_topics};
 use crate::common::error::Failure;
-use crate::common::log::LogCode;
+use crate::common::log::{CodedMessage, LogCode};
 use crate::config::internal::SinkConnector;
 use crate::kafka::{Offsets, scan_ranges, spawn_detached};
 
@@ -115,11 +115,15 @@ impl Mismatches {
     }
 
     /// The warnings that apply now.
-    pub(super) fn current(&self) -> Vec<String> {
+    pub(super) fn current(&self) -> Vec<CodedMessage> {
         let of_records = (0..self.needs.len()).filter_map(|index| self.warning(index));
+        let coded = |code: LogCode| move |text: String| CodedMessage::new(code, text);
+        let durability = self.durability.clone();
+        let id_header = self.id_header.clone();
         of_records
-            .chain(self.durability.clone())
-            .chain(self.id_header.clone())
+            .map(coded(LogCode::SinkRecordsMismatch))
+            .chain(durability.map(coded(LogCode::SinkTableUnlogged)))
+            .chain(id_header.map(coded(LogCode::SinkIdHeaderChanged)))
             .collect()
     }
 }
@@ -152,7 +156,8 @@ pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<Outcome>, 
             }
         }
         mismatches.observe(&Vec::from_iter(&events));
-        let mut outcomes = Vec::from_iter(mismatches.current().into_iter().map(Outcome::Warning));
+        let warnings = mismatches.current().into_iter();
+        let mut outcomes = Vec::from_iter(warnings.map(|it| Outcome::Warning(it.text)));
         if undecodable > 0 {
             outcomes.push(Outcome::Warning(format!(
                 "{undecodable} of the latest records cannot be decoded, which makes an event poison; \

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::position::{Commit, PartitionLog, Position, TopicPartition};
 use super::store::StoredOffsets;
+use crate::common::log::{CodedMessage, LogCode};
 use crate::observability::SinkStall;
 
 /// A partition counts as stalled after this long without progress.
@@ -16,7 +17,7 @@ pub(super) struct PartitionReport {
     /// `None` until it was read from the database.
     pub(super) position: Option<Position>,
     /// Why its next record cannot be applied.
-    pub(super) blocked: Option<String>,
+    pub(super) blocked: Option<CodedMessage>,
 }
 
 impl PartitionReport {
@@ -43,9 +44,9 @@ pub(super) struct TaskReport {
     /// Since when it has not been a member of the consumer group.
     pub(super) unjoined_since: Option<Instant>,
     /// The error that the task is retrying.
-    pub(super) error: Option<String>,
+    pub(super) error: Option<CodedMessage>,
     /// The recent error of its consumer.
-    pub(super) consumer_error: Option<String>,
+    pub(super) consumer_error: Option<CodedMessage>,
     /// Since when it has been waiting for the database.
     pub(super) querying_since: Option<Instant>,
     /// When the task last committed a full batch. In a backlog, a partition may wait for others
@@ -126,16 +127,25 @@ impl StallClocks {
             if since.elapsed() < STALL_THRESHOLD {
                 return None;
             }
-            let cause = match partition.blocked.as_deref().or(task.error.as_deref()) {
-                _ if next.is_none() => "the partition has no leader, or its topic is deleted or not authorized",
-                _ if unstable.contains(topic_partition) => {
-                    "a producer's open transaction blocks the records after it (isolation.level=read_committed)"
-                }
-                Some(error) => error,
-                None if is_querying => "waiting for the database; look for locks in pg_stat_activity",
-                None => task.consumer_error.as_deref().unwrap_or("the broker returns no records"),
+            let cause = match partition.blocked.as_ref().or(task.error.as_ref()) {
+                _ if next.is_none() => CodedMessage::new(
+                    LogCode::KafkaPartitionUnavailable,
+                    "the partition has no leader, or its topic is deleted or not authorized",
+                ),
+                _ if unstable.contains(topic_partition) => CodedMessage::new(
+                    LogCode::KafkaTransactionOpen,
+                    "a producer's open transaction blocks the records after it (isolation.level=read_committed)",
+                ),
+                Some(error) => error.clone(),
+                None if is_querying => CodedMessage::new(
+                    LogCode::SinkStalled,
+                    "waiting for the database; look for locks in pg_stat_activity",
+                ),
+                None => task.consumer_error.clone().unwrap_or_else(|| {
+                    CodedMessage::new(LogCode::KafkaAwaited, "the broker returns no records")
+                }),
             };
-            Some(SinkStall::of_partition(topic_partition, since, cause.to_owned()))
+            Some(SinkStall::of_partition(topic_partition, since, cause))
         });
         stalls.collect()
     }
@@ -144,14 +154,15 @@ impl StallClocks {
 /// The stall of a task that is not in its consumer group. Without any topic there is nothing to join.
 pub(super) fn unjoined_stall(task: &TaskReport, topics_exist: bool) -> Option<SinkStall> {
     let since = task.unjoined_since?;
-    let error = task.consumer_error.as_deref().or(task.error.as_deref());
-    let is_certain = error.is_some_and(|error| error.starts_with("JoinGroup failed"));
-    let cause = error.or(topics_exist.then_some("waiting for the rebalance to finish"))?;
+    let error = task.consumer_error.as_ref().or(task.error.as_ref());
+    let is_certain = error.is_some_and(|error| error.text.starts_with("JoinGroup failed"));
+    let rebalance = CodedMessage::new(LogCode::SinkStalled, "waiting for the rebalance to finish");
+    let cause = error.or(topics_exist.then_some(&rebalance))?;
     (is_certain || since.elapsed() >= STALL_THRESHOLD).then(|| SinkStall {
         topic: None,
         partition: None,
         since,
-        cause: cause.to_owned(),
+        cause: cause.clone(),
         is_certain,
     })
 }
@@ -181,6 +192,7 @@ mod tests {
         );
         assert!(clocks.stalls(&task, &BTreeSet::new()).is_empty());
         let stalls = clocks.stalls(&task, &[topic_partition].into());
-        assert!(stalls[0].cause.contains("open transaction"));
+        assert!(stalls[0].cause.text.contains("open transaction"));
+        assert_eq!(stalls[0].cause.code, LogCode::KafkaTransactionOpen);
     }
 }

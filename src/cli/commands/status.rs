@@ -138,6 +138,7 @@ fn write_details(output: &mut String, problem: &Value) {
         ("Cause", "cause"),
         ("Next step", "next_step"),
         ("Runbook", "runbook"),
+        ("Code", "code"),
     ] {
         let value = text(problem, member);
         if !value.is_empty() {

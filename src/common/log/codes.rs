@@ -1,9 +1,11 @@
 //! The table of log codes. Operators alert on the names, so a name is never changed or removed.
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
 /// Each entry has one line of meaning, its name, and the section of the manual that helps.
 macro_rules! log_codes {
     ($(#[doc = $meaning:literal] $variant:ident = $name:literal, $section:literal;)+) => {
-        /// The cause of a warning or an error.
+        /// The cause of a warning, an error or a problem in the status.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum LogCode {
             $(#[doc = $meaning] $variant,)+
@@ -12,6 +14,8 @@ macro_rules! log_codes {
         impl LogCode {
             /// In the order of the variants.
             pub(crate) const NAMES: &[&str] = &[$($name),+];
+            const SECTIONS: &[&str] = &[$($section),+];
+            const ALL: &[LogCode] = &[$(LogCode::$variant),+];
         }
 
         /// Each code with its meaning and its section.
@@ -25,6 +29,26 @@ impl LogCode {
     /// The value of the field `code`.
     pub(crate) fn name(self) -> &'static str {
         Self::NAMES[self as usize]
+    }
+
+    /// The link to the section of the manual that helps.
+    pub(crate) fn runbook(self) -> String {
+        format!("docs/{}", Self::SECTIONS[self as usize])
+    }
+}
+
+impl Serialize for LogCode {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+/// Accepts any name, because a worker of a later release may have further codes.
+impl<'de> Deserialize<'de> for LogCode {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let name = String::deserialize(deserializer)?;
+        let known = Self::ALL.iter().find(|code| code.name() == name);
+        Ok(known.copied().unwrap_or(Self::CauseUnknown))
     }
 }
 
@@ -49,7 +73,7 @@ log_codes! {
     /// A setting is probably a mistake, but does not prevent a start.
     ConfigWarning = "config_warning", "troubleshooting.md#configuration-errors";
     /// A check could not run, and walpost continues without its result.
-    CheckNotRun = "check_not_run", "troubleshooting.md#symptoms";
+    CheckNotRun = "check_not_run", "check.md";
     /// A connector has stopped before its last events were confirmed, and will redeliver them.
     ShutdownIncomplete = "shutdown_incomplete", "cli.md#signals";
     /// The REST API cannot use its address, its certificate or its users file.
@@ -143,7 +167,7 @@ log_codes! {
     /// All replication slots of the server are in use.
     SlotLimitReached = "slot_limit_reached", "troubleshooting.md#postgres-errors";
     /// Slot creation waits for open transactions.
-    SlotCreationBlocked = "slot_creation_blocked", "troubleshooting.md#symptoms";
+    SlotCreationBlocked = "slot_creation_blocked", "troubleshooting.md#the-first-start-hangs";
     /// The slot was created without `slot.failover`, and will not survive a failover.
     SlotLacksFailover = "slot_lacks_failover", "failover.md#postgres-17-and-later";
     /// A temporary slot spills a large transaction to the server's disk.
@@ -193,7 +217,7 @@ log_codes! {
     /// Postgres may not send the changes of an attached partition.
     TablePartitionUnsent = "table_partition_unsent", "incremental-snapshots.md#attached-partitions-on-postgres-14";
     /// A truncate or a migration has changed rows without events.
-    RowsChangedWithoutEvents = "rows_changed_without_events", "table-changes.md#changes-without-events";
+    RowsChangedWithoutEvents = "rows_changed_without_events", "alerts.md#walposttopicsmaydiffer";
     /// Outbox rows may have been deleted before their table was published.
     RowsDeletedBeforePublication = "rows_deleted_before_publication", "outbox.md#a-table-that-is-created-later";
     /// A column that the configuration names is absent or unusable.
@@ -223,7 +247,7 @@ log_codes! {
     /// A poison event is skipped, because of `errors.tolerance=all`.
     EventDropped = "event_dropped", "alerts.md#walposteventsdropped";
     /// A poison event goes to the dead-letter topic.
-    EventDeadLettered = "event_dead_lettered", "dead-letter-queue.md";
+    EventDeadLettered = "event_dead_lettered", "alerts.md#walpostdeadletters";
     /// Events are so old that Kafka may delete them before they are consumed.
     EventsNearRetention = "events_near_retention", "kafka-reference.md#retention-and-late-events";
     /// An update of an outbox row is not published.
@@ -237,7 +261,7 @@ log_codes! {
     /// A member of the headers column is dropped, because the header exists already.
     HeaderConflict = "header_conflict", "routing.md#headers-from-a-json-column";
     /// Kafka has deleted pending dead-letter records.
-    DeadLettersLost = "dead_letters_lost", "dead-letter-queue.md#lost-records";
+    DeadLettersLost = "dead_letters_lost", "alerts.md#walpostdeadletterslost";
     /// The retention of a dead-letter topic may delete pending records.
     DeadLettersMayExpire = "dead_letters_may_expire", "dead-letter-reference.md#topics";
     /// Dead-letter records block more aggregates or events than allowed.
@@ -360,4 +384,48 @@ log_codes! {
     ReconcileCutoffUnknown = "reconcile_cutoff_unknown", "sink-reference.md#reconcile-after-outbox-cleanup";
     /// A repair statement was rejected, or has changed no row.
     ReconcileRepairFailed = "reconcile_repair_failed", "reconcile.md#repairs";
+
+    // Problems that only the status reports.
+    /// Another worker, or the status topic, reports a problem without a known code.
+    CauseUnknown = "cause_unknown", "troubleshooting.md";
+    /// The connector's worker does not report its status.
+    StatusUnavailable = "status_unavailable", "high-availability.md#cluster-mode";
+    /// The connector is starting.
+    ConnectorStarting = "connector_starting", "rest-api.md#when-a-task-is-running";
+    /// The connector is stopping.
+    ConnectorStopping = "connector_stopping", "cli.md#signals";
+    /// An operator has paused or stopped the connector.
+    ConnectorPaused = "connector_paused", "rest-api.md";
+    /// The connector fails the readiness check, for a cause that has no code of its own.
+    ConnectorNotReady = "connector_not_ready", "metrics.md#readiness";
+    /// The connector's thread fails the liveness check.
+    ConnectorUnresponsive = "connector_unresponsive", "monitoring.md#health-probes";
+    /// The cluster has a connector that walpost does not run.
+    ConnectorUnsupported = "connector_unsupported", "migrating-from-debezium.md#the-whole-cluster";
+    /// The connector waits for Postgres, without an error so far.
+    PostgresAwaited = "postgres_awaited", "troubleshooting.md#postgres-errors";
+    /// The connector waits for Kafka, without an error so far.
+    KafkaAwaited = "kafka_awaited", "troubleshooting.md#kafka-errors";
+    /// A topic has not been found yet.
+    TopicAwaited = "topic_awaited", "kafka.md#topics-and-replication-factor";
+    /// The connector waits for its offsets file.
+    OffsetAwaited = "offset_awaited", "metrics.md#readiness";
+    /// The lag exceeds a minute.
+    EventsLate = "events_late", "alerts.md#walpostlate";
+    /// An incident may have lost outbox events, and no comparison has cleared it.
+    EventsMayBeMissing = "events_may_be_missing", "alerts.md#walposteventsmaybemissing";
+    /// Change events may be missing after a gap or a skipped row.
+    TopicsMayDiffer = "topics_may_differ", "verify-changes.md#after-a-lost-slot";
+    /// An incremental snapshot is waiting.
+    IncrementalSnapshotWaiting = "incremental_snapshot_waiting", "snapshots-reference.md#waits-and-failures";
+    /// The number of pending dead-letter records is unknown.
+    DeadLettersUncounted = "dead_letters_uncounted", "alerts.md#walpostdeadletters";
+    /// A sink applies no records, without an error so far.
+    SinkStalled = "sink_stalled", "alerts.md#walpostsinkstands";
+    /// A record violates a foreign key, and waits for its parent.
+    SinkParentAwaited = "sink_parent_awaited", "sink-reference.md#foreign-keys-and-stalls";
+    /// An event waits for an earlier version of its aggregate.
+    SinkVersionAwaited = "sink_version_awaited", "alerts.md#walposteventwaits";
+    /// The last reconciliation has found differences.
+    ReconcileFoundDifferences = "reconcile_found_differences", "alerts.md#walpostdifferent";
 }

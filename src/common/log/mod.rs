@@ -5,10 +5,12 @@
 //! consequence, such as a skipped event, has a code of its own.
 
 mod codes;
+mod message;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use codes::LogCode;
+pub(crate) use message::{CodedMessage, OngoingError};
 
 macro_rules! coded_warn {
     ($code:expr, $($rest:tt)+) => {

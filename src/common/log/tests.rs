@@ -96,6 +96,17 @@ fn no_code_is_renamed_or_removed() {
     assert_eq!(pinned.len(), LogCode::NAMES.len(), "a name occurs twice");
 }
 
+#[test]
+fn every_code_survives_json_and_has_a_specific_link() {
+    for (code, _, section) in TABLE {
+        let json = serde_json::to_value(code).unwrap();
+        assert_eq!(json, code.name());
+        assert_eq!(serde_json::from_value::<LogCode>(json).unwrap(), *code);
+        assert_eq!(code.runbook(), format!("docs/{section}"));
+        assert!(!section.ends_with("#symptoms"), "{code:?}");
+    }
+}
+
 /// The heading that a link into the manual leads to.
 fn heading(section: &str) -> String {
     let (page, fragment) = section.split_once('#').unwrap_or((section, ""));

@@ -16,9 +16,9 @@ use crate::common::error::{Class, Failure};
 use crate::common::foreign::{
     ANY_TOPIC, TopicDescription, describe_topics, describe_topics_with_acls,
 };
-use crate::common::log::LogCode;
+use crate::common::log::{CodedMessage, LogCode};
 use crate::kafka::{
-    ClientErrors, RebootstrapContext, advertised, code_of, describe, rebootstrap_if_lost,
+    ClientErrors, RebootstrapContext, advertised, code_of, describe, log_code, rebootstrap_if_lost,
     unreachable,
 };
 
@@ -148,11 +148,14 @@ impl Inspector {
     }
 
     /// Checks with one try that some broker responds, and otherwise returns the reason.
-    pub(crate) fn check_reachable(&self) -> Result<(), String> {
+    pub(crate) fn check_reachable(&self) -> Result<(), CodedMessage> {
         let response = self.within(Duration::ZERO).metadata(Some(ANY_TOPIC));
         response.map(drop).map_err(|error| {
             let latest = self.client().context().errors().current();
-            latest.map_or_else(|| describe(error.code), |(text, _)| text)
+            match latest {
+                Some((message, _)) => message,
+                None => CodedMessage::new(log_code(error.code), describe(error.code)),
+            }
         })
     }
 

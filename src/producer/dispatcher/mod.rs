@@ -29,6 +29,7 @@ use super::stall::StallDetector;
 use super::transport::Transport;
 use super::watch::TopicWatch;
 use crate::common::error::Failure;
+use crate::common::log::CodedMessage;
 use crate::common::record::Record;
 use crate::kafka::{Settings, WrittenEnds};
 use policy::SendPolicy;
@@ -449,7 +450,7 @@ impl Dispatcher {
 
     /// The current error of a client in use, and its age. Idle extra clients are ignored, because
     /// only a delivery clears an error.
-    pub(super) fn trouble(&self) -> Option<(String, Duration)> {
+    pub(super) fn trouble(&self) -> Option<(CodedMessage, Duration)> {
         let in_use = |&client: &usize| client == 0 || !is_idle(&self.brokers, client);
         let mut clients = (0..self.pool.len()).filter(in_use);
         clients.find_map(|client| self.pool.client(client).retried_error())

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{BatchEnd, EventSource, Lookup, Pipeline};
 use crate::common::error::Failure;
+use crate::common::log::OngoingError;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::observability::ConcernKind;
 use crate::offset::{Partial, Stored};
@@ -321,9 +322,9 @@ impl Pipeline {
 
     /// The Kafka client's last error, while something waits for Kafka. Otherwise the error may be
     /// stale, because the client does not report recovery.
-    pub(in crate::publish) fn kafka_error(&self) -> Option<String> {
+    pub(in crate::publish) fn kafka_error(&self) -> Option<OngoingError> {
         self.waits_for_kafka()
-            .then(|| self.sender.producer.trouble())?
+            .then(|| self.sender.producer.retried_error())?
     }
 
     /// Whether a record is in flight or held, or a commit is in progress.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::late::LateRecords;
 use crate::common::error::Failure;
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{LogCode, OngoingError, warn};
 use crate::common::record::{Now, Origin, Record};
 use crate::observability::{Queue, Telemetry, Trouble};
 use crate::producer::Producer;
@@ -161,7 +161,11 @@ impl Sender {
     }
 
     /// Updates the metrics for acknowledged records, the producer queue and Kafka errors.
-    pub(super) fn update_metrics(&mut self, waits_for_kafka: bool, kafka_error: Option<String>) {
+    pub(super) fn update_metrics(
+        &mut self,
+        waits_for_kafka: bool,
+        kafka_error: Option<OngoingError>,
+    ) {
         let waiting = self.producer.in_flight();
         let open = self.undelivered();
         self.counters.acknowledged(open, &self.telemetry);
@@ -177,7 +181,7 @@ impl Sender {
             fill_ratio: self.producer.fill_ratio(),
             waits_for_kafka,
         });
-        self.telemetry.trouble(Trouble::Kafka, kafka_error);
+        self.telemetry.coded_trouble(Trouble::Kafka, kafka_error);
     }
 
     /// Reports the topic of the held record, unless the producer has already found it.

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::common::error::{Class, Failure};
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{LogCode, OngoingError, warn};
 use crate::common::losses;
 use crate::config::internal::SourceConnector;
 use crate::observability::{SAMPLE_INTERVAL, ServerHealth, Telemetry, Trouble};
@@ -329,13 +329,14 @@ impl SlotMonitor {
             limit_bytes: assessment.limit,
             at,
         }));
-        self.telemetry
-            .trouble(Trouble::Slot, assessment.unready.clone());
         let code = match slot.and_then(|slot| slot.wal_status.as_deref()) {
             Some("lost") => LogCode::SlotInvalidated,
             Some("unreserved") => LogCode::SlotAtRisk,
             _ => LogCode::SlotRetainsWal,
         };
+        let unready = assessment.unready.as_ref();
+        let error = unready.map(|text| OngoingError::new(code, text));
+        self.telemetry.coded_trouble(Trouble::Slot, error);
         match &assessment.warning {
             Some((kind, text)) => self.warn_if_new(code, kind, text),
             None => self.last_warning = None,

@@ -24,7 +24,7 @@ use super::progress::Progress;
 use super::read_model::{Fenced, ReadModel};
 use super::{Context, resume, store};
 use crate::common::error::{Class, Failure};
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{CodedMessage, LogCode, warn};
 use crate::kafka::is_refusal;
 use crate::observability::State;
 use crate::outbound::backoff::Backoff;
@@ -328,15 +328,11 @@ impl Task {
             debug!(%error, attempt, "interrupted again");
         }
         self.read_model = None;
-        self.progress.get().error = Some(error.clone());
+        self.progress.get().error = Some(CodedMessage::new(failure.code(), error));
         let telemetry = &self.context.telemetry;
         telemetry.error(failure.class());
         telemetry.retry();
-        telemetry.state(State::Retrying {
-            error,
-            attempt,
-            next_in: wait,
-        });
+        telemetry.retrying(&failure, attempt, wait);
         Ok(Instant::now() + wait)
     }
 
@@ -420,7 +416,7 @@ impl Task {
 /// the client's error distinguishes that from wrong credentials.
 fn retry_if_throttled(failure: Failure, group: &Group) -> Failure {
     match group.recent_error() {
-        Some(text) if failure.is_about_access() && is_refusal(&text) => {
+        Some(CodedMessage { text, .. }) if failure.is_about_access() && is_refusal(&text) => {
             Failure::retriable(format!("connect to Kafka: {text}")).coded(LogCode::KafkaUnreachable)
         }
         _ => failure,

@@ -9,7 +9,7 @@ use tracing::{debug, info};
 
 use super::Task;
 use crate::common::error::{Class, Failure};
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{CodedMessage, LogCode, warn};
 use crate::sink::assignment::Assignment;
 use crate::sink::position::{Commit, TopicId};
 use crate::sink::read_model::Fenced;
@@ -202,7 +202,8 @@ impl Task {
         match result.map_err(|failure| self.context.credentials.kafka.reclassify(failure)) {
             Err(failure) if failure.class() == Class::Retriable => {
                 debug!("{failure}");
-                self.progress.get().error = Some(failure.to_string());
+                let error = CodedMessage::new(failure.code(), failure.to_string());
+                self.progress.get().error = Some(error);
                 self.resolve_timer.next = Instant::now() + self.resolve_timer.period;
                 self.context.refresh();
                 Ok(None)

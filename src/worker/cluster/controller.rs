@@ -91,13 +91,18 @@ impl ConnectorController {
             if before.as_ref() != Some(&now) {
                 let outcome = self.follow(&name, before.as_ref(), &now).await;
                 let was_waiting = std::mem::replace(&mut is_waiting, outcome.is_err());
+                let rejection = match &outcome {
+                    Ok(Verdict::Invalid(_)) => Some(LogCode::ConfigInvalid),
+                    Ok(_) => None,
+                    Err((code, _)) => Some(*code),
+                };
                 let verdict = outcome.unwrap_or_else(|(code, text)| {
                     if !was_waiting {
                         warn!(code, connector = name, "{text}");
                     }
                     Verdict::Invalid(text)
                 });
-                self.cluster.set_verdict(&name, Some(verdict));
+                self.cluster.set_verdict(&name, Some((verdict, rejection)));
                 let properties = now.properties.clone();
                 self.cluster.applied().insert(name.clone(), properties);
                 if is_waiting {

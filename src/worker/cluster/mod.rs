@@ -73,7 +73,8 @@ pub struct Cluster(Arc<Shared>);
 pub struct Shared {
     configs: CompactedTopic<Configs>,
     states: CompactedTopic<States>,
-    verdicts: Mutex<BTreeMap<String, Verdict>>,
+    /// The decision on each connector, with the log code of the cause if it is invalid.
+    verdicts: Mutex<BTreeMap<String, (Verdict, Option<LogCode>)>>,
     /// The configuration of each connector that the controller has last applied to the fleet.
     applied: Mutex<BTreeMap<String, Properties>>,
     is_config_lost: AtomicBool,
@@ -243,7 +244,14 @@ impl Cluster {
     /// Returns whether this process can run a connector, or `None` until the configuration has been
     /// evaluated.
     pub fn verdict(&self, name: &str) -> Option<Verdict> {
-        self.verdicts().get(name).cloned()
+        self.verdicts()
+            .get(name)
+            .map(|(verdict, _)| verdict.clone())
+    }
+
+    /// The log code of the cause for which this process cannot start a connector.
+    pub(crate) fn rejection_code(&self, name: &str) -> Option<LogCode> {
+        self.verdicts().get(name).and_then(|(_, code)| *code)
     }
 
     /// Creates a connector or replaces its configuration, and waits until the records have been
@@ -361,7 +369,7 @@ impl Cluster {
         self.0.configs.write(tasks).await
     }
 
-    fn verdicts(&self) -> MutexGuard<'_, BTreeMap<String, Verdict>> {
+    fn verdicts(&self) -> MutexGuard<'_, BTreeMap<String, (Verdict, Option<LogCode>)>> {
         let verdicts = self.0.verdicts.lock();
         verdicts.unwrap_or_else(PoisonError::into_inner)
     }
@@ -371,7 +379,7 @@ impl Cluster {
         applied.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set_verdict(&self, name: &str, verdict: Option<Verdict>) {
+    fn set_verdict(&self, name: &str, verdict: Option<(Verdict, Option<LogCode>)>) {
         match verdict {
             Some(verdict) => self.verdicts().insert(name.to_owned(), verdict),
             None => self.verdicts().remove(name),

@@ -8,6 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::Herder;
+use crate::common::log::{CodedMessage, LogCode};
 use crate::kafka::Inspector;
 
 /// How long a status request waits for a broker before Kafka counts as unreachable.
@@ -35,6 +36,8 @@ struct ProbeState {
     admin: Option<Inspector>,
     last_probe: Option<Instant>,
     outage: Option<KafkaOutage>,
+    /// The log code of the outage's cause. [`KafkaOutage`] is public, and cannot hold it.
+    code: Option<LogCode>,
 }
 
 impl Herder {
@@ -65,6 +68,12 @@ impl Herder {
             .is_some_and(|at| at.elapsed() < 5 * PROBE_TIMEOUT);
         state.outage.clone().filter(|_| is_current)
     }
+
+    /// Pairs the `outage` that a probe has just found with the log code of its cause.
+    pub(crate) fn with_code(&self, outage: KafkaOutage) -> (KafkaOutage, LogCode) {
+        let code = self.brokers.state().code;
+        (outage, code.unwrap_or(LogCode::KafkaUnreachable))
+    }
 }
 
 impl ProbeState {
@@ -90,11 +99,12 @@ impl BrokerProbe {
         state.admin.clone()
     }
 
-    fn record_result(&self, answer: Result<(), String>) {
+    fn record_result(&self, answer: Result<(), CodedMessage>) {
         let mut state = self.state();
+        state.code = answer.as_ref().err().map(|cause| cause.code);
         match answer {
             Ok(()) => state.outage = None,
-            Err(cause) => state.ensure_outage().cause = Some(cause),
+            Err(cause) => state.ensure_outage().cause = Some(cause.text),
         }
     }
 

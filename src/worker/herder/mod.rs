@@ -156,6 +156,16 @@ impl Herder {
         }
     }
 
+    /// The log code for a connector that has failed here without reporting it, because it was never
+    /// started or its thread has panicked.
+    pub(crate) fn failure_code(&self, name: &str) -> Option<LogCode> {
+        match (self.fleet.state(name), &self.store) {
+            (Some(RunState::Failed { class, .. }), _) => Some(class.code()),
+            (_, ConfigStore::Topics(topics)) => topics.cluster().ok()?.rejection_code(name),
+            (_, ConfigStore::Files(_)) => None,
+        }
+    }
+
     /// See [`Cluster::config_loss`].
     pub(crate) fn config_loss(&self) -> Option<String> {
         match &self.store {

@@ -46,6 +46,7 @@ pub(super) async fn see(
             ObservedConnector {
                 figures: of(&by_worker, &worker, &status.name),
                 worker: is_cluster.then_some(worker),
+                failure_code: herder.failure_code(&status.name),
                 is_from_file: herder.has_files(),
                 files: config_files(herder, &status.name),
                 status,
@@ -70,6 +71,7 @@ pub(super) fn see_own(herder: &Herder) -> Vec<ObservedConnector> {
             seen.push(ObservedConnector {
                 figures,
                 worker: None,
+                failure_code: herder.failure_code(&status.name),
                 is_from_file: herder.has_files(),
                 files: config_files(herder, &status.name),
                 status,

@@ -127,6 +127,7 @@ async fn status(
             };
             let login = headers.get(header::AUTHORIZATION).cloned();
             let seen = gather::see(&herder, statuses, &peers, login).await;
+            let outage = outage.map(|it| herder.with_code(it));
             Some(Verdict::new(Ok(&seen), outage).with_config_loss(herder.config_loss()))
         }
         Err(refusal) => Some(Verdict::new(Err(&refusal), None)),

@@ -2,8 +2,9 @@
 //! verify` of change events.
 
 use super::ObservedConnector;
-use super::notes::{ProblemNote, Severity};
+use super::notes::ProblemNote;
 use super::words::{many, timestamp};
+use crate::common::log::LogCode;
 use crate::config::table_expression;
 use crate::observability::{
     ComparisonVerdict, LastComparison, MarkKind, MarkedTable, RepairObstacle,
@@ -62,14 +63,13 @@ fn note(marked: &[&MarkedTable], remedy: String) -> Option<ProblemNote> {
     if more > 0 {
         causes.push(format!("and {more} more, which /status lists"));
     }
-    Some(ProblemNote {
-        level: Severity::Attention,
-        title,
-        lasting: None,
-        cause: Some(causes.join("; ")),
-        remedy,
-        runbook: "docs/alerts.md#walposttopicsmaydiffer".to_owned(),
-    })
+    let note = if marked.iter().all(|it| it.has(MarkKind::OldKeys)) {
+        ProblemNote::new(&title, &remedy, LogCode::KeyChanged)
+            .explained_in("alerts.md#walposttopicsmaydiffer")
+    } else {
+        ProblemNote::new(&title, &remedy, LogCode::RowsChangedWithoutEvents)
+    };
+    Some(note.caused_by(Some(&causes.join("; "))))
 }
 
 /// Returns the advice to run `walpost verify --repair` for the `marked` tables. The command names

@@ -1,6 +1,8 @@
 //! The verdict that the web UI, `/status` and `walpost status` show: whether a connector needs an
 //! operator, why, and the next step. This module does no I/O; `http/gather` collects its input.
 
+#[cfg(test)]
+mod code_tests;
 mod commands;
 mod delivery;
 #[cfg(test)]
@@ -17,13 +19,14 @@ pub(super) mod words;
 
 use serde::Serialize;
 
-use crate::observability::{ConnectorStatus, Direction, StatusLevel};
+use crate::common::log::LogCode;
+use crate::observability::{ConnectorStatus, Direction, StatusLevel, corrective_action};
 use crate::worker::cluster::CONFIG_LOSS_REMEDY;
 use crate::worker::herder::{KafkaOutage, Refusal, State, Status};
 pub(crate) use commands::ConfigFiles;
 use notes::{ProblemNote, STALL_SECONDS, Severity, notes};
 use snapshot::InitialSnapshot;
-use words::{duration, lasting, many, rate, sentence};
+use words::{duration, many, rate, sentence};
 
 /// The number of seconds without a response from any broker after which the status reports a Kafka
 /// outage.
@@ -37,6 +40,8 @@ pub(crate) struct ObservedConnector {
     pub(crate) figures: Result<ConnectorStatus, String>,
     /// The id of the worker that runs the connector; `None` if no other worker is involved.
     pub(crate) worker: Option<String>,
+    /// The log code of the error trace in `status`, if this worker knows it.
+    pub(crate) failure_code: Option<LogCode>,
     pub(crate) is_from_file: bool,
     pub(crate) files: ConfigFiles,
 }
@@ -127,7 +132,7 @@ impl Verdict {
     /// knows its connectors. `outage` is set if no broker responds.
     pub(super) fn new(
         seen: Result<&[ObservedConnector], &Refusal>,
-        outage: Option<KafkaOutage>,
+        outage: Option<(KafkaOutage, LogCode)>,
     ) -> Self {
         let known = seen.unwrap_or_default();
         let mut connectors: Vec<_> = known.iter().map(ConnectorVerdict::new).collect();
@@ -139,9 +144,7 @@ impl Verdict {
                 // The probe may have begun long after the outage.
                 worst.map_or(outage.level, |it| it.level.min(outage.level)),
                 "Kafka is unreachable".to_owned(),
-                "Events stay in Postgres, and delivery resumes automatically. Check the brokers in \
-                 bootstrap.servers and the network."
-                    .to_owned(),
+                outage_summary(outage.code),
             ),
             (_, Err(refusal), _) => (
                 Severity::Waiting,
@@ -182,18 +185,12 @@ impl Verdict {
         if cause.is_none() {
             return self;
         }
+        let note = ProblemNote::new("Config topic lost", "", LogCode::ConfigLost);
         Self {
             level: self.level.min(Severity::Attention),
             headline: "The worker's configuration is lost".to_owned(),
             summary: sentence(CONFIG_LOSS_REMEDY),
-            kafka: Some(ProblemNote {
-                level: Severity::Attention,
-                title: "Config topic lost".to_owned(),
-                lasting: None,
-                cause,
-                remedy: String::new(),
-                runbook: "docs/high-availability.md#cluster-mode".to_owned(),
-            }),
+            kafka: Some(note.caused_by(cause.as_ref())),
             ..self
         }
     }
@@ -253,20 +250,27 @@ fn standbys(seen: &[ObservedConnector]) -> Vec<&str> {
     standbys.map(|it| it.name.as_str()).collect()
 }
 
-fn kafka_outage(outage: KafkaOutage) -> Option<ProblemNote> {
+fn kafka_outage((outage, code): (KafkaOutage, LogCode)) -> Option<ProblemNote> {
     let seconds = outage.since.elapsed().as_secs_f64();
-    (seconds >= NOTICEABLE).then(|| ProblemNote {
-        level: if seconds < STALL_SECONDS {
-            Severity::Waiting
-        } else {
-            Severity::Stalled
-        },
-        title: "No response".to_owned(),
-        lasting: Some(lasting(seconds)),
-        cause: outage.cause,
-        remedy: String::new(),
-        runbook: "docs/troubleshooting.md#kafka-errors".to_owned(),
+    let level = if seconds < STALL_SECONDS {
+        Severity::Waiting
+    } else {
+        Severity::Stalled
+    };
+    (seconds >= NOTICEABLE).then(|| {
+        ProblemNote::new("No response", "", code)
+            .at(level)
+            .since(Some(seconds))
+            .caused_by(outage.cause.as_ref())
     })
+}
+
+fn outage_summary(code: LogCode) -> String {
+    let action = corrective_action(code).unwrap_or("fix the reported problem");
+    format!(
+        "Events stay in Postgres, and delivery resumes automatically. {}",
+        sentence(action)
+    )
 }
 
 fn progress(figures: &ConnectorStatus) -> String {

@@ -5,10 +5,11 @@ use serde::Serialize;
 
 use super::words::{lasting, many, sentence, some_of};
 use super::{ObservedConnector, marks};
+use crate::common::log::LogCode;
 use crate::common::shell::HOW_TO_RESEND;
 use crate::observability::{
-    Concern, ConcernKind, ConnectorStatus, DeadLetterStatus, Direction, LossCauseStatus,
-    MarkingStatus, Obstacle, SnapshotPhase, TableSnapshot,
+    Concern, ConcernKind, ConnectorStatus, DeadLetterStatus, LossCauseStatus, MarkingStatus,
+    Obstacle, SnapshotPhase, TableSnapshot,
 };
 use crate::offset::Doubt;
 use crate::sink::REPLAY_CAVEAT;
@@ -28,9 +29,6 @@ const NEAR: f64 = 4.0 * 3600.0;
 /// What to do about change events that Kafka lacks.
 const VERIFY: &str = "Run “walpost verify --repair”. This stays until a comparison \
                       ends with “verified”, or until you run “walpost verify --dismiss”.";
-
-const TROUBLESHOOTING: &str = "troubleshooting.md#symptoms";
-const LATER_TABLE: &str = "outbox.md#a-table-that-is-created-later";
 
 /// The severity of a connector's problem. The most severe variant sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -84,31 +82,39 @@ pub(crate) struct ProblemNote {
     #[serde(rename = "next_step")]
     pub(crate) remedy: String,
     pub(crate) runbook: String,
+    pub(crate) code: LogCode,
 }
 
 impl ProblemNote {
-    /// A problem that needs attention. `runbook` is relative to `docs/`.
-    fn new(title: &str, remedy: &str, runbook: &str) -> Self {
+    /// A problem that needs attention, with the runbook of its `code`.
+    pub(super) fn new(title: &str, remedy: &str, code: LogCode) -> Self {
         Self {
             level: Severity::Attention,
             title: title.to_owned(),
             lasting: None,
             cause: None,
             remedy: remedy.to_owned(),
-            runbook: format!("docs/{runbook}"),
+            runbook: code.runbook(),
+            code,
         }
     }
 
-    fn at(self, level: Severity) -> Self {
+    /// Links to another `section` of the manual, for a code whose own section is about other cases.
+    pub(super) fn explained_in(self, section: &str) -> Self {
+        let runbook = format!("docs/{section}");
+        Self { runbook, ..self }
+    }
+
+    pub(super) fn at(self, level: Severity) -> Self {
         Self { level, ..self }
     }
 
-    fn caused_by(self, cause: Option<&String>) -> Self {
+    pub(super) fn caused_by(self, cause: Option<&String>) -> Self {
         let cause = cause.cloned();
         Self { cause, ..self }
     }
 
-    fn since(self, seconds: Option<f64>) -> Self {
+    pub(super) fn since(self, seconds: Option<f64>) -> Self {
         let lasting = seconds.map(lasting);
         Self { lasting, ..self }
     }
@@ -121,7 +127,8 @@ pub(super) fn notes(seen: &ObservedConnector) -> Vec<ProblemNote> {
     let figures = match &seen.figures {
         Ok(figures) => figures,
         Err(why) => {
-            let unknown = || ProblemNote::new("Status unavailable", why, TROUBLESHOOTING);
+            let unknown =
+                || ProblemNote::new("Status unavailable", why, LogCode::StatusUnavailable);
             let known = failure(seen).or(paused).or_else(|| starting_task(seen));
             return vec![known.unwrap_or_else(unknown)];
         }
@@ -134,7 +141,7 @@ pub(super) fn notes(seen: &ObservedConnector) -> Vec<ProblemNote> {
     notes.extend(losses(figures));
     notes.extend(figures.concerns.iter().map(concern));
     notes.extend(pending_dead_letters(&figures.dead_letters));
-    notes.extend(figures.sink.warnings.iter().map(read_model_at_risk));
+    notes.extend(read_model_at_risk(figures));
     notes.extend(verification(figures));
     notes.extend(unreadable_topics(figures));
     let is_shown = |it: &&LossCauseStatus| it.is_current && !figures.obstacles.is_empty();
@@ -158,7 +165,7 @@ fn starting_task(seen: &ObservedConnector) -> Option<ProblemNote> {
     let mut tasks = seen.status.tasks.iter();
     let is_starting = seen.status.connector.state == State::Running
         && tasks.any(|task| task.standing.state == State::Unassigned);
-    let note = ProblemNote::new("Starting", "Wait a moment.", TROUBLESHOOTING);
+    let note = ProblemNote::new("Starting", "Wait a moment.", LogCode::ConnectorStarting);
     is_starting.then(|| note.at(Severity::Waiting))
 }
 
@@ -177,83 +184,60 @@ fn concern(concern: &Concern) -> ProblemNote {
             "A table gets no snapshot, because hidden values would be exposed",
             "Hide the values again, or leave the table out. To publish them, request a snapshot with its exact name.",
         ),
-        ConcernKind::LargeOffset => {
-            return ProblemNote::new(
-                "The connector is close to its limit on tables",
-                "Raise the limit and restart the connector, or divide the tables among connectors.",
-                "known-limits.md#number-of-tables",
-            )
-            .caused_by(Some(&concern.cause));
-        }
-        ConcernKind::UnsentPartition => {
-            return ProblemNote::new(
-                "Changes of an attached partition may be missing",
-                "Restart the connector once it has caught up. Rows that are deleted until then stay in Kafka.",
-                "incremental-snapshots.md#attached-partitions-on-postgres-14",
-            )
-            .caused_by(Some(&concern.cause));
-        }
-        ConcernKind::RejectedWrites => {
-            return ProblemNote::new(
-                "Postgres rejects the updates and deletes of a published table",
-                "Give the table a replica identity, as the warning describes. This then clears within 10 s.",
-                "change-events-tables.md#replica-identity",
-            )
-            .caused_by(Some(&concern.cause));
-        }
-        ConcernKind::BlockedSession => {
-            return ProblemNote::new(
-                "Another database session is blocked",
-                "Cancel that session's statement and repeat it after the read, or stop the connector meanwhile.",
-                "troubleshooting.md#postgres-errors",
-            )
-            .caused_by(Some(&concern.cause));
-        }
-        ConcernKind::AwaitedTable => {
-            return ProblemNote::new(
-                "Waiting for a table",
-                "Run the application's migrations, or fix the reported problem. The connector then starts by \
-                 itself.",
-                LATER_TABLE,
-            )
-            .caused_by(Some(&concern.cause));
-        }
-        ConcernKind::DeletedBeforePublication => {
-            return ProblemNote::new(
-                "Events may be missing",
-                "If the application has deleted events before their table was published, write them again. \
-                 Then clear this with “walpost verify --dismiss”.",
-                LATER_TABLE,
-            )
-            .caused_by(Some(&concern.cause));
-        }
-        ConcernKind::LostOffset => {
-            return ProblemNote::new(
-                "The connector's offset was lost",
-                "If Kafka has lost records too, start once with snapshot.mode=always to publish the remaining \
-                 rows again. Otherwise clear this with “walpost verify --dismiss”.",
-                "known-limits.md#kafka-loses-acknowledged-records",
-            )
-            .caused_by(Some(&concern.cause));
-        }
+        ConcernKind::LargeOffset => (
+            "The connector is close to its limit on tables",
+            "Raise the limit and restart the connector, or divide the tables among connectors.",
+        ),
+        ConcernKind::UnsentPartition => (
+            "Changes of an attached partition may be missing",
+            "Restart the connector once it has caught up. Rows that are deleted until then stay in Kafka.",
+        ),
+        ConcernKind::RejectedWrites => (
+            "Postgres rejects the updates and deletes of a published table",
+            "Give the table a replica identity, as the warning describes. This then clears within 10 s.",
+        ),
+        ConcernKind::BlockedSession => (
+            "Another database session is blocked",
+            "Cancel that session's statement and repeat it after the read, or stop the connector meanwhile.",
+        ),
+        ConcernKind::AwaitedTable => (
+            "Waiting for a table",
+            "Run the application's migrations, or fix the reported problem. The connector then starts by \
+             itself.",
+        ),
+        ConcernKind::DeletedBeforePublication => (
+            "Events may be missing",
+            "If the application has deleted events before their table was published, write them again. \
+             Then clear this with “walpost verify --dismiss”.",
+        ),
+        ConcernKind::LostOffset => (
+            "The connector's offset was lost",
+            "If Kafka has lost records too, start once with snapshot.mode=always to publish the remaining \
+             rows again. Otherwise clear this with “walpost verify --dismiss”.",
+        ),
         ConcernKind::UnknownTable => (
             "Changes of an unknown table were skipped",
             "If it was a partition, its changes are missing. A restart of the connector clears this.",
         ),
     };
-    ProblemNote::new(title, remedy, "change-events.md#hidden-columns-and-rows")
-        .caused_by(Some(&concern.cause))
+    let note = ProblemNote::new(title, remedy, concern.kind.code()).caused_by(Some(&concern.cause));
+    if concern.kind == ConcernKind::RejectedWrites {
+        return note.explained_in("change-events-tables.md#replica-identity");
+    }
+    note
 }
 
 fn snapshot(snapshot: &TableSnapshot) -> Option<ProblemNote> {
-    let (state, remedy, level) = match (snapshot.state, snapshot.waiting_seconds) {
+    let (state, code, remedy, level) = match (snapshot.state, snapshot.waiting_seconds) {
         (SnapshotPhase::Failed, _) => (
             "has failed",
+            LogCode::IncrementalSnapshotFailed,
             "Fix the cause, and start the snapshot again. To do without its rows, stop it.",
             Severity::Attention,
         ),
         (SnapshotPhase::Waiting, Some(seconds)) => (
             "is waiting",
+            LogCode::IncrementalSnapshotWaiting,
             "It continues once the cause is gone. Changes are published meanwhile.",
             if seconds < STALL_SECONDS {
                 Severity::Waiting
@@ -264,7 +248,7 @@ fn snapshot(snapshot: &TableSnapshot) -> Option<ProblemNote> {
         _ => return None,
     };
     let title = format!("The snapshot of {} {state}", snapshot.table);
-    let note = ProblemNote::new(&title, remedy, "incremental-snapshots.md#progress").at(level);
+    let note = ProblemNote::new(&title, remedy, code).at(level);
     Some(
         note.since(snapshot.waiting_seconds)
             .caused_by(snapshot.cause.as_ref()),
@@ -277,14 +261,15 @@ fn paused(seen: &ObservedConnector) -> Option<ProblemNote> {
         State::Stopped => "Stopped",
         _ => return None,
     };
-    let (remedy, runbook) = match seen.status.kind {
-        Kind::Source => (
-            "Resume the connector. Until then, its slot retains WAL.",
-            "wal-retention.md",
-        ),
-        _ => ("Resume the connector.", TROUBLESHOOTING),
+    let note = match seen.status.kind {
+        Kind::Source => {
+            let remedy = "Resume the connector. Until then, its slot retains WAL.";
+            ProblemNote::new(title, remedy, LogCode::ConnectorPaused)
+                .explained_in("wal-retention.md")
+        }
+        _ => ProblemNote::new(title, "Resume the connector.", LogCode::ConnectorPaused),
     };
-    Some(ProblemNote::new(title, remedy, runbook).at(Severity::Paused))
+    Some(note.at(Severity::Paused))
 }
 
 /// Returns the problem for an error trace in the connector's Kafka Connect status, such as an
@@ -296,11 +281,13 @@ fn failure(seen: &ObservedConnector) -> Option<ProblemNote> {
     let note = match standing.state {
         State::Failed => {
             let remedy = "Fix the reported problem, then restart the connector.";
-            ProblemNote::new("Stopped by an error", remedy, TROUBLESHOOTING).at(Severity::Failed)
+            let code = seen.failure_code.unwrap_or(LogCode::CauseUnknown);
+            ProblemNote::new("Stopped by an error", remedy, code).at(Severity::Failed)
         }
         _ => {
             let remedy = "Run the connector in Kafka Connect, or delete it.";
-            ProblemNote::new("Not run by walpost", remedy, TROUBLESHOOTING).at(Severity::Paused)
+            ProblemNote::new("Not run by walpost", remedy, LogCode::ConnectorUnsupported)
+                .at(Severity::Paused)
         }
     };
     Some(note.caused_by(standing.trace.as_ref()))
@@ -315,19 +302,14 @@ fn not_ready(figures: &ConnectorStatus) -> Option<ProblemNote> {
         "starting" if figures.concerns.iter().any(is_wait) => return None,
         // Without an obstacle, it has finished or was told to stop.
         "stopped" => return None,
-        "starting" | "stopping" => {
-            let title = sentence(&figures.state);
-            ProblemNote::new(
-                title.trim_end_matches('.'),
-                "Wait a moment.",
-                TROUBLESHOOTING,
-            )
-            .at(Severity::Waiting)
-        }
+        "starting" => ProblemNote::new("Starting", "Wait a moment.", LogCode::ConnectorStarting)
+            .at(Severity::Waiting),
+        "stopping" => ProblemNote::new("Stopping", "Wait a moment.", LogCode::ConnectorStopping)
+            .at(Severity::Waiting),
         _ => ProblemNote::new(
             "Not ready",
             "Fix the reported problem; the connector keeps running.",
-            TROUBLESHOOTING,
+            LogCode::ConnectorNotReady,
         ),
     };
     (!figures.reasons.is_empty()).then(|| note.caused_by(Some(&figures.reasons.join("; "))))
@@ -340,20 +322,12 @@ fn obstacle(figures: &ConnectorStatus, obstacle: &Obstacle) -> ProblemNote {
         (_, Some(seconds)) if seconds < STALL_SECONDS => Severity::Waiting,
         _ => Severity::Stalled,
     };
-    let runbook = match figures.direction {
-        Direction::Sink => "alerts.md#walpostsinkstands",
-        _ => TROUBLESHOOTING,
-    };
     let title = sentence(&obstacle.what);
-    let mut note = ProblemNote::new(
+    let note = ProblemNote::new(
         title.trim_end_matches('.'),
         &sentence(&obstacle.remedy),
-        runbook,
+        obstacle.code.unwrap_or(LogCode::CauseUnknown),
     );
-    let mut recent = figures.recent.iter();
-    if let Some(error) = recent.find(|one| Some(&one.text) == obstacle.cause.as_ref()) {
-        note.runbook.clone_from(&error.runbook);
-    }
     note.at(level)
         .since(obstacle.seconds)
         .caused_by(obstacle.cause.as_ref())
@@ -374,21 +348,21 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
         ProblemNote::new(
             &format!("{} skipped", many(skipped, "event")),
             &format!("The log has the cause. {remedy}"),
-            "alerts.md#walposteventsdropped",
+            LogCode::EventDropped,
         )
     });
     let lost = (lost > 0).then(|| {
         ProblemNote::new(
             &format!("{} deleted by Kafka", many(lost, "pending dead letter")),
             &format!("Resend their events ({HOW_TO_RESEND}); a restart of the connector clears this. {CAVEAT}"),
-            "alerts.md#walpostdeadletterslost",
+            LogCode::DeadLettersLost,
         )
     });
     skipped.into_iter().chain(lost)
 }
 
 fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<ProblemNote> {
-    const RUNBOOK: &str = "alerts.md#walpostdeadletters";
+    const UNCOUNTED: LogCode = LogCode::DeadLettersUncounted;
     // Without a count, the connector still knows its blocking records.
     // The same holds for a topic that was deleted before the first count.
     let counted = letters
@@ -397,14 +371,14 @@ fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<ProblemNote> {
     let pending = counted.or(letters.blocking_letters).unwrap_or(0);
     if pending == 0 && letters.counting {
         return Some(
-            ProblemNote::new("Counting dead letters", "Wait a moment.", RUNBOOK)
+            ProblemNote::new("Counting dead letters", "Wait a moment.", UNCOUNTED)
                 .at(Severity::Waiting),
         );
     } else if pending == 0 {
         let cause = letters.pending_error.as_ref()?;
         let remedy =
             "Records may be pending. “walpost dlq list” needs the same access to the topic.";
-        let note = ProblemNote::new("Dead letters cannot be counted", remedy, RUNBOOK);
+        let note = ProblemNote::new("Dead letters cannot be counted", remedy, UNCOUNTED);
         return Some(note.caused_by(Some(cause)));
     }
     let mut title = format!("{} pending", many(pending, "dead letter"));
@@ -415,18 +389,21 @@ fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<ProblemNote> {
     if letters.replay_may_reorder {
         remedy += &format!(" The sink blocks no key, so {REPLAY_CAVEAT}.");
     }
-    Some(ProblemNote::new(&title, &remedy, RUNBOOK))
+    Some(ProblemNote::new(
+        &title,
+        &remedy,
+        LogCode::EventDeadLettered,
+    ))
 }
 
-fn read_model_at_risk(warning: &String) -> ProblemNote {
+fn read_model_at_risk(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
     let remedy = "Apply the remedy that the warning names, and check the rows written so far. A restart \
                   of the connector clears a warning about earlier records.";
-    ProblemNote::new(
-        "The read model may be wrong",
-        remedy,
-        "troubleshooting.md#sink-errors",
-    )
-    .caused_by(Some(warning))
+    let mut codes = figures.sink.warning_codes.iter().copied();
+    figures.sink.warnings.iter().map(move |warning| {
+        let code = codes.next().unwrap_or(LogCode::CauseUnknown);
+        ProblemNote::new("The read model may be wrong", remedy, code).caused_by(Some(warning))
+    })
 }
 
 fn marking(marking: &MarkingStatus) -> Option<ProblemNote> {
@@ -434,7 +411,7 @@ fn marking(marking: &MarkingStatus) -> Option<ProblemNote> {
         ProblemNote::new(
             "Delivered rows are not marked as sent",
             "Delivery continues. “walpost check” tests the statement; also look for row locks.",
-            "alerts.md#walpostmarkingstalled",
+            LogCode::MarkingIncomplete,
         )
         .caused_by(marking.error.as_ref())
     })
@@ -447,7 +424,7 @@ fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> 
             &format!("{} missing from Kafka", many(events, "event")),
             "Publish them with Repair on the connector's page, or with “walpost verify --all --repair”. \
              A repair leaves out an event that could overwrite a newer one on a compacted topic.",
-            "alerts.md#walposteventsmissing",
+            LogCode::EventsMissing,
         )
         .caused_by(named.as_ref())
     });
@@ -460,7 +437,7 @@ fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> 
         ProblemNote::new(
             "Delivery cannot be verified",
             "A loss would go unnoticed. “walpost check” tests what verification needs.",
-            "alerts.md#walpostverificationfails",
+            LogCode::VerificationFailed,
         )
         .caused_by(Some(error))
     });
@@ -475,7 +452,7 @@ fn unreadable_topics(figures: &ConnectorStatus) -> Option<ProblemNote> {
              background verification clears this.",
             topics.join(", ")
         );
-        ProblemNote::new("Verification lacks the Read ACL", &remedy, "kafka.md#acls")
+        ProblemNote::new("Verification lacks the Read ACL", &remedy, LogCode::KafkaAclMissing)
     })
 }
 
@@ -488,14 +465,14 @@ fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote
              topics as they are, run “walpost verify --dismiss”.",
             Doubt::SNAPSHOT
         );
-        let runbook = "recovery.md#a-slot-without-an-offset";
-        return ProblemNote::new("Kafka may lack existing rows", &remedy, runbook)
+        let code = LogCode::ExistingRowsUnverified;
+        return ProblemNote::new("Kafka may lack existing rows", &remedy, code)
             .caused_by(Some(&cause.cause))
             .since(Some(cause.seconds));
     }
     if figures.has_change_events() {
         let title = "Topics may differ from their tables";
-        let note = ProblemNote::new(title, VERIFY, "verify-changes.md#after-a-lost-slot");
+        let note = ProblemNote::new(title, VERIFY, LogCode::TopicsMayDiffer);
         return note
             .caused_by(Some(&cause.cause))
             .since(Some(cause.seconds));
@@ -513,7 +490,7 @@ fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote
     ProblemNote::new(
         "Events may be missing",
         &remedy,
-        "alerts.md#walposteventsmaybemissing",
+        LogCode::EventsMayBeMissing,
     )
     .caused_by(Some(&cause.cause))
     .since(Some(cause.seconds))
@@ -535,8 +512,7 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
         } else {
             "No events are reaching Kafka. A large transaction may be in progress."
         };
-        notes
-            .push(ProblemNote::new("Events are late", remedy, "alerts.md#walpostlate").since(late));
+        notes.push(ProblemNote::new("Events are late", remedy, LogCode::EventsLate).since(late));
     }
     if let Some(slot) = &figures.source.slot {
         let left = slot.seconds_to_limit.map(|left| left as f64);
@@ -545,13 +521,18 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
         let usage = slot.retained_bytes.zip(slot.limit_bytes);
         let retains_little = usage.is_some_and(|(retained, limit)| retained < limit / 4);
         let near = left.filter(|left| *left < NEAR && !retains_little);
-        if near.is_some() || slot.wal_status.as_deref() == Some("unreserved") {
+        let is_unreserved = slot.wal_status.as_deref() == Some("unreserved");
+        if near.is_some() || is_unreserved {
             let left = near.map_or(String::new(), |left| format!(" in {}", lasting(left)));
             notes.push(ProblemNote::new(
                 &format!("The slot will reach its WAL retention limit{left}"),
                 "Postgres then invalidates the slot and events are lost. Restore delivery, or \
                  raise max_slot_wal_keep_size.",
-                "alerts.md#walpostslotnearlimit",
+                if is_unreserved {
+                    LogCode::SlotAtRisk
+                } else {
+                    LogCode::SlotRetainsWal
+                },
             ));
         }
     }
@@ -563,7 +544,7 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
             &format!(
                 "The earlier event was lost or dead-lettered. Replay or resend it ({HOW_TO_RESEND})."
             ),
-            "alerts.md#walposteventwaits",
+            LogCode::SinkVersionAwaited,
         );
         notes.push(note.since(oldest));
     }
@@ -571,7 +552,7 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
         notes.push(ProblemNote::new(
             &format!("Reconciliation found {}", many(differences, "difference")),
             "“walpost reconcile” lists the keys, and repairs them with --repair.",
-            "alerts.md#walpostdifferent",
+            LogCode::ReconcileFoundDifferences,
         ));
     }
     notes

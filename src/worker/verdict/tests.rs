@@ -1,6 +1,7 @@
 use super::figures::{own, parse};
 use super::notes::Severity;
 use super::{ConnectorVerdict, ObservedConnector, Verdict};
+use crate::common::log::LogCode;
 use crate::observability::{
     About, Backlog, ConnectorStatus, Direction, Observability, Obstacle, ProcessStatus,
     State as Doing, Trouble,
@@ -46,6 +47,7 @@ pub(crate) fn seen(name: &str, state: State, figures: ConnectorStatus) -> Observ
         },
         figures: Ok(figures),
         worker: None,
+        failure_code: None,
         is_from_file: false,
         files: super::ConfigFiles::default(),
     }
@@ -115,6 +117,7 @@ fn a_short_wait_is_a_fact_a_long_one_is_stuck_and_an_error_is_worse() {
             seconds: Some(seconds),
             cause: Some("Connection refused".to_owned()),
             remedy: "look at the brokers".to_owned(),
+            code: None,
         }];
         figures.clone()
     };
@@ -275,7 +278,8 @@ fn all_is_well_only_if_nothing_waits_for_a_person() {
 fn a_kafka_outage_comes_first_unless_a_connector_has_failed() {
     let headline = |seen: ObservedConnector, seconds| {
         let since = std::time::Instant::now() - std::time::Duration::from_secs(seconds);
-        Verdict::new(Ok(&[seen]), Some(KafkaOutage { since, cause: None })).headline
+        let outage = KafkaOutage { since, cause: None };
+        Verdict::new(Ok(&[seen]), Some((outage, LogCode::KafkaUnreachable))).headline
     };
     let healthy = || seen("a", State::Running, working(Direction::Source));
     assert_eq!(headline(healthy(), 0), "All is well");
@@ -294,6 +298,7 @@ fn a_level_does_not_improve_because_kafka_was_probed() {
         seconds: Some(31.0),
         cause: None,
         remedy: String::new(),
+        code: None,
     });
     skipping.skipped_events = 1;
     for (figures, outage, expected) in [
@@ -303,7 +308,10 @@ fn a_level_does_not_improve_because_kafka_was_probed() {
         (working(Direction::Source), 4, Severity::Waiting),
     ] {
         let since = std::time::Instant::now() - std::time::Duration::from_secs(outage);
-        let outage = Some(KafkaOutage { since, cause: None });
+        let outage = Some((
+            KafkaOutage { since, cause: None },
+            LogCode::KafkaUnreachable,
+        ));
         let verdict = Verdict::new(Ok(&[seen("a", State::Running, figures)]), outage);
         assert_eq!(verdict.level, expected);
     }
@@ -344,6 +352,7 @@ fn a_sink_has_the_problems_of_all_its_workers() {
             seconds: Some(31.0),
             cause: None,
             remedy: String::new(),
+            code: None,
         });
     };
     assert_eq!(merged(stall), Severity::Stalled);

@@ -43,14 +43,17 @@ fn a_skipped_event_or_a_pause_is_not_well_until_an_operator_acts() {
     let headline = format!("{name} needs attention");
     status_with(&url, "1 event skipped")
         .expect(3)
-        .says(&[&headline, "Next step: The log has the cause"]);
+        .says(&[&headline, "Next step: The log has the cause"])
+        .says(&["Code: event_dropped"]);
     let printed = run(&["status", "--format", "json", &url]).expect(3);
     let printed: Value = serde_json::from_str(&printed.stdout).unwrap();
     assert_eq!(printed["level"], "attention");
     assert_eq!(printed["headline"], headline.as_str());
     let served = walpost.get("/status").json();
     assert_eq!(served["verdict"]["summary"], printed["summary"]);
-    assert!(walpost.get("/page/fleet").body.contains(&headline));
+    let page = walpost.get("/page/fleet").body;
+    assert!(page.contains(&headline));
+    assert!(page.contains("<code>event_dropped</code>"), "{page}");
 
     let act = |method: &str, action: &str| {
         let path = format!("/connectors/{name}/{action}");

@@ -56,6 +56,13 @@ fn a_missing_topic_is_named_until_it_is_created() {
         is_named(&mut source, "topic.creation") && source.get("/health/ready").status == 503
     });
 
+    wait::until("the problem has the code of its cause", wait::SOON, || {
+        let status = source.get("/status").json();
+        let problem = &status["verdict"]["connectors"][0]["problems"][0];
+        problem["code"] == "topic_missing"
+            && problem["runbook"] == "docs/kafka.md#topics-and-replication-factor"
+    });
+
     let view = sink::with("view", Postgres::shared(), scene.kafka.clone());
     let reader = sink::sink(&view, EFFECT).set("topics", &topic);
     let mut reader = Walpost::start(&view.worker(), &[&reader]).allowing_any_warning();

@@ -25,6 +25,7 @@ use super::machine::{FoundTopic, Record};
 use super::settings::TransportSettings;
 use crate::common::background;
 use crate::common::error::Failure;
+use crate::common::log::CodedMessage;
 use crate::kafka::ClientErrors;
 
 /// Receives the outcome of every record. It is called on the transport's thread, and must not block.
@@ -221,7 +222,7 @@ impl<R: Record + Send + 'static> Driver<R> {
     }
 
     /// An error with which a broker keeps responding, and for how long.
-    pub(crate) fn retried_error(&self) -> Option<(String, Duration)> {
+    pub(crate) fn retried_error(&self) -> Option<(CodedMessage, Duration)> {
         let (message, since) = self.status.retried().current()?;
         Some((message, since.elapsed()))
     }

@@ -10,7 +10,8 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::super::machine::{ConnectionId, Error};
 use super::super::wire::{Response, code};
 use super::status::code_of;
-use crate::kafka::describe;
+use crate::common::log::CodedMessage;
+use crate::kafka::{describe, log_code};
 
 /// How long an error must last to be reported. Elections and new topics cause shorter ones.
 const REPORT_AFTER: Duration = Duration::from_secs(20);
@@ -71,10 +72,12 @@ impl RetriedErrors {
     }
 
     /// A reported error that no success has followed, and when its series began.
-    pub(super) fn current(&self) -> Option<(String, Instant)> {
-        self.series
-            .iter()
-            .find_map(|(subject, it)| Some((subject.message(it.reported?), it.since)))
+    pub(super) fn current(&self) -> Option<(CodedMessage, Instant)> {
+        self.series.iter().find_map(|(subject, it)| {
+            let code = it.reported?;
+            let message = CodedMessage::new(log_code(code), subject.message(code));
+            Some((message, it.since))
+        })
     }
 
     fn update(
@@ -197,7 +200,7 @@ mod tests {
                     assert_eq!(warnings.len(), usize::from(second == due));
                 }
                 errors.on_disconnected(ConnectionId(2));
-                assert!(errors.current().unwrap().0.contains(name));
+                assert!(errors.current().unwrap().0.text.contains(name));
                 if succeeds {
                     errors.on_response(CONNECTION, &response(code::NONE), began);
                 } else {

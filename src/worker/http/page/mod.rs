@@ -202,6 +202,7 @@ impl Fleet {
             Ok(statuses) => {
                 let (seen, outage) =
                     tokio::join!(see(herder, statuses, &peers, login), herder.kafka_away());
+                let outage = outage.map(|it| herder.with_code(it));
                 (
                     Verdict::new(Ok(&seen), outage).with_config_loss(herder.config_loss()),
                     seen,
