@@ -110,6 +110,7 @@ pub(crate) use statement::mentions;
 pub use statement::{Parameter, SqlType, Statement};
 pub(crate) use suggestion::closest_spelling;
 pub use validated::*;
+pub(crate) use validated::{EnvelopeEffect, IdentityEffect, NullEffect};
 pub use validation::{Field, Validation};
 pub use written::Properties;
 

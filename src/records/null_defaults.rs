@@ -1,7 +1,7 @@
 //! Which parts of a connector file publish a column's default in place of NULL.
 
-use crate::config::internal::{SourceConnector, Transform, TransformKind};
-use crate::config::{ChangeTransform, Converter, DeleteHandling, FieldAction, RegistryApi};
+use crate::config::internal::{SourceConnector, Transform};
+use crate::config::{Converter, EnvelopeEffect, NullEffect, RegistryApi};
 
 const OPTION: &str = "replace.null.with.default=false";
 
@@ -13,8 +13,7 @@ pub(crate) fn remedies(connector: &SourceConnector) -> Vec<String> {
     for transform in &connector.routing.transforms {
         is_unwrapped |= transform.kind.unwraps_envelope();
         remedies.extend(of_transform(transform).filter(|_| is_unwrapped));
-        is_unwrapped |= matches!(&transform.kind, TransformKind::Fields(it)
-            if !it.of_key && matches!(it.action, FieldAction::ExtractField(_)));
+        is_unwrapped |= transform.kind.effects().envelope == EnvelopeEffect::ExtractsField;
     }
     remedies
 }
@@ -38,20 +37,9 @@ fn of_converter(converter: &Converter) -> Option<String> {
 
 fn of_transform(transform: &Transform) -> Option<String> {
     let alias = &transform.alias;
-    let replaces = match &transform.kind {
-        TransformKind::Change(ChangeTransform::Flatten(it)) if !it.of_key => {
-            return Some(format!("do without the Flatten transform {alias}"));
-        }
-        TransformKind::Change(ChangeTransform::Unwrap(it)) => {
-            it.null_to_default && it.deletes == DeleteHandling::Rewrite
-        }
-        TransformKind::Change(ChangeTransform::Mask(it)) => it.null_to_default && !it.of_key,
-        TransformKind::Change(ChangeTransform::Timestamp(it)) => it.null_to_default && !it.of_key,
-        TransformKind::Fields(it) => {
-            let copies_fields = !matches!(it.action, FieldAction::HeaderFrom { remove: false, .. });
-            it.null_to_default && !it.of_key && copies_fields
-        }
-        _ => false,
-    };
-    replaces.then(|| format!("set transforms.{alias}.{OPTION}"))
+    match transform.kind.effects().nulls {
+        NullEffect::Keeps => None,
+        NullEffect::ReplacesByOption => Some(format!("set transforms.{alias}.{OPTION}")),
+        NullEffect::AlwaysReplaces => Some(format!("do without the Flatten transform {alias}")),
+    }
 }

@@ -114,7 +114,11 @@ impl SourceConnector {
             && (self.routing.columns.can_hide()
                 || !self.tables.schemas.exclude.is_empty()
                 || !self.tables.tables.exclude.is_empty()
-                || self.routing.transforms.iter().any(|it| it.kind.can_hide()))
+                || self
+                    .routing
+                    .transforms
+                    .iter()
+                    .any(|it| it.kind.effects().can_hide))
     }
 
     /// Whether this is the signal table, and its rows are no change events.

@@ -105,31 +105,6 @@ pub(crate) enum TransformKind {
     Change(ChangeTransform),
 }
 
-impl TransformKind {
-    /// Whether it can mask a field, or drop a field or a record.
-    pub(crate) fn can_hide(&self) -> bool {
-        match self {
-            Self::Filter | Self::Change(ChangeTransform::Mask(_)) => true,
-            Self::Fields(it) => match it.action {
-                FieldAction::ReplaceField { .. } => true,
-                FieldAction::ExtractField(_) => !it.of_key,
-                FieldAction::HeaderFrom { remove, .. } => remove,
-                _ => false,
-            },
-            _ => false,
-        }
-    }
-
-    /// Whether it makes the columns of a change event fields of the value itself.
-    pub(crate) fn unwraps_envelope(&self) -> bool {
-        match self {
-            Self::Change(ChangeTransform::Unwrap(_)) => true,
-            Self::Change(ChangeTransform::Flatten(it)) => !it.of_key,
-            _ => false,
-        }
-    }
-}
-
 /// Something with the members of the key, or of the value.
 #[derive(Debug, Clone)]
 pub struct FieldTransform {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
-use crate::config::internal::{SourceConnector, Transform, TransformKind};
-use crate::config::{ChangeTransform, Converter, FieldAction, FieldTransform, JsonConverter};
+use crate::config::internal::{SourceConnector, Transform};
+use crate::config::{Converter, IdentityEffect, JsonConverter};
 use crate::postgres::row::{Cell, OwnedTuple};
 use crate::records::{Item, RecordBuilder, described, fixed_change_topic, raw_topic, transform};
 use crate::source::incremental::Plan;
@@ -132,34 +132,14 @@ fn probe_delete(
 }
 
 fn transform_refusal(transform: &Transform, key_columns: usize) -> Option<String> {
-    const BY_CONTENT: &str = "routes records by their content or time";
-    const MERGES_KEYS: &str = "can give different rows the same key";
-    let effect = match &transform.kind {
-        TransformKind::TimestampRouter { .. } => BY_CONTENT,
-        TransformKind::Fields(FieldTransform {
-            of_key: true,
-            action,
-            ..
-        }) => match action {
-            FieldAction::HeaderFrom { remove: true, .. } => MERGES_KEYS,
-            FieldAction::ExtractField(_) if key_columns > 1 => MERGES_KEYS,
-            FieldAction::ReplaceField {
-                include, exclude, ..
-            } if !include.is_empty() || !exclude.is_empty() => MERGES_KEYS,
-            _ => return None,
-        },
-        TransformKind::Change(change) => match change {
-            ChangeTransform::ValueToKey(_) => "is a ValueToKey, so a key need not identify a row",
-            ChangeTransform::Partition(_) => BY_CONTENT,
-            ChangeTransform::Unwrap(it) if it.route_by.is_some() => BY_CONTENT,
-            ChangeTransform::Unwrap(it) if it.drop_fields.iter().any(|it| it.from_key) => {
-                MERGES_KEYS
-            }
-            ChangeTransform::Mask(it) if it.of_key => MERGES_KEYS,
-            ChangeTransform::Timestamp(it) if it.of_key => MERGES_KEYS,
-            _ => return None,
-        },
-        _ => return None,
+    let effect = match transform.kind.effects().identity {
+        IdentityEffect::Keeps => return None,
+        IdentityEffect::KeepsOneKeyField if key_columns <= 1 => return None,
+        IdentityEffect::KeepsOneKeyField | IdentityEffect::MergesKeys => {
+            "can give different rows the same key"
+        }
+        IdentityEffect::RoutesByContent => "routes records by their content or time",
+        IdentityEffect::TakesKeyFromValue => "is a ValueToKey, so a key need not identify a row",
     };
     Some(format!("the transform {} {effect}", transform.alias))
 }
