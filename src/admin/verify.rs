@@ -26,7 +26,7 @@ use crate::offset::{Gap, Own, Policy, RowScope, SlotFate, SnapshotState};
 use crate::postgres::Session;
 use crate::publish::produce::{self, flush, send};
 use crate::publish::slot_owner;
-use crate::records::{Item, Outcome, RecordBuilder};
+use crate::records::{Item, Outcome, RecordBuilder, exposed_columns, verify_hidden};
 use crate::registry::Resolver;
 use crate::source::row::Event;
 use crate::source::{OutboxReader, ReplicationSlot, ResolvedTable, SetupLock, TableSummary};
@@ -236,6 +236,7 @@ pub(super) async fn repair(
             Some(Event::Change(change)) => Item::Change(change),
             Some(Event::Relation(relation)) => {
                 let table = ResolvedTable::read(session, connector, &relation, None).await?;
+                verify_hidden(connector, &exposed_columns(connector, &relation, &table))?;
                 record_builder.bind_resolved(&relation, &table)?;
                 continue;
             }

@@ -8,6 +8,7 @@
 mod assemble;
 mod change_events;
 mod check;
+mod column_mismatch;
 pub(crate) mod computed;
 mod connection;
 mod connector;
@@ -87,6 +88,7 @@ pub use crate::compat::types::{
     Routing, SinkConnector, SourceConnector, Transform, TransformKind,
 };
 pub(crate) use change_events::{ChangeEvents, MigrationStrategy, SnapshotMethod};
+pub(crate) use column_mismatch::ColumnMismatch;
 pub(crate) use computed::{ComputedColumn, ComputedKind};
 pub(crate) use connection::url_query;
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
@@ -110,7 +112,6 @@ pub(crate) use statement::mentions;
 pub use statement::{Parameter, SqlType, Statement};
 pub(crate) use suggestion::closest_spelling;
 pub use validated::*;
-pub(crate) use validated::{EnvelopeEffect, IdentityEffect, NullEffect};
 pub use validation::{Field, Validation};
 pub use written::Properties;
 

@@ -108,6 +108,7 @@ pub(super) fn read(
         waits_for_table: worker_settings.view("", &WORKER).flag("table.wait.enabled"),
         expects_existing_slot: own.configured("snapshot.existing.slot").is_some(),
         change_events,
+        column_mismatch: super::ColumnMismatch::read(settings),
         file_arguments: "FILE".to_owned(),
         provenance: Provenance {
             default_value_converter: differences::is_unset(
@@ -120,6 +121,7 @@ pub(super) fn read(
         name,
         topic_prefix,
     };
+    super::column_mismatch::validate(&source, settings, findings);
     super::computed::validate(&source, settings, findings);
     source
 }

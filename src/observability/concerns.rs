@@ -29,6 +29,10 @@ pub(crate) enum ConcernKind {
     /// A published table gets no snapshot, because a mask, column list or row filter no longer
     /// applies to it.
     WithheldSnapshot,
+    /// A rule does not hide its column, so the next row of its table stops the connector.
+    GuardedColumn,
+    /// A table has lost a column rule, so it gets no snapshot, and its next change stops the connector.
+    GuardedTable,
     /// The record with the tables is close to the size limit of the offsets topic.
     LargeOffset,
     /// Postgres 14 may not send the changes of an attached partition.
@@ -55,6 +59,8 @@ impl ConcernKind {
             Self::ExposedColumn
                 | Self::WithheldTable
                 | Self::WithheldSnapshot
+                | Self::GuardedColumn
+                | Self::GuardedTable
                 | Self::LargeOffset
                 | Self::RejectedWrites
         )
@@ -62,6 +68,7 @@ impl ConcernKind {
 
     pub(crate) fn code(self) -> LogCode {
         match self {
+            Self::GuardedColumn | Self::GuardedTable => LogCode::ColumnRuleMismatch,
             Self::ExposedColumn => LogCode::ColumnExposed,
             Self::UnknownTable => LogCode::TablePartitionUnknown,
             Self::WithheldTable | Self::WithheldSnapshot => LogCode::TableWithheld,

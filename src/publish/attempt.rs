@@ -228,7 +228,7 @@ impl<'c> Attempt<'c> {
     ) -> Result<Started<'c>, Failure> {
         let connector = &self.context.connector;
         Box::pin(follow_publication(&ready)).await?;
-        adopt_tables(&ready, StreamStart::ExistingSlot).await?;
+        adopt_tables(&mut ready, StreamStart::ExistingSlot).await?;
         let report = publication::prepare(self.context, &ready, false).await?;
         if resumes && report.created {
             drift::raise(&ready.store, &self.context.telemetry, DriftCause::Gap);
@@ -293,7 +293,7 @@ impl<'c> Attempt<'c> {
         } else {
             StreamStart::NewSlot
         };
-        let withheld = adopt_tables(&ready, adoption).await?;
+        let withheld = adopt_tables(&mut ready, adoption).await?;
         let is_complete = with_snapshot && connector.has_unfiltered_snapshot();
         let horizon = Horizon {
             scope: if is_complete {
@@ -466,6 +466,7 @@ impl<'c> Attempt<'c> {
             .pipeline
             .verify_next_event(&mut source, &ready.session)
             .await?;
+        ready.pipeline.hidden.guard.roll_back();
         source.stop().await
     }
 

@@ -90,7 +90,13 @@ impl TableLog {
         for text in &findings.shared_topics {
             self.warn_once(LogCode::TablesShareTopic, text);
         }
-        telemetry.set_concerns(ConcernKind::ExposedColumn, findings.exposed_columns);
+        let kind = if connector.column_mismatch.fails {
+            ConcernKind::GuardedColumn
+        } else {
+            ConcernKind::ExposedColumn
+        };
+        let exposed = findings.exposed_columns.into_iter();
+        telemetry.set_concerns(kind, exposed.map(|it| it.text).collect());
         Ok(())
     }
 

@@ -1,20 +1,21 @@
 //! What is wrong with the records of the selected tables, as far as the catalog shows it.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::records::{exposed_columns, incomplete_key, shared_topics};
+use crate::source::tables::ExposedColumn;
 use crate::source::{RuleNames, SelectedTables};
 
 #[derive(Default)]
 pub(crate) struct TableFindings {
     /// The problems of tables whose change events would have an incomplete key.
     pub(crate) incomplete_keys: Vec<String>,
-    /// The warnings for columns that would be published although a rule means to hide them.
-    pub(crate) exposed_columns: BTreeSet<String>,
+    /// The columns that would be published although a rule means to hide them.
+    pub(crate) exposed_columns: Vec<ExposedColumn>,
     /// The warnings for tables whose change events share a topic by accident.
     pub(crate) shared_topics: Vec<String>,
 }
@@ -54,6 +55,8 @@ impl TableFindings {
                 names.extend(senders.into_iter().map(|sender| &sender.name));
             }
         }
+        findings.exposed_columns.sort();
+        findings.exposed_columns.dedup();
         if connector.change_events.is_some() {
             findings.shared_topics = shared_topics(connector, names.into_iter());
         }

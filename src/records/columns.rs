@@ -341,6 +341,15 @@ impl BoundColumn {
         matches!(self.mapping, Mapping::Truncate(_))
     }
 
+    /// Whether its values are text or binary data, which a truncation can shorten.
+    pub(super) fn is_truncatable(&self) -> bool {
+        matches!(self.schema.kind, Kind::String)
+            || matches!(
+                self.codec,
+                Codec::Bytea(_) | Codec::Opaque(_) | Codec::OpaqueShape(_)
+            )
+    }
+
     /// Postgres' text of the value after a mask, or after the truncation of a text type; `None` for NULL.
     pub(super) fn masked_text<'a>(
         &'a self,

@@ -56,7 +56,7 @@ pub(crate) use columns::UnchangedToast;
 #[cfg(feature = "fuzzing")]
 pub(crate) use computed::fixture::check_template;
 pub(crate) use convert::avro::{Pending, SchemaRequest};
-pub(crate) use exposed::exposed_columns;
+pub(crate) use exposed::{exposed_columns, verify_hidden};
 pub(crate) use names::{field_name, is_topic};
 pub(crate) use omitted::{incomplete_key, omission_warnings, unknown_type_remedy};
 pub use poison::Poison;

@@ -25,6 +25,12 @@ pub(crate) struct ResolvedTable {
     /// The name and type OID of each column that the table has now. Empty if the table is gone, or if queries
     /// do not see its migration yet.
     pub(crate) catalog_columns: Vec<(String, u32)>,
+    /// The `attnum` and name of those columns, without the generated ones that the relation lacks.
+    pub(crate) numbered_columns: Vec<(i16, String)>,
+    /// The `schema.table` names under which the rules have matched: its own, and then those of its roots.
+    pub(crate) rule_names: Vec<String>,
+    /// The OID of the table that it is, or recently was, a partition of. It is read only if columns are hidden.
+    pub(crate) root: Option<u32>,
     /// The table or its key is gone, and neither the WAL nor another table says what the key was.
     pub(crate) is_key_unknown: bool,
 }
@@ -91,16 +97,19 @@ impl ResolvedTable {
         }
         let options = connector.change_events.as_ref();
         let description = catalog.description(relation, options, &hints).await?;
+        let mut topmost = None;
         let mut names = RuleNames::own(relation);
-        if connector.routing.columns.can_hide() {
+        if connector.hides_columns() {
             let recorded = &hints.roots;
             let mut lineage = catalog.lineage(relation.oid).await?;
+            topmost = lineage.first().and_then(|it| it.ancestors.last().copied());
             let was_partition_of = ownership.and_then(|it| it.find(relation.oid));
             if lineage.len() <= 1
                 && let Some(Own::PartitionOf(root)) = was_partition_of
             {
                 // The recorded root may itself be a partition of a table that is not selected.
                 lineage = catalog.lineage(root).await?;
+                topmost = Some(root);
             }
             let slot = stream.map(|_| connector.slot.name.as_str());
             let roots = lineage.iter().skip(1).filter(|table| table.partitioned);
@@ -111,10 +120,12 @@ impl ResolvedTable {
                 names.add_guesses(&connector.routing.columns, relation, guessed);
             }
         }
-        Ok(match stream {
+        let mut table = match stream {
             Some(_) => Self::described(connector, relation, description, &names),
             None => Self::for_snapshot(connector, relation, description, &names),
-        })
+        };
+        table.root = topmost;
+        Ok(table)
     }
 
     /// For the relation of a snapshot, whose `names` are known.
@@ -142,6 +153,9 @@ impl ResolvedTable {
             rules: names.rules(connector, relation),
             unsent: Vec::new(),
             catalog_columns: Vec::new(),
+            numbered_columns: Vec::new(),
+            rule_names: names.names.clone(),
+            root: None,
             is_key_unknown: false,
         }
     }
@@ -189,6 +203,7 @@ impl ResolvedTable {
         });
         table.unsent = unsent.collect();
         table.catalog_columns = description.catalog_columns;
+        table.numbered_columns = description.numbered_columns;
         table.is_key_unknown = description.is_key_unknown;
         table
     }

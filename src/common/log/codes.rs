@@ -208,7 +208,7 @@ log_codes! {
     TableNotRouted = "table_not_routed", "routing.md";
     /// A table was renamed, and `table.include.list` does not match its new name.
     TableRenamed = "table_renamed", "table-changes.md#rename-or-move-the-table";
-    /// A table is left out, because a mask or filter no longer applies to it.
+    /// A mask or filter no longer applies to a table.
     TableWithheld = "table_withheld", "hide-columns.md#a-mask-or-filter-no-longer-applies";
     /// The change events of several tables go to the same topic.
     TablesShareTopic = "tables_share_topic", "change-events-records.md#topics-and-positions";
@@ -224,6 +224,10 @@ log_codes! {
     ColumnMissing = "column_missing", "table-changes.md#rename-or-drop-a-column";
     /// A column is left out of the records, because of its type or because it is generated.
     ColumnOmitted = "column_omitted", "missing-column.md";
+    /// A table that hides a column has a new one, which is published.
+    ColumnAdded = "column_added", "hide-columns.md#new-columns";
+    /// The connector stops before publishing a hidden value.
+    ColumnRuleMismatch = "column_rule_mismatch", "hide-columns.md#stop-before-a-hidden-value";
     /// A column is published although a rule means to hide it.
     ColumnExposed = "column_exposed", "hide-columns.md#a-rule-does-not-hide-its-column";
     /// The key of change events would lack a column.

@@ -27,6 +27,18 @@ pub(in super::super) static OWN: Family = Family {
              with Debezium's class that have no declared router and no outbox offset.",
         ),
         works(
+            "column.rule.mismatch.strategy",
+            Kind::Choice(&["warn", "fail"]),
+            "warn",
+            "Whether the connector warns or stops if a [hidden column would be published](hide-columns.md#stop-before-a-hidden-value).",
+        ),
+        works(
+            "column.rule.mismatch.accept.list",
+            Kind::Regexes,
+            "",
+            "Columns, as `schema.table.column`, that may be published although a rule has failed to hide them.",
+        ),
+        works(
             "migration.strategy",
             Kind::Choice(&["report", "snapshot", "log"]),
             "report",

@@ -7,7 +7,7 @@ use super::{
     ColumnRules, Converters, Database, Delivery, ErrorPolicy, Host, NameFilter, RecordTime,
     Renamed, TableFilter, Transform, TransformKind, ValueOptions,
 };
-use crate::config::{ChangeEvents, RecoveryOptions, SnapshotMethod};
+use crate::config::{ChangeEvents, ColumnMismatch, RecoveryOptions, SnapshotMethod};
 
 /// From one slot of one database to Kafka.
 #[derive(Debug, Clone)]
@@ -60,6 +60,8 @@ pub(crate) struct SourceConnector {
     pub(crate) expects_existing_slot: bool,
     /// `None` unless `change.events` is true.
     pub(crate) change_events: Option<ChangeEvents>,
+    /// `column.rule.mismatch.*`.
+    pub(crate) column_mismatch: ColumnMismatch,
 }
 
 /// Where settings came from that matter when walpost takes over from Debezium.
@@ -111,14 +113,16 @@ impl SourceConnector {
     /// Whether renaming a table or column could expose values that the change events omit.
     pub(crate) fn hides_by_name(&self) -> bool {
         self.change_events.is_some()
-            && (self.routing.columns.can_hide()
+            && (self.hides_columns()
                 || !self.tables.schemas.exclude.is_empty()
-                || !self.tables.tables.exclude.is_empty()
-                || self
-                    .routing
-                    .transforms
-                    .iter()
-                    .any(|it| it.kind.effects().can_hide))
+                || !self.tables.tables.exclude.is_empty())
+    }
+
+    /// Whether a `column.*` rule, or a transform of change events, can hide a column.
+    pub(crate) fn hides_columns(&self) -> bool {
+        let mut transforms = self.routing.transforms.iter();
+        self.routing.columns.can_hide()
+            || (self.change_events.is_some() && transforms.any(|it| it.kind.effects().can_hide))
     }
 
     /// Whether this is the signal table, and its rows are no change events.

@@ -23,7 +23,7 @@ use crate::kafka::{Inspector, TransportMode};
 use crate::offset::{Decision, OffsetStore, Policy};
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits, probe_transport};
-use crate::records::route_table;
+use crate::records::{route_table, verify_hidden};
 use crate::source::{
     Deselected, Inventory, LastListing, Preflight, ProbedSlot, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot,
@@ -223,6 +223,27 @@ async fn check_server(
     connector
 }
 
+fn check_hidden_columns(
+    connector: &SourceConnector,
+    findings: &TableFindings,
+    checks: &mut Checks,
+) {
+    if let Err(failure) = verify_hidden(connector, &findings.exposed_columns) {
+        checks.add(Subject::Records, Outcome::Failed(failure));
+        return;
+    }
+    for column in &findings.exposed_columns {
+        checks.warn(Subject::Records, &column.text);
+    }
+    if connector.hides_columns() && !connector.column_mismatch.fails {
+        checks.warn(
+            Subject::Records,
+            "a migration that renames a hidden column or changes its type can publish its values; to stop \
+             before that, set column.rule.mismatch.strategy=fail",
+        );
+    }
+}
+
 /// Checks the tables, the publication, and walpost's own topics.
 async fn check_objects(
     worker: &Worker,
@@ -237,13 +258,11 @@ async fn check_objects(
     }
     match TableFindings::read(session, connector).await {
         Ok(findings) => {
-            for text in findings.incomplete_keys {
+            for text in &findings.incomplete_keys {
                 let failure = Failure::config(text);
                 checks.add(Subject::DatabaseObjects, Outcome::Failed(failure));
             }
-            for text in findings.exposed_columns {
-                checks.warn(Subject::Records, text);
-            }
+            check_hidden_columns(connector, &findings, checks);
             for text in findings.shared_topics {
                 checks.warn(Subject::Topics, text);
             }

@@ -185,8 +185,8 @@ impl IncrementalSnapshots {
         let requests = requests.chain(&self.queue.work.signals[..signals]);
         let requested = wholly_requested(requests, tables);
         let discovery = self.queue.discover(&self.connector, captured, &requested);
-        self.telemetry
-            .set_concerns(ConcernKind::WithheldSnapshot, discovery.withheld);
+        self.report_losses(&discovery.withheld, &discovery.losses);
+        self.catalog.new_losses = Some(discovery.losses);
         self.telemetry
             .set_concerns(ConcernKind::UnsentPartition, discovery.unsent_partitions);
         if discovery.has_other_tables || self.catalog.listed.is_none() {

@@ -102,6 +102,7 @@ impl IncrementalSnapshots {
         reader: &mut SlotReader<'_>,
         (session, to_commit): (&Session, bool),
     ) -> Result<(), Failure> {
+        self.pass_listing_to_guard(pipeline);
         if !self.is_publishing()
             && !pipeline.is_holding_record()
             && self.may_publish(&reader.source)
@@ -109,6 +110,7 @@ impl IncrementalSnapshots {
             if self.deletions.has_batch() {
                 self.begin_tombstones(pipeline);
             } else {
+                self.verify_hidden_columns(pipeline)?;
                 self.prepare_chunk();
                 self.begin_chunk(pipeline);
             }
@@ -128,6 +130,7 @@ impl IncrementalSnapshots {
                 self.queue.known.add_truncates(truncates);
                 self.store_marks();
             }
+            self.store_guarded_names(pipeline);
             // Also after a failure, which is followed by a last offset.
             self.proceed(pipeline.resume_lsn().unwrap_or(Lsn::MIN));
             return outcome;

@@ -25,6 +25,7 @@ mod events;
 mod findings;
 mod finished;
 mod handover;
+mod hidden;
 mod jobs;
 mod load;
 mod obsolete;
@@ -55,6 +56,7 @@ use crate::observability::Telemetry;
 use crate::offset::OffsetStore;
 use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamCallReceiver, StreamRequest};
 use crate::records::{record_shape, route_table};
+use crate::source::LostRestriction;
 use crate::source::incremental::{Answer, ChunkReader};
 use crate::source::tables::{CapturedTable, CapturedTables};
 use checkpoints::Checkpoints;
@@ -102,6 +104,8 @@ struct CatalogWatch {
     changed: Arc<Notify>,
     /// The captured tables as last listed from the catalog; `None` before the first listing.
     listed: Option<Arc<CapturedTables>>,
+    /// The losses of that listing, until the pipeline has taken it.
+    new_losses: Option<Vec<LostRestriction>>,
     listing_warning: LastWarning,
 }
 
@@ -181,6 +185,7 @@ impl IncrementalSnapshots {
             catalog: CatalogWatch {
                 changed: Arc::clone(&context.catalog_change),
                 listed: None,
+                new_losses: None,
                 listing_warning: LastWarning::default(),
             },
             calls: ClientCalls {

@@ -20,6 +20,7 @@ use crate::config::internal::SourceConnector;
 use crate::config::key_list::NamedKeys;
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::{Backlog, SnapshotMembers};
+use crate::source::LostRestriction;
 use crate::source::incremental::{Scan, Wanted};
 use crate::source::tables::{
     CapturedTable, CapturedTables, KnownTables, MissingRows, UnsentRows, compare_while_streaming,
@@ -110,6 +111,7 @@ pub(super) struct Discovery {
     pub(super) late_tables: usize,
     /// A warning for each table that gets no automatic snapshot because a mask or filter no longer applies to it.
     pub(super) withheld: BTreeSet<String>,
+    pub(super) losses: Vec<LostRestriction>,
     /// A warning for each newly attached partition whose changes Postgres 14 may not send.
     pub(super) unsent_partitions: BTreeSet<String>,
 }
@@ -207,6 +209,7 @@ impl Queue {
             has_obsolete_snapshots: self.stop_obsolete(&captured.tables),
             unsent_partitions: gaps.unsent_partitions,
             migrated: comparison.findings.migrated,
+            losses: comparison.losses,
             ..Discovery::default()
         };
         self.fail_withheld_jobs(&gaps.tables);

@@ -28,22 +28,39 @@ pub(in crate::publish) enum StreamStart {
 }
 
 /// Records the published tables in the offset as needing no incremental snapshot. Call this before the stream
-/// starts. With an existing slot, an offset that already lists its tables is not changed.
+/// starts. With an existing slot, an offset that already lists its tables keeps that list.
 ///
 /// Returns the OIDs of the tables that were left out because a mask or filter no longer applies to them. No
 /// snapshot may read those tables.
 pub(in crate::publish) async fn adopt_tables(
-    ready: &Prepared,
+    ready: &mut Prepared,
     start: StreamStart,
 ) -> Result<Vec<u32>, Failure> {
     let replaces = start != StreamStart::ExistingSlot;
     let connector = &ready.connector;
-    let log = ready.store.snapshots();
-    if connector.change_events.is_none() || (!replaces && log.current().known.is_some()) {
+    if connector.change_events.is_none() {
+        return Ok(Vec::new());
+    }
+    let keeps_list = !replaces && ready.store.snapshots().current().known.is_some();
+    if keeps_list && !connector.hides_columns() {
+        return Ok(Vec::new());
+    }
+    let stored = load(&ready.store);
+    let hidden = &mut ready.pipeline.hidden;
+    hidden.guard.restore(stored.guarded.clone());
+    // To stop before the first row, the guard needs a listing before the stream starts.
+    if keeps_list && !connector.column_mismatch.fails {
         return Ok(Vec::new());
     }
     let tables = list_tables(connector).await?;
-    let comparison = compare_at_start(connector, load(&ready.store), &tables);
+    let mut comparison = compare_at_start(connector, stored, &tables);
+    hidden.follow(&tables, &comparison.losses);
+    if keeps_list {
+        return Ok(Vec::new());
+    }
+    if let Some(guarded) = hidden.guard.take_unstored() {
+        comparison.known.guarded = guarded;
+    }
     if replaces || !tables.tables.is_empty() || !comparison.losses.is_empty() {
         log_findings(&comparison.findings);
         let mut known = comparison.known;

@@ -157,7 +157,7 @@ impl Pipeline {
         let outcome = outcome.and(self.verify_slot(events, session).await);
         // Seal the batch after a failure too, to keep the transactions before it.
         let mut unfinished = events.unfinished();
-        if self.is_holding_event() {
+        if self.is_holding_event() || self.hidden.has_stopped {
             unfinished.read = unfinished.read_but_last;
         }
         self.position.unfinished = unfinished;

@@ -4,6 +4,7 @@ mod batches;
 mod changes;
 mod columns;
 mod held;
+mod hidden;
 mod late;
 mod poison;
 mod recheck;
@@ -18,6 +19,7 @@ use tracing::info;
 
 pub(super) use batches::OffsetProgress;
 use held::HeldRecord;
+use hidden::HiddenColumns;
 use poison::PoisonHandler;
 use sender::Sender;
 pub(super) use slot_guard::Exclusion;
@@ -108,6 +110,7 @@ pub(super) struct Pipeline {
     table_log: TableLog,
     drop_reporter: DropReporter,
     poison: PoisonHandler,
+    pub(super) hidden: HiddenColumns,
     held: Option<HeldRecord>,
     pub(super) sender: Sender,
     slot_guard: Option<SlotGuard>,
@@ -162,6 +165,7 @@ impl Pipeline {
             table_log: context.table_log.clone(),
             drop_reporter: DropReporter::new(context),
             poison: PoisonHandler::new(context, &learned.plan),
+            hidden: HiddenColumns::new(context),
             held: None,
             sender: Sender::new(producer, context.telemetry.clone()),
             slot_guard: SlotGuard::new(&context.connector),
@@ -201,6 +205,7 @@ impl Pipeline {
             let Some((event, details)) = events.next_event()? else {
                 return Ok(None);
             };
+            self.hidden.on_event(&event)?;
             self.record_builder.count(&event);
             let item = match event {
                 Event::Boundary(boundary) if self.hold_boundary(boundary, now.wall_ms())? => {
@@ -344,6 +349,7 @@ impl Pipeline {
 
     /// Makes `end` the resume point of the open batch.
     fn set_resume_point(&mut self, end: ResumePoint) -> Result<(), Failure> {
+        self.hidden.guard.advance(end.lsn());
         self.end_batch_at(end);
         match &mut self.poison.dead_letters {
             Some(letters) => letters.advance_to(end.lsn()),

@@ -59,6 +59,7 @@ impl Pipeline {
             let Some((event, details)) = source.next_with_details()? else {
                 return Ok(NextEvent::NotReceived);
             };
+            self.hidden.on_event(&event)?;
             match event {
                 Event::Commit(_) => return Ok(NextEvent::Harmless),
                 Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {}
@@ -76,6 +77,7 @@ impl Pipeline {
                     let table = source.with_keepalive(table).await?;
                     self.record_builder.bind_resolved(&relation, &table)?;
                     self.poison.columns.bind(&relation, &table);
+                    self.hidden.bind(&relation, &table);
                 }
                 Event::Change(change) => break (Item::Change(change), details),
                 Event::Message(message) => break (Item::Message(message), details),

@@ -38,6 +38,8 @@ pub(in crate::source) struct Description {
     pub(in crate::source) unsent: Vec<Generated>,
     /// The name and type OID of each column in the catalog.
     pub(in crate::source) catalog_columns: Vec<(String, u32)>,
+    /// The number and name of each column in the catalog, without the generated ones that the relation lacks.
+    pub(in crate::source) numbered_columns: Vec<(i16, String)>,
     /// The table is gone, and neither the WAL nor another table says what its key was.
     pub(in crate::source) is_key_unknown: bool,
 }
@@ -279,7 +281,11 @@ impl Origin<'_> {
         let substituted = (0..types.len()).filter(|index| types[*index].is_substitute);
         let columns = types.iter().zip(&facts.columns);
         let current = self.table.columns.iter().filter(|_| !is_catalog_behind);
+        let is_sent = |name: &str| self.relation.columns.iter().any(|it| it.name == name);
+        let own = current.clone().filter(|_| !self.is_replacement);
+        let numbered = own.filter(|it| !it.generated || is_sent(&it.name));
         Description {
+            numbered_columns: numbered.map(|it| (it.number, it.name.clone())).collect(),
             catalog_columns: current.map(|it| (it.name.clone(), it.type_oid)).collect(),
             substituted: substituted.collect(),
             snapshot_types: Vec::from_iter(columns.map(|(it, facts)| snapshot_type(it, facts))),

@@ -31,5 +31,7 @@ pub(crate) use listing::{
     CapturedTable, CapturedTables, PartitionedTable, RecordShape, ShapeOf, captured_tables,
     usable_key,
 };
-pub(crate) use restrictions::{Hiding, LastListing, LostRestriction};
+pub(crate) use restrictions::{
+    ColumnGuard, ExposedColumn, Hiding, LastListing, LostRestriction, Review,
+};
 pub(super) use restrictions::{ProbeChain, Restrictions};

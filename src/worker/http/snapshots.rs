@@ -79,7 +79,7 @@ async fn list(
     let has_withheld_table = figures.concerns.iter().any(|it| {
         matches!(
             it.kind,
-            ConcernKind::WithheldTable | ConcernKind::WithheldSnapshot
+            ConcernKind::WithheldTable | ConcernKind::WithheldSnapshot | ConcernKind::GuardedTable
         )
     });
     let marked = &figures.change_events.marks.marked_tables;

@@ -172,8 +172,12 @@ fn starting_task(seen: &ObservedConnector) -> Option<ProblemNote> {
 fn concern(concern: &Concern) -> ProblemNote {
     let (title, remedy) = match concern.kind {
         ConcernKind::ExposedColumn => (
-            "A hidden column is published",
+            "A hidden column's values are being published",
             "Apply the remedy that the warning names. Records that were published keep the values.",
+        ),
+        ConcernKind::GuardedColumn | ConcernKind::GuardedTable => (
+            "A rule does not hide its column, so the table's next change stops the connector",
+            "Extend the rule, or name the column in column.rule.mismatch.accept.list, and restart the connector.",
         ),
         ConcernKind::WithheldTable => (
             "A table is not published, because hidden values would be exposed",
@@ -181,8 +185,8 @@ fn concern(concern: &Concern) -> ProblemNote {
              publication, and request a snapshot with its exact name.",
         ),
         ConcernKind::WithheldSnapshot => (
-            "A table gets no snapshot, because hidden values would be exposed",
-            "Hide the values again, or leave the table out. To publish them, request a snapshot with its exact name.",
+            "Hidden values are being published, and their table gets no snapshot",
+            "Hide the values again, or leave the table out. To publish all rows, request a snapshot with its exact name.",
         ),
         ConcernKind::LargeOffset => (
             "The connector is close to its limit on tables",

@@ -98,6 +98,7 @@ fn check_predicts_each_unchanged_toast_value_and_finds_an_identity_without_effec
     );
     let connector = connector(&scene)
         .set("table.include.list", "public.docs,public.parts")
+        .set("column.rule.mismatch.strategy", "fail")
         .set("column.mask.with.3.chars", "public.docs.card");
     let checked = check(&scene, &connector).expect(0);
     for (effect, columns) in [

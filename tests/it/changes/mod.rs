@@ -6,6 +6,7 @@ mod deployments;
 mod dry_run;
 mod hidden;
 mod hidden_by_transforms;
+mod hidden_guard;
 mod incremental;
 mod init;
 mod migrations;

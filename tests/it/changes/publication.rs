@@ -485,6 +485,7 @@ fn check_names_what_will_surprise_consumers() {
     );
     let connector = every_table(&scene)
         .set("message.key.columns", "public.plain:code")
+        .set("column.rule.mismatch.strategy", "fail")
         .set("column.exclude.list", "public.docs.hidden");
     let checked = check(&scene, &connector).expect(0).warns(&[
         "change events of public.log have a null key",

@@ -206,7 +206,8 @@ fn check_warns_of_deferrable_keys_generated_columns_and_partitions() {
     scene.sql("alter table part replica identity full");
     let connector = connector
         .set("message.key.columns", "public.ranks:code")
-        .set("column.exclude.list", "public.sums.twice");
+        .set("column.exclude.list", "public.sums.twice")
+        .set("column.rule.mismatch.strategy", "fail");
     let warnings = check(&scene, &connector).expect(0).warnings();
     assert!(!warnings.contains("records:"), "{warnings}");
 }

@@ -3,6 +3,7 @@
 //! The text is JSON with one collection for each part of an entry. Only the types of this module are serialized, so
 //! their field names and their order must not change, while those of the working state may.
 
+mod guarded;
 mod packed;
 pub(super) mod published;
 mod restrictions;
@@ -46,6 +47,8 @@ struct Encoded {
     migrations: Option<Migrations>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     detached: BTreeSet<u32>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    guarded: BTreeMap<u32, guarded::EncodedNames>,
 }
 
 impl KnownTables {
@@ -71,6 +74,7 @@ impl KnownTables {
             published: (!self.lacks_names).then(|| Published::from(&self.published)),
             migrations: Some(Migrations::of(self)),
             detached: self.detached.clone(),
+            guarded: guarded::encode(&self.guarded),
         };
         serde_json::to_string(&encoded).ok().map(Arc::from)
     }
@@ -102,6 +106,7 @@ impl KnownTables {
             known.entry(oid).attached_before = Some(lsn);
         }
         known.detached = encoded.detached;
+        known.guarded = guarded::decode(encoded.guarded);
         match encoded.published {
             Some(published) => known.published = published.into(),
             None => known.lacks_names = true,

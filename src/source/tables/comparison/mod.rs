@@ -143,6 +143,9 @@ fn compare(
         newest_oid: captured.newest_oid,
         newest_oid_at_start: connector.waits_for_table.then_some(captured.newest_oid),
     });
+    if connector.hides_columns() {
+        known.guarded.clone_from(&before.guarded);
+    }
     let withheld = first_losses(&losses);
     for table in &captured.tables {
         if !withheld.contains_key(&table.origin.oid) {

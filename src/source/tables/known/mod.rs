@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::detached::KnownPartitions;
 use super::listing::CapturedTable;
-use super::restrictions::{LastListing, Restriction};
+use super::restrictions::{GuardedTables, LastListing, Restriction};
 use crate::config::internal::SourceConnector;
 use crate::observability::LastComparison;
 use crate::offset::{DriftMark, Own, OwnTables, TableWait};
@@ -50,6 +50,8 @@ pub(crate) struct KnownTables {
     pub(super) enums: BTreeMap<u32, EnumFact>,
     /// The column layouts from the stream that wait for the next listing, oldest first.
     pub(super) layouts: Layouts,
+    /// Unlike the entries, these names follow the stream, and not the catalog.
+    pub(crate) guarded: GuardedTables,
     pub(crate) last_comparison: Option<LastComparison>,
 }
 

@@ -20,7 +20,7 @@ use crate::source::catalog::{Catalog, Publication, Selection, Table, TableName};
 use crate::source::change_events::publication::takes_every_table;
 use crate::source::tables::detached::UnpublishedTable;
 use crate::source::tables::restrictions::{RestrictionRows, Restrictions};
-use crate::source::{RouteTable, TableRouting, is_change_table};
+use crate::source::{RouteTable, Server, TableRouting, is_change_table};
 
 const ATTEMPT: &str = "look for new tables";
 
@@ -46,7 +46,11 @@ pub(crate) async fn captured_tables(
         }
     };
     rows.attached.complete(session).await?;
-    rows.into_listing(connector, routing, shape_of)
+    let mut listing = rows.into_listing(connector, routing, shape_of)?;
+    if connector.hides_columns() {
+        listing.position = Some(Server::new(session).flushed_position().await?);
+    }
+    Ok(listing)
 }
 
 /// `pg_get_expr` bypasses the snapshot. It fails with these codes if a column's default names a function, a type or an
@@ -128,6 +132,7 @@ impl CatalogRows {
             unpublished_roots: self.unpublished_roots(connector),
             published_since: self.published_since(),
             newest_oid: self.newest_oid,
+            position: None,
             restrictions,
             enum_labels,
             partitioned: self.partitioned,

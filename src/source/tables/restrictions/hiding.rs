@@ -44,6 +44,20 @@ pub(super) struct TableProbe {
 }
 
 impl TableProbe {
+    pub(super) fn new(
+        connector: &Arc<SourceConnector>,
+        routing: RouteTable,
+        relation: &Relation,
+        facts: &TableFacts,
+    ) -> Self {
+        Self {
+            connector: Arc::clone(connector),
+            routing,
+            relation: relation.clone(),
+            facts: facts.clone(),
+        }
+    }
+
     /// Returns a probe for each of the `tables`, by OID. `types` has the types of their columns.
     pub(super) fn of_tables(
         connector: &SourceConnector,

@@ -30,16 +30,29 @@ pub(crate) struct LostRestriction {
     /// The part of the warning that says which mask or filter no longer applies to which table.
     cause: String,
     remedy: &'static str,
+    /// The columns that have certainly lost a rule or a transform.
+    pub(super) columns: Vec<UnhiddenColumn>,
+    /// If the connector stops before it publishes those columns, how to accept them instead.
+    accept_advice: Option<String>,
 }
 
 /// A column that is masked less, or is no longer excluded, since the column or its table got another name.
-struct UnhiddenColumn {
+#[derive(Debug, Clone)]
+pub(super) struct UnhiddenColumn {
+    pub(super) name: String,
     /// The column's name for the warning, followed by its earlier name if it was renamed.
-    label: String,
-    by_transform: bool,
+    pub(super) label: String,
+    /// How well it was hidden.
+    pub(super) hiding: Hiding,
+    pub(super) by_transform: bool,
 }
 
 impl LostRestriction {
+    /// Whether the table's next change stops the connector, instead of being published.
+    pub(crate) fn stops_connector(&self) -> bool {
+        self.accept_advice.is_some()
+    }
+
     /// Whether adding `table` to the publication would publish the values that are no longer hidden.
     pub(in crate::source) fn withholds(&self, table: &Table) -> bool {
         self.sender == table.oid || self.selected == table.label()
@@ -57,6 +70,13 @@ impl LostRestriction {
 
     /// Returns the warning that a published table gets no snapshot, because a mask or filter no longer applies.
     pub(crate) fn without_snapshot(&self) -> String {
+        if let Some(advice) = &self.accept_advice {
+            return format!(
+                "{}, so walpost takes no snapshot of it, and stops at its next change; {}, or, to publish the \
+                 values, {advice}",
+                self.cause, self.remedy
+            );
+        }
         if self.restriction.is_unknown() {
             // The text names no table, so that thousands of them share one warning.
             return format!(
@@ -93,6 +113,8 @@ impl Part {
                 "{label} may have lost a mask or filter that the offset no longer records"
             ),
             remedy: CONFIRM_RULES,
+            columns: Vec::new(),
+            accept_advice: None,
         }
     }
 
@@ -128,6 +150,7 @@ impl Part {
         }
         let now = &self.restriction;
         let mut names = before.rule_names.join(" of ");
+        let mut columns = self.unhidden_columns(rules, before);
         let (what, remedy) = if before.row_filter && !now.row_filter {
             ("the row filter".to_owned(), RESTORE)
         } else if before.column_list && !now.column_list {
@@ -137,7 +160,7 @@ impl Part {
                 "check the predicates against its present name and then request a snapshot";
             ("a transform with a predicate".to_owned(), remedy)
         } else {
-            let column = self.unhidden_column(rules, before)?;
+            let column = columns.first()?;
             let remedy = match &before.transformed_as {
                 Some((schema, table)) if column.by_transform => {
                     names = format!("{schema}.{table}");
@@ -157,6 +180,14 @@ impl Part {
         } else {
             format!("{label} has lost {what} that it or its predecessor had as {names}")
         };
+        if before.is_guess {
+            columns.clear();
+        }
+        let paths = Vec::from_iter(columns.iter().map(|it| format!("{label}.{}", it.name)));
+        let accept_advice = (self.mismatch.fails && !paths.is_empty()).then(|| {
+            self.mismatch
+                .accept_advice(paths.iter().map(String::as_str))
+        });
         Some(LostRestriction {
             sender: *sender,
             selected: self.selected.clone(),
@@ -167,6 +198,8 @@ impl Part {
             }),
             cause,
             remedy,
+            columns,
+            accept_advice,
         })
     }
 
@@ -184,20 +217,22 @@ impl Part {
             restriction: Restriction::Exclusions(kept),
             cause: format!("{} has lost the exclusion that it had as {name}", now.name),
             remedy: "give it its earlier name again",
+            columns: Vec::new(),
+            accept_advice: None,
         })
     }
 
-    fn unhidden_column(
+    fn unhidden_columns(
         &self,
         rules: &ColumnRules,
         before: &TableRestriction,
-    ) -> Option<UnhiddenColumn> {
+    ) -> Vec<UnhiddenColumn> {
         let now = &self.restriction;
         if before.rule_names == now.rule_names
             && before.named_columns == now.named_columns
             && before.transformed_as == now.transformed_as
         {
-            return None;
+            return Vec::new();
         }
         let earlier = RuleNames::from_names(before.rule_names.clone());
         let present = RuleNames::from_names(now.rule_names.clone());
@@ -215,6 +250,7 @@ impl Part {
         });
         let with_earlier_names = self.probe_as(rules, before, restored);
         let with_present_names = self.probe_as(rules, before, self.column_names());
+        let mut unhidden = Vec::new();
         for (at, (number, name)) in self.columns.iter().enumerate() {
             let (earlier_name, transformed) = match earlier_names.get(number) {
                 Some(earlier_name) => (*earlier_name, with_earlier_names[at]),
@@ -222,18 +258,21 @@ impl Part {
             };
             let hiding = Hiding::of(&present.rule(rules, name)).max(self.transformed[at]);
             let by_transform = hiding < transformed;
-            if by_transform || hiding < Hiding::of(&earlier.rule(rules, earlier_name)) {
+            let earlier_hiding = Hiding::of(&earlier.rule(rules, earlier_name)).max(transformed);
+            if hiding < earlier_hiding && !self.mismatch.accepts(&now.rule_names, name) {
                 let label = if earlier_name == name {
                     name.clone()
                 } else {
                     format!("{name} (formerly {earlier_name})")
                 };
-                return Some(UnhiddenColumn {
+                unhidden.push(UnhiddenColumn {
+                    name: name.clone(),
                     label,
+                    hiding: earlier_hiding,
                     by_transform,
                 });
             }
         }
-        None
+        unhidden
     }
 }

@@ -10,6 +10,7 @@
 //!
 //! `stored` has what the offset remembers, and `current` reads the catalog into one `part` for each table or
 //! partition. `comparison` pairs the stored restrictions with the parts, and `loss` judges each pair.
+//! `guard` applies the same rules to the names in the stream.
 //!
 //! A topic predicate does not see a partition's root, so a new partition has lost a rule if the transforms hide
 //! more of every other partition. Outbox tables are never withheld.
@@ -17,6 +18,7 @@
 mod comparison;
 mod current;
 mod exclusions;
+mod guard;
 mod hiding;
 mod loss;
 mod part;
@@ -28,6 +30,7 @@ mod tests;
 pub(super) use current::RestrictionRows;
 pub(crate) use current::Restrictions;
 pub(super) use exclusions::Exclusions;
+pub(crate) use guard::{ColumnGuard, ExposedColumn, GuardedNames, GuardedTables, Review};
 pub(crate) use hiding::{Hiding, ProbeChain};
 pub(crate) use loss::LostRestriction;
 pub(crate) use stored::LastListing;

@@ -11,7 +11,8 @@ use crate::support::command::{binary, run, run_files};
 use crate::support::pause::Pauses;
 use crate::support::{Connector, Scene, http, wait};
 
-pub(super) const WARNINGS: &[&str] = &["rows_changed_without_events", "key_changed"];
+pub(super) const WARNINGS: &[&str] =
+    &["rows_changed_without_events", "key_changed", "column_added"];
 
 /// A database with one row in `orders` and in each of the `tables`, and a publication of all tables.
 fn database(stem: &str, tables: &[&str]) -> Scene {

@@ -1,0 +1,47 @@
+//! Connects the pipeline's guard of hidden columns with the listings, the chunks and the offset.
+
+use std::collections::BTreeSet;
+
+use super::IncrementalSnapshots;
+use crate::common::error::Failure;
+use crate::observability::ConcernKind;
+use crate::publish::pipeline::Pipeline;
+use crate::source::LostRestriction;
+
+impl IncrementalSnapshots {
+    /// Puts the `warnings` of a listing into the status, which tells published values from those that are guarded.
+    pub(super) fn report_losses(&self, warnings: &BTreeSet<String>, losses: &[LostRestriction]) {
+        let guarded = losses.iter().filter(|it| it.stops_connector());
+        let guarded = BTreeSet::from_iter(guarded.map(LostRestriction::without_snapshot));
+        self.telemetry
+            .set_concerns(ConcernKind::WithheldSnapshot, warnings - &guarded);
+        self.telemetry
+            .set_concerns(ConcernKind::GuardedTable, warnings & &guarded);
+    }
+
+    pub(super) fn pass_listing_to_guard(&mut self, pipeline: &mut Pipeline) {
+        if let Some(losses) = self.catalog.new_losses.take()
+            && let Some(captured) = &self.catalog.listed
+        {
+            pipeline.hidden.follow(captured, &losses);
+        }
+    }
+
+    /// Call this before a chunk advances its snapshot, which then stays queued if the connector stops.
+    pub(super) fn verify_hidden_columns(&self, pipeline: &Pipeline) -> Result<(), Failure> {
+        let Some(planned) = self.cycle.job.planned().filter(|it| !it.is_bound) else {
+            return Ok(());
+        };
+        let plan = &planned.plan;
+        pipeline
+            .hidden
+            .verify_chunks(plan.oid, &plan.relation, &plan.resolved)
+    }
+
+    pub(super) fn store_guarded_names(&mut self, pipeline: &mut Pipeline) {
+        if let Some(guarded) = pipeline.hidden.guard.take_unstored() {
+            self.queue.known.guarded = guarded;
+            self.store_marks();
+        }
+    }
+}

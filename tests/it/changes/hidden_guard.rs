@@ -1,0 +1,88 @@
+//! `column.rule.mismatch.strategy=fail` stops before the first record with a hidden value.
+
+use super::{connector, json, scene, summary, tail};
+use crate::support::command::run_files;
+use crate::support::{Connector, Scene, Walpost};
+
+const STRATEGY: &str = "column.rule.mismatch.strategy";
+const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
+
+fn guarded(scene: &Scene, rule: &str) -> Connector {
+    connector(scene)
+        .set(STRATEGY, "fail")
+        .set(rule, "public.orders.note,public.orders.never")
+}
+
+#[test]
+fn a_name_that_the_catalog_never_shows_stops_each_start_until_the_rule_has_it() {
+    for exactly_once in [false, true] {
+        let mut scene = scene("guarded");
+        let worker = scene.worker_for(exactly_once);
+        let connector = guarded(&scene, "column.exclude.list");
+        let mut walpost = Walpost::start(&worker, &[&connector]);
+        walpost.wait_streaming();
+        scene.sql("insert into orders values (1, 'marker')");
+        scene.sql(
+            "insert into orders values (2, 'marker'); alter table orders rename note to tax;
+             insert into orders values (3, 'marker'); alter table orders drop tax;
+             insert into orders values (4)",
+        );
+        let advice = ["add public.orders.tax to column.exclude.list", ACCEPT_LIST];
+        walpost.expect_exit(2, &advice);
+        Walpost::start(&worker, &[&connector]).expect_exit(2, &advice);
+
+        let extended = connector.set(
+            "column.exclude.list",
+            "public.orders.note,public.orders.tax",
+        );
+        let mut walpost = Walpost::start(&worker, &[&extended]);
+        walpost.wait_streaming();
+        let mut tail = tail(&scene, "orders");
+        let records = tail.complete();
+        assert_eq!(summary(records), "c1 c2 c3 c4");
+        assert!(records.iter().all(|it| !it.value_text().contains("marker")));
+        walpost.stop();
+    }
+}
+
+#[test]
+fn a_type_that_no_mask_fits_stops_both_snapshots_until_it_is_accepted() {
+    for method in ["transaction", "incremental"] {
+        let mut scene = scene("unmasked");
+        scene.sql(
+            "alter table orders alter note type int using 0; insert into orders values (1, 7)",
+        );
+        let worker = scene.worker();
+        let connector = guarded(&scene, "column.mask.with.3.chars").set("snapshot.method", method);
+        let advice = format!("set {ACCEPT_LIST}=public.orders.note");
+        run_files(&["check"], &worker, &[&connector])
+            .expect(2)
+            .says(&[&advice]);
+        Walpost::start(&worker, &[&connector]).expect_exit(2, &[&advice]);
+
+        let accepted = connector.set(ACCEPT_LIST, "public.orders.note");
+        let mut walpost =
+            Walpost::start(&worker, &[&accepted]).allowing_codes(&["snapshot_repeated"]);
+        walpost.wait_streaming();
+        let mut tail = tail(&scene, "orders");
+        assert_eq!(json(&tail.exactly(1)[0].value)["after"]["note"], 7);
+        walpost.stop();
+    }
+}
+
+#[test]
+fn a_column_that_replaces_a_hidden_one_is_only_reported() {
+    let mut scene = scene("replaced");
+    let worker = scene.worker();
+    let connector = guarded(&scene, "column.exclude.list");
+    let checked = run_files(&["check"], &worker, &[&connector.clone().without(STRATEGY)]);
+    checked
+        .expect(0)
+        .warns(&["set column.rule.mismatch.strategy=fail"]);
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_codes(&["column_added"]);
+    walpost.wait_streaming();
+    scene.sql("alter table orders drop note, add extra text; insert into orders values (1, 'a')");
+    walpost.wait_complaint(&["the new column public.orders.extra is published"]);
+    assert_eq!(summary(tail(&scene, "orders").complete()), "c1");
+    walpost.stop();
+}
