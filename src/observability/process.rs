@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::clock::Now;
 use super::reports::{About, Direction};
-use super::role::SlotRole;
+use super::status::role::SlotRole;
 use super::telemetry::{Reporter, Telemetry};
 
 /// The registry of this process's connectors, from which metrics, health checks and `/status` are

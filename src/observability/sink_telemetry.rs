@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 
 use super::clock::Now;
 use super::reports::Backlog;
-use super::sink::SinkFigures;
-use super::stalls::SinkStall;
+use super::status::sink::SinkFigures;
+use super::status::stalls::SinkStall;
 use super::telemetry::Telemetry;
 use crate::common::log::CodedMessage;
 

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::change_events::{InitialLoad, StreamingGuard, TableSnapshot};
 use super::clock::Now;
-use super::concerns::ConcernKind;
-use super::marking::MarkProgress;
-use super::marks::MarkStatus;
-use super::proof::{LossCause, VerificationReport};
 use super::reports::{Awaited, Progress, Queue, ServerHealth, SnapshotView, Trouble};
-use super::source::SourceFigures;
+use super::status::change_events::{InitialLoad, StreamingGuard, TableSnapshot};
+use super::status::concerns::ConcernKind;
+use super::status::marking::MarkProgress;
+use super::status::marks::MarkStatus;
+use super::status::proof::{LossCause, VerificationReport};
+use super::status::source::SourceFigures;
 use super::telemetry::Telemetry;
 use crate::common::log::{LogCode, OngoingError};
 

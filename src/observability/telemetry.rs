@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::board::Board;
-use super::change_events::ChangeEventReports;
 use super::clock::{Now, seconds};
-use super::concerns::ConcernKind;
-use super::delays::LatencyHistogram;
-use super::recent::ActivityLog;
-use super::reconciliation::ReconciliationRun;
+use super::metrics::delays::LatencyHistogram;
 use super::reports::{About, State};
-use super::source::SourceReports;
+use super::status::board::Board;
+use super::status::change_events::ChangeEventReports;
+use super::status::concerns::ConcernKind;
+use super::status::recent::ActivityLog;
+use super::status::reconciliation::ReconciliationRun;
+use super::status::source::SourceReports;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error, warn};
 

@@ -1,0 +1,182 @@
+//! A log target is a module path, so filters that name a released path are translated to today's.
+
+use tracing_subscriber::filter::{EnvFilter, ParseError};
+
+/// Pairs of a module's path in an earlier release and its current path, so that existing log
+/// filters keep working. A module that has also moved within its parent needs its own entry.
+const MOVED: &[(&str, &str)] = &[
+    ("walpost::cluster", "walpost::worker::cluster"),
+    ("walpost::commands", "walpost::cli::commands"),
+    ("walpost::credentials", "walpost::outbound::credentials"),
+    ("walpost::fleet", "walpost::worker::fleet"),
+    ("walpost::herder", "walpost::worker::herder"),
+    ("walpost::http", "walpost::worker::http"),
+    (
+        "walpost::observability::log_queue",
+        "walpost::observability::logs::queue",
+    ),
+    ("walpost::outbox", "walpost::records"),
+    (
+        "walpost::outbox::json_headers",
+        "walpost::records::event_router::json_headers",
+    ),
+    (
+        "walpost::publish::incremental::migrations::listing",
+        "walpost::publish::incremental::findings",
+    ),
+    ("walpost::recovery", "walpost::comparison"),
+    (
+        "walpost::recovery::continuous",
+        "walpost::comparison::background",
+    ),
+    (
+        "walpost::recovery::gap",
+        "walpost::comparison::recovery::gap",
+    ),
+    (
+        "walpost::recovery::horizon",
+        "walpost::comparison::recovery::horizon",
+    ),
+    (
+        "walpost::recovery::plan",
+        "walpost::comparison::recovery::plan",
+    ),
+    (
+        "walpost::source::changed_tables",
+        "walpost::source::change_events::altered",
+    ),
+    ("walpost::systemd", "walpost::worker::systemd"),
+    ("walpost::traces", "walpost::outbound::traces"),
+];
+
+/// Parses a filter in the syntax of `tracing`.
+pub(super) fn parse_filter(text: &str) -> Result<EnvFilter, ParseError> {
+    let directives: Vec<(&str, &str)> = text.split(',').map(split_target).collect();
+    let mut translated = Vec::new();
+    for &(target, rest) in &directives {
+        let path = current_path(target);
+        translated.push(format!("{path}{rest}"));
+        // A target also selects each path that it is a prefix of, unless a longer target does.
+        for &(released, current) in MOVED {
+            let prefixes = directives.iter().filter(|it| released.starts_with(it.0));
+            let longest = prefixes.map(|it| it.0).max_by_key(|it| it.len());
+            if longest == Some(target) && !current.starts_with(&path) {
+                translated.push(format!("{current}{rest}"));
+            }
+        }
+    }
+    EnvFilter::builder().parse(translated.join(","))
+}
+
+/// Splits one directive of a log filter into its target and the rest, which has the span and the
+/// level.
+fn split_target(directive: &str) -> (&str, &str) {
+    let directive = directive.trim();
+    directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()))
+}
+
+fn current_path(target: &str) -> String {
+    let parents = MOVED.iter().filter(|it| target.starts_with(it.0));
+    match parents.max_by_key(|it| it.0.len()) {
+        Some((released, current)) => target.replacen(released, current, 1),
+        None => target.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    use super::*;
+
+    /// Modules that log, by their paths in a release and today.
+    const MODULES: &[(&str, &str)] = &[
+        ("observability::log_queue", "observability::logs::queue"),
+        ("observability::telemetry", "observability::telemetry"),
+        ("outbound::traces", "outbound::traces"),
+        (
+            "outbox::json_headers",
+            "records::event_router::json_headers",
+        ),
+        ("outbox::losses", "records::losses"),
+        (
+            "publish::incremental::migrations::listing",
+            "publish::incremental::findings",
+        ),
+        ("publish::recovery", "publish::recovery"),
+        ("recovery::continuous", "comparison::background"),
+        ("recovery::gap", "comparison::recovery::gap"),
+        (
+            "recovery::horizon::sampler",
+            "comparison::recovery::horizon::sampler",
+        ),
+        ("recovery::locate", "comparison::locate"),
+        ("recovery::plan", "comparison::recovery::plan"),
+        ("recovery::progress", "comparison::progress"),
+        ("recovery::topics", "comparison::topics"),
+        ("source::changed_tables", "source::change_events::altered"),
+        ("worker::http::listeners", "worker::http::listeners"),
+        ("worker::http::peers", "worker::http::peers"),
+    ];
+
+    #[test]
+    fn the_current_paths_are_modules() {
+        let moved = MOVED.iter().map(|it| it.1.trim_start_matches("walpost::"));
+        for module in moved.chain(MODULES.iter().map(|it| it.1)) {
+            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+            let path = source.join(module.replace("::", "/"));
+            assert!(
+                path.is_dir() || path.with_extension("rs").is_file(),
+                "{module}"
+            );
+        }
+    }
+
+    #[test]
+    fn any_two_released_targets_select_the_same_modules() {
+        let mut targets = vec![
+            "walpost",
+            "walpost::observability",
+            "walpost::outbo",
+            "walpost::outbox",
+            "walpost::outbox::json",
+            "walpost::publish::incremental",
+            "walpost::publish::incremental::migrations",
+            "walpost::recov",
+            "walpost::recovery",
+            "walpost::recovery::cont",
+            "walpost::recovery::horizon",
+            "walpost::recovery::p",
+            "walpost::worker",
+            "walpost::worker::http",
+            "walpost::worker::http::verdict",
+        ];
+        let released: Vec<_> = MODULES
+            .iter()
+            .map(|it| format!("walpost::{}", it.0))
+            .collect();
+        targets.extend(released.iter().map(String::as_str));
+        for first in &targets {
+            for second in &targets {
+                assert_same_selection(&format!("warn,{first}=debug,{second}=off"));
+            }
+        }
+    }
+
+    fn assert_same_selection(filter: &str) {
+        let before: Targets = filter.parse().unwrap();
+        let now: Targets = parse_filter(filter).unwrap().to_string().parse().unwrap();
+        for (released, current) in MODULES {
+            for level in [Level::WARN, Level::DEBUG] {
+                assert_eq!(
+                    now.would_enable(&format!("walpost::{current}"), &level),
+                    before.would_enable(&format!("walpost::{released}"), &level),
+                    "{filter}: {released} at {level}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,380 @@
+//! The JSON document of `/status`, with the members that all kinds of connector share.
+//!
+//! The same types read the `/status` of other workers, which may run an older release, so a new
+//! member needs a default. Members that only this directory can access are written but not read.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::board::Board;
+use super::change_events::ChangeEventStatus;
+use super::concerns::Concern;
+use super::health::{self, Health};
+use super::history::{POINT, Point};
+use super::obstacles::{Obstacle, obstacles, stuck};
+use super::recent::RecentActivity;
+use super::reconciliation::ReconciliationStatus;
+use super::role::{SlotRole, state_label};
+use super::sink::SinkStatus;
+use super::source::SourceStatus;
+use crate::common::error::Class;
+use crate::common::log::LogCode;
+use crate::common::redact::redact;
+use crate::observability::clock::{Now, seconds};
+use crate::observability::process::Observability;
+use crate::observability::reports::{Direction, State};
+use crate::observability::telemetry::Reporter;
+
+/// The version, health and connectors of this process, as `/status` shows them.
+#[derive(Debug, Serialize)]
+pub(crate) struct ProcessStatus {
+    version: &'static str,
+    uptime_seconds: f64,
+    live: bool,
+    ready: bool,
+    pub(crate) connectors: Vec<ConnectorStatus>,
+}
+
+/// One connector in `/status`, as this process reports it or as it was read from another worker.
+/// The parts for other kinds of connector are empty.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ConnectorStatus {
+    pub(crate) name: String,
+    pub(crate) direction: Direction,
+    #[serde(skip_deserializing)]
+    database: String,
+    pub(crate) role: String,
+    pub(crate) state: String,
+    #[serde(skip_deserializing)]
+    state_seconds: f64,
+    #[serde(flatten)]
+    pub(crate) detail: StateDetail,
+    #[serde(skip_deserializing)]
+    ready: bool,
+    /// The reasons why the connector fails the readiness check.
+    pub(crate) reasons: Vec<String>,
+    pub(crate) obstacles: Vec<Obstacle>,
+    pub(crate) events_per_second: f64,
+    pub(crate) last_delivered_seconds_ago: Option<f64>,
+    #[serde(flatten, skip_serializing_if = "SourceStatus::is_absent")]
+    pub(crate) source: SourceStatus,
+    #[serde(flatten, skip_serializing_if = "SinkStatus::is_absent")]
+    pub(crate) sink: SinkStatus,
+    pub(crate) offsets: String,
+    pub(crate) topics: BTreeMap<String, TopicStatus>,
+    #[serde(flatten)]
+    pub(crate) change_events: ChangeEventStatus,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) concerns: Vec<Concern>,
+    #[serde(flatten, skip_deserializing)]
+    counters: Counters,
+    pub(crate) dead_letters: DeadLetterStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reconciliation: Option<ReconciliationStatus>,
+    #[serde(default)]
+    pub(crate) skipped_events: u64,
+    #[serde(skip_deserializing)]
+    last_error: Option<ErrorStatus>,
+    #[serde(default)]
+    pub(crate) recent: Vec<RecentActivity>,
+    pub(crate) history: HistoryStatus,
+}
+
+/// A connector's counts of errors, retries, dropped events and replaced values in `/status`.
+#[derive(Debug, Clone, Default, Serialize)]
+struct Counters {
+    errors: BTreeMap<&'static str, u64>,
+    retries: u64,
+    reconnects: u64,
+    dropped: BTreeMap<&'static str, u64>,
+    replaced: BTreeMap<&'static str, u64>,
+}
+
+/// The members of `/status` that only a standby or a retrying connector has.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct StateDetail {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) holder: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
+    next_attempt: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
+    next_attempt_in_seconds: Option<f64>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct TopicStatus {
+    pub(crate) events: u64,
+    pub(crate) bytes: u64,
+}
+
+/// The counts of written and pending dead-letter records in `/status`. Aggregate ids are user data,
+/// so they are not listed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct DeadLetterStatus {
+    pub(crate) topic: Option<String>,
+    #[serde(skip_deserializing)]
+    written: BTreeMap<&'static str, u64>,
+    pub(crate) blocked_aggregates: Option<u64>,
+    pub(crate) blocking_letters: Option<u64>,
+    pub(crate) pending: Option<u64>,
+    pub(crate) pending_error: Option<String>,
+    #[serde(default)]
+    pub(crate) counting: bool,
+    #[serde(default)]
+    pub(crate) lost: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replay_may_reorder: bool,
+}
+
+#[derive(Debug, Clone, Serialize)]
+struct ErrorStatus {
+    class: Option<&'static str>,
+    error: Option<String>,
+    seconds_ago: f64,
+    code: Option<LogCode>,
+}
+
+/// A connector's throughput and lag over the last hour in `/status`, oldest first. Unknown values
+/// are `null`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct HistoryStatus {
+    pub(crate) seconds_per_value: u64,
+    pub(crate) events: Vec<Option<u64>>,
+    pub(crate) lag_seconds: Vec<Option<f64>>,
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
+    lag_bytes: Option<Vec<Option<u64>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lag_records: Option<Vec<Option<u64>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) retained_bytes: Option<Vec<Option<u64>>>,
+}
+
+impl ProcessStatus {
+    pub(crate) fn new(observability: &Observability) -> Self {
+        let now = Now::read();
+        let reporters = observability.connectors();
+        let connectors: Vec<_> = reporters
+            .iter()
+            .map(|reporter| ConnectorStatus::new(reporter, now))
+            .collect();
+        Self {
+            version: env!("CARGO_PKG_VERSION"),
+            uptime_seconds: now.since(observability.process.started).as_secs_f64(),
+            live: Health::live(observability).is_good(),
+            ready: Health::ready(observability).is_good(),
+            connectors,
+        }
+    }
+}
+
+impl ConnectorStatus {
+    fn new(reporter: &Reporter, now: Now) -> Self {
+        // The health checks lock the board, so they must run before it is locked here.
+        let reasons = health::not_ready(reporter, now);
+        let silence = health::not_live(reporter, now).into_iter().map(stuck);
+        let recent = reporter.recent().list(now);
+        let board = reporter.board();
+        let state = board.current_state();
+        let delivered = reporter.delivered.load(Relaxed);
+        let source = match &reporter.about.slot {
+            Some(slot) => SourceStatus::new(
+                slot,
+                &board.source,
+                &board.source_figures,
+                &reporter.source.comparisons(),
+                state,
+                now,
+            ),
+            None => SourceStatus::default(),
+        };
+        let sink = match &reporter.about.slot {
+            Some(_) => SinkStatus::default(),
+            None => SinkStatus::new(&board.sink, now),
+        };
+        let mut concerns = board.source.concerns.listed();
+        if SlotRole::of(state) == SlotRole::Standby {
+            concerns.retain(|it| !it.kind.is_rechecked_by_stream());
+        }
+        let change_events = ChangeEventStatus::new(&reporter.change_events(), state);
+        Self {
+            name: reporter.about.name.clone(),
+            direction: reporter.about.direction,
+            database: redact(&reporter.about.database).into_owned(),
+            role: SlotRole::of(state).label().to_owned(),
+            state: state_label(state).to_owned(),
+            state_seconds: board.state_age(now).as_secs_f64(),
+            detail: StateDetail::new(state, board.state_age(now)),
+            ready: reasons.is_empty(),
+            reasons,
+            obstacles: silence.chain(obstacles(reporter, &board, now)).collect(),
+            events_per_second: rounded(board.history.rate(delivered, now)),
+            last_delivered_seconds_ago: reporter
+                .last_delivered_us()
+                .map(|at_us| seconds(now.unix_us - at_us)),
+            source,
+            sink,
+            offsets: redact(&reporter.about.offsets).into_owned(),
+            topics: topics(reporter),
+            change_events,
+            concerns,
+            counters: Counters::new(reporter, &board),
+            dead_letters: DeadLetterStatus::new(reporter, &board, now),
+            reconciliation: board.reconciled.as_ref().map(|last| last.status(now)),
+            last_error: board.last_error().map(|last| ErrorStatus {
+                class: last.class.map(Class::label),
+                error: last.text.clone(),
+                seconds_ago: now.since(last.at).as_secs_f64(),
+                code: board.last_message().map(|it| it.code),
+            }),
+            skipped_events: reporter.skipped.load(Relaxed),
+            recent,
+            history: HistoryStatus::new(reporter.about.direction, &board, now),
+        }
+    }
+
+    /// Adds the status that another worker reports for this connector. A sink runs in every worker,
+    /// and a source may have skipped or lost events before it became a standby.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.skipped_events += other.skipped_events;
+        self.source
+            .loss_causes
+            .extend_from_slice(&other.source.loss_causes);
+        self.dead_letters.lost = self.dead_letters.lost.max(other.dead_letters.lost);
+        if self.direction != Direction::Sink {
+            return;
+        }
+        self.events_per_second += other.events_per_second;
+        self.reasons.extend_from_slice(&other.reasons);
+        for obstacle in &other.obstacles {
+            let is_same = |own: &Obstacle| own.what == obstacle.what && own.cause == obstacle.cause;
+            if !self.obstacles.iter().any(is_same) {
+                self.obstacles.push(obstacle.clone());
+            }
+        }
+        self.sink.merge(&other.sink);
+    }
+
+    pub(crate) fn has_change_events(&self) -> bool {
+        !self.change_events.operations.is_empty()
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.role == SlotRole::Standby.label()
+    }
+
+    /// Returns the number of differences that the last reconciliation run has found, without the
+    /// events that were still in flight.
+    pub(crate) fn differences(&self) -> u64 {
+        let findings = self.reconciliation.iter().flat_map(|last| &last.findings);
+        findings
+            .filter(|(class, _)| *class != "IN_FLIGHT")
+            .map(|(_, count)| count)
+            .sum()
+    }
+}
+
+impl Counters {
+    fn new(reporter: &Reporter, board: &Board) -> Self {
+        Self {
+            errors: Class::ALL
+                .into_iter()
+                .map(Class::label)
+                .zip(reporter.errors.iter().map(|count| count.load(Relaxed)))
+                .collect(),
+            retries: reporter.retries.load(Relaxed),
+            reconnects: reporter.reconnects.load(Relaxed),
+            dropped: reporter.dropped().clone(),
+            replaced: board.source_figures.replaced.clone(),
+        }
+    }
+}
+
+impl DeadLetterStatus {
+    fn new(reporter: &Reporter, board: &Board, now: Now) -> Self {
+        Self {
+            topic: reporter.about.dead_letters.clone(),
+            written: reporter.dead_letters().clone(),
+            blocked_aggregates: board.blocked_now().map(|blocked| blocked.aggregates as u64),
+            blocking_letters: board.blocked_now().map(|blocked| blocked.letters as u64),
+            pending: board.dead_letter_count.pending,
+            pending_error: board.dead_letter_count.error.clone(),
+            counting: reporter.about.dead_letters.is_some()
+                && board.dead_letter_count.is_outdated(now),
+            lost: board.dead_letter_count.lost,
+            replay_may_reorder: board.dead_letter_count.replay_may_reorder,
+        }
+    }
+}
+
+impl StateDetail {
+    fn new(state: &State, age: Duration) -> Self {
+        match state {
+            State::Standby { holder } => Self {
+                holder: Some(holder.clone()),
+                ..Self::default()
+            },
+            State::Retrying {
+                attempt, next_in, ..
+            } => Self {
+                next_attempt: Some(*attempt),
+                next_attempt_in_seconds: Some(next_in.saturating_sub(age).as_secs_f64()),
+                ..Self::default()
+            },
+            _ => Self::default(),
+        }
+    }
+}
+
+impl HistoryStatus {
+    fn new(direction: Direction, board: &Board, now: Now) -> Self {
+        let points = board.history.points(now);
+        let amounts = || {
+            let amount = |point: &Point| point.behind.amount;
+            points
+                .iter()
+                .map(|point| point.as_ref().and_then(amount))
+                .collect()
+        };
+        Self {
+            seconds_per_value: POINT.as_secs(),
+            events: points
+                .iter()
+                .map(|point| point.map(|point| point.events))
+                .collect(),
+            lag_seconds: points
+                .iter()
+                .map(|point| point.and_then(|point| point.behind.seconds).map(rounded))
+                .collect(),
+            lag_bytes: (direction == Direction::Source).then(amounts),
+            lag_records: (direction == Direction::Sink).then(amounts),
+            retained_bytes: (direction == Direction::Source).then(|| {
+                let retained = |point: &Option<Point>| point.as_ref()?.behind.retained_bytes;
+                points.iter().map(retained).collect()
+            }),
+        }
+    }
+}
+
+/// Rounds a lag or an event rate to three decimals, because further digits are noise.
+fn rounded(value: f64) -> f64 {
+    (value * 1e3).round() / 1e3
+}
+
+fn topics(reporter: &Reporter) -> BTreeMap<String, TopicStatus> {
+    reporter
+        .topics()
+        .iter()
+        .map(|(topic, totals)| {
+            (
+                topic.clone(),
+                TopicStatus {
+                    events: totals.events.load(Relaxed),
+                    bytes: totals.bytes.load(Relaxed),
+                },
+            )
+        })
+        .collect()
+}

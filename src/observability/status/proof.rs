@@ -1,0 +1,111 @@
+//! What background verification has proven, and the causes of a possible loss that it has not cleared.
+
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::common::redact::redact;
+use crate::observability::clock::{Now, seconds};
+
+/// The maximum number of causes of a possible loss that `/status` lists for a connector.
+const LISTED_CAUSES: usize = 10;
+
+/// The results of background verification, after a run or from the stored offset. Its times are
+/// from the clock of Postgres.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct VerificationReport {
+    pub(crate) events: u64,
+    /// The Unix time at which the verified period begins. It is set only if an earlier unverified
+    /// period is no longer listed.
+    pub(crate) from_ms: Option<i64>,
+    pub(crate) through_ms: Option<i64>,
+    pub(crate) missing: u64,
+    pub(crate) missing_ids: Vec<String>,
+    pub(crate) unverified: Vec<UnverifiedReport>,
+    /// Topics on which verification lacks the `Read` ACL.
+    pub(crate) unreadable_topics: Vec<String>,
+    /// The time until the next verification run, if that exceeds the configured interval.
+    pub(crate) pause: Duration,
+}
+
+/// Outbox rows, or a period of time, that background verification could not compare with Kafka.
+#[derive(Debug, Clone)]
+pub(crate) struct UnverifiedReport {
+    /// An identifier of the reason why rows are unverified, which becomes a metric label.
+    pub(crate) reason: String,
+    pub(crate) explanation: String,
+    pub(crate) rows: Option<u64>,
+    pub(crate) from_ms: Option<i64>,
+    pub(crate) until_ms: i64,
+}
+
+/// An incident that may have lost events, such as a table that was missing from the publication.
+#[derive(Debug, Clone)]
+pub(crate) struct LossCause {
+    pub(crate) text: String,
+    pub(crate) noticed: Instant,
+    /// Whether the cause of a possible loss still persists, in which case it is also reported as an
+    /// obstacle.
+    pub(crate) is_current: bool,
+    /// Whether a comparison with Kafka can clear this cause of a possible loss. If not, the cause
+    /// stays until it is dismissed, or the connector is restarted.
+    pub(crate) is_clearable: bool,
+    /// Why no comparison with Kafka has cleared this cause of a possible loss.
+    pub(crate) why_not: Option<String>,
+    /// Whether the cause concerns the rows from before the stream began.
+    pub(crate) existing_rows: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct UnverifiedStatus {
+    #[serde(skip_deserializing)]
+    pub(in crate::observability) reason: String,
+    pub(crate) explanation: String,
+    pub(crate) rows: Option<u64>,
+    #[serde(skip_deserializing)]
+    from_timestamp_seconds: Option<f64>,
+    #[serde(skip_deserializing)]
+    until_timestamp_seconds: f64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LossCauseStatus {
+    pub(crate) cause: String,
+    pub(crate) seconds: f64,
+    pub(crate) is_current: bool,
+    /// Whether a comparison of the outbox with Kafka can show if this cause has lost events.
+    pub(crate) clearable: bool,
+    /// Why no comparison can clear this cause of a possible loss, or why the last one has failed.
+    pub(crate) why_not: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) existing_rows: bool,
+}
+
+pub(in crate::observability) fn timestamp(ms: i64) -> f64 {
+    seconds(ms.saturating_mul(1_000))
+}
+
+impl UnverifiedReport {
+    pub(in crate::observability) fn status(&self) -> UnverifiedStatus {
+        UnverifiedStatus {
+            reason: self.reason.clone(),
+            explanation: self.explanation.clone(),
+            rows: self.rows,
+            from_timestamp_seconds: self.from_ms.map(timestamp),
+            until_timestamp_seconds: timestamp(self.until_ms),
+        }
+    }
+}
+
+pub(super) fn list_causes(causes: &[LossCause], now: Now) -> Vec<LossCauseStatus> {
+    let status = |cause: &LossCause| LossCauseStatus {
+        cause: redact(&cause.text).into_owned(),
+        seconds: now.since(cause.noticed).as_secs_f64(),
+        is_current: cause.is_current,
+        clearable: cause.is_clearable,
+        existing_rows: cause.existing_rows,
+        why_not: cause.why_not.as_ref().map(|text| redact(text).into_owned()),
+    };
+    causes.iter().take(LISTED_CAUSES).map(status).collect()
+}
