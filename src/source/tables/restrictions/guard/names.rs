@@ -35,8 +35,12 @@ pub(super) fn origins<'e>(
 ) -> Vec<Option<&'e KnownColumn>> {
     let mut rest = earlier;
     let mut origins = Vec::new();
-    for name in now {
-        let number = catalog.iter().find(|it| it.1 == *name).map(|it| it.0);
+    let number_of = |name: &&str| catalog.iter().find(|it| it.1 == *name).map(|it| it.0);
+    let numbers = Vec::from_iter(now.iter().map(number_of));
+    for (at, name) in now.iter().enumerate() {
+        // A number that is out of order belongs to a column that has taken the name since.
+        let mut following = numbers[at + 1..].iter().flatten();
+        let number = numbers[at].filter(|number| following.all(|it| it > number));
         while let [first, later @ ..] = rest
             && is_gone(first, later, (number, *name), now, catalog)
         {
@@ -104,6 +108,7 @@ mod tests {
             ("rename and back", "id ssn", "id tax", "id ssn", "id ssn"),
             ("rename, drop", "id ssn", "id tax", "id", "id ssn"),
             ("rename, drop table", "id ssn", "id tax", "", "id ssn"),
+            ("rename, replace", "ssn a", "tax a", "- a tax", "ssn a"),
             ("before a rename", "id ssn", "id ssn", "id tax", "id ssn"),
             ("swap and back", "a ssn", "ssn a", "a ssn", "a ssn"),
             ("chain", "ssn a", "a b", "a b", "ssn a"),
