@@ -34,8 +34,10 @@ pub(crate) struct ColumnGuard {
     is_unstored: bool,
     /// The names from the open transaction; `None` for a table that hides nothing.
     uncommitted: HashMap<u32, Option<Arc<GuardedNames>>>,
-    /// The tables that had rows in this attempt, whose names may be newer than a listing.
+    /// The tables whose names the stream has changed since the last listing. The next listing may be older than that.
     streamed: HashSet<u32>,
+    /// The stream's last position between two transactions.
+    position: Option<Lsn>,
     /// By table OID, the columns that had lost a rule at the last listing.
     listed_losses: HashMap<u32, Vec<UnhiddenColumn>>,
     /// What the last listing changes once the stream has reached its LSN.
@@ -56,6 +58,7 @@ impl ColumnGuard {
             is_unstored: false,
             uncommitted: HashMap::new(),
             streamed: HashSet::new(),
+            position: None,
             listed_losses: HashMap::new(),
             due: None,
         }
@@ -102,8 +105,11 @@ impl ColumnGuard {
 
     /// Call this when the first row with the reviewed columns is let through.
     pub(crate) fn admit(&mut self, oid: u32, review: Review) {
-        self.streamed.insert(oid);
-        self.uncommitted.insert(oid, review.into_names());
+        let names = review.into_names();
+        if self.tables.get(&oid) != names.as_ref() {
+            self.streamed.insert(oid);
+        }
+        self.uncommitted.insert(oid, names);
     }
 
     /// Call this before the open transaction is read again.
@@ -113,15 +119,8 @@ impl ColumnGuard {
 
     /// Call this when the stream is between two transactions, at `at`.
     pub(crate) fn advance(&mut self, at: Lsn) {
-        if let Some((_, updates)) = self.due.take_if(|(lsn, _)| *lsn <= at) {
-            for update in updates {
-                match update {
-                    Update::Replace(oid, _) if self.streamed.contains(&oid) => {}
-                    Update::Replace(oid, names) => self.set(oid, names),
-                    Update::Dropped(oid) => self.set(oid, None),
-                }
-            }
-        }
+        self.position = Some(at);
+        self.apply_due();
         if !self.uncommitted.is_empty() {
             for (oid, names) in std::mem::take(&mut self.uncommitted) {
                 self.set(oid, names);
@@ -182,8 +181,29 @@ impl ColumnGuard {
                 .filter(|oid| !existing.contains(oid))
                 .map(Update::Dropped),
         );
-        self.due = Some((position, updates));
+        self.schedule(position, updates);
         added
+    }
+
+    /// Applies the `updates` of a listing once the stream has reached its `position`.
+    fn schedule(&mut self, position: Lsn, mut updates: Vec<Update>) {
+        let streamed = std::mem::take(&mut self.streamed);
+        updates.retain(|it| !matches!(it, Update::Replace(oid, _) if streamed.contains(oid)));
+        self.due = Some((position, updates));
+        self.apply_due();
+    }
+
+    fn apply_due(&mut self) {
+        let reached = self.position;
+        if let Some((_, updates)) = self.due.take_if(|(lsn, _)| Some(*lsn) <= reached) {
+            for update in updates {
+                match update {
+                    Update::Replace(oid, _) if self.streamed.contains(&oid) => {}
+                    Update::Replace(oid, names) => self.set(oid, names),
+                    Update::Dropped(oid) => self.set(oid, None),
+                }
+            }
+        }
     }
 
     fn resolve(&self, table: &CapturedTable) -> ResolvedTable {

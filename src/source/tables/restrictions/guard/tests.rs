@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use super::{ColumnGuard, Review};
+use super::{ColumnGuard, Review, Update};
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
 use crate::postgres::row::Column;
@@ -147,4 +147,15 @@ fn the_stored_names_are_never_ahead_of_the_stream() {
     assert_eq!(guard.take_unstored().unwrap()[&1].columns.len(), 3);
     guard.advance(Lsn::new(20).unwrap());
     assert!(guard.take_unstored().unwrap().is_empty());
+}
+
+#[test]
+fn a_listing_adds_a_hidden_column_unless_the_stream_may_be_newer() {
+    let rule = ("column.exclude.list", "s.t.ssn,s.t.pin");
+    let mut guard = guard_after(&[rule], "t", "id ssn");
+    for expected in ["", "s.t.code"] {
+        let listed = review(&guard, 1, "t", "id ssn pin").into_names();
+        guard.schedule(Lsn::MIN, vec![Update::Replace(1, listed)]);
+        assert_eq!(exposed(&guard, 1, "t", "id ssn code"), expected);
+    }
 }
