@@ -110,7 +110,11 @@ impl<'a> Reviewer<'a> {
         for (at, origin) in origins.iter().enumerate() {
             let (number, name) = &mut review.names.columns[at];
             *number = number.or(origin.and_then(|it| it.0));
-            if origin.is_none() && hides && self.is_exposed(at, Hiding::Part) {
+            if origin.is_none()
+                && hides
+                && self.is_exposed(at, Hiding::Part)
+                && !self.is_included_by_name(at)
+            {
                 let table = self.names.rule_names.last();
                 review.added.extend(table.map(|it| format!("{it}.{name}")));
             }
@@ -196,12 +200,28 @@ impl<'a> Reviewer<'a> {
         self.hiding[at] < expected && !mismatch.accepts(&self.names.rule_names, self.columns[at])
     }
 
+    /// Whether `column.include.list` has the column `at` by its name, and not by a wildcard. The file then asks for
+    /// that column, also if the list lacks its earlier name.
+    fn is_included_by_name(&self, at: usize) -> bool {
+        let filter = &self.connector.routing.columns.filter;
+        let name = self.columns[at];
+        filter.exclude.is_empty()
+            && self.names.rule_names.iter().any(|table| {
+                filter.takes(&format!("{table}.{name}"))
+                    && !filter.takes(&format!("{table}.x{name}"))
+                    && !filter.takes(&format!("{table}.{name}x"))
+            })
+    }
+
     fn hiding_as(&self, table: &GuardedNames, columns: &[Option<&str>]) -> Vec<Hiding> {
         let names = RuleNames::from_names(table.rule_names.clone());
         let mut hiding = Vec::new();
         let mut shown = Vec::new();
-        for column in columns {
-            let rule = column.map(|it| names.rule(&self.connector.routing.columns, it));
+        for (at, column) in columns.iter().enumerate() {
+            let mut rule = column.map(|it| names.rule(&self.connector.routing.columns, it));
+            if let Some(rule) = &mut rule {
+                rule.is_shown = rule.is_shown || self.is_included_by_name(at);
+            }
             hiding.push(rule.as_ref().map_or(Hiding::Nothing, Hiding::of));
             shown.push(column.filter(|_| rule.is_some_and(|it| it.is_shown)));
         }

@@ -159,3 +159,17 @@ fn a_listing_adds_a_hidden_column_unless_the_stream_may_be_newer() {
         assert_eq!(exposed(&guard, 1, "t", "id ssn code"), expected);
     }
 }
+
+#[test]
+fn an_include_list_loses_a_column_only_to_a_wildcard() {
+    let list = ("column.include.list", "s.t.(id|city|town),s.t..*_id");
+    let guard = guard_after(&[list], "t", "id ssn city_new");
+    assert_eq!(exposed(&guard, 1, "t", "id tax city"), "");
+    assert_eq!(exposed(&guard, 1, "t", "id tax_id city"), "s.t.tax_id");
+    let wider = review(&guard, 1, "t", "id ssn city_new town tax_id");
+    assert_eq!(wider.added, ["s.t.tax_id"]);
+
+    let mask = ("column.mask.with.3.chars", "s.t.city");
+    let masked = guard_after(&[list, mask], "t", "id city");
+    assert_eq!(exposed(&masked, 1, "t", "id town"), "s.t.town");
+}
