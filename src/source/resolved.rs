@@ -115,7 +115,9 @@ impl ResolvedTable {
             let roots = lineage.iter().skip(1).filter(|table| table.partitioned);
             let roots = roots.map(|table| &table.name).chain(recorded);
             names.add_roots(&connector.tables, roots);
-            if has_unknown_root(catalog, &lineage, recorded, slot).await? {
+            if connector.routing.columns.can_hide()
+                && has_unknown_root(catalog, &lineage, recorded, slot).await?
+            {
                 let guessed = guess_roots(catalog, relation, ownership).await?;
                 names.add_guesses(&connector.routing.columns, relation, guessed);
             }

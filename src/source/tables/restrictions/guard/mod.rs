@@ -26,6 +26,9 @@ pub(crate) use names::{GuardedNames, GuardedTables};
 use review::Reviewer;
 pub(crate) use review::{ExposedColumn, Review};
 
+/// With `warn` the names only serve warnings, which must not push the tables record over Kafka's size limit.
+const STORED_FOR_WARNINGS: usize = 1_000;
+
 pub(crate) struct ColumnGuard {
     connector: Arc<SourceConnector>,
     routing: RouteTable,
@@ -71,7 +74,16 @@ impl ColumnGuard {
 
     /// Returns the names for the next offset, if they have changed since the last call.
     pub(crate) fn take_unstored(&mut self) -> Option<GuardedTables> {
-        std::mem::take(&mut self.is_unstored).then(|| self.tables.clone())
+        if !std::mem::take(&mut self.is_unstored) {
+            return None;
+        }
+        let limit = if self.connector.column_mismatch.fails {
+            usize::MAX
+        } else {
+            STORED_FOR_WARNINGS
+        };
+        let oldest = self.tables.iter().take(limit);
+        Some(oldest.map(|(oid, it)| (*oid, Arc::clone(it))).collect())
     }
 
     /// Compares the columns of `relation` with the earlier ones of the table `oid`. `None` for an outbox, whose records

@@ -173,3 +173,16 @@ fn an_include_list_loses_a_column_only_to_a_wildcard() {
     let masked = guard_after(&[list, mask], "t", "id city");
     assert_eq!(exposed(&masked, 1, "t", "id town"), "s.t.town");
 }
+
+#[test]
+fn only_fail_stores_the_names_of_any_number_of_tables() {
+    for (strategy, expected) in [("warn", 1_000), ("fail", 1_001)] {
+        let strategy = ("column.rule.mismatch.strategy", strategy);
+        let mut guard = guard_after(&[EXCLUDED, strategy], "t", "id ssn");
+        let names = guard.tables.get(&1).cloned();
+        for oid in 2..=1_001 {
+            guard.set(oid, names.clone());
+        }
+        assert_eq!(guard.take_unstored().unwrap().len(), expected);
+    }
+}
