@@ -5,7 +5,8 @@ use crate::publish::requests::SnapshotReceipt;
 
 const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
 
-const WITHHELD: &str = "a mask or filter no longer applies to this table; to publish the hidden values, give its exact name";
+const WITHHELD: &str = "a mask or filter no longer applies to this table; to publish the hidden values, give its exact name, \
+    or set column.rule.mismatch.accept.list if the status asks for that";
 
 const NO_MATCH: &str = "no table that is selected and published matches it";
 
@@ -20,7 +21,7 @@ pub(super) struct RequestOutcome {
 pub(super) enum Refusal {
     /// The request matches this outbox table only by a regular expression, and an outbox needs its exact name.
     Outbox(String),
-    /// A mask or filter no longer applies to this table, and the request does not give the table's exact name.
+    /// A mask or filter no longer applies to this table, and the request does not or cannot accept that.
     Withheld(String),
     /// The table's snapshot failed as soon as it was queued, which is already logged, or a request for named keys
     /// was rejected.

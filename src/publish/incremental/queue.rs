@@ -131,6 +131,8 @@ pub(super) struct Queue {
     pub(super) ended: EndedSnapshots,
     /// The OIDs of the tables that get no automatic snapshot because a mask or filter no longer applies to them.
     pub(super) withheld: HashSet<u32>,
+    /// The withheld tables whose rows would stop the connector, which not even a request by exact name reads.
+    guarded: HashSet<u32>,
     /// The LSN at which the present replication stream started.
     start: Lsn,
 }
@@ -164,6 +166,7 @@ impl Queue {
             mark_changes: 0,
             ended,
             withheld: HashSet::new(),
+            guarded: HashSet::new(),
             start,
         }
     }
@@ -201,6 +204,8 @@ impl Queue {
             compare_while_streaming(connector, &self.known, captured, requested, self.start);
         log_findings(&comparison.findings);
         self.withheld = comparison.losses.iter().map(|loss| loss.sender).collect();
+        let guarded = comparison.losses.iter().filter(|it| it.stops_connector());
+        self.guarded = guarded.map(|loss| loss.sender).collect();
         self.known = comparison.known;
         self.listed_oids = self.known.oids();
         let mut discovery = Discovery {
@@ -417,7 +422,8 @@ impl Queue {
                 outcome.refusals.push(Refusal::Outbox(label));
                 continue;
             }
-            if self.withheld.contains(&table.origin.oid) && !is_named {
+            let is_accepted = is_named && !self.guarded.contains(&table.origin.oid);
+            if self.withheld.contains(&table.origin.oid) && !is_accepted {
                 outcome.refusals.push(Refusal::Withheld(label));
                 continue;
             }

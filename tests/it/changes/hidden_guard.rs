@@ -1,8 +1,8 @@
 //! `column.rule.mismatch.strategy=fail` stops before the first record with a hidden value.
 
 use super::{connector, json, scene, summary, tail};
-use crate::support::command::run_files;
-use crate::support::{Connector, Scene, Walpost};
+use crate::support::command::{run, run_files};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 const STRATEGY: &str = "column.rule.mismatch.strategy";
 const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
@@ -85,4 +85,67 @@ fn a_column_that_replaces_a_hidden_one_is_only_reported() {
     walpost.wait_complaint(&["the new column public.orders.extra is published"]);
     assert_eq!(summary(tail(&scene, "orders").complete()), "c1");
     walpost.stop();
+}
+
+#[test]
+fn a_rule_that_was_lost_with_warn_stops_with_fail_and_no_snapshot_accepts_that() {
+    let mut scene = scene("warned");
+    let worker = scene.worker();
+    let connector = guarded(&scene, "column.exclude.list");
+    let start = |connector: &Connector| {
+        let mut walpost = Walpost::start(&worker, &[connector]).allowing_any_warning();
+        walpost.wait_streaming();
+        walpost
+    };
+    let wait_status = |walpost: &mut Walpost, text: &str| {
+        wait::until(text, wait::SOON, || {
+            walpost.get("/status").body.contains(text)
+        });
+    };
+    let mut walpost = start(&connector.clone().without(STRATEGY));
+    scene.sql("alter table orders rename note to tax; insert into orders values (1, 'a')");
+    tail(&scene, "orders").at_least(1);
+    wait_status(&mut walpost, "Hidden values are being published");
+    walpost.stop();
+
+    let mut walpost = start(&connector);
+    wait_status(&mut walpost, "next change stops the connector");
+    let url = format!("127.0.0.1:{}", walpost.port());
+    run(&[
+        "snapshot",
+        &scene.name,
+        "--url",
+        &url,
+        "--table",
+        "public.orders",
+    ])
+    .says(&[ACCEPT_LIST]);
+    scene.sql("insert into orders values (2, 'marker')");
+    walpost.expect_exit(2, &["extend its column rule to public.orders.tax"]);
+
+    let mut walpost = start(&connector.set("column.exclude.list", "public.orders.(note|tax)"));
+    let mut tail = tail(&scene, "orders");
+    let records = tail.complete();
+    assert!(summary(records).starts_with("c1 c2"));
+    assert!(records.iter().all(|it| !it.value_text().contains("marker")));
+    walpost.stop();
+}
+
+#[test]
+fn an_outbox_stops_at_a_payload_that_no_mask_fits() {
+    let mut scene = Scene::bare("guarded_outbox", Postgres::shared(), Kafka::shared());
+    scene.sql(
+        "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload text)",
+    );
+    let connector = scene
+        .connector()
+        .set(STRATEGY, "fail")
+        .set("column.mask.with.3.chars", "public.outbox.payload");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    scene.sql(
+        "alter table outbox alter payload type jsonb using null;
+         insert into outbox values (1, 'order', 'k', '{}')",
+    );
+    walpost.expect_exit(2, &["public.outbox.payload is not masked", ACCEPT_LIST]);
 }

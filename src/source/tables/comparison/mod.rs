@@ -77,7 +77,10 @@ pub(crate) fn compare_while_streaming<'c>(
     let mut losses = captured
         .restrictions
         .losses(&connector.routing.columns, &earlier);
-    let accepted = losses.extract_if(.., |it| requested.contains(&it.sender));
+    // With `column.rule.mismatch.strategy=fail`, only the configuration can accept a column.
+    let accepted = losses.extract_if(.., |it| {
+        requested.contains(&it.sender) && !it.stops_connector()
+    });
     let accepted: HashSet<u32> = accepted.map(|it| it.sender).collect();
     let mut comparison = compare(connector, before, captured, &earlier, losses);
     let mut gaps = StreamGaps {
