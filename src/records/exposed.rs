@@ -43,10 +43,14 @@ pub(crate) fn exposed_columns(
         if !is_hidden(rule) || connector.column_mismatch.accepts(tables, &column.name) {
             continue;
         }
+        let bound = table.columns.iter().find(|it| it.index == index);
+        // A truncation hides nothing of a type whose values are never longer.
+        if rule.hidden_as.is_none() && !bound.is_some_and(BoundColumn::is_truncated) {
+            continue;
+        }
         let cause = if keyed.is_some() && table.key.iter().any(|it| it.index == index) {
             Some(IN_KEY.to_owned())
         } else {
-            let bound = table.columns.iter().find(|it| it.index == index);
             bound.and_then(|it| cause_in_value(rule, it))
         };
         if let Some((cause, root)) = cause.zip(tables.last()) {
@@ -76,8 +80,7 @@ fn cause_in_value(rule: &ColumnRule, column: &BoundColumn) -> Option<String> {
     } else if rule.hidden_as.is_some() {
         Some(TRUNCATED_INSTEAD.to_owned())
     } else {
-        (column.is_truncated() && !column.is_truncatable())
-            .then(|| unfit("truncated", "truncation"))
+        (!column.is_truncatable()).then(|| unfit("truncated", "truncation"))
     }
 }
 

@@ -149,3 +149,16 @@ fn an_outbox_stops_at_a_payload_that_no_mask_fits() {
     );
     walpost.expect_exit(2, &["public.outbox.payload is not masked", ACCEPT_LIST]);
 }
+
+#[test]
+fn a_truncation_of_all_columns_fails_for_an_array_but_not_for_a_short_key() {
+    let mut scene = scene("truncated");
+    let connector = connector(&scene)
+        .set(STRATEGY, "fail")
+        .set("column.truncate.to.100.chars", ".*");
+    run_files(&["check"], &scene.worker(), &[&connector]).expect(0);
+    scene.sql("alter table orders add tags text[]");
+    run_files(&["check"], &scene.worker(), &[&connector])
+        .expect(2)
+        .says(&["public.orders.tags is not truncated"]);
+}
