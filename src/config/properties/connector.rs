@@ -27,7 +27,6 @@ const SIGNALS: &str = "signals are only read from the table `signal.data.collect
 const NOTIFY: &str = "notifications are not supported; watch /status and /metrics";
 const SNAPSHOT: &str = "tables are read sequentially in the slot's exported snapshot";
 const SUPERVISOR: &str = "retries use exponential backoff; see errors.max.retries";
-const ROUTED: &str = "the router sets it";
 const PLUGIN: &str = "only pgoutput is supported; set plugin.name=pgoutput, and for an existing slot see \
     docs/migrating-from-debezium.md#decoderbufs-slots";
 const CUSTOM: &str = "Java classes cannot be loaded";
@@ -42,7 +41,7 @@ pub(super) const RESTART_WAIT: Property = works("retriable.restart.connector.wai
 #[rustfmt::skip] // one row per property
 pub(in super::super) static DATABASE: Family = Family {
     title: "Database connection",
-    intro: "The role needs LOGIN and REPLICATION, and SELECT on the outbox table for snapshots.",
+    intro: "The role needs LOGIN and REPLICATION, and SELECT on the published tables for snapshots.",
     prefix: "",
     properties: &[
         works("database.hostname", Kind::List, "", "Host, or Unix socket directory. Required. Several hosts (`db1,db2:5433`) are tried in order until one matches `database.target.session.attrs`."),
@@ -116,7 +115,7 @@ pub(in super::super) static CONNECTOR: Family = Family {
         works("topic.prefix", Kind::TopicPrefix, "", "Logical database name, used in the offset key and schema names. Defaults to the connector name."),
         works("topic.delimiter", Kind::TopicPrefix, ".", "Separator in schema names and the heartbeat topic."),
         refused("topic.naming.strategy", Kind::Class, "io.debezium.schema.SchemaTopicNamingStrategy", "Class that names topics.", CUSTOM),
-        no_effect("topic.cache.size", ANY, "10000", "Cached topic names.", ROUTED),
+        no_effect("topic.cache.size", ANY, "10000", "Cached topic names.", "walpost sizes its caches itself"),
         works("plugin.name", Kind::Choice(&["pgoutput", "decoderbufs", "wal2json"]), "pgoutput", "Output plugin; Debezium's default is decoderbufs.").refusing(&[("decoderbufs", PLUGIN), ("wal2json", PLUGIN)]),
         works("slot.name", Kind::SlotName, "debezium", "Replication slot."),
         works("slot.drop.on.stop", Kind::Flag, "false", "Drop the slot on clean shutdown. Events written while stopped are lost."),
@@ -130,9 +129,9 @@ pub(in super::super) static CONNECTOR: Family = Family {
         works("replica.identity.autoset.values", Kind::List, "", "With `change.events`: replica identities to set, as `expression:IDENTITY`. The expression matches `schema.table`, and the identity is `DEFAULT`, `FULL`, `NOTHING` or `INDEX name`."),
         works("schema.include.list", Kind::Regexes, "", "Schemas to include."),
         works("schema.exclude.list", Kind::Regexes, "", "Schemas to exclude."),
-        works("table.include.list", Kind::Regexes, "", "Outbox tables, as `schema.table`. Required, unless events are logical messages or another list chooses the tables."),
+        works("table.include.list", Kind::Regexes, "", "Tables to publish, as `schema.table`. Without any list, change events cover all tables. An outbox needs this list or another, unless its events are logical messages."),
         works("table.exclude.list", Kind::Regexes, "", "Tables to exclude, matched against `schema.table`."),
-        works("table.ignore.builtin", Kind::Flag, "true", "Exclude system tables.").refusing(&[("false", "system tables are never outbox tables")]),
+        works("table.ignore.builtin", Kind::Flag, "true", "Exclude system tables.").refusing(&[("false", "Postgres does not publish system tables")]),
         works("column.include.list", Kind::Regexes, "", "Columns to read, as `schema.table.column`."),
         works("column.exclude.list", Kind::Regexes, "", "Columns to exclude."),
         works("column.mask.with.<n>.chars", Kind::Regexes, "", "Columns to replace with n asterisks."),
@@ -221,10 +220,10 @@ pub(in super::super) static CONNECTOR: Family = Family {
         no_effect("custom.metric.tags", Kind::Text, "", "Tags of JMX metrics.", "there is no JMX; label the scrape target instead"),
         no_effect("statistics.metrics.enabled", Kind::Flag, "true", "Latency statistics.", "/metrics always reports the lag of each stage"),
         no_effect("advanced.metrics.enable", Kind::Flag, "false", "Latency statistics.", "/metrics always reports the lag of each stage"),
-        no_effect("guardrail.collections.max", ANY, "0", "Maximum number of tables.", "the include list names the outbox tables"),
-        no_effect("guardrail.collections.limit.action", Kind::Choice(&["warn", "fail"]), "warn", "Action when the table limit is exceeded.", "the include list names the outbox tables"),
+        no_effect("guardrail.collections.max", ANY, "0", "Maximum number of tables.", "the table and schema lists alone select the tables"),
+        no_effect("guardrail.collections.limit.action", Kind::Choice(&["warn", "fail"]), "warn", "Action when the table limit is exceeded.", "the table and schema lists alone select the tables"),
         no_effect("executor.shutdown.timeout.ms", Kind::Millis(0), "4000", "Shutdown timeout.", "task.shutdown.graceful.timeout.ms limits the shutdown time"),
-        no_effect("sourceinfo.struct.maker", Kind::Class, "", "Class of the source block.", "the router drops the source block"),
+        no_effect("sourceinfo.struct.maker", Kind::Class, "", "Class of the source block.", "a router drops the source block, and change events allow only Debezium's default class"),
         no_effect("snapshot.database.errors.max.retries", ANY, "0", "Maximum snapshot retries.", SUPERVISOR),
         refused("internal.<setting…>", Kind::Text, "", "Debezium's internal switches.", "internal switches have no counterpart here; remove it"),
     ],

@@ -20,7 +20,7 @@ pub(in super::super) static FRAMEWORK: Family = Family {
         no_effect("key.converter.plugin.version", Kind::Text, "", "Version of the plugin to load.", "there are no plugins"),
         no_effect("value.converter.plugin.version", Kind::Text, "", "Version of the plugin to load.", "there are no plugins"),
         no_effect("header.converter.plugin.version", Kind::Text, "", "Version of the plugin to load.", "there are no plugins"),
-        works("transforms", Kind::List, "", "Aliases of the transforms, in order. Without any, the Event Router applies with its defaults."),
+        works("transforms", Kind::List, "", "Aliases of the transforms, in order. Without any, the Event Router applies with its defaults, unless `change.events=true`."),
         works("predicates", Kind::List, "", "Aliases of the predicates."),
         no_effect("config.action.reload", Kind::Choice(&["none", "restart"]), "restart", "Action when an external secret changes.", "credentials and addresses are reread on reconnection; other values need a restart"),
         works("errors.tolerance", Kind::Choice(&["none", "all"]), "none", "`none`: a poison event stops the connector. `all`: it goes to the dead-letter topic or, without one, is skipped, counted and logged."),
@@ -28,7 +28,7 @@ pub(in super::super) static FRAMEWORK: Family = Family {
         works("errors.retry.delay.max.ms", Kind::Millis(0), "60000", "Maximum retry backoff, if below `retriable.restart.connector.wait.ms`; 0 uses that property."),
         no_effect("errors.log.enable", Kind::Flag, "false", "Log each failed event.", "failed events are always logged, with event id, table and LSN"),
         no_effect("errors.log.include.messages", Kind::Flag, "false", "Log the failed record too.", "payloads are never logged"),
-        works("errors.deadletterqueue.topic.name", Kind::Text, "", "Dead-letter topic for `errors.tolerance=all`. Created if missing."),
+        works("errors.deadletterqueue.topic.name", Kind::Text, "", "Dead-letter topic for `errors.tolerance=all`. Created if missing. Not for change events."),
         works("errors.deadletterqueue.topic.replication.factor", Kind::Number(-1, 32767), "3", "Replication factor of the dead-letter topic. The broker default applies with -1, or if unset on fewer than 3 brokers."),
         works("errors.deadletterqueue.context.headers.enable", Kind::Flag, "false", "Add `__connect.errors.*` headers to dead-letter records."),
         works("topic.creation.groups", Kind::List, "", "Groups of topics, each with its `topic.creation.<group>.*`, in order."),
@@ -46,7 +46,7 @@ pub(in super::super) static FRAMEWORK: Family = Family {
 pub(in super::super) static TRANSFORM: Family = Family {
     title: "Transforms",
     intro: "Options of every entry in `transforms`. Only the classes below are supported. \
-            Transforms that read the key, value or timestamp must follow the router.",
+            With an outbox, transforms that read the key, value or timestamp must follow the router.",
     prefix: "transforms.<alias>.",
     properties: &[
         works("type", Kind::Class, "", "Class of the transform, full or short."),

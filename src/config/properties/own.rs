@@ -96,7 +96,7 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Number(0, i64::MAX),
             "0",
             "Retained WAL at which to drop the slot and exit with code 3. Undelivered events are \
-             lost. 0 disables it.",
+             lost. 0 disables it. Only for an outbox.",
         ),
         works(
             "slot.retained.wal.drop.after.ms",
@@ -117,14 +117,14 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Choice(&["stop", "recover"]),
             "stop",
             "What a source does when its slot can no longer provide every event: exit with code 3, or \
-             [publish the rows that Kafka lacks](recovery.md) and continue.",
+             [publish the rows that Kafka lacks](recovery.md) and continue. Change events reject `recover`.",
         ),
         works(
             "verify.interval.ms",
             Kind::Millis(0),
             "0",
             "Interval at which the active connector [compares its new rows with \
-             Kafka](recovery.md#background-verification); 0 disables it.",
+             Kafka](recovery.md#background-verification); 0 disables it. Only for an outbox.",
         ),
         works(
             "outbox.version.column",
@@ -196,15 +196,15 @@ pub(in super::super) static OWN: Family = Family {
             "include.partitions",
             Kind::Flag,
             "true",
-            "Include the partitions of an included table, and the tables that inherit from it. With \
+            "Include the partitions of an included table, and the tables that inherit from an outbox. With \
              `false`, as in Debezium, only the published table name is matched.",
         ),
         works(
             "publication.mismatch.strategy",
             Kind::Choice(&["stop", "warn"]),
             "stop",
-            "Action when the publication does not publish outbox inserts. With `warn` those \
-             events are lost.",
+            "Action when the publication does not publish an outbox's inserts, or an operation that \
+             change events need. With `warn` those events are lost.",
         ),
         works(
             "allow.reordering",

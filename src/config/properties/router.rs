@@ -6,7 +6,7 @@ use super::{Family, Kind, no_effect, works};
 pub(in crate::config) static ROUTER: Family = Family {
     title: "Event Router",
     intro: "Options of the transform `io.debezium.transforms.outbox.EventRouter`. A connector \
-            without `transforms` gets this router with its defaults.",
+            without `transforms` gets this router with its defaults, unless it has `change.events=true`.",
     prefix: "transforms.<alias>.",
     properties: &[
         works(

@@ -87,8 +87,8 @@ pub(in crate::config) static FILTER: Family = Family {
 #[rustfmt::skip] // one row per property
 pub(in crate::config) static REPLACE_FIELD: Family = Family {
     title: "ReplaceField",
-    intro: "Options of `org.apache.kafka.connect.transforms.ReplaceField$Value` and `$Key`, which need a struct: an envelope, or an \
-            expanded payload.",
+    intro: "Options of `org.apache.kafka.connect.transforms.ReplaceField$Value` and `$Key`, which need a struct: a change event, \
+            a router's envelope, or an expanded payload.",
     prefix: PREFIX,
     properties: &[
         works("exclude", Kind::List, "", "Fields to exclude; takes precedence over `include`."),
@@ -101,8 +101,8 @@ pub(in crate::config) static REPLACE_FIELD: Family = Family {
 #[rustfmt::skip] // one row per property
 pub(in crate::config) static EXTRACT_FIELD: Family = Family {
     title: "ExtractField",
-    intro: "Options of `org.apache.kafka.connect.transforms.ExtractField$Value` and `$Key`, which need a struct: an envelope, or an \
-            expanded payload.",
+    intro: "Options of `org.apache.kafka.connect.transforms.ExtractField$Value` and `$Key`, which need a struct: a change event, \
+            a router's envelope, or an expanded payload.",
     prefix: PREFIX,
     properties: &[
         works("field", Kind::Text, "", "Field that becomes the whole value. Required."),
@@ -137,8 +137,8 @@ pub(in crate::config) static DECODE_MESSAGE: Family = Family {
 #[rustfmt::skip] // one row per property
 pub(in crate::config) static SET_SCHEMA_METADATA: Family = Family {
     title: "SetSchemaMetadata",
-    intro: "Options of `org.apache.kafka.connect.transforms.SetSchemaMetadata$Value` and `$Key`, which need a struct: an envelope, or \
-            an expanded payload. A name or a version is required.",
+    intro: "Options of `org.apache.kafka.connect.transforms.SetSchemaMetadata$Value` and `$Key`, which need a struct: a change event, \
+            a router's envelope, or an expanded payload. A name or a version is required.",
     prefix: PREFIX,
     properties: &[
         works("schema.name", Kind::Text, "", "New name of the schema."),

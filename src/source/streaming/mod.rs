@@ -44,11 +44,11 @@ pub(crate) enum Fallback {
     SharedLsn,
     #[error("the server cannot confirm that its remaining subtransactions were committed")]
     UnconfirmedSubtransaction,
-    #[error("it is possible that the publication or an outbox table has changed since it began")]
+    #[error("it is possible that the publication or a selected table has changed since it began")]
     CatalogChanged,
     #[error("its commit could not be checked, or is waiting for a synchronous standby")]
     UncheckedCommit,
-    #[error("one of its tables has become an outbox table")]
+    #[error("one of its tables has become a selected table")]
     NewOutboxTable,
     #[error("the server failed to decode it")]
     ServerError,
