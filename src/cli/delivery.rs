@@ -112,9 +112,9 @@ pub(crate) struct VerifyChanges {
     /// A JDBC sink may stop or empty its table. If the consumers were migrated too, use --dismiss instead.
     #[arg(long, requires = "repair")]
     pub(crate) delete_old_keys: bool,
-    /// Compare nothing, and clear the warnings that Kafka may lack rows, events or changes, and the marks that
-    /// migrations have left. With --table, clear only the marks of those tables. The pattern `.*` also
-    /// confirms the masks and filters after the offset has lost its tables record.
+    /// Compare nothing, and clear the warnings that Kafka may lack rows, events or changes, and that topics
+    /// are outdated. With --table, clear only the warnings that those tables' topics are outdated. The pattern `.*`
+    /// also confirms the masks and filters after the offset has lost its tables record.
     #[arg(long, conflicts_with = "repair", help_heading = None)]
     pub(crate) dismiss: bool,
     /// The listener of the running walpost, for a repair and to clear its warning [default: `WALPOST_URL`,

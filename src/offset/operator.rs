@@ -15,7 +15,7 @@ use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 
 /// What an operator gives up with the tables record.
-const WITHOUT_TABLES: &str = "walpost then forgets renamed and marked tables, unfinished incremental snapshots \
+const WITHOUT_TABLES: &str = "walpost then forgets renamed tables, outdated topics, unfinished incremental snapshots \
     and lost masks or filters; before any snapshot or repair, check that the table lists and column rules \
     match the current names";
 

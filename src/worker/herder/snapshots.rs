@@ -92,7 +92,12 @@ impl Herder {
     ) -> Result<Vec<String>, Refusal> {
         let calls = self.snapshot_calls(name).await?;
         let tables = request.tables.join(",");
-        tracing::info!(connector = name, by, tables, "request to dismiss marks");
+        tracing::info!(
+            connector = name,
+            by,
+            tables,
+            "request to dismiss outdated topics"
+        );
         let mut receipt = call(&calls, StreamRequest::DismissMarks(request)).await?;
         match receipt.refused.pop() {
             Some(cause) => Err(Refusal::Invalid(cause)),

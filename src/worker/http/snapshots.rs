@@ -215,7 +215,10 @@ async fn clear_drift(
         let tables = herder
             .dismiss_marks(&name, request, requester(user))
             .await?;
-        let message = format!("the status no longer marks {}", tables.join(", "));
+        let message = format!(
+            "the status no longer reports {} as outdated",
+            tables.join(", ")
+        );
         return Ok(Json(json!({ "message": message, "tables": tables })).into_response());
     }
     herder.clear_drift(&name, id, requester(user)).await?;

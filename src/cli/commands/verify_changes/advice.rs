@@ -172,7 +172,7 @@ impl Advice<'_> {
             return String::new();
         }
         let purpose = "a consumer that reads an old key's tombstone after the row's new record may delete a live row; \
-                       once all consumers have caught up, to take a second snapshot and clear the mark";
+                       once all consumers have caught up, to take a second snapshot and clear the warning";
         advice(purpose, &commands.join("\n  "))
     }
 
@@ -301,7 +301,7 @@ impl Advice<'_> {
                 return String::new();
             }
             return format!(
-                "the connector has not confirmed this result, so its marks may stay: {failure}\n"
+                "the connector has not confirmed this result, so its status may still report outdated topics: {failure}\n"
             );
         }
         let mut text = String::new();
@@ -332,7 +332,7 @@ impl Advice<'_> {
         snapshot: SnapshotEffect,
     ) -> String {
         let mut text = format!(
-            "{} stays marked: {}\n",
+            "{} still counts as outdated: {}\n",
             printable(&marked.table),
             marked.explanation()
         );
@@ -340,7 +340,7 @@ impl Advice<'_> {
         if found.iter().all(|it| it.limits().is_empty()) {
             return text
                 + &advice(
-                    "a later change has marked it; to compare it again",
+                    "it has changed since the comparison began; to compare it again",
                     &self.verify(&selection, &[]),
                 );
         }
@@ -362,7 +362,7 @@ impl Advice<'_> {
             };
         }
         text + &advice(
-            "finally, to accept what remains, and clear its mark",
+            "finally, to accept what remains, and stop reporting it as outdated",
             &self.verify(&selection, &["--dismiss"]),
         )
     }

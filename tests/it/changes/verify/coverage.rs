@@ -120,7 +120,7 @@ fn partitions_that_share_a_topic_are_compared_and_repaired_as_their_root() {
         .sql("alter table parts add rank int not null default 1");
     site.verify(&[])
         .expect(0)
-        .says(&["public.parts_2 stays marked", "--wait"]);
+        .says(&["public.parts_2 still counts as outdated", "--wait"]);
 }
 
 #[test]

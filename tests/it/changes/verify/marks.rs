@@ -236,7 +236,7 @@ fn a_remedy_clears_what_preceded_it_whether_or_not_that_was_noticed() {
     site.connector = site.connector.set("skipped.operations", "d,t");
     site.verify(&["--repair"])
         .expect(2)
-        .says(&["public.orders stays marked", "--dismiss"]);
+        .says(&["public.orders still counts as outdated", "--dismiss"]);
 
     site.walpost.stop();
     let logging = file(&site.scene).set("migration.strategy", "log");
