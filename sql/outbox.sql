@@ -50,6 +50,11 @@ END;
 
 -- The sequence of a new table's column seq. Every role may draw from it, so writers need no grant. No
 -- table owns it, because copies and children of the outbox share it, and may outlive the outbox.
+-- A dump of single tables must therefore name it too.
+--
+-- seq is NULL in a copy made without INCLUDING DEFAULTS, and for a writer that has lost its privilege
+-- on the sequence, as after pg_restore --no-privileges. If your own seq is an identity column, a copy
+-- needs INCLUDING IDENTITY, and a child needs a default for seq.
 DO $$
 DECLARE
     taken regclass := to_regclass(quote_ident(current_schema()) || '.outbox_seq_seq');

@@ -1,5 +1,6 @@
 //! `change.events` in a worker file. It covers the connectors that have Debezium's class, no value of their
 //! own, no declared router and no outbox offset. `config` reads no offsets, so its caller reports them.
+//! `walpost run` with files reads them before it opens its listeners, and `walpost validate` assumes that there are none.
 
 use super::connector::POSTGRES_CLASSES;
 use super::definition::{Config, Definition};

@@ -1,5 +1,6 @@
 //! What the catalog shows of a table that may have been a partition. Postgres keeps no record of a former
-//! root, so these queries only find the candidates.
+//! root, so these queries only find the candidates. If they leave the root open, the rules of all candidates apply,
+//! and the log names the columns that these hide.
 //!
 //! A table's system columns date its creation, because nothing rewrites their rows in `pg_attribute`. A row is
 //! *recent* if the slot's `catalog_xmin` has not passed it, so that waiting changes may be older.

@@ -104,6 +104,9 @@ impl Interval<'_> {
     }
 
     /// Whether the table or partition was created after the first listing, and has been selected since its creation.
+    ///
+    /// A table that was also published from its creation gets a snapshot only if the catalog cannot prove that, as on a
+    /// replica. Without a usable key, that snapshot fails.
     fn is_created_selected(&self, part: &Origin) -> bool {
         let is_new = self.before.scope.is_some_and(|it| part.oid > it.newest_oid);
         self.has_same_lists() && is_new && part.is_as_created
