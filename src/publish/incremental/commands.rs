@@ -10,8 +10,8 @@ use tracing::info;
 
 use super::IncrementalSnapshots;
 use super::cycle::{JobState, PlannedJob, ReaderState, WaitingRequests};
-use super::jobs::JobObstacle;
 use super::queue::wholly_requested;
+use super::waits::{FailedStep, JobObstacle};
 use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::log::warn;
@@ -49,7 +49,7 @@ impl ReaderThread {
 
 impl IncrementalSnapshots {
     /// Tells the reader thread, if it is idle, to list the tables, to plan a snapshot or to read a chunk. A listing
-    /// that is due comes first.
+    /// that is due comes first, and then a probe.
     pub(super) fn send_next_command(&mut self) {
         if self.cycle.reader != ReaderState::Idle {
             return;
@@ -63,6 +63,9 @@ impl IncrementalSnapshots {
                 Some(Command::List { known }),
                 ReaderState::Listing(WaitingRequests { signals, calls }),
             )
+        } else if let Some(probe) = self.probe_command() {
+            let began = Instant::now();
+            (Some(probe), ReaderState::Probing { began })
         } else {
             let streamed = self.stream.xids.end();
             (self.job_command(), ReaderState::WorkingOnJob { streamed })
@@ -72,6 +75,13 @@ impl IncrementalSnapshots {
             drop(self.thread.commands.send(command));
             self.cycle.reader = busy;
         }
+    }
+
+    fn probe_command(&mut self) -> Option<Command> {
+        self.cycle.job.planned()?;
+        let jobs = &self.queue.work.jobs;
+        self.waits
+            .due_probe(jobs, self.catalog.tables(), Instant::now())
     }
 
     fn job_command(&mut self) -> Option<Command> {
@@ -143,6 +153,11 @@ impl IncrementalSnapshots {
                 self.cycle.must_list = true;
                 self.cycle.back_off(RETRY_DELAY);
             }
+            (ReaderState::Probing { began }, answer) => {
+                let jobs = &mut self.queue.work.jobs;
+                self.waits.on_probe(jobs, &answer, began, Instant::now());
+                self.report();
+            }
             (ReaderState::WorkingOnJob { streamed }, Ok(Answer::Plan(plan))) => {
                 self.on_plan(plan, streamed)
             }
@@ -163,7 +178,9 @@ impl IncrementalSnapshots {
             }
             (ReaderState::WorkingOnJob { .. }, Err(failure)) if is_transient(&failure) => {
                 self.cycle.back_off(RETRY_DELAY);
-                self.postpone(&failure);
+                let planned = self.cycle.job.planned();
+                let writers = planned.map(|it| it.writers.clone()).unwrap_or_default();
+                self.postpone(&failure, FailedStep::Read { writers });
             }
             (ReaderState::WorkingOnJob { .. }, Err(failure)) => {
                 self.end_job(SnapshotPhase::Failed, Some(&failure.to_string()));
@@ -282,7 +299,7 @@ impl IncrementalSnapshots {
 
     /// Shows the running snapshot as waiting because of `failure`, and discards its plan. A snapshot that has
     /// published no rows moves to the end of the queue. The caller decides when to retry.
-    pub(super) fn postpone(&mut self, failure: &Failure) {
+    pub(super) fn postpone(&mut self, failure: &Failure, step: FailedStep) {
         self.cycle.job.discard_plan();
         let jobs = &mut self.queue.work.jobs;
         let has_others = jobs.len() > 1;
@@ -305,7 +322,7 @@ impl IncrementalSnapshots {
         job.obstacle = Some(JobObstacle {
             cause,
             since: since.unwrap_or_else(Instant::now),
-            is_about_access: failure.is_about_access(),
+            step,
         });
         if has_others && job.scan.rows == 0 {
             job.scan.suspend();

@@ -6,9 +6,9 @@
 //!
 //! | Part | From | Event | To |
 //! |---|---|---|---|
-//! | [`ReaderState`] | `Idle` | A command is sent | `Listing` or `WorkingOnJob` |
+//! | [`ReaderState`] | `Idle` | A command is sent | `Listing`, `Probing` or `WorkingOnJob` |
 //! | | `WorkingOnJob` | The job ends, or moves to another partition | `Abandoned` |
-//! | | `Listing`, `WorkingOnJob`, `Abandoned` | The answer arrives | `Idle`, or `BackingOff` before a retry |
+//! | | `Listing`, `Probing`, `WorkingOnJob`, `Abandoned` | The answer arrives | `Idle`, or `BackingOff` before a retry |
 //! | | `BackingOff` | The timer fires | `Idle` |
 //! | [`JobState`] | `Unplanned` | The previous attempt could not publish a chunk in time | `Paused` |
 //! | | `Paused` | The pause ends | `Unplanned` |
@@ -49,6 +49,10 @@ pub(super) enum ReaderState {
     },
     /// The reader thread is listing the tables from the catalog, for the requests that were waiting when it began.
     Listing(WaitingRequests),
+    /// The reader thread is testing whether the table of a postponed snapshot can be read.
+    Probing {
+        began: Instant,
+    },
     /// The reader thread is planning the first queued snapshot, or reading a chunk of it.
     WorkingOnJob {
         /// How many transactions the stream had delivered when the reader thread got its command.

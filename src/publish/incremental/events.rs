@@ -166,6 +166,7 @@ impl IncrementalSnapshots {
         let at = pipeline.end_chunk()?;
         // A Kafka transaction has the rows and the offset, or neither.
         let checkpoint = self.checkpoint(at, self.connector.delivery.exactly_once.is_none());
+        self.waits.on_chunk_sent(checkpoint);
         self.flow.on_sent(SentChunk {
             rows,
             began,
@@ -208,7 +209,7 @@ impl IncrementalSnapshots {
             && let Some(lsn) = window.closes_at()
             && let Some(Publishable { mut rows, deletes }) = job.scan.advance(window)
         {
-            job.obstacle = None;
+            self.waits.begin_chunk(job);
             if let Wanted::Keys(terms) = &job.wanted
                 && job.scan.deletes > terms.max_deletes
             {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::jobs::Job;
+use super::waits::{FailedStep, SavedWait};
 use super::{IncrementalSnapshots, SnapshotCall};
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::record::TableIndex;
@@ -32,6 +33,7 @@ struct CarriedOver {
     setback: Option<Setback>,
     /// The requests to stop a snapshot that were still waiting when the stream ended.
     stops: Vec<SnapshotCall>,
+    waits: Vec<SavedWait>,
 }
 
 /// How the last snapshot chunk made the stream restart: a row was rejected for good, or could not be published yet.
@@ -83,10 +85,13 @@ impl SnapshotHandover {
 }
 
 impl IncrementalSnapshots {
-    /// After a restart of the stream, takes over the unapplied stop requests, and fails or pauses the snapshot
-    /// whose chunk caused the restart.
+    /// After a restart of the stream, takes over the waits and the unapplied stop requests, and fails or pauses the
+    /// snapshot whose chunk caused the restart.
     pub(super) fn take_over(&mut self) {
         let state = std::mem::take(&mut *self.handover.state());
+        for wait in state.waits {
+            wait.restore(&mut self.queue.work.jobs);
+        }
         let stops = state.stops.into_iter();
         self.calls
             .waiting
@@ -100,7 +105,7 @@ impl IncrementalSnapshots {
         match setback {
             Setback::Rejected(cause) => self.queue.end(id, SnapshotPhase::Failed, Some(&cause)),
             Setback::Delayed(cause) if self.queue.work.jobs.front_id() == Some(id) => {
-                self.postpone(&Failure::retriable(cause));
+                self.postpone(&Failure::retriable(cause), FailedStep::Publish);
                 self.cycle.pause(PAUSE);
             }
             Setback::Delayed(_) => {}
@@ -111,6 +116,7 @@ impl IncrementalSnapshots {
 impl Drop for IncrementalSnapshots {
     fn drop(&mut self) {
         self.flush_report();
+        self.handover.state().waits = self.waits.save(&self.queue.work.jobs);
         self.calls.incoming.close();
         let unread = std::iter::from_fn(|| self.calls.incoming.try_recv().ok());
         let unread = unread.filter_map(|call| match call {

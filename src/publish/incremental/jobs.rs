@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
+use super::waits::JobObstacle;
 use crate::common::redact::redact;
 use crate::config::key_list::KeyGroup;
 use crate::observability::{SnapshotPhase, TableSnapshot};
@@ -42,22 +42,6 @@ pub(super) struct Job {
     /// Why the snapshot is waiting for a retry, and since when it has been waiting.
     #[serde(skip)]
     pub(super) obstacle: Option<JobObstacle>,
-}
-
-/// The failure of a snapshot's last attempt.
-pub(super) struct JobObstacle {
-    pub(super) cause: String,
-    pub(super) since: Instant,
-    /// Whether access was denied, which lasts until an operator grants it.
-    pub(super) is_about_access: bool,
-}
-
-impl JobObstacle {
-    /// Returns how long the failure has lasted, if that is known. A snapshot is not retried while another one runs,
-    /// so the lock or transaction that postponed it may be long gone.
-    pub(super) fn waiting_seconds(&self, is_another_running: bool) -> Option<f64> {
-        (self.is_about_access || !is_another_running).then(|| self.since.elapsed().as_secs_f64())
-    }
 }
 
 impl Job {
@@ -195,6 +179,13 @@ impl Jobs {
     pub(super) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
         self.invalidate(id);
         self.by_id.get_mut(&id)
+    }
+
+    /// Keeps the encoded backlog, which has no obstacles.
+    pub(super) fn set_obstacle(&mut self, id: JobId, obstacle: Option<JobObstacle>) {
+        if let Some(job) = self.by_id.get_mut(&id) {
+            job.obstacle = obstacle;
+        }
     }
 
     pub(super) fn push_back(&mut self, job: Job) -> JobId {

@@ -6,7 +6,7 @@
 //!
 //! - Running: `cycle` is the state machine, `commands` talks to the reader, and `events` puts chunks into the
 //!   stream. `chunk_flow` sizes them, `checkpoints` waits for the offset, and `handover` outlasts a restart of the
-//!   stream.
+//!   stream. `waits` follows the snapshots that are held up.
 //! - Stored with the offset: `queue` has the jobs and the [known tables](crate::source::tables). `stored_tables`
 //!   reads and changes those tables while no stream runs.
 //! - `load` queues and follows the tables of `snapshot.method=incremental`.
@@ -36,6 +36,7 @@ mod remedies;
 mod rewrites;
 mod status;
 mod stored_tables;
+mod waits;
 
 use std::sync::Arc;
 
@@ -76,6 +77,7 @@ pub(super) use stored_tables::{
     forget_tables, mark_truncates, stored_listing, upgrade_listing,
 };
 pub(crate) use stored_tables::{known_in, listing_in};
+use waits::Waits;
 
 /// How many client requests may wait for the tables to be listed from the catalog.
 const MAX_CALLS: usize = 16;
@@ -133,6 +135,7 @@ pub(super) struct IncrementalSnapshots {
     stream: StreamHistory,
     cycle: SnapshotCycle,
     flow: ChunkFlow,
+    waits: Waits,
     handover: SnapshotHandover,
     finished: FinishedSnapshots,
     thread: ReaderThread,
@@ -178,6 +181,7 @@ impl IncrementalSnapshots {
             stream: StreamHistory::new(at),
             cycle: SnapshotCycle::new(),
             flow,
+            waits: Waits::new(Instant::now()),
             handover: context.snapshot_handover.clone(),
             finished: context.finished_snapshots.clone(),
             thread: ReaderThread::spawn(reader)?,
@@ -280,6 +284,7 @@ impl IncrementalSnapshots {
         if stored > self.checkpoints.stored {
             self.queue.log_ends(self.checkpoints.stored, stored);
             self.checkpoints.stored = stored;
+            self.waits.on_stored(stored);
             self.on_load_stored(stored);
             if self.store.drift().has_doubt()
                 && self.queue.has_published_all(self.catalog.tables(), stored)

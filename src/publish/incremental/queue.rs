@@ -617,11 +617,6 @@ impl Queue {
     /// Returns one snapshot status for each table. An ended snapshot shows as running until its end is durable;
     /// `stored` is the number of the newest durable checkpoint.
     pub(super) fn views(&self, stored: u64) -> Vec<TableSnapshot> {
-        let is_running = self
-            .work
-            .jobs
-            .front()
-            .is_some_and(|it| it.obstacle.is_none());
         let jobs = self
             .work
             .jobs
@@ -630,7 +625,7 @@ impl Queue {
             .filter(|(index, job)| *index == 0 || !job.is_unlisted || job.obstacle.is_some())
             .map(|(index, job)| match &job.obstacle {
                 Some(obstacle) => TableSnapshot {
-                    waiting_seconds: obstacle.waiting_seconds(is_running),
+                    waiting_seconds: Some(obstacle.since.elapsed().as_secs_f64()),
                     ..job.view(SnapshotPhase::Waiting, Some(&obstacle.cause))
                 },
                 None if index == 0 => job.view(SnapshotPhase::Running, None),

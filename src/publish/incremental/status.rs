@@ -51,7 +51,8 @@ impl IncrementalSnapshots {
 
     pub(super) fn report_now(&mut self) {
         self.telemetry.marks(self.mark_status());
-        let snapshots = self.queue.views(self.checkpoints.stored);
+        let mut snapshots = self.queue.views(self.checkpoints.stored);
+        self.waits.show_retry(&mut snapshots);
         self.finished.update(&snapshots);
         self.telemetry.table_snapshots(snapshots);
         let work = &self.queue.work;

@@ -36,6 +36,12 @@ pub(crate) enum Command {
     List { known: Option<BTreeSet<u32>> },
     /// For a table of the last list.
     Plan { table: String, wanted: Wanted },
+    /// Tests whether a table of the last list can be read, by a query that sees the transactions `must_see`.
+    Probe {
+        table: String,
+        wanted: Wanted,
+        must_see: Vec<Xid>,
+    },
     /// The chunk must see the transactions `must_see`.
     Read {
         plan: Arc<Plan>,
@@ -51,6 +57,8 @@ pub(crate) enum Answer {
     Tables(Arc<CapturedTables>, Xid),
     Plan(Arc<Plan>),
     Chunk(Chunk),
+    /// A probe has succeeded.
+    Readable,
     /// The table is gone, or its name or definition has changed.
     Outdated,
 }
@@ -158,6 +166,27 @@ impl ChunkReader {
         Ok(Answer::Plan(Arc::new(plan)))
     }
 
+    /// Reads one row, and discards it. The running snapshot reconnects afterwards, so a probe needs no further
+    /// connection.
+    async fn probe(
+        &mut self,
+        label: &str,
+        wanted: &Wanted,
+        must_see: &[Xid],
+    ) -> Result<Answer, Failure> {
+        let Answer::Plan(plan) = self.plan(label, wanted).await? else {
+            return Ok(Answer::Outdated);
+        };
+        self.chunks.disconnect().await;
+        // The size of this table's rows must not decide the size of the running snapshot's next chunk.
+        let mut connection = ChunkConnection::new();
+        let chunk = connection
+            .read(&plan, (Range::Start, None), 1, must_see)
+            .await;
+        connection.disconnect().await;
+        Ok(chunk?.map_or(Answer::Outdated, |_| Answer::Readable))
+    }
+
     async fn run(&mut self, command: Command) -> Result<Answer, Failure> {
         match command {
             Command::List { known } => {
@@ -183,6 +212,11 @@ impl ChunkReader {
                 Ok(Answer::Tables(Arc::clone(&self.listed), next_xid))
             }
             Command::Plan { table, wanted } => Box::pin(self.plan(&table, &wanted)).await,
+            Command::Probe {
+                table,
+                wanted,
+                must_see,
+            } => Box::pin(self.probe(&table, &wanted, &must_see)).await,
             Command::Read {
                 plan,
                 range,

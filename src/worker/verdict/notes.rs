@@ -242,7 +242,7 @@ fn snapshot(snapshot: &TableSnapshot) -> Option<ProblemNote> {
         (SnapshotPhase::Waiting, Some(seconds)) => (
             "is waiting",
             LogCode::IncrementalSnapshotWaiting,
-            "It continues once the cause is gone. Changes are published meanwhile.",
+            "It continues once the cause is gone, after any snapshots ahead of it. Changes are published meanwhile.",
             if seconds < STALL_SECONDS {
                 Severity::Waiting
             } else {

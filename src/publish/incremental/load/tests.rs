@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::common::lsn::Lsn;
 use crate::offset::SnapshotMembers;
-use crate::publish::incremental::jobs::JobObstacle;
+use crate::publish::incremental::waits::{FailedStep, JobObstacle};
 
 fn job(oid: u32) -> Job {
     Job::new(format!("s.t{oid}"), oid, Wanted::All)
@@ -112,18 +112,15 @@ fn earlier_releases_find_each_owed_table_among_the_jobs() {
 }
 
 #[test]
-fn behind_a_running_snapshot_only_denied_access_counts_as_a_lasting_wait() {
-    let is_timed = |queue: &Queue| queue.views(0).iter().any(|it| it.waiting_seconds.is_some());
-    for is_about_access in [false, true] {
-        let mut queue = load_of(2);
-        queue.work.jobs.front_mut().unwrap().obstacle = Some(JobObstacle {
-            cause: "the query has failed".to_owned(),
-            since: tokio::time::Instant::now(),
-            is_about_access,
-        });
-        queue.work.jobs.move_front_to_back();
-        assert_eq!(is_timed(&queue), is_about_access);
-        end_front(&mut queue, SnapshotPhase::Completed);
-        assert!(is_timed(&queue));
-    }
+fn a_wait_is_timed_behind_a_running_snapshot() {
+    let mut queue = load_of(2);
+    queue.work.jobs.front_mut().unwrap().obstacle = Some(JobObstacle {
+        cause: "the topic does not exist".to_owned(),
+        since: tokio::time::Instant::now(),
+        step: FailedStep::Publish,
+    });
+    queue.work.jobs.move_front_to_back();
+    let views = queue.views(0);
+    assert_eq!(views[0].state, SnapshotPhase::Running);
+    assert!(views[1].waiting_seconds.is_some());
 }

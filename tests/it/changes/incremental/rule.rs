@@ -390,3 +390,36 @@ fn a_standby_server_is_read_while_the_primary_has_an_open_transaction() {
     );
     walpost.stop();
 }
+
+#[test]
+fn a_locked_table_waits_behind_a_running_snapshot_until_its_lock_is_released() {
+    let mut scene = scene("postponed");
+    scene.sql(
+        "create table slow (id int primary key); insert into slow select generate_series(1, 5000); analyze slow;
+         create function slowly(id int) returns bool stable language plpgsql as
+         $$ begin perform pg_sleep(0.05); return true; end $$",
+    );
+    super::tables::create_topics(&scene, &["slow"]);
+    let mut walpost = start(&scene, &gated(&scene).set("table.include.list", "public.*"));
+    let mut other = scene.connect();
+    other.batch_execute("begin; lock orders").unwrap();
+    // Flushes the WAL.
+    scene.sql("insert into slow values (0)");
+    request(&scene, &mut walpost, "orders");
+    let body = json!({ "tables": ["public.slow"], "condition": "slowly(id)" });
+    assert_eq!(post(&scene, &mut walpost, "", &body).status, 202);
+    wait_for(&scene, &mut walpost, "slow", |it| it["rows"] != 0);
+    let verdict = walpost.get("/status").json()["verdict"].to_string();
+    assert!(
+        verdict.contains("The snapshot of public.orders is waiting"),
+        "{verdict}"
+    );
+
+    other.batch_execute("commit").unwrap();
+    wait_for(&scene, &mut walpost, "orders", |it| it["state"] == "queued");
+    let rows = wait_for(&scene, &mut walpost, "slow", |_| true)["rows"].as_u64();
+    wait_for(&scene, &mut walpost, "slow", |it| {
+        it["rows"].as_u64() > rows
+    });
+    walpost.stop();
+}
