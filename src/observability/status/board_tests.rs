@@ -417,3 +417,22 @@ fn a_process_that_becomes_a_standby_forgets_its_lag() {
     }
     assert_eq!(board.undelivered_for(clock.now()), Duration::ZERO);
 }
+
+#[test]
+fn the_growth_of_a_slot_is_timed_while_each_sample_has_a_forecast() {
+    let mut clock = Clock::new();
+    let mut board = Board::new(clock.now());
+    for (forecast, expected) in [
+        (Some(90), Some(0)),
+        (Some(80), Some(2)),
+        (None, None),
+        (Some(90), Some(0)),
+    ] {
+        clock.pass(2);
+        let mut health = sample(1_000, &clock).unwrap();
+        health.seconds_to_limit = forecast;
+        board.source.server(Some(health), clock.now());
+        let since = board.source.slot_growing_since;
+        assert_eq!(since.map(|it| clock.now().since(it).as_secs()), expected);
+    }
+}

@@ -109,6 +109,8 @@ pub(crate) struct SlotStatus {
     safe_wal_bytes: Option<i64>,
     pub(crate) limit_bytes: Option<u64>,
     pub(crate) seconds_to_limit: Option<u64>,
+    /// How long there has been such a forecast. Workers before 0.7.0 send none.
+    pub(crate) growing_seconds: Option<u64>,
     #[serde(skip_deserializing)]
     inactive_seconds: Option<u64>,
     #[serde(skip_deserializing)]
@@ -187,6 +189,9 @@ impl SlotStatus {
             safe_wal_bytes: sample.and_then(|sample| sample.safe_wal_size),
             limit_bytes: sample.and_then(|sample| sample.limit_bytes),
             seconds_to_limit: sample.and_then(|sample| sample.seconds_to_limit),
+            growing_seconds: sample
+                .and(board.slot_growing_since)
+                .map(|since| now.since(since).as_secs()),
             inactive_seconds: sample.and_then(|sample| sample.inactive_seconds),
             invalidation_reason: sample.and_then(|sample| sample.invalidation_reason.clone()),
         }

@@ -92,6 +92,8 @@ pub(in crate::observability) struct SourceBoard {
     pub(in crate::observability) is_capturing: bool,
     progress: Progress,
     pub(in crate::observability) sample: Option<ServerHealth>,
+    /// Since when every sample has had a forecast for the slot's WAL limit.
+    pub(super) slot_growing_since: Option<Instant>,
     /// The time on the Postgres server minus the local time.
     skew_us: i64,
     /// The sampled WAL positions of Postgres that the stream has not yet reached, oldest first.
@@ -124,6 +126,7 @@ impl SourceBoard {
             is_capturing: false,
             progress: Progress::default(),
             sample: None,
+            slot_growing_since: None,
             skew_us: 0,
             unreached: VecDeque::new(),
             horizon_us: None,
@@ -247,6 +250,8 @@ impl SourceBoard {
 
     pub(in crate::observability) fn server(&mut self, sample: Option<ServerHealth>, now: Now) {
         if let Some(sample) = &sample {
+            let since = self.slot_growing_since.unwrap_or(now.monotonic);
+            self.slot_growing_since = sample.seconds_to_limit.map(|_| since);
             let age_us = micros(now.since(sample.at));
             if let Some(clock_us) = sample.clock_us {
                 self.skew_us = clock_us.saturating_add(age_us).saturating_sub(now.unix_us);

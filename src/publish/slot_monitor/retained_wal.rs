@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use crate::common::lsn::Lsn;
 use crate::config::RetainedWalLimits;
 use crate::offset::invalidating_setting;
 use crate::source::SlotState;
@@ -14,6 +15,10 @@ const RATE_WINDOW: Duration = Duration::from_secs(60);
 
 /// The shortest sample history that gives a meaningful rate.
 const MIN_RATE_SPAN: Duration = Duration::from_secs(4);
+
+/// Postgres advances `restart_lsn` only about every 15 s, so the WAL that a healthy slot retains
+/// forms a sawtooth. This is how long one rise may last.
+const LONGEST_RISE: Duration = Duration::from_secs(30);
 
 /// The kind of warning, which stays the same when the figures change, and its text.
 pub(super) type Warning = (&'static str, String);
@@ -39,11 +44,27 @@ struct OverDropLimit {
     lowest: u64,
 }
 
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    at: Instant,
+    restart: Option<Lsn>,
+    retained: u64,
+}
+
+/// An advance of `restart_lsn` that released all WAL from before the sample history.
+#[derive(Debug, Clone, Copy)]
+struct Release {
+    at: Instant,
+    /// The highest retained WAL in that history.
+    peak: u64,
+}
+
 /// Keeps enough history of one slot to distinguish growth from a shrinking backlog.
 #[derive(Debug)]
 pub(super) struct RetainedWal {
     limits: RetainedWalLimits,
-    history: VecDeque<(Instant, u64)>,
+    history: VecDeque<Sample>,
+    last_release: Option<Release>,
     over_drop_limit: Option<OverDropLimit>,
 }
 
@@ -52,6 +73,7 @@ impl RetainedWal {
         Self {
             limits,
             history: VecDeque::new(),
+            last_release: None,
             over_drop_limit: None,
         }
     }
@@ -67,10 +89,15 @@ impl RetainedWal {
         else {
             // A missing or invalidated slot retains no WAL.
             self.history.clear();
+            self.last_release = None;
             self.over_drop_limit = None;
             return Assessment::default();
         };
-        self.add_sample(retained, now);
+        self.add_sample(Sample {
+            at: now,
+            restart: slot.restart,
+            retained,
+        });
         let limit = self.limit(slot.safe_wal_size, retained);
         let seconds_to_limit = limit.and_then(|limit| self.seconds_to(limit, retained));
         Assessment {
@@ -83,23 +110,38 @@ impl RetainedWal {
         }
     }
 
-    fn add_sample(&mut self, retained: u64, now: Instant) {
-        self.history.push_back((now, retained));
-        while let Some((at, _)) = self.history.get(1)
-            && now.duration_since(*at) >= RATE_WINDOW
+    fn add_sample(&mut self, sample: Sample) {
+        self.last_release = self.release_by(sample).or(self.last_release);
+        self.history.push_back(sample);
+        while let Some(second) = self.history.get(1)
+            && sample.at.duration_since(second.at) >= RATE_WINDOW
         {
             self.history.pop_front();
         }
     }
 
-    /// The growth of retained WAL in bytes per second; `None` if it is not growing or the history
-    /// is too short.
+    fn release_by(&self, sample: Sample) -> Option<Release> {
+        let oldest = self.history.front()?;
+        let has_advanced = sample.restart > self.history.back()?.restart;
+        let released = sample.restart?.bytes_since(oldest.restart?);
+        let peak = self.history.iter().map(|it| it.retained).max()?;
+        let at = sample.at;
+        (has_advanced && released > oldest.retained).then_some(Release { at, peak })
+    }
+
+    /// The growth of retained WAL in bytes per second; `None` if it is not growing, only rises as
+    /// usual after a release, or the history is too short.
     #[allow(clippy::cast_precision_loss, reason = "an estimate")]
     fn growth_rate(&self) -> Option<f64> {
-        let (began, first) = self.history.front()?;
-        let (ended, last) = self.history.back()?;
-        let span = ended.duration_since(*began);
-        (span >= MIN_RATE_SPAN && last > first).then(|| (last - first) as f64 / span.as_secs_f64())
+        let first = self.history.front()?;
+        let last = self.history.back()?;
+        let is_usual_rise = self.last_release.is_some_and(|release| {
+            last.at.duration_since(release.at) <= LONGEST_RISE && last.retained / 2 <= release.peak
+        });
+        let span = last.at.duration_since(first.at);
+        let growth = last.retained.saturating_sub(first.retained);
+        (span >= MIN_RATE_SPAN && growth > 0 && !is_usual_rise)
+            .then(|| growth as f64 / span.as_secs_f64())
     }
 
     /// The lower of the server's limit and the drop threshold. Without either, the unready
@@ -310,6 +352,26 @@ mod tests {
         let mut watch = Watch::new(RetainedWalLimits::default());
         watch.at(0, &slot(100));
         assert_eq!(watch.at(10, &slot(200)).seconds_to_limit, None, "no limit");
+    }
+
+    #[test]
+    fn a_sawtooth_has_a_forecast_only_if_the_slot_falls_behind() {
+        // The server writes 5 bytes a second, and `restart_lsn` advances by `step` every 15 s.
+        for (step, last_advance, is_behind) in [(75, 600, false), (75, 260, true), (30, 600, true)]
+        {
+            let mut watch = Watch::new(limits());
+            for second in (0..600_u64).step_by(7) {
+                let released = second.min(last_advance) / 15 * step;
+                let state = SlotState {
+                    restart: Lsn::new(1 + released),
+                    ..slot(5 * second - released)
+                };
+                let has_forecast = watch.at(second, &state).seconds_to_limit.is_some();
+                if second >= if is_behind { 300 } else { 15 } {
+                    assert_eq!(has_forecast, is_behind, "step {step}, second {second}");
+                }
+            }
+        }
     }
 
     #[test]

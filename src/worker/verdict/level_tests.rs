@@ -88,13 +88,18 @@ fn a_standby_leaves_the_tables_to_the_active_process_but_reports_its_own_losses(
 }
 
 #[test]
-fn a_growing_slot_needs_attention_from_a_quarter_of_its_limit() {
-    for (retained, expected) in [(999, "well"), (1_000, "attention")] {
+fn a_growing_slot_needs_attention_after_a_minute_and_from_a_quarter_of_its_limit() {
+    for (retained, seconds, expected) in [
+        (999, 60, "well"),
+        (1_000, 59, "well"),
+        (1_000, 60, "attention"),
+    ] {
         let mut figures = working(Direction::Source);
         let slot = figures.source.slot.as_mut().unwrap();
         slot.retained_bytes = Some(retained);
         slot.limit_bytes = Some(4_000);
         slot.seconds_to_limit = Some(3_600);
+        slot.growing_seconds = Some(seconds);
         assert_level(State::Running, figures, expected);
     }
 }

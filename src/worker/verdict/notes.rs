@@ -26,6 +26,10 @@ const LATE: f64 = 60.0;
 /// seconds.
 const NEAR: f64 = 4.0 * 3600.0;
 
+/// For how many seconds a slot must have grown before its forecast counts. After a start or a burst
+/// of writes, a healthy slot grows too, until Postgres has advanced `restart_lsn` once or twice.
+const LASTING_GROWTH: u64 = 60;
+
 /// What to do about change events that Kafka lacks.
 const VERIFY: &str = "Run “walpost verify --repair”. This stays until a comparison \
                       ends with “verified”, or until you run “walpost verify --dismiss”.";
@@ -524,7 +528,8 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
         // as in the alert `WalpostSlotNearLimit`.
         let usage = slot.retained_bytes.zip(slot.limit_bytes);
         let retains_little = usage.is_some_and(|(retained, limit)| retained < limit / 4);
-        let near = left.filter(|left| *left < NEAR && !retains_little);
+        let is_brief = slot.growing_seconds.is_some_and(|it| it < LASTING_GROWTH);
+        let near = left.filter(|left| *left < NEAR && !retains_little && !is_brief);
         let is_unreserved = slot.wal_status.as_deref() == Some("unreserved");
         if near.is_some() || is_unreserved {
             let left = near.map_or(String::new(), |left| format!(" in {}", lasting(left)));
