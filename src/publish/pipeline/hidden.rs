@@ -20,8 +20,10 @@ pub(in crate::publish) struct HiddenColumns {
     connector: Arc<SourceConnector>,
     log: TableLog,
     pub(in crate::publish) guard: ColumnGuard,
-    /// By OID, the tables that have had no row since their last Relation message.
+    /// By OID, the tables that have had no row since they were last judged.
     described: FastMap<u32, Verdict>,
+    /// With `fail`, the last Relation message of each table, since a listing can find a loss after it.
+    bound: FastMap<u32, (Relation, ResolvedTable)>,
     /// The last event that was read has stopped the connector, and was not published.
     pub(super) has_stopped: bool,
 }
@@ -39,6 +41,7 @@ impl HiddenColumns {
             log: context.table_log.clone(),
             guard: ColumnGuard::new(Arc::clone(&context.connector), route_table),
             described: FastMap::default(),
+            bound: FastMap::default(),
             has_stopped: false,
         }
     }
@@ -46,6 +49,10 @@ impl HiddenColumns {
     pub(super) fn bind(&mut self, relation: &Relation, table: &ResolvedTable) {
         if self.connector.hides_columns() {
             let verdict = self.judge(relation.oid, relation, table);
+            if self.connector.column_mismatch.fails && verdict.review.is_some() {
+                self.bound
+                    .insert(relation.oid, (relation.clone(), table.clone()));
+            }
             self.described.insert(relation.oid, verdict);
         }
     }
@@ -100,6 +107,15 @@ impl HiddenColumns {
     ) {
         let added = self.guard.follow(captured, losses);
         self.warn_of_added(&added);
+        self.bound.retain(|oid, _| !captured.shows_dropped(*oid));
+        for loss in losses {
+            if let Some((relation, table)) = self.bound.get(&loss.sender) {
+                let verdict = self.judge(loss.sender, relation, table);
+                if !verdict.exposed.is_empty() {
+                    self.described.insert(loss.sender, verdict);
+                }
+            }
+        }
     }
 
     fn judge(&self, oid: u32, relation: &Relation, table: &ResolvedTable) -> Verdict {

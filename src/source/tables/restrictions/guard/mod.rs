@@ -183,16 +183,9 @@ impl ColumnGuard {
                 }
             }
         }
-        let existing = &captured.restrictions.existing;
-        let listed = self
-            .tables
-            .range(..=captured.newest_oid)
-            .map(|(oid, _)| *oid);
-        updates.extend(
-            listed
-                .filter(|oid| !existing.contains(oid))
-                .map(Update::Dropped),
-        );
+        let known = self.tables.keys().copied();
+        let dropped = known.filter(|oid| captured.shows_dropped(*oid));
+        updates.extend(dropped.map(Update::Dropped));
         self.schedule(position, updates);
         added
     }
@@ -247,6 +240,13 @@ impl ColumnGuard {
             Some(names) => self.tables.insert(oid, names),
             None => self.tables.remove(&oid),
         };
+    }
+}
+
+impl CapturedTables {
+    /// Whether the table `oid` was dropped before this listing.
+    pub(crate) fn shows_dropped(&self, oid: u32) -> bool {
+        oid <= self.newest_oid && !self.restrictions.existing.contains(&oid)
     }
 }
 
