@@ -162,3 +162,18 @@ fn a_truncation_of_all_columns_fails_for_an_array_but_not_for_a_short_key() {
         .expect(2)
         .says(&["public.orders.tags is not truncated"]);
 }
+
+#[test]
+fn a_rule_that_was_renamed_with_its_column_stops_at_the_backlog() {
+    let mut scene = scene("backlog");
+    let worker = scene.worker();
+    let connector = guarded(&scene, "column.exclude.list");
+    let mut walpost = Walpost::start(&worker, &[&connector]);
+    walpost.wait_streaming();
+    walpost.stop();
+    scene.sql("insert into orders values (1, 'marker'); alter table orders rename note to tax");
+    let renamed = connector.set("column.exclude.list", "public.orders.tax");
+    Walpost::start(&worker, &[&renamed])
+        .allowing_any_warning()
+        .expect_exit(2, &["add public.orders.note to column.exclude.list"]);
+}

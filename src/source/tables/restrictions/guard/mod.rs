@@ -43,6 +43,8 @@ pub(crate) struct ColumnGuard {
     position: Option<Lsn>,
     /// By table OID, the columns that had lost a rule at the last listing.
     listed_losses: HashMap<u32, Vec<UnhiddenColumn>>,
+    /// With `fail`, the names at the last listing that differed from those of the stream.
+    listed_names: GuardedTables,
     /// What the last listing changes once the stream has reached its LSN.
     due: Option<(Lsn, Vec<Update>)>,
 }
@@ -63,6 +65,7 @@ impl ColumnGuard {
             streamed: HashSet::new(),
             position: None,
             listed_losses: HashMap::new(),
+            listed_names: GuardedTables::new(),
             due: None,
         }
     }
@@ -112,6 +115,11 @@ impl ColumnGuard {
             let losses = self.listed_losses.get(&oid).into_iter().flatten();
             review.exposed = losses.filter_map(|it| reviewer.confirm(it)).collect();
         }
+        if review.exposed.is_empty()
+            && let Some(listed) = self.listed_names.get(&oid)
+        {
+            review.exposed = reviewer.hidden_only_as(listed, &review.names);
+        }
         Some(review)
     }
 
@@ -149,6 +157,7 @@ impl ColumnGuard {
         let Some(position) = captured.position else {
             return Vec::new();
         };
+        self.listed_names.clear();
         self.listed_losses.clear();
         for loss in losses.iter().filter(|it| !it.columns.is_empty()) {
             self.listed_losses.insert(loss.sender, loss.columns.clone());
@@ -178,6 +187,9 @@ impl ColumnGuard {
                 && let Some(mut review) = self.review(oid, relation, &resolved)
             {
                 added.append(&mut review.added);
+                if self.connector.column_mismatch.fails {
+                    self.listed_names.insert(oid, names);
+                }
                 if review.exposed.is_empty() || !self.connector.column_mismatch.fails {
                     updates.push(Update::Replace(oid, review.into_names()));
                 }

@@ -165,6 +165,27 @@ impl<'a> Reviewer<'a> {
             .then_some(ExposedColumn { path, text })
     }
 
+    /// Returns the columns that are hidden under their `listed` names, but not under the `streamed` ones. A backlog has
+    /// them if a rule's name was replaced together with the column's or the table's.
+    pub(super) fn hidden_only_as(
+        &self,
+        listed: &GuardedNames,
+        streamed: &GuardedNames,
+    ) -> Vec<ExposedColumn> {
+        let rules = &self.connector.routing.columns;
+        let tables = RuleNames::from_names(listed.rule_names.clone());
+        let names = streamed.columns.iter().map(|(number, _)| {
+            let (_, name) = listed
+                .columns
+                .iter()
+                .find(|it| number.is_some() && it.0 == *number)?;
+            // An include list leaves out every name that it does not know, which says nothing about the values.
+            let is_known = rules.filter.include.is_empty() || tables.rule(rules, name).is_shown;
+            is_known.then_some(name.as_str())
+        });
+        self.exposed_against(listed, &Vec::from_iter(names))
+    }
+
     /// Each partition has its own column numbers, and an attached one can have another order.
     fn exposed_beside(&self, sibling: &GuardedNames) -> Vec<ExposedColumn> {
         let is_kept = |name: &&str| sibling.columns.iter().any(|it| it.1 == *name);
@@ -185,10 +206,15 @@ impl<'a> Reviewer<'a> {
             let is_free = !former.contains(&Some(*name));
             names.push(old.or(is_free.then_some(*name)));
         }
+        self.exposed_against(earlier, &names)
+    }
+
+    /// Returns the columns that would be hidden better if they had these `names` in the `other` table.
+    fn exposed_against(&self, other: &GuardedNames, names: &[Option<&str>]) -> Vec<ExposedColumn> {
         let mut exposed = Vec::new();
-        for (at, hiding) in self.hiding_as(earlier, &names).into_iter().enumerate() {
+        for (at, hiding) in self.hiding_as(other, names).into_iter().enumerate() {
             if let Some(old) = names[at].filter(|_| self.is_exposed(at, hiding)) {
-                exposed.push(self.describe(earlier, old, self.columns[at]));
+                exposed.push(self.describe(other, old, self.columns[at]));
             }
         }
         exposed
@@ -245,9 +271,8 @@ impl<'a> Reviewer<'a> {
         let tables = &self.names.rule_names;
         let path = format!("{}.{name}", tables.get(level).unwrap_or(&tables[0]));
         let expression = ColumnMismatch::expression(&path);
-        let extend = |property: &str| {
-            format!("add {expression} to {property}, and keep the earlier name there")
-        };
+        let extend =
+            |property: &str| format!("add {expression} to {property}, and keep both names there");
         let remedy = match (rule.is_shown, rule.mask, rule.truncate) {
             (false, ..) if rules.filter.include.is_empty() => extend("column.exclude.list"),
             (false, ..) => "leave it out of column.include.list".to_owned(),
@@ -258,7 +283,7 @@ impl<'a> Reviewer<'a> {
             }
         };
         let text = format!(
-            "column {path} has lost the rule that hid it as {}.{old}; {remedy}",
+            "column {path} lacks the rule that hides it as {}.{old}; {remedy}",
             earlier.rule_names[level]
         );
         ExposedColumn { path, text }

@@ -186,3 +186,23 @@ fn only_fail_stores_the_names_of_any_number_of_tables() {
         assert_eq!(guard.take_unstored().unwrap().len(), expected);
     }
 }
+
+#[test]
+fn a_backlog_needs_the_rule_of_a_later_name_unless_an_include_list_only_omits_that() {
+    for (rule, expected) in [
+        (("column.exclude.list", "s.u.tax"), "s.t.ssn"),
+        (("column.exclude.list", "s.u.tax,s.t.ssn"), ""),
+        (("column.mask.with.3.chars", "s.u.tax"), "s.t.ssn"),
+        (("column.include.list", "s.t..*"), ""),
+    ] {
+        let mut guard = guard_after(&[rule], "t", "id ssn");
+        let [stored, listed] = [("t", "id ssn"), ("u", "id tax")].map(|(table, columns)| {
+            let mut names = review(&guard, 1, table, columns).names;
+            names.columns[1].0 = Some(2);
+            Arc::new(names)
+        });
+        guard.set(1, Some(stored));
+        guard.listed_names.insert(1, listed);
+        assert_eq!(exposed(&guard, 1, "t", "id ssn"), expected, "{rule:?}");
+    }
+}
