@@ -163,3 +163,16 @@ fn nothing_is_resent_that_the_connector_would_withhold() {
     resend(&outbox, &["2"]).expect(2).says(&["drops the event"]);
     outbox.assert_exactly(1..=2);
 }
+
+#[test]
+fn a_payload_that_no_mask_fits_is_not_resent_with_fail() {
+    let mut outbox = numbered("delete");
+    outbox.deliver(1..=1);
+    let outbox = outbox
+        .set("column.rule.mismatch.strategy", "fail")
+        .set("column.mask.with.3.chars", "public.outbox.payload");
+    resend(&outbox, &["1"])
+        .expect(2)
+        .says(&["public.outbox.payload is not masked"]);
+    outbox.assert_exactly(1..=1);
+}
