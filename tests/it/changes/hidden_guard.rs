@@ -177,3 +177,22 @@ fn a_rule_that_was_renamed_with_its_column_stops_at_the_backlog() {
         .allowing_any_warning()
         .expect_exit(2, &["add public.orders.note to column.exclude.list"]);
 }
+
+#[test]
+fn a_loss_that_only_a_listing_finds_stops_the_following_rows() {
+    let mut scene = scene("listed");
+    scene.sql("drop table orders; create table orders (id serial primary key, note text) partition by range (id)");
+    let connector = guarded(&scene, "column.exclude.list");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    // The stream has no earlier partition to compare this one with.
+    scene.sql(
+        "alter table orders rename note to tax; create table part partition of orders default;
+         insert into orders default values",
+    );
+    wait::until("the connector stops", wait::SOON, || {
+        scene.sql("insert into orders default values");
+        walpost.log().contains("stops before it publishes")
+    });
+    walpost.expect_exit(2, &["column tax (formerly note)"]);
+}
