@@ -151,21 +151,26 @@ fn poll_until_stopped<C: ProducerContext + RebootstrapContext>(
 ) {
     let events = Events::of(client.client());
     let mut last_check = Instant::now();
-    let mut pause = REBOOTSTRAP_CHECK_INTERVAL;
+    let mut last_event = last_check;
+    let mut is_lost = false;
     while !stop.load(Ordering::Acquire) {
         if events.any() {
             client.poll(Duration::ZERO);
+            last_event = Instant::now();
             continue;
         }
         if last_check.elapsed() >= REBOOTSTRAP_CHECK_INTERVAL {
-            pause = if rebootstrap_if_lost(client.client()) {
-                REBOOTSTRAP_CHECK_INTERVAL
-            } else {
-                CONNECTED_CHECK_INTERVAL
-            };
+            is_lost = rebootstrap_if_lost(client.client());
             last_check = Instant::now();
         }
-        thread::park_timeout(pause);
+        // An event may report the loss of the cluster, and be the client's last. So each one is
+        // followed by a check, also if it came too soon after the previous check.
+        let is_check_pending = last_check < last_event + REBOOTSTRAP_CHECK_INTERVAL;
+        thread::park_timeout(if is_lost || is_check_pending {
+            REBOOTSTRAP_CHECK_INTERVAL
+        } else {
+            CONNECTED_CHECK_INTERVAL
+        });
     }
     // librdkafka 2.16 aborts the process if it is destroyed while it adds a partition to a transaction
     // (`txn_req_cnt > 0`), and adds none once an abort has begun. Without an open transaction this

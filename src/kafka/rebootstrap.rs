@@ -139,20 +139,20 @@ impl Rebootstrap {
             last_attempt: now,
             attempts: 0,
         });
+        if !knows_brokers
+            && now.duration_since(outage.since) >= WARN_AFTER
+            && std::mem::take(was_connected)
+        {
+            warn!(
+                LogCode::KafkaUnreachable,
+                "kafka: the cluster reports no broker as active, asking \
+                 bootstrap.servers again until it does"
+            );
+        }
         let wait = backoff.initial.saturating_mul(1 << outage.attempts.min(10));
         if now.duration_since(outage.last_attempt) >= wait.min(backoff.max)
             && let Some(servers) = self.0.servers.get()
         {
-            if !knows_brokers
-                && now.duration_since(outage.since) >= WARN_AFTER
-                && std::mem::take(was_connected)
-            {
-                warn!(
-                    LogCode::KafkaUnreachable,
-                    "kafka: the cluster reports no broker as active, asking \
-                     bootstrap.servers again until it does"
-                );
-            }
             foreign::add_brokers(client, servers);
             outage.last_attempt = now;
             outage.attempts += 1;
