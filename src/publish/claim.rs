@@ -162,6 +162,8 @@ pub(super) struct Claim {
     pub(super) producer: Option<Producer>,
     /// Counts the slot among those that this process holds.
     pub(super) permit: Option<SlotPermit>,
+    /// With at-least-once delivery: the previous step found the slot and the setup lock free.
+    was_free: bool,
 }
 
 /// The result of [`Claim::acquire`].
@@ -202,14 +204,7 @@ impl Claim {
         }
         let slot = &context.connector.slot.name;
         if context.connector.delivery.exactly_once.is_none() {
-            // The active instance holds the lock while it replaces its replication connection.
-            let is_locked =
-                !held && self.lock.is_none() && SetupLock::is_held(session, slot).await?;
-            return Ok(if is_locked {
-                ClaimOutcome::LockedByOther
-            } else {
-                ClaimOutcome::Proceed
-            });
+            return self.check_setup_lock(session, slot, held).await;
         }
         if held {
             self.producer = None;
@@ -232,6 +227,30 @@ impl Claim {
             self.producer = Some(producer);
         }
         Ok(ClaimOutcome::Proceed)
+    }
+
+    /// The active instance holds the lock while it replaces its replication connection. It may finish
+    /// between the queries of the slot and of the lock, so both must be found free twice in a row.
+    async fn check_setup_lock(
+        &mut self,
+        session: &Session,
+        slot: &str,
+        held: bool,
+    ) -> Result<ClaimOutcome, Failure> {
+        let was_free = std::mem::take(&mut self.was_free);
+        if held || self.lock.is_some() {
+            return Ok(ClaimOutcome::Proceed);
+        }
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("startup_found_free_slot").await;
+        if SetupLock::is_held(session, slot).await? {
+            return Ok(ClaimOutcome::LockedByOther);
+        }
+        if was_free {
+            return Ok(ClaimOutcome::Proceed);
+        }
+        self.was_free = true;
+        Ok(ClaimOutcome::Recheck)
     }
 }
 

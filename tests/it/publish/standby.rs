@@ -104,6 +104,29 @@ fn of_two_that_start_at_once_the_slower_one_becomes_the_standby() {
     scene.tail("order").exactly(2);
 }
 
+/// The slot is also briefly free while the active instance changes its protocol version.
+#[test]
+fn a_slot_that_was_only_briefly_free_is_not_taken() {
+    let scene = Scene::new("standby");
+    let (worker, connector) = (scene.worker(), scene.connector());
+    let mut active = Walpost::start(&worker, &[&connector]);
+    active.wait_streaming();
+    let pauses = Pauses::new();
+    let before_lock_query = pauses.at("startup_found_free_slot");
+    let mut standby = pauses.start(&worker, &[&connector]);
+    standby.wait_log("waiting as standby");
+    active.stop();
+    before_lock_query.wait();
+    let mut active = active.again();
+    active.wait_streaming();
+    before_lock_query.release();
+    wait::until("it names the new holder", wait::SOON, || {
+        standby.log().matches("waiting as standby").count() == 2
+    });
+    assert!(!standby.log().contains("resuming"), "{}", standby.log());
+    standby.stop();
+}
+
 #[test]
 fn a_different_connector_does_not_stand_by_for_the_slot() {
     let mut scene = Scene::new("standby");
