@@ -180,6 +180,15 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
         task["trace"].as_str().unwrap().contains("plugin.name"),
         "{task}"
     );
+    for (connector, level) in [(&name, "failed"), (&neighbour.name, "well")] {
+        let labels = [("connector", connector.as_str()), ("level", level)];
+        wait::until("the owner exports the level", wait::SOON, || {
+            walpost.metrics().sum("walpost_status_level", &labels) > 0.0
+        });
+    }
+    let status = walpost.get("/status").json();
+    let worst = &status["verdict"]["connectors"][0];
+    assert_eq!(worst["problems"][0]["code"], "config_invalid", "{worst}");
     topics.put(&other);
     topics.wait(&name, "RUNNING", Some("RUNNING"));
 

@@ -157,4 +157,7 @@ fn status_notices_a_kafka_outage_although_no_event_waits() {
     run(&["status", &url])
         .expect(3)
         .says(&["Kafka is unreachable"]);
+    wait::until("the outage has its code", wait::SOON, || {
+        walpost.get("/status").json()["verdict"]["kafka"]["code"] == "kafka_unreachable"
+    });
 }
