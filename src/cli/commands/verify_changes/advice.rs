@@ -30,6 +30,8 @@ const LIVE_ROWS: &str = "a consumer that treats an old and a new key as one row 
     the snapshot arrives";
 const JDBC_SINKS: &str = "if this connector unwraps its records, the tombstones of old keys can stop a JDBC sink, \
     or empty its table if it lags; see docs/change-events-consumers.md#jdbc-sinks\n";
+const KEEP_OLD_KEYS: &str = "if the consumers were migrated too, the old keys can stay; walpost then cannot delete \
+    them later, and each comparison that finds them brings the warning back; to keep them and clear the warning";
 const REPAIRED_ROWS: &str = "a consumer can ignore a repair's records or count them twice; \
     see docs/change-events-consumers.md\n";
 
@@ -146,10 +148,7 @@ impl Advice<'_> {
         }
         text += JDBC_SINKS;
         text += &advice(&purpose, &self.verify(&self.options.tables, &words));
-        text += &advice(
-            "or, if the consumers were migrated too, to keep the old keys and clear the warning",
-            &self.verify(&rekeyed, &["--dismiss"]),
-        );
+        text += &advice(KEEP_OLD_KEYS, &self.verify(&rekeyed, &["--dismiss"]));
         Some(text)
     }
 

@@ -109,11 +109,19 @@ fn the_advised_commands_replace_old_keys_in_one_and_in_several_partitions() {
     assert!(marks(&mut site).is_empty());
 
     site.deliver("alter table orders rename id to code");
-    let advised = site.verify(&[]).expect(3).says(&["were migrated too"]);
+    let advised = site.verify(&[]).expect(3).says(&[
+        "were migrated too",
+        "cannot delete them later",
+        "brings the warning back",
+    ]);
     assert!(!marks(&mut site).is_empty());
     paste(&advised.stdout, "--dismiss");
     assert!(marks(&mut site).is_empty());
     assert_eq!(live_keys(&site, "orders"), 2);
+    site.verify(&[]).expect(3);
+    wait::until("the warning is back", wait::SOON, || {
+        !marks(&mut site).is_empty()
+    });
 }
 
 #[test]
