@@ -243,7 +243,7 @@ log_codes! {
     /// A table was rewritten, altered or dropped during a snapshot.
     SnapshotTableChanged = "snapshot_table_changed", "change-events-records.md#the-initial-snapshot";
     /// An incremental snapshot has failed, so rows may be missing from Kafka.
-    IncrementalSnapshotFailed = "incremental_snapshot_failed", "snapshots-reference.md#waits-and-failures";
+    IncrementalSnapshotFailed = "incremental_snapshot_failed", "incremental-snapshots.md#progress";
     /// A signal is invalid, or names a table that gets no snapshot.
     SignalIgnored = "signal_ignored", "incremental-snapshots.md#the-signal-table";
 
@@ -421,7 +421,7 @@ log_codes! {
     /// Change events may be missing after a gap or a skipped row.
     TopicsMayDiffer = "topics_may_differ", "verify-changes.md#after-a-lost-slot";
     /// An incremental snapshot is waiting.
-    IncrementalSnapshotWaiting = "incremental_snapshot_waiting", "snapshots-reference.md#waits-and-failures";
+    IncrementalSnapshotWaiting = "incremental_snapshot_waiting", "incremental-snapshots.md#progress";
     /// The number of pending dead-letter records is unknown.
     DeadLettersUncounted = "dead_letters_uncounted", "alerts.md#walpostdeadletters";
     /// A sink applies no records, without an error so far.

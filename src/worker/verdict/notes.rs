@@ -246,7 +246,8 @@ fn snapshot(snapshot: &TableSnapshot) -> Option<ProblemNote> {
         (SnapshotPhase::Waiting, Some(seconds)) => (
             "is waiting",
             LogCode::IncrementalSnapshotWaiting,
-            "It continues once the cause is gone, after any snapshots ahead of it. Changes are published meanwhile.",
+            "If the cause lasts, fix it. The snapshot then continues, after any others ahead of it. Changes are \
+             published meanwhile.",
             if seconds < STALL_SECONDS {
                 Severity::Waiting
             } else {

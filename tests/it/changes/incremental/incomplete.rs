@@ -102,6 +102,9 @@ fn a_snapshot_without_its_topic_lets_the_stream_go_on_and_can_be_stopped() {
     request(&scene, &mut walpost, "lost");
     let cause = topic(&scene, "lost");
     wait_cause(&scene, &mut walpost, "lost", ("waiting", &cause));
+    wait::until("the status links to the causes", wait::SOON, || {
+        verdict(&mut walpost).contains("docs/incremental-snapshots.md#progress")
+    });
     scene.sql("insert into orders values (1)");
     wait_record(&scene, "orders", "c1");
     let stopped = post(&scene, &mut walpost, "/stop", &json!({}));
