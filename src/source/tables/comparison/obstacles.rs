@@ -54,7 +54,7 @@ impl KnownTables {
         } else if definition.live_rows.max(table.estimated_rows.unwrap_or(0)) > max_rows {
             "it has more rows than migration.snapshot.max.rows"
         } else if self.causes(oid).any(|it| it == MarkCause::RowsDiffer) {
-            "a repair may have withheld its rows on purpose"
+            "only a repair publishes what a comparison has found"
         } else {
             return None;
         };
