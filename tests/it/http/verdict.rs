@@ -92,15 +92,10 @@ fn a_standby_says_so_and_forgets_the_lag_that_it_had_while_active() {
     act(&mut second, "pause");
     scene.event("k", 2);
     act(&mut first, "resume");
-    stands_by(&mut first);
-    let status = wait::value(
-        "the standby knows the server's position",
-        wait::SOON,
-        || {
-            let status = stands_by(&mut first);
-            (!status["connectors"][0]["positions"]["server"].is_null()).then_some(status)
-        },
-    );
+    let status = stands_by(&mut first);
+    // A standby does not sample the server, so its lag would also expire by itself.
+    let positions = &status["connectors"][0]["positions"];
+    assert_eq!(positions.get("delivered"), Some(&Value::Null));
     assert_eq!(status["verdict"]["level"], "well");
     let lag = &status["connectors"][0]["lag"]["delivered"];
     assert_eq!(*lag, json!({"bytes": null, "seconds": null}));
