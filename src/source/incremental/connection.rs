@@ -17,7 +17,9 @@ use crate::common::lsn::Lsn;
 use crate::common::xid::Xid;
 use crate::postgres::protocol::parse_data_row;
 use crate::postgres::row::{OwnedTuple, Span, Tuple};
-use crate::postgres::{Connection, Doing, TextRow, condition_failure, number, sqlstate};
+use crate::postgres::{
+    Connection, Doing, TextRow, condition_failure, is_unknown_table, number, sqlstate,
+};
 use crate::source::replication::first;
 
 /// A chunk ends with the row that reaches this size.
@@ -136,7 +138,7 @@ impl ChunkConnection {
         loop {
             let rows = match self.query(plan, &sql).await {
                 // The table or its schema has been renamed or dropped.
-                Err(failure) if matches!(sqlstate(&failure), Some("42P01" | "3F000")) => {
+                Err(failure) if is_unknown_table(&failure) => {
                     return Ok(None);
                 }
                 rows => rows?,
