@@ -2,7 +2,7 @@
 
 use super::{connector, json, scene, summary, tail};
 use crate::support::command::{run, run_files};
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, http, wait};
 
 const STRATEGY: &str = "column.rule.mismatch.strategy";
 const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
@@ -185,6 +185,19 @@ fn a_loss_that_only_a_listing_finds_stops_the_following_rows() {
     let connector = guarded(&scene, "column.exclude.list");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
     walpost.wait_streaming();
+    // The answer follows the first listing, which would otherwise race with the migration.
+    let path = format!("/connectors/{}/snapshots/stop", scene.name);
+    let headers = [("content-type", "application/json")];
+    wait::until("the tables are listed", wait::SOON, || {
+        http::send(
+            walpost.port(),
+            "POST",
+            &path,
+            &headers,
+            r#"{"tables":["none"]}"#,
+        )
+        .is_some_and(|it| it.status == 200)
+    });
     // The stream has no earlier partition to compare this one with.
     scene.sql(
         "alter table orders rename note to tax; create table part partition of orders default;
