@@ -9,6 +9,7 @@ use crate::cluster::takeover::distributed;
 use crate::publish::restart::Load;
 use crate::sink::{EFFECT, VIEW};
 use crate::sql::file;
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::{PAYLOAD_MARKER, no_secret};
 use crate::support::kafka::{Kafka, Options};
 use crate::support::{Browser, Connector, Postgres, Scene, Walpost, http, postgres, wait};
@@ -60,7 +61,7 @@ fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
     let browser = Browser::start();
     let kafka = Kafka::start(&Options::default());
     let scene = Scene::on("page", Postgres::shared(), kafka);
-    let mut walpost = scene.start().allowing("kafka");
+    let mut walpost = scene.start().allowing_codes(KAFKA_OUTAGE);
     browser.open(&address(&mut walpost));
     browser.wait_text("h1", "All is well", wait::SOON);
     browser.wait_text(".figures", "none yet", wait::SOON);
