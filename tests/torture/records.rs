@@ -17,6 +17,10 @@ use crate::plan::{Step, Work};
 const ANSWER: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(180);
 
+/// Only this many of a key's first events in a round can be poison. Each one blocks the key again after a
+/// replay, so all of a bulk load would otherwise pass through the dead-letter topic, in batches as small as three.
+const POISON_RANGE: i64 = 100;
+
 type Producer = ThreadedProducer<DefaultProducerContext>;
 
 /// Writes the events of all keys, one transaction after the other.
@@ -31,8 +35,8 @@ pub(crate) struct Writer {
     newest: BTreeMap<u8, i64>,
     /// Events that are sent behind later ones.
     late: Vec<Event>,
-    /// Some events of every third key are poison.
-    pub(crate) writes_poison: bool,
+    /// In a round with poison events, the newest number of each key before that round.
+    poison_after: Option<BTreeMap<u8, i64>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +55,7 @@ impl Writer {
             producer: None,
             newest: BTreeMap::new(),
             late: Vec::new(),
-            writes_poison: false,
+            poison_after: None,
         }
     }
 
@@ -77,6 +81,18 @@ impl Writer {
         }
         let late = std::mem::take(&mut self.late);
         self.send(&late, true, Duration::ZERO);
+    }
+
+    /// Whether some events of every third key are poison in the round that begins.
+    pub(crate) fn set_poison(&mut self, has_poison: bool) {
+        self.poison_after = has_poison.then(|| self.newest.clone());
+    }
+
+    fn is_poison(&self, event: Event) -> bool {
+        self.poison_after.as_ref().is_some_and(|before| {
+            let place = event.number - before.get(&event.key).unwrap_or(&0);
+            place <= POISON_RANGE && event.key.is_multiple_of(3) && event.number % 7 == 3
+        })
     }
 
     /// The next transaction gets a new producer, with current metadata.
@@ -189,7 +205,7 @@ impl Writer {
             })
         });
         let pad = "a".repeat(size as usize);
-        let poison = self.writes_poison && index.is_multiple_of(3) && number % 7 == 3;
+        let poison = self.is_poison(event);
         let value = format!(
             r#"{{"n": {number}, "ghost": {ghost}, "poison": {poison}, "size": {size}, "pad": "{pad}"}}"#
         );

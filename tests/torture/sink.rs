@@ -396,7 +396,7 @@ impl Act for Sink {
         self.must_replay = self.has_poison
             && plan.round % 3 == 1
             && !matches!(self.relocation, Some((Relocation::Rename, _)));
-        self.writer.lock().unwrap().writes_poison = self.must_replay;
+        self.writer.lock().unwrap().set_poison(self.must_replay);
         let (writer, writers) = (Arc::clone(&self.writer), plan.writers.clone());
         let random = generator(self.seed ^ 0x10AD, plan.round);
         vec![thread::spawn(move || {
