@@ -1,10 +1,11 @@
 //! Ports for servers.
 
-use std::net::TcpListener;
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::{LazyLock, Mutex};
+
+use tokio::net::TcpSocket;
 
 /// A port nobody listens on, and no other run draws as long as this process lives. From outside
 /// the range that outgoing connections use, so that it is still free when the server that is to
@@ -17,12 +18,20 @@ pub(crate) fn free() -> u16 {
         let port = fastrand::u16(RANGE.clone());
         let name = SocketAddr::from_abstract_name(format!("walpost-port-{port}")).unwrap();
         if let Ok(taken) = UnixListener::bind_addr(&name)
-            && TcpListener::bind(("127.0.0.1", port)).is_ok()
+            && can_bind(port)
         {
             TAKEN.lock().unwrap().push(taken);
             return port;
         }
     }
+}
+
+/// The probe must not listen. A process that another thread is starting has a copy of the socket
+/// until its `exec`, and a listening copy would keep the server from binding the port.
+fn can_bind(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], port).into()).is_ok()
 }
 
 /// The ports that the kernel gives to outgoing connections.
