@@ -6,7 +6,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   selector:
     matchLabels:
@@ -24,7 +24,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 data:
   worker.properties: |
     bootstrap.servers=kafka:9092
@@ -49,7 +49,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   selector:
     app.kubernetes.io/name: walpost
@@ -66,7 +66,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   replicas: 2
   selector:
@@ -83,7 +83,7 @@ spec:
         app.kubernetes.io/instance: walpost
       annotations:
         # Connector and worker files are read at the start.
-        checksum/config: eafdfc2c88816619c5121c98f0ed115c0fa8fe4fe75d490160a831ecbbaea36b
+        checksum/config: 51f419eb67b0704a3b6e797adf8b6f577f544f80bedc3df6713604ffcbcb262b
     spec:
       automountServiceAccountToken: false
       # Else a Service called "connect" would set CONNECT_… variables, which are worker properties.
@@ -121,7 +121,7 @@ spec:
             - -w
             - /etc/walpost/worker.properties
             - /etc/walpost/shop.json
-          image: walpost:0.7.0
+          image: walpost:0.8.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
