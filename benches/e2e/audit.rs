@@ -58,7 +58,12 @@ pub(crate) struct Lookup(BaseConsumer);
 
 impl Lookup {
     pub(crate) fn new(bootstrap: &str) -> Self {
+        Self::with_isolation(bootstrap, "read_committed")
+    }
+
+    pub(crate) fn with_isolation(bootstrap: &str, level: &str) -> Self {
         let mut config = ClientConfig::new();
+        config.set("isolation.level", level);
         Self(config.set("bootstrap.servers", bootstrap).create().unwrap())
     }
 
@@ -66,7 +71,7 @@ impl Lookup {
         partitions(&self.0, topic)
     }
 
-    /// The last stable offset of each partition.
+    /// The last stable offset of each partition, or its high watermark with `read_uncommitted`.
     pub(crate) fn end_offsets(&self, topic: &str, partitions: i32) -> Vec<i64> {
         wait::value("the leaders list their offsets", wait::SOON, || {
             let mut list = TopicPartitionList::new();
@@ -172,9 +177,16 @@ pub(crate) fn decoded_records(
     decode: impl Fn(&[u8]) -> Vec<u8>,
 ) {
     let bootstrap = backlog.stage.scene.kafka.bootstrap();
+    outbox_records(&bootstrap, topic, backlog.rows, |n, value| {
+        check_value(backlog, n, &decode(value))
+    });
+}
+
+/// Each row exactly once, and each key in the order of commits. `check` gets each row's number and value.
+pub(crate) fn outbox_records(bootstrap: &str, topic: &str, rows: u64, check: impl Fn(u64, &[u8])) {
     let mut seen = 0;
     let mut last = vec![0; usize::try_from(KEYS).unwrap()];
-    read(&bootstrap, topic, |message| {
+    read(bootstrap, topic, |message| {
         let n = row_number(message);
         let key = key_number(message);
         assert_eq!(n % KEYS, key, "row {n} has its own key");
@@ -182,9 +194,9 @@ pub(crate) fn decoded_records(
         assert!(*last < n, "row {n} comes after row {last} of its key");
         *last = n;
         seen += 1;
-        check_value(backlog, n, &decode(message.payload().unwrap_or_default()));
+        check(n, message.payload().unwrap_or_default());
     });
-    assert_eq!(seen, backlog.rows, "each row is one record of {topic}");
+    assert_eq!(seen, rows, "each row is one record of {topic}");
 }
 
 /// From the header `id`, whose tail is the row's number, or from the payload of a change event.

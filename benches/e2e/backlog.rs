@@ -65,6 +65,7 @@ impl From<Delivery> for Setup {
 /// Servers and database.
 pub(crate) struct Stage {
     pub(crate) scene: Scene,
+    pub(crate) brokers: usize,
     properties: Vec<(String, String)>,
     to_postgres: DelayRelay,
     authority: Authority,
@@ -88,13 +89,7 @@ pub(crate) struct Backlog<'a> {
 
 impl Stage {
     /// Starts the servers.
-    pub(crate) fn open(options: &Options) -> Self {
-        let stage = Self::with_brokers(options, 1);
-        report::servers(stage.scene.postgres.major(), kafka::VERSION);
-        stage
-    }
-
-    pub(crate) fn with_brokers(options: &Options, nodes: usize) -> Self {
+    pub(crate) fn open(options: &Options, nodes: usize) -> Self {
         // Over the tests' own, which are enough for some dozens of connectors.
         let seats = (100 + 4 * options.fleet).max(300).to_string();
         let seats = [
@@ -115,9 +110,11 @@ impl Stage {
             }),
             ..kafka::Options::default()
         });
+        report::servers(postgres.major(), kafka::VERSION, nodes);
         Self {
             to_postgres: DelayRelay::to(postgres.port(), Duration::ZERO),
             scene: Scene::bare("bench", postgres, kafka),
+            brokers: nodes,
             properties: options.properties.clone(),
             authority,
             baseline: options.baseline.clone(),
@@ -133,6 +130,12 @@ impl Stage {
             0 => self.scene.kafka.bootstrap(),
             _ => self.scene.kafka.delayed_bootstrap(),
         }
+    }
+
+    /// Applies the latency of `setup`, and returns the port of the relay to Postgres.
+    pub(crate) fn delayed_postgres_port(&self, setup: Setup) -> u16 {
+        self.bootstrap(setup);
+        self.to_postgres.port()
     }
 
     pub(crate) fn connect(&self) -> Client {
@@ -353,7 +356,8 @@ impl<'a> Backlog<'a> {
         )
     }
 
-    /// As [`Backlog::write`], with `updates` of the `rows` events as updates.
+    /// As [`Backlog::write`], with `updates` of the `rows` events as updates. If all events are
+    /// updates, their rows are inserted before the slots exist.
     pub(crate) fn write_with_updates(
         stage: &'a Stage,
         workload: &'a Workload,
@@ -363,6 +367,10 @@ impl<'a> Backlog<'a> {
         slots: usize,
     ) -> Self {
         stage.prepare(workload);
+        if updates == rows {
+            let fill = workload.fill(rows, per_transaction);
+            stage.connect().batch_execute(&fill).unwrap();
+        }
         let slots = (0..slots).map(|_| stage.create_slot()).collect();
         let mut client = stage.connect();
         // Here only: the walsender sends what is flushed, and an asynchronous commit is flushed late.

@@ -46,13 +46,22 @@ mod workload;
 
 use options::{Options, Step};
 
+/// `benches/run.sh` reads this line to install that version.
+const DEBEZIUM_VERSION: &str = "3.8.0.Final";
+
 fn main() {
     let options = Options::from_environment();
     if options.only(&["chart"]) {
         return cluster::draw(&options.output);
     }
     support::kafka::PRODUCTION_JVM.store(true, std::sync::atomic::Ordering::Relaxed);
+    support::services::DEBEZIUM_OVERRIDE
+        .set(DEBEZIUM_VERSION)
+        .unwrap();
     report::machine();
+    if options.debezium {
+        println!("Debezium {DEBEZIUM_VERSION}");
+    }
     if options.part("sink") {
         sink::measure(&options);
     }
@@ -65,7 +74,7 @@ fn main() {
     if options.only(&["sink", "guards", "scale"]) {
         return support::cleanup::finish();
     }
-    let stage = backlog::Stage::open(&options);
+    let stage = backlog::Stage::open(&options, cluster::shared_brokers(&options));
     if !options.only(&[
         "recovery",
         "counts",
@@ -77,7 +86,7 @@ fn main() {
         "offsets",
         "changes",
         "incremental",
-    ]) && !cluster::has_own_brokers(&options)
+    ]) && stage.brokers == 1
         && options.runs(Step::BrokerWarmUp)
     {
         bare::warm_up(&stage, options.warm_up);

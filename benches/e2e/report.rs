@@ -69,9 +69,9 @@ pub(crate) fn machine() {
     println!("{cores} cores, load {load} before the start; everything runs on this machine");
 }
 
-pub(crate) fn servers(postgres: u32, kafka: &str) {
+pub(crate) fn servers(postgres: u32, kafka: &str, nodes: usize) {
     println!(
-        "Postgres {postgres} (wal_level=logical, fsync off, shared_buffers 256 MB), Kafka {kafka} (one KRaft node)"
+        "Postgres {postgres} (wal_level=logical, fsync off, shared_buffers 256 MB), Kafka {kafka} ({nodes}-node KRaft cluster)"
     );
 }
 

@@ -7,7 +7,7 @@ use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
 
-use crate::options::Options;
+use crate::options::{Options, Step};
 use crate::report;
 use crate::support::command;
 use crate::support::connector::write_files;
@@ -51,8 +51,23 @@ pub(crate) fn measure(options: &Options) {
         "{:<24} {:>10} {:>10} {:>8}",
         "backlog", "events/s", "CPU s/M", "peak"
     );
+    if options.runs(Step::References) {
+        compare_with_references(&mut bench);
+    } else {
+        let rounds = (0..options.rounds).map(|_| bench.backlog("5 ms", "none", true));
+        let rates = report::median_and_range(&Vec::from_iter(rounds));
+        println!("events/s at 5 ms: {rates}");
+    }
+    // Measuring latency adds records to the topic, so it comes after every backlog.
+    if options.baseline.is_some() {
+        return compare_with_baseline(&mut bench);
+    }
+    bench.latency();
+}
+
+fn compare_with_references(bench: &mut Bench<'_>) {
     let (mut of_loop, mut of_loopback) = (Vec::new(), Vec::new());
-    for _ in 0..options.rounds {
+    for _ in 0..bench.options.rounds {
         let server = bench.in_server();
         let loopback = bench.backlog("loopback", "none", false);
         of_loop.push(loopback / server);
@@ -68,11 +83,6 @@ pub(crate) fn measure(options: &Options) {
             report::median(ratios)
         );
     }
-    // Measuring latency adds records to the topic, so it comes after every backlog.
-    if options.baseline.is_some() {
-        return compare_with_baseline(&mut bench);
-    }
-    bench.latency();
 }
 
 /// Alternates between the two binaries, and between which one goes first.

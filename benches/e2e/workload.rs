@@ -1,5 +1,7 @@
 //! What the rows look like and what becomes of them.
 
+use std::sync::LazyLock;
+
 /// One kind of outbox, with the connector properties that belong to it.
 pub(crate) struct Workload {
     pub(crate) name: &'static str,
@@ -137,6 +139,35 @@ pub(crate) const CHANGE_SNAPSHOT: Workload = Workload {
     ..CHANGES
 };
 
+/// [`CHANGES`] for a table with 100 columns.
+pub(crate) static WIDE_CHANGES: LazyLock<Workload> = LazyLock::new(|| {
+    let types_and_values = [
+        ("int", "n"),
+        ("text", "'customer note ' || n"),
+        ("bigint", "n * 1000003::bigint"),
+        ("numeric(12,2)", "n / 100.0"),
+        ("boolean", "n % 2 = 0"),
+        ("varchar(40)", "'A-' || n % 977"),
+        ("timestamptz", "to_timestamp(1767225600 + n)"),
+        ("date", "date '2026-01-01' + n % 365"),
+        ("uuid", "md5(n::text)::uuid"),
+        ("double precision", "n * 1.5"),
+    ];
+    let mut columns = vec![CHANGES.columns.to_owned()];
+    let mut values = vec![CHANGES.values];
+    // The first five columns are those of the outbox.
+    for (number, (data_type, value)) in (6..=100).zip(types_and_values.into_iter().cycle()) {
+        columns.push(format!("column_{number} {data_type}"));
+        values.push(value);
+    }
+    Workload {
+        name: "change events of 100 columns",
+        columns: columns.join(", ").leak(),
+        values: values.join(", ").leak(),
+        ..CHANGES
+    }
+});
+
 /// The other ways a row becomes a record.
 pub(crate) const FORMATS: [Workload; 3] = [
     Workload {
@@ -254,7 +285,7 @@ pub(crate) fn spread_insert(topics: usize) -> String {
     )
 }
 
-fn row_id(n: &str) -> String {
+pub(crate) fn row_id(n: &str) -> String {
     format!("('00000000-0000-4000-8000-' || lpad(({n})::text, 12, '0'))::uuid")
 }
 

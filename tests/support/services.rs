@@ -1,6 +1,10 @@
 //! What `tests/services/install.sh` installed.
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
+
+/// Replaces the tests' version of Debezium for the whole process.
+pub(crate) static DEBEZIUM_OVERRIDE: OnceLock<&str> = OnceLock::new();
 
 /// Where it keeps its downloads.
 pub(crate) fn cache() -> PathBuf {
@@ -14,10 +18,11 @@ pub(crate) fn cache() -> PathBuf {
 
 /// The folder that holds Debezium's jars, as `plugin.path` takes it.
 pub(crate) fn debezium() -> PathBuf {
-    let plugins = cache().join("debezium-3.6.1.Final");
+    let version = DEBEZIUM_OVERRIDE.get().unwrap_or(&"3.6.1.Final");
+    let plugins = cache().join(format!("debezium-{version}"));
     assert!(
         plugins.join("complete").exists(),
-        "no Debezium in {}: run `tests/services/install.sh debezium`",
+        "no Debezium in {}: run `DEBEZIUM_VERSION={version} tests/services/install.sh debezium`",
         plugins.display()
     );
     plugins

@@ -10,7 +10,7 @@ use crate::contender;
 use crate::counts;
 use crate::options::{Options, Step};
 use crate::support::random;
-use crate::workload::{CHANGE_SNAPSHOT, CHANGES, PLAIN, Workload};
+use crate::workload::{CHANGE_SNAPSHOT, CHANGES, PLAIN, WIDE_CHANGES, Workload};
 
 const EVENTS: u64 = 200_000;
 
@@ -63,6 +63,36 @@ pub(super) fn drain_changes(
     for (index, turn) in turns.into_iter().enumerate() {
         let slot = backlog.slot(index);
         drain(&backlog, slot, route.setup(), turn, &mut debezium, results);
+    }
+}
+
+/// Updates of a table with 100 columns.
+pub(super) fn wide_updates(
+    stage: &Stage,
+    options: &Options,
+    mut debezium: Option<&mut Debezium<'_>>,
+    results: &mut Results,
+) {
+    let turns = turns(options, debezium.is_some());
+    let events = options.rows(EVENTS) / 5;
+    let backlog = Backlog::write_with_updates(
+        stage,
+        &WIDE_CHANGES,
+        (events, events),
+        PER_TRANSACTION,
+        PARTITIONS,
+        turns.len(),
+    );
+    for (index, turn) in turns.into_iter().enumerate() {
+        let slot = backlog.slot(index);
+        drain(
+            &backlog,
+            slot,
+            Setup::default(),
+            turn,
+            &mut debezium,
+            results,
+        );
     }
 }
 

@@ -23,6 +23,13 @@ impl<'a> Debezium<'a> {
         self.workers.contains_key(&delivery)
     }
 
+    /// Starts the worker unless it runs. Exactly-once support is a setting of the whole worker.
+    pub(super) fn worker(&mut self, delivery: Delivery) -> &mut Connect {
+        self.workers
+            .entry(delivery)
+            .or_insert_with(|| start(self.home, delivery))
+    }
+
     /// Runs `connector` during `measure`, which gets the worker's pid. The producer reaches Kafka as
     /// `access` describes.
     pub(super) fn run<T>(
@@ -50,10 +57,7 @@ impl<'a> Debezium<'a> {
                 "producer.override.max.in.flight.requests.per.connection",
                 "5",
             );
-        let worker = self
-            .workers
-            .entry(delivery)
-            .or_insert_with(|| start(self.home, delivery));
+        let worker = self.worker(delivery);
         worker.create(&connector);
         let measured = measure(worker.pid());
         let url = format!("{}/connectors/{}", worker.address, connector.name);

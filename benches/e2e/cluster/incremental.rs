@@ -16,7 +16,7 @@ use crate::support::{Connector, Worker, random};
 use crate::workload::{self, CHANGE_SNAPSHOT, CHANGES};
 
 const ROWS: u64 = 50_000;
-const LOAD_ROWS: u64 = 300_000;
+pub(super) const LOAD_ROWS: u64 = 300_000;
 const LARGE_ROWS: u64 = 200;
 const CHANGES_PER_SECOND: u64 = 500;
 

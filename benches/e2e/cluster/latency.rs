@@ -75,28 +75,16 @@ struct Row<'a> {
 pub(super) fn compare(
     stage: &Stage,
     options: &Options,
-    debezium: Option<&mut Debezium<'_>>,
+    mut debezium: Option<&mut Debezium<'_>>,
     load: Load,
     results: &mut Results,
 ) {
-    let replicated = (load.brokers > 1).then(|| Stage::with_brokers(options, load.brokers));
-    let stage = replicated.as_ref().unwrap_or(stage);
     let row = Row::new(stage, load, options);
-    // A transaction includes the offset, so the worker's topics must be in the same cluster.
-    let needs_own_worker = replicated.is_some() && load.setup.delivery == Delivery::ExactlyOnce;
-    let has_debezium = debezium.is_some();
-    let mut own_worker = Debezium::new(stage);
-    let run_all = |debezium: &mut Debezium<'_>, results: &mut Results| {
-        for turn in turns(options, has_debezium) {
-            match turn.contender {
-                Contender::Debezium => row.debezium(debezium, turn, results),
-                _ => row.walpost(turn.for_delivery(load.setup.delivery), results),
-            }
+    for turn in turns(options, debezium.is_some()) {
+        match (turn.contender, &mut debezium) {
+            (Contender::Debezium, Some(debezium)) => row.debezium(debezium, turn, results),
+            _ => row.walpost(turn.for_delivery(load.setup.delivery), results),
         }
-    };
-    match debezium.filter(|_| !needs_own_worker) {
-        Some(shared_worker) => run_all(shared_worker, results),
-        None => run_all(&mut own_worker, results),
     }
     if options.runs(Step::References) && !load.setup.secure && !load.has_change_events {
         let measure = |send: &mut dyn FnMut(u64)| row.measure(SETTLE, send);

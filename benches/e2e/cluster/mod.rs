@@ -2,11 +2,15 @@
 //! and bare librdkafka clients, with the ratios that are targets.
 
 mod bound;
+mod busy_load;
 mod changes;
 mod chart;
 mod debezium;
 mod incremental;
 mod latency;
+mod meter;
+mod orders;
+mod payloads;
 mod results;
 mod throughput;
 mod turns;
@@ -18,8 +22,10 @@ use crate::backlog::{Delivery, PARTITIONS, Setup, Stage};
 use crate::options::Options;
 use crate::report;
 use crate::workload::{CHANGES_WITH_SCHEMAS, COMPRESSED_CHANGES, Workload};
+use busy_load::Application;
 use debezium::Debezium;
 use latency::Load;
+use payloads::Payloads;
 use results::Results;
 use throughput::Route;
 
@@ -31,7 +37,11 @@ enum Kind {
     Backlog(Route),
     /// A backlog into this many partitions, against the ceiling.
     Loopback(i32),
+    Payloads(Payloads),
+    /// The payload column's types and compression methods.
+    PayloadStorage(Payloads),
     Idle,
+    WideUpdates,
     ChangeBacklog,
     /// A backlog of change events in another format.
     ChangeFormat(&'static Workload, Route),
@@ -42,6 +52,8 @@ enum Kind {
     IncrementalRate(Option<u32>),
     /// Both values of `snapshot.method`.
     InitialLoad(Route),
+    /// The same beside an application.
+    BusyLoad(Application, Delivery),
     IncrementalLatency,
     IncrementalMemory,
 }
@@ -71,6 +83,7 @@ fn cluster_rows() -> Rows {
     replicated.brokers = 3;
     let mut replicated_exactly_once = replicated;
     replicated_exactly_once.setup.delivery = Delivery::ExactlyOnce;
+    let payloads = |kilobytes, brokers| Payloads { kilobytes, brokers };
     vec![
         ("loopback-1", Loopback(1)),
         ("loopback-6", Loopback(6)),
@@ -84,22 +97,30 @@ fn cluster_rows() -> Rows {
         ("1-partition", Latency(load(5, 1, 500))),
         ("tls", Latency(secure)),
         ("exactly-once", Latency(exactly_once)),
+        ("payload-2kb", Kind::Payloads(payloads(2, 1))),
+        ("payload-20kb", Kind::Payloads(payloads(20, 1))),
+        ("payload-300kb", Kind::Payloads(payloads(300, 1))),
+        ("payload-storage", Kind::PayloadStorage(payloads(20, 1))),
         ("idle", Idle),
         ("3-brokers", Latency(replicated)),
         ("3-brokers-exactly-once", Latency(replicated_exactly_once)),
+        ("3-brokers-payload-2kb", Kind::Payloads(payloads(2, 3))),
+        ("3-brokers-payload-20kb", Kind::Payloads(payloads(20, 3))),
+        ("3-brokers-payload-300kb", Kind::Payloads(payloads(300, 3))),
         ("1000-partitions", Latency(load(5, 1000, 500))),
     ]
 }
 
-/// Whether all that is selected starts its own brokers, so that the shared one needs no warm-up.
-pub(crate) fn has_own_brokers(options: &Options) -> bool {
-    let is_replicated = |wanted: &String| {
-        (cluster_rows().iter()).any(|(name, kind)| {
-            name == wanted && matches!(kind, Kind::Latency(load) if load.brokers > 1)
-        })
-    };
-    let wanted = &options.cluster_rows;
-    options.only(&["cluster"]) && !wanted.is_empty() && wanted.iter().all(is_replicated)
+/// The size of the run's shared cluster: one broker, unless everything that is selected needs more.
+pub(crate) fn shared_brokers(options: &Options) -> usize {
+    if !options.only(&["cluster"]) {
+        return 1;
+    }
+    let rows = select(cluster_rows(), &options.cluster_rows);
+    rows.iter()
+        .map(|(_, kind)| kind.brokers())
+        .min()
+        .unwrap_or(1)
 }
 
 /// The parts `cluster` and `changes`, which share Debezium's workers.
@@ -127,6 +148,19 @@ fn change_rows() -> Rows {
             "changes-load-5ms",
             Kind::InitialLoad(Route::new(5, PARTITIONS)),
         ),
+        (
+            "changes-load-writer",
+            Kind::BusyLoad(Application::Writer, Delivery::AtLeastOnce),
+        ),
+        (
+            "changes-load-writer-exactly-once",
+            Kind::BusyLoad(Application::Writer, Delivery::ExactlyOnce),
+        ),
+        (
+            "changes-load-lock",
+            Kind::BusyLoad(Application::LockingWorker, Delivery::AtLeastOnce),
+        ),
+        ("changes-wide", Kind::WideUpdates),
         ("changes-5ms", Kind::Latency(latency)),
         (
             "changes-schemas",
@@ -173,26 +207,49 @@ fn select(mut rows: Rows, wanted: &[String]) -> Rows {
             "the row {name:?} is none of {names:?}"
         );
     }
-    rows.retain(|(name, _)| {
-        let selects =
-            |word: &String| word == name || (word == "targets" && results::has_target(name));
+    rows.retain(|(name, kind)| {
+        let has_target = results::has_target(name) || matches!(kind, Kind::Payloads(_));
+        let selects = |word: &String| word == name || (word == "targets" && has_target);
         wanted.is_empty() || wanted.iter().any(selects)
     });
     rows.sort_by_key(|(name, _)| wanted.iter().position(|word| word == name));
     rows
 }
 
-/// A row that fails does not cost the results of the others.
+/// Consecutive rows with several brokers share a cluster, which stops after the last of them.
 fn measure_rows(stage: &Stage, options: &Options, rows: Rows) {
     let mut debezium = Debezium::new(stage);
     let mut failed = Vec::new();
+    for group in rows.chunk_by(|(_, left), (_, right)| left.brokers() == right.brokers()) {
+        let brokers = group[0].1.brokers();
+        if brokers == stage.brokers {
+            failed.extend(measure_group(stage, options, &mut debezium, group));
+        } else {
+            let stage = Stage::open(options, brokers);
+            // A transaction includes the offset, so the worker's topics must be in the same cluster.
+            let mut debezium = Debezium::new(&stage);
+            failed.extend(measure_group(&stage, options, &mut debezium, group));
+        }
+    }
+    draw(&options.output);
+    assert!(failed.is_empty(), "rows failed: {failed:?}");
+}
+
+/// Returns the rows that failed. They do not cost the results of the others.
+fn measure_group(
+    stage: &Stage,
+    options: &Options,
+    debezium: &mut Debezium<'_>,
+    rows: &[(&'static str, Kind)],
+) -> Vec<&'static str> {
+    let mut failed = Vec::new();
     for (name, kind) in rows {
         let began = Instant::now();
-        let debezium = options.debezium.then_some(&mut debezium);
+        let debezium = options.debezium.then_some(&mut *debezium);
         let measured = catch_unwind(AssertUnwindSafe(|| {
             let mut results = Results::new(name, kind.title());
             report::headline(&format!("{name}: {}", results.title));
-            match kind {
+            match *kind {
                 Kind::Latency(load) => {
                     latency::compare(stage, options, debezium, load, &mut results)
                 }
@@ -200,6 +257,16 @@ fn measure_rows(stage: &Stage, options: &Options, rows: Rows) {
                     throughput::delayed(stage, options, debezium, route, &mut results)
                 }
                 Kind::Loopback(count) => throughput::loopback(stage, options, count, &mut results),
+                Kind::Payloads(size) => {
+                    payloads::compare(stage, options, debezium, size, &mut results)
+                }
+                Kind::PayloadStorage(size) => {
+                    payloads::compare_storage(stage, options, size, &mut results)
+                }
+                Kind::BusyLoad(application, delivery) => {
+                    busy_load::compare(stage, options, application, delivery, &mut results)
+                }
+                Kind::WideUpdates => changes::wide_updates(stage, options, debezium, &mut results),
                 Kind::Idle => throughput::idle(stage, options, &mut results),
                 Kind::ChangeBacklog => changes::backlog(stage, options, debezium, &mut results),
                 Kind::ChangeFormat(workload, route) => changes::drain_changes(
@@ -224,18 +291,34 @@ fn measure_rows(stage: &Stage, options: &Options, rows: Rows) {
             results.finish(&options.output);
         }));
         println!("({} s)", began.elapsed().as_secs());
-        failed.extend(measured.err().map(|_| name));
+        failed.extend(measured.err().map(|_| *name));
     }
-    draw(&options.output);
-    assert!(failed.is_empty(), "rows failed: {failed:?}");
+    failed
 }
 
 impl Kind {
+    fn brokers(&self) -> usize {
+        match self {
+            Kind::Latency(load) => load.brokers,
+            Kind::Payloads(payloads) | Kind::PayloadStorage(payloads) => payloads.brokers,
+            _ => 1,
+        }
+    }
+
     fn title(&self) -> String {
         match self {
             Kind::Latency(load) => load.to_string(),
             Kind::Backlog(route) => format!("backlog, {route}"),
             Kind::Loopback(count) => format!("backlog, loopback, {count}-partition topic"),
+            Kind::Payloads(payloads) => payloads.to_string(),
+            Kind::PayloadStorage(payloads) => format!("{payloads}, by type and TOAST compression"),
+            Kind::BusyLoad(application, Delivery::AtLeastOnce) => {
+                format!("incremental initial snapshot beside {application}")
+            }
+            Kind::BusyLoad(application, Delivery::ExactlyOnce) => {
+                format!("incremental initial snapshot beside {application}, exactly once")
+            }
+            Kind::WideUpdates => "change events, backlog of updates of 100 columns".to_owned(),
             Kind::Idle => "an idle connector after a burst".to_owned(),
             Kind::ChangeBacklog => "change events, backlog of inserts and updates".to_owned(),
             Kind::ChangeFormat(workload, route) => format!("{}, backlog, {route}", workload.name),

@@ -14,6 +14,7 @@ pub(super) const LIBRDKAFKA: &str = "walpost, librdkafka";
 pub(super) const DEBEZIUM: &str = "Debezium";
 pub(super) const BASELINE: &str = "baseline";
 pub(super) const BARE: &str = "bare librdkafka";
+pub(super) const BARE_READER: &str = "bare reader";
 pub(super) const LOOPBACK: &str = "walpost, loopback";
 pub(super) const OUTBOX: &str = "walpost, outbox";
 pub(super) const TRANSACTIONAL: &str = "walpost, transaction";
@@ -24,7 +25,7 @@ pub(super) fn build_name(is_baseline: bool) -> &'static str {
     if is_baseline { BASELINE } else { WALPOST }
 }
 
-enum Bound {
+pub(super) enum Bound {
     AtMost(f64),
     AtLeast(f64),
 }
@@ -48,6 +49,11 @@ const CHANGES: &[&str] = &[
 ];
 const EXACTLY_ONCE: &[&str] = &["exactly-once", "3-brokers-exactly-once"];
 const LOADS: &[&str] = &["changes-load", "changes-load-5ms"];
+const BUSY_LOADS: &[&str] = &[
+    "changes-load-writer",
+    "changes-load-writer-exactly-once",
+    "changes-load-lock",
+];
 const INCREMENTAL: &[&str] = &["incremental-default", "incremental-tuned"];
 
 /// Rows, the default transport's figure, the contender whose figure divides it, and the bound.
@@ -109,6 +115,19 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     (CHANGES, "peak_mb", None, AtMost(100.0)),
     (LOADS, "events_per_s", Some(TRANSACTIONAL), AtLeast(0.7)),
     (LOADS, "peak_mb", Some(TRANSACTIONAL), AtMost(1.0)),
+    (
+        BUSY_LOADS,
+        "events_per_s",
+        Some(TRANSACTIONAL),
+        AtLeast(0.7),
+    ),
+    (BUSY_LOADS, "longest_wait_ms", None, AtMost(2000.0)),
+    (
+        &["changes-wide"],
+        "events_per_s",
+        Some(DEBEZIUM),
+        AtLeast(1.0),
+    ),
     (INCREMENTAL, "events_per_s", Some(DEBEZIUM), AtLeast(3.0)),
     (INCREMENTAL, "peak_mb", None, AtMost(100.0)),
     (&["incremental-latency"], "p99_ms", None, AtMost(100.0)),
@@ -265,8 +284,24 @@ impl Results {
         }
     }
 
+    /// Prints a ratio that has no target, if both contenders have run.
+    pub(super) fn print_ratio(&self, contender: &str, figure: &str, other: &str) {
+        if let Some(ratios) = self.ratios(contender, figure, Some(other)) {
+            println!(
+                "{figure} of {contender} / {other}: {}",
+                median_and_range(&ratios)
+            );
+        }
+    }
+
     /// Prints and records whether the median of the rounds' ratios is within `bound`.
-    fn judge(&mut self, contender: &str, figure: &str, other: Option<&str>, bound: &Bound) {
+    pub(super) fn judge(
+        &mut self,
+        contender: &str,
+        figure: &str,
+        other: Option<&str>,
+        bound: &Bound,
+    ) {
         let ratio = match other {
             Some(other) => format!("{figure} of {contender} / {other}"),
             None => format!("{figure} of {contender}"),
