@@ -75,6 +75,8 @@ pub(super) struct ChunkConnection {
     limit: usize,
     /// The last snapshot, and the end of the WAL after it was first taken.
     last_snapshot: Option<(String, u64)>,
+    /// That LSN, until [`ChunkConnection::request_wal_flush`] has checked it.
+    unchecked_end: Option<Lsn>,
 }
 
 impl ChunkConnection {
@@ -86,6 +88,7 @@ impl ChunkConnection {
             tables: 0,
             limit: FIRST_ROWS,
             last_snapshot: None,
+            unchecked_end: None,
         }
     }
 
@@ -172,10 +175,42 @@ impl ChunkConnection {
     fn wal_end(&mut self, snapshot: &str, end: &str) -> Result<u64, Failure> {
         let end = number("read the end of the WAL", end)?;
         self.last_snapshot.take_if(|(last, _)| last != snapshot);
+        if self.last_snapshot.is_none() {
+            self.unchecked_end = Lsn::new(end);
+        }
         Ok(self
             .last_snapshot
             .get_or_insert((snapshot.to_owned(), end))
             .1)
+    }
+
+    /// Makes the WAL writer flush the WAL that the last chunk waits for, by committing an empty transaction. An open
+    /// transaction's records otherwise stay unsent until it ends. A standby needs none, since it streams all that
+    /// it has replayed.
+    pub(super) async fn request_wal_flush(&mut self) -> Result<(), Failure> {
+        const ATTEMPT: &str = "request a WAL flush";
+        let (Some(end), Some(connection)) = (self.unchecked_end.take(), &mut self.connection)
+        else {
+            return Ok(());
+        };
+        let sql = format!(
+            "BEGIN; SET LOCAL synchronous_commit = local; \
+             SELECT txid_current() WHERE pg_current_wal_flush_lsn() < '{end}'; COMMIT"
+        );
+        if connection
+            .query(ATTEMPT, Doing::Anything, &sql)
+            .await?
+            .is_empty()
+        {
+            return Ok(());
+        }
+        // That commit has changed the snapshot. Its LSN is read before another chunk writes WAL, or each chunk
+        // would need a flush, and would cause the next one.
+        let sql = format!("SELECT txid_current_snapshot(), {WAL_END}");
+        let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+        let snapshot = first(&rows, 0).unwrap_or_default();
+        self.wal_end(snapshot, first(&rows, 1).unwrap_or_default())?;
+        Ok(())
     }
 
     /// `None` if the plan is outdated.

@@ -127,6 +127,11 @@ impl ChunkReader {
             if answers.send(answer).is_err() {
                 return;
             }
+            // Without the flush, a chunk only waits longer.
+            if let Err(failure) = self.chunks.request_wal_flush().await {
+                tracing::debug!("{failure}");
+                self.chunks.disconnect().await;
+            }
         }
     }
 
