@@ -19,7 +19,8 @@ pub(crate) const MANY_ROWS: u64 = 1_000_000;
 
 /// What consumers notice of `snapshot.method=incremental`.
 pub(crate) const INCREMENTAL_EFFECTS: &str = "a row's update can then precede its snapshot record (op r), \
-    which has no source.lsn, and the tables are not read at one instant";
+    which has no source.lsn, a row that is inserted meanwhile can arrive as op c and again as op r, \
+    and the tables are not read at one instant";
 
 const MEGABYTE: u64 = 1024 * 1024;
 
