@@ -33,6 +33,8 @@ pub(crate) struct ReadBuffer {
     delay: ReadDelay,
     has_delay: bool,
     last_read: Instant,
+    /// The last read filled the buffer, so the kernel probably has more.
+    was_filled: bool,
 }
 
 impl ReadBuffer {
@@ -46,6 +48,7 @@ impl ReadBuffer {
             delay: ReadDelay::new(now, is_roomy),
             has_delay: true,
             last_read: now,
+            was_filled: false,
         }
     }
 
@@ -78,6 +81,11 @@ impl ReadBuffer {
         })
     }
 
+    /// Whether further messages have already arrived, here or in the kernel.
+    pub(crate) fn has_unread(&self) -> bool {
+        self.was_filled || matches!(self.peek(), Ok(Some(_)))
+    }
+
     /// Moves past `frame`; its bytes stay readable until the next fill.
     pub(crate) fn consume(&mut self, frame: &Frame) {
         self.start = frame.body.end;
@@ -106,8 +114,9 @@ impl ReadBuffer {
         let count = read_available(stream, free).await?;
         self.end += count;
         self.last_read = Instant::now();
+        self.was_filled = count == room;
         if self.has_delay {
-            self.delay.on_read(self.last_read, count, count == room);
+            self.delay.on_read(self.last_read, count, self.was_filled);
         }
         Ok(count)
     }
@@ -210,6 +219,18 @@ mod tests {
         buffer.consume(&frame);
         assert!(buffer.fill(&mut input).await.unwrap());
         assert!(buffer.bytes.capacity() <= 2 * USUAL);
+    }
+
+    #[tokio::test]
+    async fn messages_are_unread_until_the_connection_is_empty() {
+        let input = message(b'd', &vec![7; USUAL / 3]).repeat(4);
+        let mut input = &input[..];
+        let mut buffer = ReadBuffer::new(true);
+        for has_unread in [true, true, true, false] {
+            assert!(buffer.fill(&mut input).await.unwrap());
+            buffer.consume(&buffer.peek().unwrap().unwrap());
+            assert_eq!(buffer.has_unread(), has_unread);
+        }
     }
 
     #[tokio::test]

@@ -59,6 +59,12 @@ pub fn split_message(bytes: &[u8]) -> Result<Option<(u8, usize)>, Malformed> {
     }
 }
 
+/// When the server sent the XLogData message with this `header`, in microseconds since the Unix epoch.
+pub(crate) fn send_time_us(header: &[u8]) -> i64 {
+    let time = header.last_chunk().copied().unwrap_or_default();
+    unix_time_us(i64::from_be_bytes(time))
+}
+
 /// Parses the body of one CopyData message.
 ///
 /// # Errors

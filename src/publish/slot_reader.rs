@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::sleep_until;
 
+use super::commit::Backlog;
 use super::context::Context;
 use super::pipeline::{BatchEnd, EventSource, Exclusion};
 use super::progress::StageProgress;
@@ -116,6 +117,14 @@ impl EventSource for SlotReader<'_> {
 
     fn unfinished(&self) -> Unfinished {
         self.source.unfinished()
+    }
+
+    fn backlog(&self) -> Backlog {
+        if self.source.is_behind() {
+            Backlog::Stream
+        } else {
+            Backlog::None
+        }
     }
 
     fn exclusion(&self) -> Exclusion {

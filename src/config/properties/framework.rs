@@ -33,7 +33,7 @@ pub(in super::super) static FRAMEWORK: Family = Family {
         works("errors.deadletterqueue.context.headers.enable", Kind::Flag, "false", "Add `__connect.errors.*` headers to dead-letter records."),
         works("topic.creation.groups", Kind::List, "", "Groups of topics, each with its `topic.creation.<group>.*`, in order."),
         works("exactly.once.support", Kind::Choice(&["requested", "required"]), "requested", "`required`: start only if the worker has `exactly.once.source.support=enabled`."),
-        works("transaction.boundary", Kind::Choice(&["poll", "interval", "connector"]), "poll", "When an exactly-once Kafka transaction commits. `poll`: when no event is waiting, at most every 20 ms (up to 200 ms under load). `interval`: after `transaction.boundary.interval.ms`. `connector`: after each Postgres transaction."),
+        works("transaction.boundary", Kind::Choice(&["poll", "interval", "connector"]), "poll", "When an exactly-once Kafka transaction commits. `poll`: when no event is waiting, at most every 20 ms; during a backlog, after ten times the last commit's duration, up to 2 s. `interval`: after `transaction.boundary.interval.ms`. `connector`: after each Postgres transaction."),
         works("transaction.boundary.interval.ms", Kind::Millis(1), "", "Commit interval for `transaction.boundary=interval`. Defaults to `offset.flush.interval.ms`; capped at half of `transaction.timeout.ms`."),
         no_effect("consumer.override.<setting…>", Kind::Secret, "", "Settings of the consumer, in a sink's file.", "a source has no consumer; offsets are read with the worker's own settings"),
         no_effect("admin.override.<setting…>", Kind::Secret, "", "Settings of topic administration.", "topics are created with the worker's own settings"),

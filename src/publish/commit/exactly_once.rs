@@ -128,8 +128,10 @@ impl Committer for ExactlyOnce {
         producer.has_only_complete() && self.forced_commits.is_due_after(end)
     }
 
-    fn on_batch_sealed(&mut self, producer: &Producer) {
-        self.schedule.set_record_count(producer.uncommitted());
+    fn on_batch_sealed(&mut self, position: &Position, producer: &Producer) {
+        if producer.uncommitted() > 0 {
+            self.schedule.on_batch(position.backlog);
+        }
     }
 
     fn must_stop_at_commit(&self) -> bool {

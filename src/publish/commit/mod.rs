@@ -23,6 +23,7 @@ use crate::producer::{Moved, PositionRecord, Producer};
 use crate::source::Unfinished;
 use at_least_once::AtLeastOnce;
 use exactly_once::ExactlyOnce;
+pub(super) use schedule::Backlog;
 
 /// How often to store an offset that advanced without a commit, as on an idle table.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,6 +38,8 @@ pub(super) struct Position {
     pub(super) reached: Option<ResumePoint>,
     /// How much of the open Postgres transaction or the snapshot has been read.
     pub(super) unfinished: Unfinished,
+    /// What was waiting after the last read.
+    pub(super) backlog: Backlog,
     /// The last stored offset; initially the one at which the stream started.
     pub(super) stored: Option<(ResumePoint, Option<Partial>)>,
     /// Reading has ended: complete transactions are made durable without delay.
@@ -92,7 +95,7 @@ pub(super) trait Committer {
         false
     }
 
-    fn on_batch_sealed(&mut self, _producer: &Producer) {}
+    fn on_batch_sealed(&mut self, _position: &Position, _producer: &Producer) {}
 
     /// Whether reading must stop at the next Postgres commit, so that the Kafka transaction can end
     /// there.

@@ -1,4 +1,8 @@
 //! With exactly-once delivery: when to commit the Kafka transaction.
+//!
+//! Nothing is read during a commit. While events are waiting, a transaction therefore stays open for a multiple of the
+//! last commit's duration, so that commits take a small share of the time, whatever the events' size or the cluster's
+//! speed.
 
 use std::time::Duration;
 
@@ -10,17 +14,34 @@ use crate::config::{Boundary, ExactlyOnce};
 /// After an idle period the first row is committed at once.
 const MIN_COMMIT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a transaction stays open under high load, when throughput matters more than latency.
-const HIGH_LOAD_INTERVAL: Duration = Duration::from_millis(100);
+/// With a backlog, a transaction stays open this many times as long as the last commit took.
+const OPEN_TIME_PER_COMMIT_TIME: u32 = 10;
 
-/// The same under peak load. A commit waits for all in-flight records, and blocks all later ones.
-const PEAK_LOAD_INTERVAL: Duration = Duration::from_millis(200);
+/// A backlog may use a quarter of the time after which a Postgres transaction is split. The rest is for the Postgres
+/// transaction that is then being read.
+const BACKLOG_SHARE: u32 = 4;
 
-/// The number of records in a transaction that counts as high load.
-const HIGH_LOAD_RECORDS: u64 = 1_000;
+/// What is waiting to be read, in order of how long it may delay a commit.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::publish) enum Backlog {
+    #[default]
+    None,
+    /// Further chunks of an incremental snapshot. The changes between them are recent.
+    Chunks,
+    /// The replication stream is behind, so its events are late anyway.
+    Stream,
+}
 
-/// The number that counts as peak load: about 50,000 records a second.
-const PEAK_LOAD_RECORDS: u64 = 5_000;
+impl Backlog {
+    /// Without this limit, a commit that has waited out an outage would hold back the next one for long.
+    fn max_delay(self) -> Duration {
+        match self {
+            Self::None => Duration::ZERO,
+            Self::Chunks => Duration::from_millis(500),
+            Self::Stream => Duration::from_secs(2),
+        }
+    }
+}
 
 /// Decides when to commit. The producer tracks the content of the open transaction.
 pub(super) struct CommitSchedule {
@@ -29,10 +50,12 @@ pub(super) struct CommitSchedule {
     max_duration: Duration,
     /// When the open Kafka transaction got its first record.
     began: Option<Instant>,
-    /// Records in the open Kafka transaction.
-    records: u64,
+    /// The least backlog since then. Once the stream has caught up, later arrivals do not postpone the commit.
+    backlog: Backlog,
     /// When the last commit started.
     last_commit: Option<Instant>,
+    /// How long the last commit took, including the wait for its records.
+    commit_time: Duration,
 }
 
 impl CommitSchedule {
@@ -41,17 +64,19 @@ impl CommitSchedule {
             boundary: options.boundary,
             max_duration: options.timeout / 2,
             began: None,
-            records: 0,
+            backlog: Backlog::None,
             last_commit: None,
+            commit_time: Duration::ZERO,
         }
     }
 
-    /// Sets the number of records in the open transaction, and starts its timer at the first one.
-    pub(super) fn set_record_count(&mut self, records: u64) {
-        self.records = records;
-        if records > 0 {
-            self.began.get_or_insert_with(Instant::now);
+    /// Follows each batch once the open transaction has records.
+    pub(super) fn on_batch(&mut self, backlog: Backlog) {
+        if self.began.is_none() {
+            self.began = Some(Instant::now());
+            self.backlog = backlog;
         }
+        self.backlog = self.backlog.min(backlog);
     }
 
     pub(super) fn has_records(&self) -> bool {
@@ -68,18 +93,19 @@ impl CommitSchedule {
         };
         let due = match self.boundary {
             Boundary::Connector => began,
-            Boundary::Poll => match self.records {
-                ..HIGH_LOAD_RECORDS => {
-                    earliest(MIN_COMMIT_INTERVAL).map_or(began, |paced| paced.max(began))
-                }
-                // Not measured from the last commit: a slow commit would leave no time to read a
-                // backlog.
-                HIGH_LOAD_RECORDS..PEAK_LOAD_RECORDS => began + HIGH_LOAD_INTERVAL,
-                _ => began + PEAK_LOAD_INTERVAL,
-            },
+            Boundary::Poll => {
+                let paced = earliest(MIN_COMMIT_INTERVAL).unwrap_or(began);
+                paced.max(began + self.backlog_delay())
+            }
             Boundary::Interval(interval) => began + interval,
         };
         Some(due.min(began + self.max_duration))
+    }
+
+    fn backlog_delay(&self) -> Duration {
+        (self.commit_time * OPEN_TIME_PER_COMMIT_TIME)
+            .min(self.backlog.max_delay())
+            .min(self.max_duration / BACKLOG_SHARE)
     }
 
     /// When to commit even inside a Postgres transaction, to stay within `transaction.timeout.ms`.
@@ -105,6 +131,69 @@ impl CommitSchedule {
 
     pub(super) fn on_commit_finished(&mut self) {
         self.began = None;
-        self.records = 0;
+        self.commit_time = self.last_commit.map_or(Duration::ZERO, |at| at.elapsed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    async fn after_commit(boundary: Boundary, timeout_ms: u32, commit_ms: u32) -> CommitSchedule {
+        let mut schedule = CommitSchedule::new(&ExactlyOnce {
+            transactional_id: String::new(),
+            boundary,
+            timeout: timeout_ms * MS,
+            max_records: 1_000,
+        });
+        schedule.on_commit_started();
+        tokio::time::advance(commit_ms * MS).await;
+        schedule.on_commit_finished();
+        schedule
+    }
+
+    fn delay(schedule: &CommitSchedule) -> Duration {
+        schedule.due_at(true).unwrap() - Instant::now()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_backlog_keeps_a_transaction_open() {
+        for (boundary, backlog, timeout_ms, commit_ms, open_ms) in [
+            (Boundary::Poll, Backlog::None, 60_000, 5, 15),
+            (Boundary::Poll, Backlog::None, 60_000, 80, 0),
+            (Boundary::Poll, Backlog::Stream, 60_000, 1, 19),
+            (Boundary::Poll, Backlog::Stream, 60_000, 80, 800),
+            (Boundary::Poll, Backlog::Stream, 60_000, 40_000, 2_000),
+            (Boundary::Poll, Backlog::Stream, 2_000, 80, 250),
+            (Boundary::Poll, Backlog::Chunks, 60_000, 80, 500),
+            (Boundary::Connector, Backlog::Stream, 60_000, 80, 0),
+            (Boundary::Interval(70 * MS), Backlog::Stream, 60_000, 80, 70),
+        ] {
+            let mut schedule = after_commit(boundary, timeout_ms, commit_ms).await;
+            schedule.on_batch(backlog);
+            assert_eq!(
+                delay(&schedule),
+                open_ms * MS,
+                "{backlog:?}, {commit_ms} ms"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn catching_up_ends_only_the_open_transaction() {
+        let mut schedule = after_commit(Boundary::Poll, 60_000, 80).await;
+        schedule.on_batch(Backlog::Stream);
+        assert!(!schedule.must_stop_at_commit());
+        schedule.on_batch(Backlog::None);
+        schedule.on_batch(Backlog::Stream);
+        assert!(schedule.must_stop_at_commit());
+
+        schedule.on_commit_started();
+        tokio::time::advance(30 * MS).await;
+        schedule.on_commit_finished();
+        schedule.on_batch(Backlog::Stream);
+        assert_eq!(delay(&schedule), 300 * MS);
     }
 }

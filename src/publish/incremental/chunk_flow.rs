@@ -2,7 +2,8 @@
 //!
 //! A change waits behind the chunks that precede it. So while changes arrive, chunks are short, and the stream is read
 //! while Kafka acknowledges each. Beside a quiet stream they are long, and one is converted while the previous one is
-//! in flight. The reader thread also limits a chunk's bytes.
+//! in flight. The same holds during the initial load, whose consumers need all rows more than a prompt change.
+//! The reader thread also limits a chunk's bytes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,9 +13,9 @@ use tokio::time::Instant;
 use crate::config::ChangeEvents;
 use crate::source::incremental::Range;
 
-/// The intended time from a chunk's first record to its last acknowledgement, beside a busy and a quiet stream.
-const BUSY_DELIVERY_TIME: Duration = Duration::from_millis(25);
-const QUIET_DELIVERY_TIME: Duration = Duration::from_millis(250);
+/// The intended time from a chunk's first record to its last acknowledgement, for a short and a long chunk.
+const SHORT_DELIVERY_TIME: Duration = Duration::from_millis(25);
+const LONG_DELIVERY_TIME: Duration = Duration::from_millis(250);
 
 /// The intended time of a chunk's transaction, which a migration may have to wait for.
 const READ_TIME: Duration = Duration::from_millis(500);
@@ -30,6 +31,8 @@ pub(super) struct ChunkFlow {
     /// The size below which round trips, and not rows, take a chunk's time.
     pub(super) min_rows: usize,
     max_rows: usize,
+    /// Whether the running snapshot belongs to the initial load.
+    pub(super) is_initial_load: bool,
     requested_at: Instant,
     last_read: Sample,
     last_delivery: Sample,
@@ -78,6 +81,7 @@ impl ChunkFlow {
         Self {
             min_rows,
             max_rows,
+            is_initial_load: false,
             requested_at: Instant::now(),
             last_read: Sample::default(),
             last_delivery: Sample::default(),
@@ -99,9 +103,10 @@ impl ChunkFlow {
         if matches!(range, Range::Keys(_)) {
             return self.min_rows;
         }
-        let delivery_time = match self.busy_until {
-            Some(_) => BUSY_DELIVERY_TIME,
-            None => QUIET_DELIVERY_TIME,
+        let delivery_time = if self.favors_throughput(streamed) {
+            LONG_DELIVERY_TIME
+        } else {
+            SHORT_DELIVERY_TIME
         };
         let deliverable = self.last_delivery.rows_within(delivery_time);
         let readable = self.last_read.rows_within(READ_TIME);
@@ -130,12 +135,21 @@ impl ChunkFlow {
         Some(chunk.checkpoint)
     }
 
+    pub(super) fn has_chunk_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    /// Whether the snapshot's rate matters more than the latency of changes, after `streamed` transactions.
+    pub(super) fn favors_throughput(&self, streamed: u64) -> bool {
+        let is_quiet = self.busy_until.is_none() && self.streamed == Some(streamed);
+        self.is_initial_load || is_quiet
+    }
+
     /// Whether a second chunk may join the one in flight, after `streamed` transactions.
     pub(super) fn may_overlap(&self, streamed: u64) -> bool {
-        let is_quiet = self.busy_until.is_none() && self.streamed == Some(streamed);
         // Under a quota, a second chunk would only lengthen the queue.
-        let is_kafka_slow = self.last_delivery.took > 2 * QUIET_DELIVERY_TIME;
-        self.in_flight.len() == 1 && is_quiet && !is_kafka_slow
+        let is_kafka_slow = self.last_delivery.took > 2 * LONG_DELIVERY_TIME;
+        self.in_flight.len() == 1 && self.favors_throughput(streamed) && !is_kafka_slow
     }
 }
 
@@ -179,6 +193,16 @@ mod tests {
             let keys = Range::Keys(Vec::new());
             assert_eq!(flow.on_request(&keys, streamed, now), 1_000);
         }
+    }
+
+    #[test]
+    fn changes_do_not_slow_the_initial_load() {
+        let now = Instant::now();
+        let mut flow = measured(5, 50, now);
+        flow.is_initial_load = true;
+        assert_eq!(flow.on_request(&Range::Start, 1, now), 5_000);
+        flow.on_sent(sent(2, now));
+        assert!(flow.may_overlap(2));
     }
 
     #[test]

@@ -273,6 +273,7 @@ impl IncrementalSnapshots {
             return;
         };
         job.oid = plan.oid;
+        self.flow.is_initial_load = job.is_initial;
         if !job.scan.use_key(&plan.key, &plan.order) {
             self.stream.uncommitted.scan = None;
             self.checkpoints.is_dirty = true;

@@ -13,9 +13,10 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::xid::{FullXid, Xid};
-use crate::config::SnapshotRequest;
+use crate::config::{Boundary, SnapshotRequest};
 use crate::observability::SnapshotPhase;
 use crate::postgres::Session;
+use crate::publish::commit::Backlog;
 use crate::publish::pipeline::{BatchEnd, EventSource, Exclusion, Pipeline};
 use crate::publish::slot_reader::SlotReader;
 use crate::records::{fixed_change_topic, publishes_changes, route_table};
@@ -83,7 +84,24 @@ impl IncrementalSnapshots {
             && !self.cycle.is_stopping
             && !self.has_requests()
             && self.checkpoints.allow_publishing()
-            && (self.may_overlap() || !self.store.snapshots().awaits_rows())
+            && (self.may_overlap() || !self.has_rows_in_flight())
+    }
+
+    fn has_rows_in_flight(&self) -> bool {
+        self.flow.has_chunk_in_flight() || self.store.snapshots().awaits_rows()
+    }
+
+    /// Whether the open Kafka transaction should wait for the running snapshot's next chunk. With a commit interval it
+    /// does not, because the transaction's deadline could then split a chunk.
+    fn backlog(&self) -> Backlog {
+        let exactly_once = self.connector.delivery.exactly_once.as_ref();
+        let is_polled = exactly_once.is_some_and(|it| it.boundary == Boundary::Poll);
+        let has_next_chunk = self.cycle.job.planned().is_some_and(|it| it.is_bound);
+        if is_polled && has_next_chunk && self.flow.favors_throughput(self.stream.xids.end()) {
+            Backlog::Chunks
+        } else {
+            Backlog::None
+        }
     }
 
     /// Whether the next chunk need not wait for the one in flight. Both must have the same plan, because a record that
@@ -163,7 +181,7 @@ impl IncrementalSnapshots {
             Ok(()) => self.end_job_if_read(),
         }
         self.cycle.publishing = Publishing::Stream;
-        let at = pipeline.end_chunk()?;
+        let at = pipeline.end_chunk(self.backlog())?;
         // A Kafka transaction has the rows and the offset, or neither.
         let checkpoint = self.checkpoint(at, self.connector.delivery.exactly_once.is_none());
         self.waits.on_chunk_sent(checkpoint);
@@ -173,6 +191,8 @@ impl IncrementalSnapshots {
             batches: pipeline.sender.producer.enqueued_batches(),
             checkpoint,
         });
+        // No acknowledgement follows a chunk without records.
+        self.on_acknowledged(&pipeline.sender.producer, false);
         self.send_next_command();
         Ok(())
     }
@@ -435,6 +455,10 @@ impl EventSource for ObservedStream<'_, '_> {
         self.reader.unfinished()
     }
 
+    fn backlog(&self) -> Backlog {
+        self.reader.backlog().max(self.snapshots.backlog())
+    }
+
     fn on_batch_enqueued(&mut self, batch: BatchEnd) {
         self.reader.on_batch_enqueued(batch);
     }
@@ -498,6 +522,10 @@ impl EventSource for ChunkRows<'_, '_> {
             is_open: true,
             ..self.reader.unfinished()
         }
+    }
+
+    fn backlog(&self) -> Backlog {
+        Backlog::Chunks
     }
 
     fn exclusion(&self) -> Exclusion {

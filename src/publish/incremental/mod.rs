@@ -55,6 +55,7 @@ use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
 use crate::observability::Telemetry;
 use crate::offset::OffsetStore;
+use crate::producer::Producer;
 use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamCallReceiver, StreamRequest};
 use crate::records::{record_shape, route_table};
 use crate::source::LostRestriction;
@@ -298,8 +299,15 @@ impl IncrementalSnapshots {
         }
     }
 
-    /// Lets the offset have the progress of the chunks within the producer's first `batches`, which Kafka has.
-    pub(super) fn on_acknowledged(&mut self, batches: u64) {
+    /// Takes note of the chunks that Kafka has acknowledged, so that further chunks can follow.
+    ///
+    /// Without transactions, this also lets the offset have their progress. It then requires that the producer
+    /// `has_delivered` an LSN, because only then has it verified that no acknowledged record has expired.
+    pub(super) fn on_acknowledged(&mut self, producer: &Producer, has_delivered: bool) {
+        if self.connector.delivery.exactly_once.is_none() && !has_delivered {
+            return;
+        }
+        let batches = producer.acknowledged_batches();
         if let Some(checkpoint) = self.flow.on_acknowledged(batches, Instant::now()) {
             self.store.snapshots().on_rows_delivered(checkpoint);
         }

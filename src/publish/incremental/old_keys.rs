@@ -12,6 +12,7 @@ use crate::common::error::Failure;
 use crate::common::record::Record;
 use crate::observability::MarkKind;
 use crate::postgres::Session;
+use crate::publish::commit::Backlog;
 use crate::publish::pipeline::{EventSource, Exclusion, Pipeline};
 use crate::publish::requests::{OldKeyDeletion, SnapshotReceipt, TableVersion};
 use crate::publish::slot_reader::SlotReader;
@@ -201,7 +202,7 @@ impl IncrementalSnapshots {
             .await?;
         if !pipeline.is_holding_record() {
             self.cycle.publishing = Publishing::Stream;
-            let at = pipeline.end_chunk()?;
+            let at = pipeline.end_chunk(Backlog::None)?;
             self.checkpoint(at, self.connector.delivery.exactly_once.is_none());
         }
         Ok(())

@@ -13,7 +13,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::observability::ConcernKind;
 use crate::offset::{Partial, Stored};
 use crate::postgres::{ReadHints, Session};
-use crate::publish::commit::Position;
+use crate::publish::commit::{Backlog, Position};
 use crate::publish::dead_letters::next_audit;
 use crate::publish::forced_commits::Aborted;
 use crate::source::row::Relation;
@@ -83,14 +83,16 @@ impl Pipeline {
     }
 
     /// Ends a chunk of an incremental snapshot like a transaction, at the unchanged resume point. With
-    /// exactly-once delivery it is committed at once, so that changes do not wait for further chunks.
-    pub(in crate::publish) fn end_chunk(&mut self) -> Result<Lsn, Failure> {
+    /// exactly-once delivery and no `backlog`, it is committed at once.
+    pub(in crate::publish) fn end_chunk(&mut self, backlog: Backlog) -> Result<Lsn, Failure> {
         let end = self.position.reached;
         let end = end.ok_or_else(|| Failure::internal("a chunk precedes the stream"))?;
         self.open_transaction_events = 0;
         self.position.unfinished.is_open = false;
         self.end_transaction(end)?;
-        self.position.is_commit_forced |= self.sender.producer.has_only_complete();
+        if backlog == Backlog::None {
+            self.position.is_commit_forced |= self.sender.producer.has_only_complete();
+        }
         self.seal();
         Ok(end.lsn())
     }
@@ -161,6 +163,7 @@ impl Pipeline {
             unfinished.read = unfinished.read_but_last;
         }
         self.position.unfinished = unfinished;
+        self.position.backlog = events.backlog();
         let batch = self.seal();
         self.checkpoint_if_due(batch.last.is_some());
         events.on_batch_enqueued(batch);
@@ -216,7 +219,8 @@ impl Pipeline {
         if batch.last.map(ResumePoint::lsn) > self.position.lsn() {
             self.position.reached = batch.last;
         }
-        self.committer.on_batch_sealed(&self.sender.producer);
+        self.committer
+            .on_batch_sealed(&self.position, &self.sender.producer);
         self.sender.seal_counts();
         self.drop_reporter
             .report(&self.sender.telemetry, &mut self.record_builder);

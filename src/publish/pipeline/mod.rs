@@ -26,7 +26,7 @@ pub(super) use slot_guard::Exclusion;
 use slot_guard::SlotGuard;
 use table_names::TableNames;
 
-use super::commit::{Committer, Position, committer};
+use super::commit::{Backlog, Committer, Position, committer};
 use super::context::{Context, Learned};
 use super::counters::DropReporter;
 use super::dead_letters::Unpublishable;
@@ -56,6 +56,11 @@ pub(super) trait EventSource {
             is_open: true,
             ..Unfinished::default()
         }
+    }
+
+    /// What is waiting behind the events read so far, and may share their Kafka transaction.
+    fn backlog(&self) -> Backlog {
+        Backlog::None
     }
 
     /// What keeps other processes from publishing while these events are read.

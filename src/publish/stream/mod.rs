@@ -155,10 +155,8 @@ impl RunningStream<'_> {
     /// Records a delivered LSN, or confirms a stored offset to the slot.
     async fn apply_progress(&mut self, progress: Option<OffsetProgress>) -> Result<(), Failure> {
         if let Some(snapshots) = &mut self.snapshots {
-            // Only with a delivery has the producer verified that no acknowledged record has expired.
-            if matches!(progress, Some(OffsetProgress::Delivered(_))) {
-                snapshots.on_acknowledged(self.pipeline.sender.producer.acknowledged_batches());
-            }
+            let has_delivered = matches!(progress, Some(OffsetProgress::Delivered(_)));
+            snapshots.on_acknowledged(&self.pipeline.sender.producer, has_delivered);
             snapshots.on_progress();
         }
         let has_more = self.pipeline.sender.producer.in_flight().records > 0;

@@ -12,7 +12,7 @@ use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::common::xid::Xid;
 use crate::observability::ConcernKind;
 use crate::offset::CommitStamp;
-use crate::postgres::protocol::{ReplicationFrame, parse_frame, unix_time_us};
+use crate::postgres::protocol::{ReplicationFrame, parse_frame, send_time_us, unix_time_us};
 use crate::postgres::{Doing, Frame, to_utf8, unexpected_tag};
 use crate::source::MARKER_PREFIX;
 use crate::source::pgoutput;
@@ -151,6 +151,7 @@ impl Source {
                     self.status.is_reply_requested = true;
                     self.status.due = Instant::now();
                 }
+                self.send_lag.on_keepalive();
                 Ok(self.handle_keepalive(wal_end))
             }
             ReplicationFrame::XLogData {
@@ -159,6 +160,8 @@ impl Source {
                 payload,
             } => {
                 let range = body.start + payload..body.end;
+                let sent_us = send_time_us(self.bytes(body.start..range.start));
+                self.send_lag.on_message(sent_us);
                 if let Some(handled) = self.handle_streamed(start, range.clone()) {
                     return Ok(handled);
                 }
@@ -314,6 +317,7 @@ impl Source {
         commit: CommitInfo,
     ) -> Result<Handled, Failure> {
         self.transactions.begin(final_lsn, commit)?;
+        self.send_lag.on_transaction(commit.time_us);
         if self.replay.as_ref().is_some_and(|it| it.other_rows > 0) {
             self.last_commit.on_change();
         }

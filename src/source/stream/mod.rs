@@ -8,6 +8,7 @@ mod events;
 mod in_progress;
 mod last_commit;
 mod parts;
+mod send_lag;
 mod wal_replay;
 
 use std::collections::HashMap;
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 use self::in_progress::StreamingState;
 use self::last_commit::LastCommit;
 use self::parts::EventParts;
+use self::send_lag::SendLag;
 pub(crate) use self::wal_replay::WalReplay;
 use super::RouteTable;
 use super::partitions::Partitions;
@@ -72,6 +74,7 @@ pub struct Source {
     foreign_changes: u64,
     transactions: TransactionState,
     last_commit: LastCommit,
+    send_lag: SendLag,
     /// Where the open transaction was replicated from.
     origin: Option<ReplicationOrigin>,
     /// See [`Source::provide_transaction_metadata`].
@@ -147,6 +150,7 @@ impl Source {
             foreign_changes: 0,
             transactions: TransactionState::new(options.skip),
             last_commit: LastCommit::new(options.at, SeenCommits::none_since(options.at.as_u64())),
+            send_lag: SendLag::default(),
             publication: options.publication,
             origin: None,
             metadata: false,
@@ -350,6 +354,12 @@ impl Source {
             Some((_, commit, _)) => commit >= end,
             None => self.position.resumable.max(self.position.after_message) >= end,
         }
+    }
+
+    /// Whether more of the stream is already waiting, on this host or in the server's WAL.
+    pub(crate) fn is_behind(&self) -> bool {
+        let connection = self.connection.as_ref();
+        self.send_lag.is_late() || connection.is_some_and(|it| it.buffer.has_unread())
     }
 
     /// How many changes of other tables were discarded since the last call.

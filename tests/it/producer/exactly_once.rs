@@ -498,6 +498,33 @@ fn heartbeats_that_are_faster_than_commits_do_not_starve_events() {
 }
 
 #[test]
+fn a_backlog_of_large_events_takes_few_commits() {
+    let mut scene = Scene::new("once");
+    start(&scene).stop();
+    // 24 MB, so that the backlog takes at least 23 reads.
+    scene.sql(
+        "do $$ begin for n in 1..240 loop
+             insert into outbox (aggregatetype, aggregateid, payload)
+             values ('order', 'k', jsonb_build_object('n', n, 'text', repeat('x', 100000)));
+             commit;
+         end loop; end $$",
+    );
+    let gateway = crate::support::gateway::Gateway::to(&scene.kafka);
+    gateway.front.set_round_trip(Duration::from_millis(50));
+    let worker = worker(&scene).set("bootstrap.servers", &gateway.bootstrap());
+    let mut walpost = Walpost::start(&worker, &[&connector(&scene)]);
+    walpost.wait_streaming();
+    let mut tail = scene.tail("order");
+    let records = tail.exactly(240);
+    assert_eq!(numbers(records), Vec::from_iter(1..=240));
+    // A commit marker takes an offset.
+    let transactions = records.chunk_by(|left, right| left.kafka_offset + 1 == right.kafka_offset);
+    let sizes = Vec::from_iter(transactions.map(<[Record]>::len));
+    assert!(sizes.len() <= 12, "{sizes:?}");
+    walpost.stop();
+}
+
+#[test]
 fn each_boundary_works() {
     let mut scene = Scene::new("once");
     for (round, (boundary, interval)) in [("poll", "1"), ("interval", "300"), ("connector", "1")]

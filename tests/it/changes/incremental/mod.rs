@@ -12,6 +12,7 @@ mod routine;
 mod rule;
 mod source_time;
 mod tables;
+mod writers;
 
 use std::collections::BTreeMap;
 
