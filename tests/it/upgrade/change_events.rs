@@ -4,9 +4,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use super::fixtures::Stored;
+use super::fixtures::{Stored, TABLE_STATE, confirm_commits};
 use super::releases;
 use super::scenario::{self, RECORDED_LSN, request, wait_body};
 use crate::changes;
@@ -14,7 +15,7 @@ use crate::support::command::run_files;
 use crate::support::outbox::Outbox;
 use crate::support::{Connector, Postgres, Record, Scene, consumer, random, wait};
 
-const FILE: &str = "change-events.json";
+pub(super) const FILE: &str = "change-events.json";
 
 /// The offset names tables by OID. Primary keys come last, because NOT NULL takes an OID from Postgres 18 on.
 fn database(postgres: Arc<Postgres>, name: &str, filtered_and_listed: &str) -> Scene {
@@ -55,9 +56,22 @@ fn deployment(scene: Scene) -> Outbox {
     }
 }
 
+/// The newest offset, with the table state of its tables record, if it has one.
 pub(super) fn offset(scene: &Scene) -> Value {
     let offsets = consumer::read(&scene.kafka.bootstrap(), &[&scene.offset_topic()]);
-    offsets.last().map_or(Value::Null, Record::json)
+    let newest_first = || offsets.iter().rev().map(Record::json);
+    let mut offset = newest_first()
+        .find(|it| it[TABLE_STATE].is_null())
+        .unwrap_or_default();
+    if let Some(tables) = newest_first().find(|it| it[TABLE_STATE].is_string()) {
+        let frame = BASE64_STANDARD
+            .decode(tables[TABLE_STATE].as_str().unwrap())
+            .unwrap();
+        let mut state = vec![0_u8; 1 << 20];
+        let length = zstd_safe::decompress(state.as_mut_slice(), &frame).unwrap();
+        offset[TABLE_STATE] = serde_json::from_slice(&state[..length]).unwrap();
+    }
+    offset
 }
 
 #[track_caller]
@@ -100,10 +114,10 @@ pub(super) fn record(release: &Path) {
         it.scene.sql(sql);
     }
     it.spawn().wait_exit(wait::SOON);
-    Stored::collect(&mut it.scene, &[], false).write(&release.join(FILE));
     for member in ["walpost_lost_roots", "walpost_drift", "max_deletes"] {
         wait_stored(&it.scene, member);
     }
+    Stored::collect(&mut it.scene, &[], false).write(&release.join(FILE));
 }
 
 #[test]
@@ -116,6 +130,7 @@ fn what_every_release_knew_of_its_tables_still_applies() {
         let mut scene = stored.restore(|server, name| database(server, name, "filtered, listed"));
         scene.sql("select pg_create_logical_replication_slot(current_database(), 'pgoutput')");
         scenario::advance_wal(&mut scene, RECORDED_LSN + 0x100_0000);
+        confirm_commits(&mut scene, &stored.offsets());
         scene.sql("insert into parts values (1, 7)");
         scene.sql(
             "alter table parts detach partition parts_1;

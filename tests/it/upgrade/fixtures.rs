@@ -17,7 +17,10 @@ use super::scenario;
 use crate::support::postgres::Shutdown;
 use crate::support::{Postgres, Record, Scene, consumer, wait};
 
-const STORED: &str = "stored.json";
+pub(super) const STORED: &str = "stored.json";
+
+/// The member that only a tables record has. A clean stop repeats that record after the last offset.
+pub(super) const TABLE_STATE: &str = "walpost_tables_zstd";
 
 const TABLES: [&str; 5] = [
     "inbox",
@@ -94,6 +97,16 @@ impl Stored {
         stored
     }
 
+    /// The values in the offsets topic, oldest first, without tables records.
+    pub(super) fn offsets(&self) -> Vec<Value> {
+        let records = &self.topics[&format!("{}-offsets", self.name)];
+        let values = records.iter().filter_map(|record| record.value.as_deref());
+        values
+            .map(|text| serde_json::from_str::<Value>(text).unwrap())
+            .filter(|value| value[TABLE_STATE].is_null())
+            .collect()
+    }
+
     /// Restores the offsets once more, into a new topic.
     pub(super) fn copy_offsets(&self, scene: &Scene, topic: &str) {
         let compacted = [("cleanup.policy", "compact")];
@@ -150,6 +163,46 @@ impl Stored {
         }
         scene
     }
+}
+
+/// The JSON in a string member of an offset; `Null` without that member.
+pub(super) fn embedded(offset: &Value, member: &str) -> Value {
+    let text = offset[member].as_str();
+    text.map_or(Value::Null, |text| serde_json::from_str(text).unwrap())
+}
+
+/// The LSN of the last commit before an offset. Releases before 0.7.0 do not store it.
+pub(super) fn last_commit(offset: &Value) -> Option<u64> {
+    embedded(offset, "walpost_wal")["last"]["lsn"].as_u64()
+}
+
+/// Advances each slot just past the commits that its offsets name. The new server lacks those commits, so a start
+/// that could still decode their LSNs would report a restore from a backup.
+pub(super) fn confirm_commits(scene: &mut Scene, offsets: &[Value]) {
+    for offset in offsets.iter().rev() {
+        let Some(lsn) = last_commit(offset) else {
+            continue;
+        };
+        // The member's name depends on the connector's mode.
+        let mut members = offset.as_object().unwrap().iter();
+        let (_, slot) = members.find(|(name, _)| name.ends_with("_slot")).unwrap();
+        let slot = slot.as_str().unwrap();
+        let after = format!("0/{:X}", lsn + 1);
+        scene.sql(&format!(
+            "select pg_replication_slot_advance(slot_name, '{after}') from pg_replication_slots
+             where slot_name = '{slot}' and confirmed_flush_lsn < '{after}'"
+        ));
+    }
+}
+
+/// The offsets in a release's offsets topic and in its offsets file.
+pub(super) fn offsets(release: &Path) -> Vec<Value> {
+    let file = fs::read_to_string(release.join("offsets")).unwrap();
+    let (_header, body) = file.split_once('\n').unwrap();
+    let entries: BTreeMap<String, Value> = serde_json::from_str(body).unwrap();
+    let mut offsets = Stored::read(&release.join(STORED)).offsets();
+    offsets.extend(entries.into_values());
+    offsets
 }
 
 /// The id of the sink's topic, in hexadecimal.

@@ -17,7 +17,7 @@ use crate::support::command::run_files;
 use crate::support::outbox::Outbox;
 use crate::support::{Scene, Walpost};
 
-const FILE: &str = "marks.json";
+pub(super) const FILE: &str = "marks.json";
 
 const TABLES: &str = "
     create type mood as enum ('sad', 'glad');

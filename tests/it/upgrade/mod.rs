@@ -2,8 +2,13 @@
 //! `tests/releases`.
 
 mod change_events;
+mod doubts;
 mod fixtures;
+mod guarded;
+mod initial_load;
+mod lineage;
 mod marks;
+mod raw_records;
 mod replay;
 mod scenario;
 mod settings;
@@ -27,7 +32,7 @@ fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(root().join("tests/releases")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
-    assert!(releases.len() >= 8);
+    assert!(releases.len() >= 9);
     releases
 }
 
@@ -37,16 +42,23 @@ fn record_a_release() {
     let name = std::env::var("WALPOST_RELEASE").expect("WALPOST_RELEASE names the release");
     let release = root().join("tests/releases").join(name);
     // The deployments are independent, so the failure of one does not hide that of another.
-    let recorders: [fn(&Path); 6] = [
-        record_stores_and_surface,
-        unfinished::record,
-        change_events::record,
-        marks::record,
-        snapshot_queue::record,
-        table_waits::record,
+    let record = |file: &str, recorder: fn(&Path)| {
+        release.join(file).exists() || std::panic::catch_unwind(|| recorder(&release)).is_ok()
+    };
+    let results = [
+        record(fixtures::STORED, record_stores_and_surface),
+        record(unfinished::FILE, unfinished::record),
+        record(change_events::FILE, change_events::record),
+        record(marks::FILE, marks::record),
+        record(snapshot_queue::FILE, snapshot_queue::record),
+        record(table_waits::FILE, table_waits::record),
+        record(initial_load::FILE, initial_load::record),
+        record(guarded::FILE, guarded::record),
+        record(lineage::FILE, lineage::record),
+        record(doubts::FILE, doubts::record),
+        record(raw_records::FILE, raw_records::record),
     ];
-    let results = recorders.map(|record| std::panic::catch_unwind(|| record(&release)));
-    assert!(results.iter().all(Result::is_ok), "a recording has failed");
+    assert!(!results.contains(&false), "a recording has failed");
 }
 
 fn record_stores_and_surface(release: &Path) {

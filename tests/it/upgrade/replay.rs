@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::fixtures::Stored;
+use super::fixtures::{Stored, confirm_commits};
 use super::releases;
 use super::scenario::{self, RECORDED_LSN, request};
 use crate::support::{Postgres, Scene, Walpost, random};
@@ -56,7 +56,8 @@ pub(super) fn recordings(name: &str) -> Vec<PathBuf> {
 
 /// Restores a fixture and the scene's slot. `replay` repeats the recorder's statements.
 pub(super) fn restore(file: &Path, replay: impl FnOnce(&mut Scene)) -> Scene {
-    let mut scene = Stored::read(file).restore_on(server(), |server, name| {
+    let stored = Stored::read(file);
+    let mut scene = stored.restore_on(server(), |server, name| {
         let mut scene = scenario::empty_database(server, name);
         replay(&mut scene);
         scene
@@ -64,6 +65,7 @@ pub(super) fn restore(file: &Path, replay: impl FnOnce(&mut Scene)) -> Scene {
     scene.sql("select pg_create_logical_replication_slot(current_database(), 'pgoutput')");
     assert!(scene.position() < RECORDED_LSN);
     scenario::advance_wal(&mut scene, RECORDED_LSN + 0x100_0000);
+    confirm_commits(&mut scene, &stored.offsets());
     scene
 }
 

@@ -151,7 +151,7 @@ impl Deployment {
     /// U1 and A1 are applied, A3 waits for A2, and B1 is in the DLQ.
     pub(super) fn run(release: &Path) -> Self {
         // Postgres 13 prints the signatures of procedures differently from the recorded ones.
-        let postgres = Postgres::at_least(14, &[]);
+        let postgres = Postgres::at_least(14, &[("max_slot_wal_keep_size", "10GB")]);
         let mut scene = database(postgres, &random::name("release"), release);
         advance_wal(&mut scene, RECORDED_LSN);
         let misrouted = source(&scene).router("route.by.field", "type");

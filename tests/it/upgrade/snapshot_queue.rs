@@ -12,7 +12,7 @@ use crate::changes;
 use crate::support::outbox::Outbox;
 use crate::support::{Scene, Walpost, wait};
 
-const FILE: &str = "snapshot-queue.json";
+pub(super) const FILE: &str = "snapshot-queue.json";
 
 fn create_tables(scene: &mut Scene) {
     let name = &scene.name;
@@ -87,7 +87,6 @@ pub(super) fn record(release: &Path) {
     refill_a_new_table(&mut it.scene);
     it.catch_up();
     walpost.stop();
-    Stored::collect(&mut it.scene, &[], false).write(&release.join(FILE));
     for member in [
         "later_keys",
         "is_by_partition",
@@ -97,6 +96,7 @@ pub(super) fn record(release: &Path) {
     ] {
         wait_stored(&it.scene, member);
     }
+    Stored::collect(&mut it.scene, &[], false).write(&release.join(FILE));
 }
 
 #[test]

@@ -29,6 +29,7 @@ fn stored_state_of_every_release_is_resumed() {
         scene.event("c", 10);
         assert!(scene.position() < RECORDED_LSN);
         scenario::advance_wal(&mut scene, RECORDED_LSN + 0x100_0000);
+        wal_evidence(&mut scene, &release);
         scene.event("a", 11);
         scene.event("b", 12);
         offsets_topic_and_dlq(&scene);
@@ -57,6 +58,16 @@ fn expect_events(scene: &Scene, aggregate: &str, expected: &[i64]) {
         .filter_map(|record| record.json()["n"].as_i64())
         .collect();
     assert_eq!(numbers, expected);
+}
+
+/// Only the commit in the offset reveals that this server has other WAL than the recorded one.
+fn wal_evidence(scene: &mut Scene, release: &Path) {
+    let offsets = fixtures::offsets(release);
+    if offsets.iter().any(|it| fixtures::last_commit(it).is_some()) {
+        run_files(&["run"], &scene.worker(), &[&scenario::source(scene)])
+            .says(&["has other commits"]);
+        fixtures::confirm_commits(scene, &offsets);
+    }
 }
 
 fn offsets_topic_and_dlq(scene: &Scene) {

@@ -12,7 +12,7 @@ use super::scenario::request;
 use crate::changes;
 use crate::support::{Connector, Scene, Walpost, Worker, connect};
 
-const FILE: &str = "table-waits.json";
+pub(super) const FILE: &str = "table-waits.json";
 
 fn create_tables(scene: &mut Scene) {
     let name = &scene.name;

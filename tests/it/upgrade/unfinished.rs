@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::fixtures::Stored;
+use super::fixtures::{Stored, confirm_commits};
 use super::releases;
 use super::scenario::{self, RECORDED_LSN, request, wait_body};
 use crate::changes;
@@ -16,7 +16,7 @@ use crate::support::command::run_files;
 use crate::support::outbox::Outbox;
 use crate::support::{Connector, Postgres, Scene, Walpost, consumer, random, verification, wait};
 
-const FILE: &str = "unfinished.json";
+pub(super) const FILE: &str = "unfinished.json";
 
 pub(super) fn record(release: &Path) {
     let mut scene = database(Postgres::private(&[]), &random::name("release"), release);
@@ -49,6 +49,7 @@ fn unfinished_work_of_every_release_is_resumed() {
         scene.sql("update orders set note = 'delivered' where id = 1");
         assert!(scene.position() < RECORDED_LSN);
         scenario::advance_wal(&mut scene, RECORDED_LSN + 0x100_0000);
+        confirm_commits(&mut scene, &stored.offsets());
         resume_snapshots(&mut scene);
         resume_blocks(&mut scene);
         resume_verification(&scene);

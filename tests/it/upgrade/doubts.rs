@@ -1,0 +1,109 @@
+//! Each reason that a release stores for the warning that Kafka may lack the existing rows of an outbox.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use super::change_events::wait_stored;
+use super::fixtures::Stored;
+use super::lineage::create_outbox;
+use super::replay;
+use super::scenario::{other_source, wait_body};
+use crate::support::outbox::Outbox;
+use crate::support::{Connector, Scene, Walpost, consumer};
+
+pub(super) const FILE: &str = "doubts.json";
+
+/// The stored name of each doubt, which also names its connector, and its text in the status.
+const DOUBTS: [(&str, &str); 5] = [
+    ("no_offset", "the slot had no offset"),
+    ("abandoned_snapshot", "has abandoned a snapshot"),
+    ("offset_set", "the offset was set"),
+    ("skipped_snapshot", "had skipped the existing rows"),
+    ("other_transforms", "had other transforms"),
+];
+
+fn create_slot(scene: &mut Scene, connector: &Connector) {
+    let slot = connector.get("slot.name");
+    scene.sql(&format!(
+        "select pg_create_logical_replication_slot('{slot}', 'pgoutput')"
+    ));
+}
+
+/// Leaves the slot and the offset of an interrupted snapshot, because a release has no pause points.
+fn interrupt_a_snapshot(it: &mut Outbox) {
+    create_slot(&mut it.scene, &it.connector);
+    let scene = &it.scene;
+    let key = json!([it.connector.name, { "server": scene.name }]).to_string();
+    let offset =
+        r#"{"last_snapshot_record":false,"snapshot":"INITIAL","snapshot_completed":false}"#;
+    consumer::write(
+        &scene.kafka.bootstrap(),
+        &scene.offset_topic(),
+        &key,
+        offset,
+    );
+}
+
+fn run_predecessor(it: &Outbox, property: &str, value: &str) {
+    let name = format!("{}_before", it.connector.name);
+    let connector = it.connector.clone().named(&name).set(property, value);
+    let mut walpost = Walpost::start(&it.worker, &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    walpost.stop();
+}
+
+pub(super) fn record(release: &Path) {
+    let mut scene = replay::begin();
+    create_outbox(&mut scene, release);
+    for (doubt, _) in DOUBTS {
+        let mut it = Outbox {
+            worker: scene.worker(),
+            connector: other_source(&scene, doubt),
+            scene,
+        };
+        match doubt {
+            "no_offset" => create_slot(&mut it.scene, &it.connector),
+            "abandoned_snapshot" => {
+                interrupt_a_snapshot(&mut it);
+                it = it.set("snapshot.mode", "no_data");
+            }
+            "offset_set" => {
+                interrupt_a_snapshot(&mut it);
+                it.skip_backlog();
+            }
+            "skipped_snapshot" => run_predecessor(&it, "snapshot.mode", "no_data"),
+            _ => run_predecessor(
+                &it,
+                "transforms.outbox.route.topic.replacement",
+                &it.topic(),
+            ),
+        }
+        it.start().stop();
+        scene = it.scene;
+        wait_stored(&scene, &format!(r#"\"doubt\":\"{doubt}"#));
+    }
+    Stored::collect(&mut scene, &[], false).write(&release.join(FILE));
+}
+
+#[test]
+fn each_doubt_of_every_release_is_still_reported() {
+    for file in replay::recordings(FILE) {
+        let mut connectors = Vec::new();
+        let scene = replay::restore(&file, |scene| {
+            create_outbox(scene, file.parent().unwrap());
+            for (doubt, _) in DOUBTS {
+                // With this property, an offset that is not found raises no doubt of its own.
+                let connector = other_source(scene, doubt).set("snapshot.existing.slot", "stream");
+                create_slot(scene, &connector);
+                connectors.push(connector);
+            }
+        });
+        let files = Vec::from_iter(&connectors);
+        let mut walpost = Walpost::start(&scene.worker(), &files).allowing_any_warning();
+        for (_, text) in DOUBTS {
+            wait_body(&mut walpost, "/status", text);
+        }
+        walpost.stop();
+    }
+}
