@@ -289,7 +289,7 @@ impl StoredLsn {
     fn new(store: &OffsetStore, stored: Option<StoredOffset>) -> Self {
         Self {
             store: store.describe(),
-            mode: store.loaded_mode(),
+            mode: store.loaded().and_then(|it| it.metadata.mode),
             lsn: stored.and_then(|stored| stored.position).map(|at| at.lsn()),
         }
     }

@@ -7,7 +7,7 @@ use crate::comparison::recovery::StartupFacts;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
-    Decision, Gap, MUST_VERIFY, Mode, OffsetStore, Policy, SlotFate, SnapshotState,
+    Decision, Gap, MUST_VERIFY, Mode, Offset, OffsetStore, Policy, SlotFate, SnapshotState,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::SlotState;
@@ -35,9 +35,9 @@ impl SkipCheck {
     ) -> Self {
         let reading = async {
             let stored = store.load_to_replace().await?;
-            let mut facts =
-                StartupFacts::new(connector, stored, store.loaded_horizon(), slot, server).await?;
-            facts.wal_evidence = store.loaded_wal_evidence();
+            let horizon = store.loaded().map(Offset::horizon).unwrap_or_default();
+            let mut facts = StartupFacts::new(connector, stored, horizon, slot, server).await?;
+            facts.wal_evidence = store.loaded().and_then(Offset::wal_evidence);
             let pinned = connector.at(session.host());
             facts.check_wal_preferring_copy(&pinned, session).await?;
             Ok(facts)

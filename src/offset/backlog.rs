@@ -8,11 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::snapshots::WORK;
-
-pub(super) const BACKLOG: &str = "walpost_snapshots_backlog";
-const CURSOR: &str = "walpost_snapshots_cursor";
-const INSERT_AT: &str = "walpost_snapshots_insert_at";
+use super::codec::names::{BACKLOG, CURSOR, INSERT_AT, WORK};
 
 /// A part of the snapshot queue's text that many offsets share.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::backlog::Backlog;
-use super::snapshots::{KNOWN, WORK};
-use super::value::{LOST_ROOTS, TABLES};
+use super::codec::names::{KNOWN, LOST_ROOTS, TABLES, WORK};
 
 /// The name and the text of a member that grows with the tables.
 pub(super) type SharedMember = (&'static str, Arc<str>);

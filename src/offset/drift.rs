@@ -6,12 +6,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 use super::Doubt;
 use crate::common::record::wall_clock_ms;
-
-const MEMBER: &str = "walpost_drift";
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum DriftCause {
@@ -43,18 +40,8 @@ pub(crate) struct DriftMark {
 pub(crate) struct Drift(Mutex<Option<DriftMark>>);
 
 impl Drift {
-    /// Reads an offset's warning that topics may differ from their tables. An invalid one counts as
-    /// skipped changes, so that it still warns.
-    pub(super) fn recalled(offset: Option<&Map<String, Value>>) -> Self {
-        let decode = |member: &Value| {
-            let mark = serde_json::from_str(member.as_str().unwrap_or_default());
-            mark.unwrap_or_else(|_| DriftMark {
-                since_ms: wall_clock_ms(),
-                has_gap: true,
-                ..DriftMark::default()
-            })
-        };
-        Self(Mutex::new(offset.and_then(|it| it.get(MEMBER)).map(decode)))
+    pub(super) fn recalled(mark: Option<DriftMark>) -> Self {
+        Self(Mutex::new(mark))
     }
 
     pub(crate) fn mark(&self) -> Option<DriftMark> {
@@ -105,14 +92,6 @@ impl Drift {
         state.take_if(|mark| !mark.has_gap && !mark.has_skipped_row);
     }
 
-    pub(super) fn add_to_offset(&self, members: &mut Map<String, Value>) {
-        if let Some(mark) = &*self.state() {
-            // Connect accepts only primitive values in an offset.
-            let text = serde_json::to_string(mark).unwrap_or_default();
-            members.insert(MEMBER.to_owned(), text.into());
-        }
-    }
-
     fn state(&self) -> MutexGuard<'_, Option<DriftMark>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -130,9 +109,7 @@ mod tests {
         drift.raise(DriftCause::SkippedRow);
         assert!(!drift.clear(Some(&before)));
 
-        let mut members = Map::new();
-        drift.add_to_offset(&mut members);
-        let recalled = Drift::recalled(Some(&members));
+        let recalled = Drift::recalled(drift.mark());
         let mark = recalled.mark().unwrap();
         assert!(mark.has_gap && mark.has_skipped_row);
         assert!(recalled.clear(Some(&mark.id)) && drift.clear(None));
@@ -142,18 +119,11 @@ mod tests {
     fn a_snapshot_clears_only_the_doubt() {
         let drift = Drift::default();
         drift.raise(DriftCause::Doubt(Doubt::NoOffset));
-        let mut members = Map::new();
-        drift.add_to_offset(&mut members);
-        assert!(
-            members[MEMBER]
-                .as_str()
-                .unwrap()
-                .contains(r#""doubt":"no_offset""#)
-        );
+        let stored = drift.mark();
         drift.clear_doubt();
         assert_eq!(drift.mark(), None);
 
-        let recalled = Drift::recalled(Some(&members));
+        let recalled = Drift::recalled(stored);
         assert!(recalled.has_doubt());
         recalled.raise(DriftCause::Gap);
         recalled.clear_doubt();
@@ -166,12 +136,5 @@ mod tests {
         drift.raise(DriftCause::Doubt(Doubt::UnknownRules));
         drift.raise(DriftCause::Doubt(Doubt::OtherTransforms));
         assert_eq!(drift.mark().unwrap().doubt, Some(Doubt::UnknownRules));
-    }
-
-    #[test]
-    fn an_invalid_mark_still_warns() {
-        let members = Map::from_iter([(MEMBER.to_owned(), Value::from(7))]);
-        assert!(Drift::recalled(Some(&members)).mark().unwrap().has_gap);
-        assert_eq!(Drift::recalled(Some(&Map::new())).mark(), None);
     }
 }

@@ -16,8 +16,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::codec;
 use super::others::{FoundOffset, StoreContents};
-use super::value;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::losses::REPLACE_OFFSET;
@@ -74,7 +74,7 @@ pub(super) struct FileStore {
 impl FileStore {
     /// Checks that the file is readable and its directory writable.
     pub(super) async fn open(path: &Path, connector: &SourceConnector) -> Result<Self, Failure> {
-        let key = value::key(&connector.name, &connector.topic_prefix);
+        let key = codec::key(&connector.name, &connector.topic_prefix);
         let store = Self {
             path: path.to_owned(),
             key: String::from_utf8_lossy(&key).into_owned(),
@@ -336,7 +336,7 @@ mod tests {
         FileStore {
             size: Arc::default(),
             path: path.to_owned(),
-            key: String::from_utf8(value::key(name, "p")).unwrap(),
+            key: String::from_utf8(codec::key(name, "p")).unwrap(),
         }
     }
 

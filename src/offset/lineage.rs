@@ -4,11 +4,9 @@
 //! LSNs cannot order those offsets: an unfinished snapshot has none, an idle slot gives several offsets the same
 //! one, and a restore turns them back. Each offset therefore has a [`StartStamp`].
 
-use serde_json::{Map, Value};
-
 use super::{
-    Doubt, Mode, OffsetIdentity, OffsetStore, OtherOffset, ServerFacts, SlotFacts, SnapshotState,
-    StoredOffset,
+    Doubt, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, ServerFacts, SlotFacts,
+    SnapshotState, StoredOffset,
 };
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -16,18 +14,13 @@ use crate::common::record::wall_clock_ms;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 
-const STARTED_MS: &str = "walpost_started_ms";
-const ROUTING: &str = "walpost_routing";
-const TRANSFORMS: &str = "walpost_transforms";
-const SNAPSHOT_SKIPPED: &str = "walpost_snapshot_skipped";
-
 /// Describes the start that has stored an offset. Offsets of Debezium and of 0.6.0 or earlier have the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct StartStamp {
     /// The time of the start, but later than that of every offset that it has read, whatever the clocks say.
     pub(crate) started_ms: i64,
     /// The checksum of `topic.prefix`, the transforms and the column rules.
-    pub(super) routing: u32,
+    pub(crate) routing: u32,
     /// The checksum of the transforms, which decide the topics together with `topic.prefix`.
     pub(super) transforms: Option<u32>,
     /// This start or an earlier one has left out the existing rows, under `snapshot.mode=no_data`.
@@ -35,30 +28,6 @@ pub(crate) struct StartStamp {
 }
 
 impl StartStamp {
-    pub(super) fn of(members: &Map<String, Value>) -> Self {
-        let number = |name: &str| members.get(name).and_then(Value::as_i64);
-        let checksum = |name: &str| u32::try_from(number(name)?).ok();
-        Self {
-            started_ms: number(STARTED_MS).unwrap_or(0),
-            routing: checksum(ROUTING).unwrap_or(0),
-            transforms: checksum(TRANSFORMS),
-            has_skipped_snapshot: members.get(SNAPSHOT_SKIPPED) == Some(&Value::Bool(true)),
-        }
-    }
-
-    pub(super) fn add_to_offset(self, members: &mut Map<String, Value>) {
-        if self.started_ms != 0 {
-            members.insert(STARTED_MS.to_owned(), self.started_ms.into());
-            members.insert(ROUTING.to_owned(), self.routing.into());
-        }
-        if let Some(transforms) = self.transforms {
-            members.insert(TRANSFORMS.to_owned(), transforms.into());
-        }
-        if self.has_skipped_snapshot {
-            members.insert(SNAPSHOT_SKIPPED.to_owned(), true.into());
-        }
-    }
-
     /// Why the topics of `heir` may lack the rows that precede an offset with this stamp.
     fn doubt_for(self, heir: Self) -> Option<Doubt> {
         if self.transforms.is_some() && self.transforms != heir.transforms {
@@ -134,7 +103,7 @@ impl OffsetStore {
         let may_have_predecessor = match stored {
             Some(own) => may_be_superseded(own, confirmed),
             // A wait for a table ends with a snapshot of its own.
-            None => self.loaded_table_wait().is_none(),
+            None => self.loaded().and_then(Offset::table_wait).is_none(),
         };
         if !may_have_predecessor || connector.snapshot.mode == SnapshotMode::InitialOnly {
             return Ok(Lineage::default());
@@ -149,9 +118,9 @@ impl OffsetStore {
                 slot: connector.slot.name.clone(),
                 database: server.database.clone(),
             },
-            mode: self.metadata.mode,
-            routing: self.metadata.stamp.routing,
-            own: self.loaded.as_ref().map(StartStamp::of),
+            mode: self.state.mode,
+            routing: self.state.stamp.routing,
+            own: self.loaded().map(|own| own.metadata.stamp),
             confirmed,
         };
         let Some(newest) = successor.newest(&self.others) else {
@@ -166,18 +135,14 @@ impl OffsetStore {
             last_prefix: Some(newest.topic_prefix.clone()).filter(|last| last != prefix),
             has_used_prefix: stored.is_some() || self.others.iter().any(has_prefix),
         };
-        if successor.may_inherit(newest) {
+        if successor.may_inherit(newest)
+            && let Some(offset) = &newest.offset
+        {
             lineage.predecessor = Some(newest.connector.clone());
-            lineage.doubt = newest.stamp.doubt_for(self.metadata.stamp);
-            let stamp = StartStamp {
-                has_skipped_snapshot: newest.stamp.has_skipped_snapshot,
-                ..self.next_stamp()
-            };
-            let mut members = newest.members.clone();
-            // An interrupted recovery stores these members as they are.
-            stamp.add_to_offset(&mut members);
-            *stored = StoredOffset::decode(&members).ok();
-            self.loaded = Some(members);
+            lineage.doubt = newest.stamp.doubt_for(self.state.stamp);
+            let inherited = offset.inherited(self.next_stamp());
+            *stored = inherited.stored.clone().ok();
+            self.loaded = Some(Box::new(inherited));
             self.lacks_tables = false;
         }
         Ok(lineage)
@@ -186,24 +151,19 @@ impl OffsetStore {
     /// Stores with each later offset whether the existing rows were left out. Call this after
     /// [`OffsetStore::recall`].
     pub(crate) fn set_snapshot_skipped(&mut self, is_skipped: bool) {
-        self.metadata.stamp.has_skipped_snapshot = is_skipped;
-    }
-
-    /// The checksum of `topic.prefix`, the transforms and the column rules in the loaded offset.
-    pub(crate) fn loaded_routing(&self) -> Option<u32> {
-        self.loaded.as_ref().map(|it| StartStamp::of(it).routing)
+        self.state.stamp.has_skipped_snapshot = is_skipped;
     }
 
     /// The stamp for the offsets that follow the loaded ones.
     pub(super) fn next_stamp(&self) -> StartStamp {
         let others = self.others.iter().map(|other| other.stamp);
-        let loaded = self.loaded.as_ref().map(StartStamp::of);
+        let loaded = self.loaded().map(|own| own.metadata.stamp);
         let stamps = others.chain(loaded);
         let later = stamps.map(|stamp| stamp.started_ms.saturating_add(1));
         StartStamp {
             started_ms: later.fold(wall_clock_ms(), i64::max),
             has_skipped_snapshot: loaded.is_some_and(|it| it.has_skipped_snapshot),
-            ..self.metadata.stamp
+            ..self.state.stamp
         }
     }
 }
@@ -300,23 +260,5 @@ mod tests {
         ] {
             assert_eq!(earlier.doubt_for(heir), expected, "{earlier:?}");
         }
-    }
-
-    #[test]
-    fn a_stamp_has_primitive_members() {
-        let stamp = StartStamp {
-            started_ms: 5,
-            routing: u32::MAX,
-            transforms: Some(7),
-            has_skipped_snapshot: true,
-        };
-        let mut members = Map::new();
-        assert_eq!(StartStamp::of(&members), StartStamp::default());
-        stamp.add_to_offset(&mut members);
-        assert_eq!(StartStamp::of(&members), stamp);
-        assert_eq!(
-            Value::Object(members).to_string(),
-            r#"{"walpost_started_ms":5,"walpost_routing":4294967295,"walpost_transforms":7,"walpost_snapshot_skipped":true}"#
-        );
     }
 }

@@ -2,8 +2,14 @@
 //!
 //! This module owns the offset stores and the startup decision. It never touches Kafka's data
 //! topics or the slot.
+//!
+//! `value` lists what an offset contains, and `codec` has its stored form. `state` is what a running
+//! connector will store next, `carry_over` initializes it from the last offset, and `backend` reads and writes.
 
+mod backend;
 mod backlog;
+mod carry_over;
+mod codec;
 mod doubt;
 mod draft;
 mod drift;
@@ -21,6 +27,7 @@ mod snapshots;
 mod source_time;
 mod split;
 mod startup;
+mod state;
 mod table_wait;
 mod takeover;
 mod transaction;
@@ -32,8 +39,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use serde_json::{Map, Value};
-
+use backend::Backend;
 pub(crate) use backlog::Backlog;
 pub(crate) use doubt::{Doubt, ExistingRows};
 use draft::Draft;
@@ -48,7 +54,6 @@ pub(crate) use horizon::{
     XidRanges, XminSample, event_key,
 };
 use kafka::KafkaStore;
-use lineage::StartStamp;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
 pub(crate) use others::OtherOffset;
 use others::ReadScope;
@@ -64,9 +69,11 @@ pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
 pub(crate) use startup::{
     decide_in_mode, decide_with_other_wal, decide_without_publication, find_gap,
 };
+use state::OffsetState;
 pub(crate) use table_wait::TableWait;
 pub(crate) use takeover::verify_takeover;
-use value::OffsetMetadata;
+use value::Metadata;
+pub(crate) use value::Offset;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
 pub(crate) use wal_evidence::{
     CommitStamp, DecodingOptions, EvidenceLog, SeenCommits, WalEvidence,
@@ -108,21 +115,16 @@ pub struct OffsetStore {
     connector: String,
     /// `slot.name`.
     slot: String,
-    metadata: OffsetMetadata,
+    state: OffsetState,
     /// The offset that [`OffsetStore::load`] has read.
-    loaded: Option<Map<String, Value>>,
+    loaded: Option<Box<Offset>>,
     /// The loaded offset lacks its tables record; see [`OffsetStore::load_to_replace`].
     lacks_tables: bool,
     /// What is stored instead of the mark of an unfinished snapshot, once a recovery has begun.
-    recovery_offset: OnceLock<Map<String, Value>>,
+    recovery_offset: OnceLock<Draft>,
     /// The offsets that were loaded for other connector names or values of `topic.prefix`.
     others: Vec<OtherOffset>,
     backend: Backend,
-}
-
-enum Backend {
-    Kafka(Box<KafkaStore>),
-    File(FileStore),
 }
 
 impl OffsetStore {
@@ -164,15 +166,7 @@ impl OffsetStore {
         Self {
             connector: connector.name.clone(),
             slot: connector.slot.name.clone(),
-            metadata: OffsetMetadata {
-                mode: Mode::of(connector),
-                stamp: StartStamp {
-                    routing: connector.recovery.routing_checksum,
-                    transforms: Some(connector.recovery.transforms_checksum),
-                    ..StartStamp::default()
-                },
-                ..OffsetMetadata::default()
-            },
+            state: OffsetState::new(connector),
             loaded: None,
             lacks_tables: false,
             recovery_offset: OnceLock::new(),
@@ -198,124 +192,68 @@ impl OffsetStore {
     /// Sets the server, database and slot that are stored with each offset and checked at the next
     /// start.
     pub fn identify(&mut self, identity: OffsetIdentity) {
-        self.metadata.identity = Some(identity);
+        self.state.identity = Some(identity);
     }
 
     /// Initializes `ownership` with the outbox tables listed in `stored`, and stores its tables
     /// with each later offset. Tables of another cluster or database are ignored, because their
     /// OIDs do not apply. Call this after [`OffsetStore::identify`].
     pub fn recall(&mut self, ownership: Ownership, stored: Option<&StoredOffset>) {
-        let place = |of: &OffsetIdentity| (of.system_id.clone(), of.database.clone());
-        let here = self.metadata.identity.as_ref().map(place);
-        let same = |stored: &&StoredOffset| stored.identity.as_ref().map(place) == here;
-        let tables = stored.filter(same).map(|stored| stored.tables.clone());
-        ownership.recall(tables.unwrap_or_default());
-        let of_this_database = stored.filter(same).and(self.loaded.as_ref());
-        let roots = of_this_database.and_then(value::decode_lost_roots);
-        ownership.recall_roots(roots.unwrap_or_default());
-        self.metadata.ownership = ownership;
-        let members = stored.and(self.loaded.as_ref());
-        self.metadata.snapshots = SnapshotLog::recalled(members);
-        if stored.filter(same).is_none() {
-            self.metadata.snapshots.forget_known();
-        }
-        self.metadata.drift = Drift::recalled(members);
-        let position = stored.and_then(|stored| stored.position);
-        self.metadata.source_time = SourceTime::recalled(members, position.map(ResumePoint::lsn));
-        self.metadata.stamp = self.next_stamp();
-        self.metadata.publications = PublicationNames::recalled(members);
+        let metadata = stored.and(self.loaded()).map(|it| it.metadata.clone());
+        self.state
+            .recall(ownership, stored, metadata.unwrap_or_default());
+        self.state.stamp = self.next_stamp();
     }
 
     /// Stores the name of the publication with each later offset. Call this after [`OffsetStore::recall`].
     pub(crate) fn set_publication(&mut self, name: &str) {
-        self.metadata.publications.switch_to(name);
+        self.state.publications.switch_to(name);
     }
 
-    /// The publications in the offset that [`OffsetStore::load`] has read.
-    pub(crate) fn loaded_publications(&self) -> PublicationNames {
-        PublicationNames::recalled(self.loaded.as_ref())
-    }
-
-    /// What the offset that [`OffsetStore::load`] has read records about the WAL before it.
-    pub(crate) fn loaded_wal_evidence(&self) -> Option<WalEvidence> {
-        let members = self.loaded.as_ref()?;
-        match StoredOffset::decode(members).ok()?.position {
-            Some(at) => WalEvidence::recalled(members, at.lsn()),
-            None => WalEvidence::decode(members),
-        }
+    /// The offset that [`OffsetStore::load`] has read, or that the connector has inherited since.
+    pub(crate) fn loaded(&self) -> Option<&Offset> {
+        self.loaded.as_deref()
     }
 
     /// What later offsets record about the WAL before them.
     pub(crate) fn wal_evidence(&self) -> &EvidenceLog {
-        &self.metadata.wal_evidence
+        &self.state.wal_evidence
     }
 
     /// The greatest published source time, from [`OffsetStore::recall`] on.
     pub(crate) fn source_time(&self) -> &SourceTime {
-        &self.metadata.source_time
+        &self.state.source_time
     }
 
     /// Whether topics may differ from their tables, from [`OffsetStore::recall`] on.
     pub(crate) fn drift(&self) -> &Drift {
-        &self.metadata.drift
-    }
-
-    /// The warning that topics may differ from their tables, if the offset that
-    /// [`OffsetStore::load`] has read has one.
-    pub(crate) fn loaded_drift(&self) -> Option<DriftMark> {
-        Drift::recalled(self.loaded.as_ref()).mark()
+        &self.state.drift
     }
 
     /// The state of incremental snapshots, from [`OffsetStore::recall`] on.
     pub(crate) fn snapshots(&self) -> &SnapshotLog {
-        &self.metadata.snapshots
+        &self.state.snapshots
     }
 
     /// The state of incremental snapshots; `None` if the connector publishes an outbox.
     pub(crate) fn snapshots_if_any(&self) -> Option<&SnapshotLog> {
-        (self.metadata.mode == Mode::ChangeEvents).then_some(&self.metadata.snapshots)
-    }
-
-    /// The state of incremental snapshots in the offset that [`OffsetStore::load`] has read.
-    pub(crate) fn loaded_snapshots(&self) -> SnapshotMembers {
-        SnapshotLog::recalled(self.loaded.as_ref()).current()
+        (self.state.mode == Mode::ChangeEvents).then_some(&self.state.snapshots)
     }
 
     /// The tables whose incremental snapshots Debezium had not finished at the loaded offset.
     pub(crate) fn debezium_snapshots(&self) -> Option<&str> {
-        self.loaded
-            .as_ref()?
-            .get("incremental_snapshot_collections")?
-            .as_str()
-    }
-
-    /// The history of delivered and verified outbox rows in the offset that [`OffsetStore::load`]
-    /// has read.
-    pub(crate) fn loaded_horizon(&self) -> Horizon {
-        self.loaded
-            .as_ref()
-            .map_or_else(Horizon::default, |members| {
-                let at = StoredOffset::decode(members)
-                    .ok()
-                    .and_then(|stored| stored.position);
-                value::decode_horizon(members, at.map(ResumePoint::lsn))
-            })
+        self.loaded()?.members.debezium_snapshots()
     }
 
     /// Stores the tracker's history of delivered and verified outbox rows with each later offset.
     pub(crate) fn track_horizon(&mut self, tracker: HorizonTracker) {
-        self.metadata.horizon = tracker;
+        self.state.horizon = tracker;
     }
 
     /// Whether the state that is kept with the offset, such as the outbox tables and their delivery
     /// history, has changes that are not stored yet.
     pub(crate) fn has_unstored_metadata(&self) -> bool {
-        self.metadata.ownership.is_owed()
-            || self.metadata.write_requests.is_due()
-            || self.metadata.horizon.has_unstored_changes()
-            || self
-                .snapshots_if_any()
-                .is_some_and(SnapshotLog::has_unstored)
+        self.state.has_unstored_changes()
     }
 
     /// The shortest time between two writes, if an initial load would otherwise rewrite a large file too often.
@@ -323,45 +261,60 @@ impl OffsetStore {
         let Backend::File(store) = &self.backend else {
             return None;
         };
-        let may_delay =
-            self.metadata.snapshots.may_delay() && !self.metadata.write_requests.is_due();
+        let may_delay = self.state.snapshots.may_delay() && !self.state.write_requests.is_due();
         may_delay.then(|| store.load_interval())
     }
 
     pub(crate) fn write_requests(&self) -> &WriteRequests {
-        &self.metadata.write_requests
+        &self.state.write_requests
     }
 
     /// Records that the offset that was encoded last is durable.
     pub(crate) fn on_stored(&self) {
-        self.metadata.snapshots.on_stored();
-        self.metadata.write_requests.on_stored();
+        self.state.snapshots.on_stored();
+        self.state.write_requests.on_stored();
     }
 
     /// Makes [`OffsetStore::begin_snapshot`] and [`OffsetStore::snapshot_record`] keep the loaded offset,
     /// so that an interrupted recovery is repeated. Without one, the first LSN stands in for it.
     pub(crate) fn prepare_recovery(&self, horizon: &Horizon) {
-        let mut members = self.loaded.clone().unwrap_or_else(|| {
-            value::encode(ResumePoint::restored(Lsn::MIN, None), None, &self.metadata)
-                .into_members()
-        });
-        members.insert(value::HORIZON.to_owned(), horizon.encode().into());
-        self.recovery_offset.get_or_init(|| members);
+        let horizon = Some(horizon.encode());
+        let draft = match self.loaded() {
+            Some(loaded) => {
+                let changes = Metadata {
+                    horizon,
+                    table_wait: loaded.table_wait(),
+                    ..Metadata::default()
+                };
+                codec::encode_again(loaded, changes)
+            }
+            None => {
+                let at = ResumePoint::restored(Lsn::MIN, None);
+                let metadata = Metadata {
+                    horizon,
+                    ..self.state.for_stream(at, None)
+                };
+                codec::encode(at, None, metadata)
+            }
+        };
+        self.recovery_offset.get_or_init(|| draft);
     }
 
     /// Stores the loaded offset again, for a recovery that has published nothing.
     pub(crate) async fn cancel_recovery(&self) -> Result<(), Failure> {
-        self.write(self.loaded.clone().map(Draft::from)).await
+        let unchanged = |loaded| codec::encode_again(loaded, Metadata::default());
+        let draft = self.loaded().map(unchanged);
+        self.backend.write(draft).await
     }
 
     fn unfinished_offset(&self) -> Draft {
-        let recovery = self.recovery_offset.get().cloned().map(Draft::from);
-        let mut draft =
-            recovery.unwrap_or_else(|| value::encode_unfinished_snapshot(&self.metadata));
-        if let Some(wait) = self.loaded_table_wait() {
-            wait.add_to_offset(&mut draft.members);
+        if let Some(recovery) = self.recovery_offset.get() {
+            return recovery.clone();
         }
-        draft
+        codec::encode_unfinished_snapshot(Metadata {
+            table_wait: self.loaded().and_then(Offset::table_wait),
+            ..self.state.for_unfinished_snapshot()
+        })
     }
 
     /// Reads the offset that an earlier run stored.
@@ -371,25 +324,18 @@ impl OffsetStore {
     pub async fn load(&mut self) -> Result<Option<StoredOffset>, Failure> {
         let mut stored = self.load_in_any_mode().await?;
         self.verify_loaded_mode()?;
-        let mode = self.metadata.mode;
-        if let (Mode::ChangeEvents, Some(stored), Some(members)) = (mode, &mut stored, &self.loaded)
+        let mode = self.state.mode;
+        if let (Mode::ChangeEvents, Some(stored), Some(loaded)) = (mode, &mut stored, &self.loaded)
         {
-            stored.partial = stored.partial.and_then(|it| value::whole_rows(it, members));
+            stored.partial = stored.partial.and_then(|it| loaded.members.whole_rows(it));
         }
         Ok(stored)
     }
 
     /// Fails if the loaded offset was stored with another `change.events`.
     pub(crate) fn verify_loaded_mode(&self) -> Result<(), Failure> {
-        self.metadata
-            .mode
-            .verify(self.loaded_mode(), &self.connector)
-    }
-
-    /// Whether the loaded offset is for an outbox or for change events; `None` unless walpost has
-    /// stored it.
-    pub(crate) fn loaded_mode(&self) -> Option<Mode> {
-        self.loaded.as_ref().and_then(Mode::of_offset)
+        let stored = self.loaded().and_then(|it| it.metadata.mode);
+        self.state.mode.verify(stored, &self.connector)
     }
 
     /// Reads the stored offset without checking it against `change.events`, in order to show it.
@@ -406,12 +352,11 @@ impl OffsetStore {
     pub(crate) async fn load_to_replace(&mut self) -> Result<Option<StoredOffset>, Failure> {
         let found = self.read_with_others(ReadScope::Start).await?;
         self.lacks_tables = found.as_ref().is_some_and(|found| found.lacks_tables);
-        self.loaded = found.map(|found| found.members);
-        self.loaded
-            .as_ref()
-            .filter(|members| !TableWait::is_all_of(members))
-            .map(|members| {
-                StoredOffset::decode(members).map_err(|problem| {
+        self.loaded = found.map(|found| Box::new(codec::decode(found.members)));
+        self.loaded()
+            .filter(|loaded| !loaded.members.is_only_table_wait())
+            .map(|loaded| {
+                loaded.stored.clone().map_err(|problem| {
                     Failure::gap(format!(
                         "the stored offset of {:?} in {} is invalid: {problem}; {REPLACE_OFFSET}",
                         self.connector,
@@ -434,7 +379,7 @@ impl OffsetStore {
     /// If the loaded offset records a poison event that stopped the connector: the part of its
     /// transaction that precedes the event. That part has not been delivered.
     pub fn stopped_behind(&self) -> Option<Partial> {
-        self.loaded.as_ref().and_then(value::decode_poison_position)
+        self.loaded()?.metadata.stopped_behind
     }
 
     /// Stores a delivered offset, and the delivered part of the next transaction.
@@ -448,7 +393,8 @@ impl OffsetStore {
     ) -> Result<Stored, Failure> {
         let at = delivered.resume_point();
         let written = self
-            .write(Some(value::encode(at, partial, &self.metadata)))
+            .backend
+            .write(Some(self.state.encode(at, partial)))
             .await;
         #[cfg(feature = "sabotage")]
         let written = written.or_else(crate::common::sabotage::unstored);
@@ -465,7 +411,8 @@ impl OffsetStore {
         at: ResumePoint,
         partial: Option<Partial>,
     ) -> Result<(), Failure> {
-        self.write(Some(value::encode(at, partial, &self.metadata)))
+        self.backend
+            .write(Some(self.state.encode(at, partial)))
             .await
     }
 
@@ -475,7 +422,7 @@ impl OffsetStore {
     /// # Errors
     /// The snapshot must not begin.
     pub async fn begin_snapshot(&self) -> Result<(), Failure> {
-        self.write(Some(self.unfinished_offset())).await
+        self.backend.write(Some(self.unfinished_offset())).await
     }
 
     /// Writes the last tables record again, if there is one, so that compaction keeps it.
@@ -499,13 +446,6 @@ impl OffsetStore {
         match &self.backend {
             Backend::Kafka(store) => store.describe(),
             Backend::File(store) => store.describe(),
-        }
-    }
-
-    async fn write(&self, draft: Option<Draft>) -> Result<(), Failure> {
-        match &self.backend {
-            Backend::Kafka(store) => store.write(draft).await,
-            Backend::File(store) => store.write(draft.map(Draft::into_members)).await,
         }
     }
 }

@@ -3,10 +3,8 @@
 
 use std::fmt;
 
-use serde_json::{Map, Value};
-
-use super::OffsetStore;
 use super::others::ReadScope;
+use super::{OffsetStore, codec};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::Worker;
@@ -26,33 +24,6 @@ impl Mode {
             Some(_) => Mode::ChangeEvents,
             None => Mode::Outbox,
         }
-    }
-
-    /// The members for the system identifier, timeline, slot and database. Their names record the mode:
-    /// 0.3.0 takes an offset of change events for Debezium's, and so does not apply its default router.
-    pub(super) fn identity_members(self) -> [&'static str; 4] {
-        match self {
-            Mode::Outbox => [
-                "walpost_system_id",
-                "walpost_timeline",
-                "walpost_slot",
-                "walpost_database",
-            ],
-            Mode::ChangeEvents => [
-                "walpost_changes_system_id",
-                "walpost_changes_timeline",
-                "walpost_changes_slot",
-                "walpost_changes_database",
-            ],
-        }
-    }
-
-    /// Whether an offset was stored for an outbox or for change events; `None` if Debezium wrote
-    /// it.
-    pub(super) fn of_offset(members: &Map<String, Value>) -> Option<Self> {
-        [Mode::Outbox, Mode::ChangeEvents]
-            .into_iter()
-            .find(|mode| members.contains_key(mode.identity_members()[0]))
     }
 
     /// Fails if `connector` publishes an outbox and its offset was stored for change events, or the
@@ -110,6 +81,6 @@ pub(crate) async fn stored_mode(
         return Ok(None);
     };
     store.read_to(ReadEnd::LastStableOffset);
-    let own = store.read(ReadScope::Own).await?.own;
-    Ok(own.and_then(|own| Mode::of_offset(&own.members)))
+    let own = store.backend.read(ReadScope::Own).await?.own;
+    Ok(own.and_then(|own| codec::decode_mode(&own.members)))
 }

@@ -1,18 +1,14 @@
-//! Shows, replaces and deletes an offset at an operator's request.
+//! Shows, replaces and deletes an offset at an operator's request. [`carry_over`](super::carry_over) says
+//! what becomes of each member.
 
 use serde_json::{Map, Value};
 
 use super::draft::Draft;
-use super::lineage::StartStamp;
 use super::others::ReadScope;
-use super::snapshots::KNOWN;
-use super::{
-    Backend, DriftCause, Horizon, Mode, OffsetStore, SnapshotLog, SnapshotState, StoredOffset,
-    value, wal_evidence,
-};
+use super::{DriftCause, Mode, OffsetStore, SnapshotState, StoredOffset, codec};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::lsn::Lsn;
 
 /// What an operator gives up with the tables record.
 const WITHOUT_TABLES: &str = "walpost then forgets renamed tables, outdated topics, unfinished incremental snapshots \
@@ -25,10 +21,7 @@ impl OffsetStore {
     /// # Errors
     /// The offset may still exist.
     pub async fn reset(&mut self, of_all: bool) -> Result<(), Failure> {
-        match &self.backend {
-            Backend::Kafka(store) => store.delete(of_all).await,
-            Backend::File(store) => store.write(None).await,
-        }
+        self.backend.delete(of_all).await
     }
 
     /// As [`OffsetStore::load_to_replace`], but an invalid offset counts as one that has lost both its
@@ -48,28 +41,9 @@ impl OffsetStore {
     /// # Errors
     /// The offset may not be stored.
     pub async fn set(&mut self, at: Lsn) -> Result<(), Failure> {
-        let at = ResumePoint::restored(at, None);
-        self.note_move(Some(at));
-        self.keep_stamp();
-        // What is kept lets a verification find the events that the new offset skips.
-        let loaded = self
-            .loaded
-            .as_ref()
-            .and_then(|members| StoredOffset::decode(members).ok());
-        if loaded.is_some_and(|loaded| loaded.identity == self.metadata.identity) {
-            let loaded = self.loaded_horizon();
-            let horizon = Horizon {
-                checkpoints: loaded.checkpoints,
-                verified: loaded.verified,
-                uncompared: loaded.uncompared,
-                open_cause: loaded.open_cause,
-                routing: loaded.routing,
-                ..Horizon::default()
-            };
-            self.metadata.horizon.reset(horizon, None);
-            self.metadata.snapshots = SnapshotLog::recalled(self.loaded.as_ref());
-        }
-        self.replace(value::encode(at, None, &self.metadata)).await
+        self.note_lost_tables();
+        let draft = self.state.set(self.loaded.as_deref(), at);
+        self.replace(draft).await
     }
 
     /// Reads the stored offset without decoding it, in Debezium's format.
@@ -77,7 +51,7 @@ impl OffsetStore {
     /// # Errors
     /// The store cannot be read.
     pub async fn written(&self) -> Result<Option<Map<String, Value>>, Failure> {
-        match self.read(ReadScope::Own).await?.own {
+        match self.backend.read(ReadScope::Own).await?.own {
             Some(own) if own.lacks_tables => {
                 let stored = StoredOffset::decode(&own.members).ok();
                 Err(self.missing_tables_failure(stored.as_ref()))
@@ -90,67 +64,33 @@ impl OffsetStore {
     ///
     /// # Errors
     /// `Config` if the value is not a valid offset. After other errors it may not be stored.
-    pub async fn put(&mut self, mut members: Map<String, Value>) -> Result<(), Failure> {
-        let offset = StoredOffset::decode(&members).map_err(|problem| {
-            Failure::config(format!("invalid offset: {problem}")).coded(LogCode::OffsetInvalid)
-        })?;
-        self.metadata
+    pub async fn put(&mut self, members: Map<String, Value>) -> Result<(), Failure> {
+        let supplied = codec::decode(members);
+        if let Err(problem) = &supplied.stored {
+            let failure = Failure::config(format!("invalid offset: {problem}"));
+            return Err(failure.coded(LogCode::OffsetInvalid));
+        }
+        self.state
             .mode
-            .verify(Mode::of_offset(&members), &self.connector)?;
+            .verify(supplied.metadata.mode, &self.connector)?;
         // A saved offset brings its tables back, though not what has happened to them since.
-        if self.lacks_tables && members.contains_key(KNOWN) {
+        if self.lacks_tables && supplied.members.has_known_tables() {
             self.lacks_tables = false;
-            self.metadata.drift.raise(DriftCause::Gap);
+            self.state.drift.raise(DriftCause::Gap);
         }
-        self.note_move(offset.position);
-        // An offset that was read from this server and edited keeps the part of its horizon that holds.
-        if offset.identity == self.metadata.identity {
-            let at = offset.position.map(ResumePoint::lsn);
-            self.metadata
-                .horizon
-                .reset(value::decode_horizon(&members, at), at);
-        } else {
-            members.shift_remove(wal_evidence::MEMBER);
-        }
-        self.keep_stamp();
-        let draft = value::with_metadata(members, &self.metadata, offset.position);
+        self.note_lost_tables();
+        let draft = self.state.put(self.loaded.as_deref(), supplied);
         self.replace(draft).await
     }
 
-    /// An operator's write is no start, so the offset keeps its place among those of its slot.
-    fn keep_stamp(&mut self) {
-        if let Some(members) = &self.loaded
-            && StoredOffset::decode(members).is_ok_and(|it| it.identity == self.metadata.identity)
-        {
-            self.metadata.stamp = StartStamp::of(members);
-        }
-    }
-
-    /// An operator replaces the loaded offset with one at `to`, which may skip changes.
-    fn note_move(&self, to: Option<ResumePoint>) {
-        // An outbox's verification finds the skipped events.
-        if self.metadata.mode == Mode::Outbox {
-            return;
-        }
-        if self.lacks_tables {
-            self.metadata.drift.raise(DriftCause::LostTables);
-        }
-        let Some(Ok(loaded)) = self.loaded.as_ref().map(StoredOffset::decode) else {
-            return;
-        };
-        let skips = to.map(ResumePoint::lsn) > loaded.position.map(ResumePoint::lsn);
-        if skips {
-            // A killed run may have published some of the skipped changes, with later times.
-            self.metadata.source_time.forget();
-            self.metadata.drift.raise(DriftCause::Gap);
+    fn note_lost_tables(&self) {
+        if self.lacks_tables && self.state.mode == Mode::ChangeEvents {
+            self.state.drift.raise(DriftCause::LostTables);
         }
     }
 
     async fn replace(&self, draft: Draft) -> Result<(), Failure> {
-        match &self.backend {
-            Backend::Kafka(store) => store.write_unsplit(draft).await?,
-            Backend::File(store) => store.write(Some(draft.into_members())).await?,
-        }
+        self.backend.write_unsplit(draft).await?;
         if self.lacks_tables {
             warn!(
                 LogCode::OffsetInvalid,

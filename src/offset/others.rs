@@ -1,13 +1,14 @@
 //! The offsets of the other connectors in a store. They show whose events wait in an inactive slot.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
 use super::lineage::StartStamp;
-use super::{Backend, Mode, OffsetIdentity, OffsetStore, OwnTables, StoredOffset, value};
+use super::{Mode, Offset, OffsetIdentity, OffsetStore, OwnTables, codec};
 use crate::common::error::Failure;
-use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::lsn::Lsn;
 
 /// Which offsets a read must find. Only those of other connectors need all of a topic.
 #[derive(Debug, Clone, Copy)]
@@ -56,31 +57,27 @@ pub(crate) struct OtherOffset {
     pub(crate) lacks_tables: bool,
     pub(crate) stamp: StartStamp,
     /// The whole offset if it has the connector's `slot.name`, and so may be inherited.
-    pub(super) members: Map<String, Value>,
+    pub(super) offset: Option<Arc<Offset>>,
 }
 
 impl OtherOffset {
     /// Decodes another connector's offset; `None` for one that is invalid or names no slot, such as
     /// Debezium's.
-    fn decode(key: &str, offset: &FoundOffset, slot: &str) -> Option<Self> {
-        let (connector, topic_prefix) = value::decode_key(key.as_bytes())?;
-        let members = &offset.members;
-        let stored = StoredOffset::decode(members).ok()?;
+    fn decode(key: &str, found: FoundOffset, slot: &str) -> Option<Self> {
+        let (connector, topic_prefix) = codec::decode_key(key.as_bytes())?;
+        let offset = codec::decode(found.members);
+        let stored = offset.stored.clone().ok()?;
         let identity = stored.identity?;
         Some(Self {
             connector,
             topic_prefix,
-            mode: Mode::of_offset(members)?,
-            stamp: StartStamp::of(members),
-            members: if identity.slot == slot {
-                members.clone()
-            } else {
-                Map::new()
-            },
+            mode: offset.metadata.mode?,
+            stamp: offset.metadata.stamp,
+            lsn: offset.lsn(),
+            offset: (identity.slot == slot).then(|| Arc::new(offset)),
             identity,
-            lsn: stored.position.map(ResumePoint::lsn),
             tables: stored.tables,
-            lacks_tables: offset.lacks_tables,
+            lacks_tables: found.lacks_tables,
         })
     }
 
@@ -100,7 +97,7 @@ impl OtherOffset {
             tables: OwnTables::new(),
             lacks_tables: false,
             stamp: StartStamp::default(),
-            members: Map::new(),
+            offset: None,
         }
     }
 
@@ -116,22 +113,15 @@ impl OtherOffset {
 }
 
 impl OffsetStore {
-    pub(super) async fn read(&self, scope: ReadScope) -> Result<StoreContents, Failure> {
-        match &self.backend {
-            Backend::Kafka(store) => store.read(scope).await,
-            Backend::File(store) => store.read_all().await,
-        }
-    }
-
     /// Reads the connector's offset without decoding it, and keeps the other offsets.
     pub(super) async fn read_with_others(
         &mut self,
         scope: ReadScope,
     ) -> Result<Option<FoundOffset>, Failure> {
-        let contents = self.read(scope).await?;
-        let others = contents.others.iter();
+        let contents = self.backend.read(scope).await?;
+        let others = contents.others.into_iter();
         self.others = others
-            .filter_map(|(key, offset)| OtherOffset::decode(key, offset, &self.slot))
+            .filter_map(|(key, offset)| OtherOffset::decode(&key, offset, &self.slot))
             .collect();
         Ok(contents.own)
     }
@@ -150,7 +140,7 @@ impl OffsetStore {
     /// The loaded offsets of other connectors that name the slot given to
     /// [`OffsetStore::identify`].
     pub(crate) fn others_of_slot(&self) -> Vec<&OtherOffset> {
-        let here = self.metadata.identity.as_ref();
+        let here = self.state.identity.as_ref();
         let others = self.others.iter();
         others
             .filter(|other| here.is_some_and(|here| other.has_slot_of(here)))
@@ -169,7 +159,7 @@ mod tests {
         let decode = |key: &str, value: &Value| {
             OtherOffset::decode(
                 key,
-                &FoundOffset::whole(value.as_object().unwrap().clone()),
+                FoundOffset::whole(value.as_object().unwrap().clone()),
                 "s",
             )
         };

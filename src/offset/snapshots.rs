@@ -9,14 +9,10 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::backlog::Backlog;
-use super::draft::Draft;
 use crate::common::lsn::Lsn;
-
-pub(super) const WORK: &str = "walpost_snapshots";
-pub(super) const KNOWN: &str = "walpost_snapshot_tables";
 
 /// The state of incremental snapshots in an offset, as texts that the offset store does not
 /// interpret.
@@ -82,24 +78,11 @@ impl SnapshotVersions {
 }
 
 impl SnapshotLog {
-    /// Reads the state of incremental snapshots from a stored offset.
-    pub(super) fn recalled(offset: Option<&Map<String, Value>>) -> Self {
-        let member = |name| offset?.get(name)?.as_str().map(Arc::from);
-        let current = SnapshotMembers {
-            work: member(WORK),
-            known: member(KNOWN),
-            backlog: None,
-        };
+    pub(super) fn recalled(current: SnapshotMembers) -> Self {
         Self(Mutex::new(SnapshotVersions {
             current,
             ..SnapshotVersions::default()
         }))
-    }
-
-    /// Forgets which tables need no automatic snapshot, because their OIDs are those of another
-    /// database.
-    pub(super) fn forget_known(&self) {
-        self.state().current.known = None;
     }
 
     pub(crate) fn current(&self) -> SnapshotMembers {
@@ -191,7 +174,8 @@ impl SnapshotLog {
         next.is_some_and(|next| next.lsn <= lsn && !next.awaits_rows)
     }
 
-    pub(super) fn add_to_offset(&self, draft: &mut Draft, at: Option<Lsn>) {
+    /// Returns the state for the offset at `at`, and forgets earlier versions.
+    pub(super) fn advance_to(&self, at: Option<Lsn>) -> SnapshotMembers {
         let mut state = self.state();
         state.at = at;
         while state.is_next_due()
@@ -200,12 +184,7 @@ impl SnapshotLog {
             state.current = version.members;
             state.encoded += 1;
         }
-        draft.backlog.clone_from(&state.current.backlog);
-        for (name, text) in [(WORK, &state.current.work), (KNOWN, &state.current.known)] {
-            if let Some(text) = text {
-                draft.share(name, Arc::clone(text));
-            }
-        }
+        state.current.clone()
     }
 
     fn state(&self) -> MutexGuard<'_, SnapshotVersions> {
@@ -224,7 +203,7 @@ mod tests {
         for number in numbers {
             assert!(log.awaits_rows());
             log.on_rows_delivered(number);
-            log.add_to_offset(&mut Draft::default(), Some(Lsn::MIN));
+            log.advance_to(Some(Lsn::MIN));
             log.on_stored();
             assert_eq!(log.stored(), number);
         }
@@ -234,15 +213,7 @@ mod tests {
     fn an_offset_has_the_state_at_its_lsn_whose_rows_are_acknowledged() {
         let log = SnapshotLog::default();
         let lsn = |raw| Lsn::new(raw).unwrap();
-        let stored_at = |raw| {
-            let mut draft = Draft::default();
-            log.add_to_offset(&mut draft, Lsn::new(raw));
-            SnapshotLog::recalled(Some(&draft.into_members()))
-                .current()
-                .work
-                .unwrap()
-                .to_string()
-        };
+        let stored_at = |raw| log.advance_to(Lsn::new(raw)).work.unwrap().to_string();
         log.start_at(lsn(10));
         for (at, text, awaits_rows) in [
             (10, "request", false),

@@ -5,13 +5,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use serde_json::{Map, Value};
-
 use crate::common::lsn::Lsn;
-
-/// A JSON integer: microseconds since the Unix epoch, by the primary's clock. Offsets of an outbox, of Debezium and
-/// of 0.6.0 or earlier lack it.
-const MEMBER: &str = "walpost_source_time_us";
 
 #[derive(Debug, Default)]
 pub(crate) struct SourceTime {
@@ -22,11 +16,8 @@ pub(crate) struct SourceTime {
 }
 
 impl SourceTime {
-    /// Reads the time of the offset at the LSN `at`. An invalid time counts as unknown.
-    pub(super) fn recalled(offset: Option<&Map<String, Value>>, at: Option<Lsn>) -> Self {
-        let time_us = offset
-            .and_then(|members| members.get(MEMBER)?.as_i64())
-            .filter(|time_us| *time_us > 0);
+    /// Continues with the time of the offset at the LSN `at`.
+    pub(super) fn recalled(time_us: Option<i64>, at: Option<Lsn>) -> Self {
         Self {
             greatest_us: AtomicI64::new(time_us.unwrap_or(0)),
             loaded_at: time_us.and(at),
@@ -51,20 +42,10 @@ impl SourceTime {
     pub(super) fn forget(&self) {
         self.greatest_us.store(0, Ordering::Relaxed);
     }
-
-    pub(super) fn add_to_offset(&self, members: &mut Map<String, Value>) {
-        match self.greatest_us() {
-            Some(time_us) => members.insert(MEMBER.to_owned(), time_us.into()),
-            // An operator's offset may be a copy of an old one, with an outdated time.
-            None => members.shift_remove(MEMBER),
-        };
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn lsn(raw: u64) -> Lsn {
@@ -72,38 +53,21 @@ mod tests {
     }
 
     #[test]
-    fn the_greatest_time_is_stored_as_an_integer_until_it_is_forgotten() {
+    fn the_greatest_time_is_kept_until_it_is_forgotten() {
         let time = SourceTime::default();
         time.raise(7);
         time.raise(5);
-        let mut members = Map::new();
-        time.add_to_offset(&mut members);
-        assert_eq!(json!(members), json!({ "walpost_source_time_us": 7 }));
+        assert_eq!(time.greatest_us(), Some(7));
         time.forget();
-        time.add_to_offset(&mut members);
-        assert!(members.is_empty());
+        assert_eq!(time.greatest_us(), None);
     }
 
     #[test]
     fn a_loaded_time_is_incomplete_after_a_gap() {
-        let offset = json!({ MEMBER: 7 });
-        let time = SourceTime::recalled(offset.as_object(), Some(lsn(10)));
+        let time = SourceTime::recalled(Some(7), Some(lsn(10)));
         assert_eq!(time.greatest_us(), Some(7));
         assert!(time.is_complete_from(lsn(10)));
         assert!(!time.is_complete_from(lsn(11)));
-    }
-
-    #[test]
-    fn a_missing_or_invalid_time_is_unknown() {
-        for offset in [
-            Value::Null,
-            json!({ "ts_usec": 7 }),
-            json!({ MEMBER: "7" }),
-            json!({ MEMBER: -7 }),
-        ] {
-            let time = SourceTime::recalled(offset.as_object(), Some(lsn(10)));
-            assert_eq!(time.greatest_us(), None, "{offset}");
-            assert!(!time.is_complete_from(lsn(10)), "{offset}");
-        }
+        assert!(!SourceTime::recalled(None, Some(lsn(10))).is_complete_from(lsn(10)));
     }
 }

@@ -24,18 +24,14 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use super::backlog::{BACKLOG, Backlog};
+use super::backlog::Backlog;
+use super::codec::names::{BACKLOG, COMPRESSED, HASH, TABLES, WORK, WRITTEN_MS};
 use super::draft::{Draft, SharedMember};
 use super::ownership;
-use super::snapshots::WORK;
-use super::value::TABLES;
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
 use crate::common::text::hex_digits;
 
-const WRITTEN_MS: &str = "walpost_tables_ms";
-const COMPRESSED: &str = "walpost_tables_zstd";
-const HASH: &str = "walpost_tables_sha256";
 const HASH_PREFIX: &str = "sha256:";
 
 /// An offset whose table state has at most this many bytes is one record.

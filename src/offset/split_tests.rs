@@ -3,8 +3,8 @@ use serde_json::json;
 
 use super::*;
 use crate::offset::StoredOffset;
-use crate::offset::snapshots::KNOWN;
-use crate::offset::value::tables_key;
+use crate::offset::codec::names::KNOWN;
+use crate::offset::codec::tables_key;
 
 type Members = Map<String, Value>;
 

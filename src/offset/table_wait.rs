@@ -4,15 +4,9 @@
 //! therefore still knows that the table's rows are newer than the connector, also with `snapshot.mode=no_data`.
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
 
-use super::value::{OffsetMetadata, encode_unfinished_snapshot};
-use super::{Mode, OffsetStore};
+use super::{Metadata, Offset, OffsetStore, codec};
 use crate::common::error::Failure;
-
-/// The offset's member that records a wait for the connector's tables to be created. Its value is a
-/// [`TableWait`] as JSON text, because Connect allows no nested members.
-const MEMBER: &str = "walpost_table_wait";
 
 /// The state of the database when a connector was registered, or began to wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,39 +34,15 @@ impl TableWait {
     fn has_database_of(&self, other: &Self) -> bool {
         self.system_id == other.system_id && self.database == other.database
     }
-
-    pub(super) fn add_to_offset(&self, members: &mut Map<String, Value>) {
-        members.insert(MEMBER.to_owned(), json!(self).to_string().into());
-    }
-
-    /// Whether a stored value records nothing but a wait. It is then no offset, and binds the connector to
-    /// no server, slot or mode.
-    pub(super) fn is_all_of(members: &Map<String, Value>) -> bool {
-        Self::decode(members).is_some() && Mode::of_offset(members).is_none()
-    }
-
-    fn decode(members: &Map<String, Value>) -> Option<Self> {
-        // An operator may have made an offset of the record by adding an LSN.
-        if members.contains_key("lsn") || members.contains_key("lsn_proc") {
-            return None;
-        }
-        serde_json::from_str(members.get(MEMBER)?.as_str()?).ok()
-    }
 }
 
 impl OffsetStore {
-    /// The record that the connector has waited for its tables to be created, if
-    /// [`OffsetStore::load`] has read one.
-    pub(crate) fn loaded_table_wait(&self) -> Option<TableWait> {
-        self.loaded.as_ref().and_then(TableWait::decode)
-    }
-
     /// Stores `wait`, unless the connector has an offset. The caller must hold the slot's setup lock.
     pub(crate) async fn begin_table_wait(&mut self, mut wait: TableWait) -> Result<(), Failure> {
         if self.load().await?.is_some() {
             return Ok(());
         }
-        if let Some(earlier) = self.loaded_table_wait()
+        if let Some(earlier) = self.loaded().and_then(Offset::table_wait)
             && earlier.has_database_of(&wait)
         {
             if wait.had_tables {
@@ -81,10 +51,12 @@ impl OffsetStore {
             wait.newest_oid = earlier.newest_oid;
         }
         // Debezium and earlier releases read this as an unfinished snapshot.
-        let mut members = encode_unfinished_snapshot(&OffsetMetadata::default()).into_members();
-        wait.add_to_offset(&mut members);
-        self.write(Some(members.clone().into())).await?;
-        self.loaded = Some(members);
+        let draft = codec::encode_unfinished_snapshot(Metadata {
+            table_wait: Some(wait),
+            ..Metadata::default()
+        });
+        self.backend.write(Some(draft.clone())).await?;
+        self.loaded = Some(Box::new(codec::decode(draft.into_members())));
         Ok(())
     }
 }
@@ -116,22 +88,6 @@ mod tests {
             (wait("8", "shop", "a"), &[101], false),
         ] {
             assert_eq!(stored.is_for(&now, selected), expected, "{now:?}");
-        }
-    }
-
-    #[test]
-    fn the_stored_form_is_no_offset_until_it_has_an_identity_or_an_lsn() {
-        let mut members = Map::new();
-        wait("7", "shop", "a").add_to_offset(&mut members);
-        assert_eq!(
-            members[MEMBER],
-            r#"{"system_id":"7","database":"shop","lists":[[],[],["a"],[]],"newest_oid":100}"#
-        );
-        assert!(TableWait::is_all_of(&members));
-        for name in ["walpost_system_id", "lsn", "lsn_proc", MEMBER] {
-            let mut members = members.clone();
-            members.insert(name.to_owned(), json!("7"));
-            assert!(!TableWait::is_all_of(&members), "{name}");
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use super::draft::Draft;
 use super::kafka::KafkaStore;
-use super::{Backend, OffsetStore, Partial, TablesReceipt, value};
+use super::{Backend, Metadata, OffsetStore, Partial, TablesReceipt, codec};
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::producer::PositionRecord;
@@ -28,7 +28,7 @@ impl OffsetStore {
         at: ResumePoint,
         partial: Option<Partial>,
     ) -> Result<PositionRecord, Failure> {
-        let draft = value::encode(at, partial, &self.metadata);
+        let draft = self.state.encode(at, partial);
         Ok(self.topic_store()?.record(draft.into_bytes(), Some(at)))
     }
 
@@ -62,7 +62,7 @@ impl OffsetStore {
         at: ResumePoint,
         partial: Option<Partial>,
     ) -> Result<OffsetRecords, Failure> {
-        let draft = value::encode(at, partial, &self.metadata);
+        let draft = self.state.encode(at, partial);
         self.topic_store()?.records(draft, Some(at))
     }
 
@@ -95,9 +95,11 @@ impl OffsetStore {
     }
 
     fn stopped_offset(&self, at: ResumePoint, partial: Option<Partial>, behind: Partial) -> Draft {
-        let mut draft = value::encode(at, partial, &self.metadata);
-        value::add_poison_position(&mut draft.members, behind);
-        draft
+        let metadata = Metadata {
+            stopped_behind: Some(behind),
+            ..self.state.for_stream(at, partial)
+        };
+        codec::encode(at, partial, metadata)
     }
 
     fn topic_store(&self) -> Result<&KafkaStore, Failure> {

@@ -29,7 +29,7 @@ use crate::config::OffsetStorage;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Awaited, ConcernKind};
 use crate::offset::{
-    Decision, Doubt, Mode, OffsetIdentity, OffsetStore, OwnTables, Policy, SlotFacts,
+    Decision, Doubt, Mode, Offset, OffsetIdentity, OffsetStore, OwnTables, Policy, SlotFacts,
     SnapshotState, StoredOffset, decide_in_mode,
 };
 use crate::postgres::{ServerIdentity, Session};
@@ -398,16 +398,18 @@ async fn load_and_decide(
     store.identify(identity(connector, &server));
     store.recall(context.ownership.clone(), stored.as_ref());
     upgrade_listing(store, &context.ownership);
-    let horizon = stored.as_ref().map(|_| store.loaded_horizon());
+    let horizon = stored.as_ref().and(store.loaded()).map(Offset::horizon);
     let mut facts =
         StartupFacts::new(connector, stored, horizon.unwrap_or_default(), slot, server).await?;
     facts.inheritance = inheritance;
-    facts.snapshots = store.loaded_snapshots();
+    if let Some(loaded) = store.loaded() {
+        facts.snapshots = loaded.metadata.snapshots.clone();
+        facts.publications = loaded.metadata.publications.clone();
+    }
     facts.other_offsets = store.loaded_others().to_vec();
     let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
     wal_check::on_start(context, session, store, &mut facts, lock, &mut replication).await?;
     store.set_publication(&connector.publication.name);
-    facts.publications = store.loaded_publications();
     if let Some(options) = context.recover_once {
         facts
             .verify_publication_switch(connector, session, SwitchCheck::Recovery(options))
@@ -424,7 +426,7 @@ async fn load_and_decide(
     store.track_horizon(context.observers.horizon.clone());
     if !held {
         facts.verify(connector)?;
-        let wait = store.loaded_table_wait();
+        let wait = store.loaded().and_then(Offset::table_wait);
         facts.has_waited = has_waited_for_tables(session, connector, &facts.server, wait).await?;
         if needs_publication_probe(context, learned, session, &facts).await? {
             facts.probe_publication(connector, session).await?;

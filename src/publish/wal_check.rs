@@ -9,7 +9,7 @@ use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::comparison::recovery::StartupFacts;
 use crate::config::internal::SourceConnector;
-use crate::offset::{DecodingOptions, OffsetStore, Policy, SlotFate, WalEvidence};
+use crate::offset::{DecodingOptions, Offset, OffsetStore, Policy, SlotFate, WalEvidence};
 use crate::postgres::Session;
 use crate::source::{ProbedSlot, Replication, SetupLock, WalReplay};
 
@@ -27,7 +27,7 @@ pub(super) async fn on_start(
     idle: &mut Option<Replication>,
 ) -> Result<(), Failure> {
     let connector = &context.connector;
-    facts.wal_evidence = store.loaded_wal_evidence();
+    facts.wal_evidence = store.loaded().and_then(Offset::wal_evidence);
     if facts.needs_wal_check(connector) {
         let slot = &connector.slot.name;
         if lock.is_none() {

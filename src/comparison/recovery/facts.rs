@@ -12,7 +12,7 @@ use crate::common::xid::FullXid;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
-    Decision, Doubt, DriftMark, ExistingRows, Gap, Horizon, Mode, OffsetStore, OtherOffset,
+    Decision, Doubt, DriftMark, ExistingRows, Gap, Horizon, Mode, Offset, OffsetStore, OtherOffset,
     Ownership, Policy, PublicationNames, ServerFacts, SlotFacts, SlotFate, SnapshotMembers,
     SnapshotState, StoredOffset, WalEvidence, decide_in_mode, decide_with_other_wal,
     decide_without_publication, find_gap, verify_takeover,
@@ -140,20 +140,22 @@ impl StartupFacts {
         let server = Server::new(session).identify(&connector.database).await?;
         let slot = ReplicationSlot::of(session, connector).state().await?;
         let mut inheritance = Inheritance::default();
-        let mut horizon = Horizon::default();
         if let Some(store) = &mut store {
             let slot = slot.as_ref();
             inheritance =
                 Inheritance::load(session, connector, store, &mut stored, slot, &server).await?;
-            horizon = store.loaded_horizon();
         }
-        let wal_evidence = store.as_ref().and_then(OffsetStore::loaded_wal_evidence);
-        let drift = store.as_ref().and_then(OffsetStore::loaded_drift);
-        let routing = store.as_ref().and_then(OffsetStore::loaded_routing);
-        let wait = store.as_ref().and_then(OffsetStore::loaded_table_wait);
-        let other_offsets = store.as_ref().map(|it| it.loaded_others().to_vec());
-        let publications = store.as_ref().map(OffsetStore::loaded_publications);
-        let snapshots = store.map(|it| it.loaded_snapshots()).unwrap_or_default();
+        let loaded = store.as_ref().and_then(OffsetStore::loaded);
+        let horizon = loaded.map(Offset::horizon).unwrap_or_default();
+        let wal_evidence = loaded.and_then(Offset::wal_evidence);
+        let drift = loaded.and_then(|it| it.metadata.drift.clone());
+        let routing = loaded.map(|it| it.metadata.stamp.routing);
+        let wait = loaded.and_then(Offset::table_wait);
+        let publications = loaded.map(|it| it.metadata.publications.clone());
+        let snapshots = loaded
+            .map(|it| it.metadata.snapshots.clone())
+            .unwrap_or_default();
+        let other_offsets = store.map(|it| it.loaded_others().to_vec());
         let facts = Self::new(connector, stored, horizon, slot, server).await?;
         Ok(Self {
             has_waited: has_waited_for_tables(session, connector, &facts.server, wait).await?,

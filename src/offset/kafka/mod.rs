@@ -10,12 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use search::Search;
 
+use super::codec;
 use super::draft::Draft;
 use super::others::{ReadScope, StoreContents};
 use super::split::Splitter;
-use super::table_wait::TableWait;
 use super::transaction::OffsetRecords;
-use super::value;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -131,8 +130,8 @@ impl KafkaStore {
         Self {
             connector: connector.to_owned(),
             topic_prefix: topic_prefix.to_owned(),
-            key: value::key(connector, topic_prefix),
-            tables_key: value::tables_key(connector, topic_prefix),
+            key: codec::key(connector, topic_prefix),
+            tables_key: codec::tables_key(connector, topic_prefix),
             splitter: Mutex::new(Splitter::new()),
             record_limit: BATCH_BYTES,
             producer: OnceLock::new(),
@@ -164,7 +163,7 @@ impl KafkaStore {
         let has_offset = primary
             .own
             .as_ref()
-            .is_some_and(|own| !TableWait::is_all_of(&own.members));
+            .is_some_and(|own| !codec::is_only_table_wait(&own.members));
         let Some(fallback) = self.fallback.as_ref().filter(|_| !has_offset) else {
             return Ok(primary);
         };
@@ -333,7 +332,7 @@ impl KafkaStore {
         let mut keys = self.search(location, |it| it.keys_of_connector()).await?;
         keys.retain(|key| all_prefixes || *key == self.key || *key == self.tables_key);
         // Offset records go first, so that a crash leaves none without its tables record.
-        keys.sort_by_key(|key| value::decode_key(key).is_none());
+        keys.sort_by_key(|key| codec::decode_key(key).is_none());
         if keys.is_empty() {
             return Ok(());
         }

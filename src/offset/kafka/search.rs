@@ -14,11 +14,10 @@ use crate::common::log::{LogCode, warn};
 use crate::common::losses::REPLACE_OFFSET;
 use crate::config::KafkaProperties;
 use crate::kafka::{IfMissing, ReadEnd, StateReader};
+use crate::offset::codec::names::WORK;
+use crate::offset::codec::{self, KeyMatch};
 use crate::offset::others::{FoundOffset, ReadScope, StoreContents};
-use crate::offset::snapshots::WORK;
 use crate::offset::split::{self, Reference, TablesRecord};
-use crate::offset::table_wait::TableWait;
-use crate::offset::value::{self, KeyMatch};
 
 pub(super) struct Search {
     pub(super) properties: KafkaProperties,
@@ -30,7 +29,7 @@ pub(super) struct Search {
 
 impl Search {
     pub(super) fn read(&self, scope: ReadScope) -> Result<StoreContents, Failure> {
-        let key = value::key(&self.connector, &self.topic_prefix);
+        let key = codec::key(&self.connector, &self.topic_prefix);
         let mut reader = self.open(self.end)?;
         let mut seen = NewestRecords::default();
         reader.search(&key, &mut |record| self.note(record, &mut seen))?;
@@ -43,7 +42,7 @@ impl Search {
             ReadScope::Own => false,
             ReadScope::Start => own
                 .as_ref()
-                .is_none_or(|own| TableWait::is_all_of(&own.members)),
+                .is_none_or(|own| codec::is_only_table_wait(&own.members)),
             ReadScope::All => true,
         };
         let mut others = BTreeMap::new();
@@ -84,7 +83,7 @@ impl Search {
     }
 
     fn match_key(&self, key: &[u8]) -> KeyMatch {
-        value::match_key(Some(key), &self.connector, &self.topic_prefix)
+        codec::match_key(Some(key), &self.connector, &self.topic_prefix)
     }
 
     /// Remembers a record if walpost may need it. Returns whether it has the connector's own key.
@@ -93,9 +92,9 @@ impl Search {
         let matched = self.match_key(key);
         match matched {
             // A key that was written by hand may have other whitespace.
-            KeyMatch::Ours => seen.add(value::key(&self.connector, &self.topic_prefix), record),
+            KeyMatch::Ours => seen.add(codec::key(&self.connector, &self.topic_prefix), record),
             // Connect's other connectors can have very many keys.
-            KeyMatch::Other if !value::may_be_key_of_walpost(key) => {}
+            KeyMatch::Other if !codec::may_be_key_of_walpost(key) => {}
             KeyMatch::Other | KeyMatch::OtherPrefix => seen.add(key.to_vec(), record),
             KeyMatch::Malformed => warn!(
                 LogCode::StorageRecordInvalid,
@@ -128,7 +127,7 @@ impl Search {
         let Some(reference) = Reference::of(&members) else {
             return Ok(FoundOffset::whole(members));
         };
-        let key = value::tables_key(&self.connector, &self.topic_prefix);
+        let key = codec::tables_key(&self.connector, &self.topic_prefix);
         let tables = match seen
             .value(&key, reader)
             .and_then(|it| reference.resolve(it))
@@ -174,10 +173,10 @@ fn other_offset(
     seen: &NewestRecords,
     reader: &StateReader,
 ) -> Option<(String, FoundOffset)> {
-    let (connector, topic_prefix) = value::decode_key(key)?;
+    let (connector, topic_prefix) = codec::decode_key(key)?;
     let members = serde_json::from_slice(seen.value(key, reader)?).ok()?;
     let offset = if Reference::of(&members).is_some() {
-        let tables_key = value::tables_key(&connector, &topic_prefix);
+        let tables_key = codec::tables_key(&connector, &topic_prefix);
         let tables = seen.value(&tables_key, reader);
         join(members, tables.and_then(TablesRecord::decode))
     } else {

@@ -132,7 +132,7 @@ async fn a_value_that_is_no_object_is_a_gap() {
         .set("bootstrap.servers", mock.bootstrap_servers())
         .create()
         .unwrap();
-    let key = value::key("c", "p");
+    let key = codec::key("c", "p");
     producer
         .send(BaseRecord::to("offsets").key(&key).payload("[1]"))
         .unwrap();

@@ -3,8 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use serde_json::{Map, Value};
-
 use super::{CommitStamp, DecodingOptions, SeenCommits, WalEvidence};
 use crate::common::lsn::Lsn;
 
@@ -46,7 +44,7 @@ impl EvidenceLog {
         self.reset(Some(replayed));
     }
 
-    fn newest(&self) -> Option<WalEvidence> {
+    pub(in crate::offset) fn newest(&self) -> Option<WalEvidence> {
         let state = self.lock();
         let &(at, seen) = state.points.back()?;
         let options = state.options.clone();
@@ -92,31 +90,21 @@ impl EvidenceLog {
         }
     }
 
-    /// Adds the evidence to the offset at `at`, which includes a part of the transaction
+    /// Returns the evidence for the offset at `at`, which includes a part of the transaction
     /// `partial_xid`. Forgets earlier points.
-    pub(in crate::offset) fn add_to_offset(
+    pub(in crate::offset) fn advance_to(
         &self,
-        members: &mut Map<String, Value>,
         at: Lsn,
         partial_xid: Option<u32>,
-    ) {
+    ) -> Option<WalEvidence> {
         let at = at.as_u64();
         let mut state = self.lock();
         let earlier = state.points.partition_point(|(lsn, _)| *lsn < at);
         state.points.drain(..earlier);
-        let Some(&(_, mut seen)) = state.points.front().filter(|(lsn, _)| *lsn == at) else {
-            return;
-        };
+        let &(_, mut seen) = state.points.front().filter(|(lsn, _)| *lsn == at)?;
         seen.partial = seen.partial.filter(|(xid, _)| Some(*xid) == partial_xid);
         let options = state.options.clone();
-        WalEvidence { at, seen, options }.add_to(members);
-    }
-
-    /// Adds the newest evidence to the offset of an unfinished snapshot, which has no LSN.
-    pub(in crate::offset) fn add_to_unfinished_offset(&self, members: &mut Map<String, Value>) {
-        if let Some(evidence) = self.newest() {
-            evidence.add_to(members);
-        }
+        Some(WalEvidence { at, seen, options })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

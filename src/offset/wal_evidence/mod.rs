@@ -15,14 +15,10 @@ mod tests;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 pub(crate) use self::log::EvidenceLog;
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
-
-/// Its value is a [`WalEvidence`] as JSON text, since Connect allows only primitive values.
-pub(super) const MEMBER: &str = "walpost_wal";
 
 /// Identifies a commit, or a non-transactional logical message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,21 +95,6 @@ pub(crate) struct WalEvidence {
 }
 
 impl WalEvidence {
-    /// `None` unless the offset at `at` has valid evidence for that LSN.
-    pub(super) fn recalled(members: &Map<String, Value>, at: Lsn) -> Option<Self> {
-        Self::decode(members).filter(|evidence| evidence.at == at.as_u64())
-    }
-
-    pub(super) fn decode(members: &Map<String, Value>) -> Option<Self> {
-        serde_json::from_str(members.get(MEMBER)?.as_str()?).ok()
-    }
-
-    fn add_to(&self, members: &mut Map<String, Value>) {
-        if let Ok(text) = serde_json::to_string(self) {
-            members.insert(MEMBER.to_owned(), text.into());
-        }
-    }
-
     /// The LSN that a replay must reach.
     pub(crate) fn end(&self) -> u64 {
         match self.seen.partial {

@@ -1,7 +1,9 @@
 use fastrand::Rng;
+use serde_json::json;
 
 use super::log::MAX_POINTS;
 use super::*;
+use crate::offset::codec;
 
 fn lsn(raw: u64) -> Lsn {
     Lsn::new(raw).unwrap()
@@ -15,9 +17,13 @@ fn options(publication: u8) -> DecodingOptions {
 }
 
 fn stored(log: &EvidenceLog, at: u64, partial_xid: Option<u32>) -> Option<WalEvidence> {
-    let mut members = Map::new();
-    log.add_to_offset(&mut members, lsn(at), partial_xid);
-    WalEvidence::recalled(&members, lsn(at))
+    let evidence = log.advance_to(lsn(at), partial_xid)?;
+    loaded(at, &serde_json::to_string(&evidence).unwrap())
+}
+
+fn loaded(at: u64, member: &str) -> Option<WalEvidence> {
+    let offset = json!({ "lsn": at, "walpost_wal": member });
+    codec::decode(serde_json::from_value(offset).unwrap()).wal_evidence()
 }
 
 /// One commit for each LSN, which is also its transaction id: its publication and its time.
@@ -123,15 +129,13 @@ fn an_alarm_is_raised_exactly_if_the_slot_has_other_commits_than_were_streamed()
 #[test]
 fn the_member_has_its_released_value() {
     let text = r#"{"at":30,"since":10,"last":{"lsn":19,"stamp":3808858755},"partial":[7,{"lsn":40,"stamp":5}],"publication":"p","messages":true,"params":[["origin","none"]]}"#;
-    let members = Map::from_iter([(MEMBER.to_owned(), text.into())]);
-    let evidence = WalEvidence::recalled(&members, lsn(30)).unwrap();
+    let evidence = loaded(30, text).unwrap();
     let message = CommitStamp::of_message(20, b"123456789");
     assert_eq!(evidence.seen.last, Some(message));
     assert_eq!(serde_json::to_string(&evidence).unwrap(), text);
 
-    assert_eq!(WalEvidence::recalled(&members, lsn(31)), None);
-    let damaged = Map::from_iter([(MEMBER.to_owned(), text[..20].into())]);
-    assert_eq!(WalEvidence::recalled(&damaged, lsn(30)), None);
+    assert_eq!(loaded(31, text), None);
+    assert_eq!(loaded(30, &text[..20]), None);
 }
 
 #[test]
@@ -175,9 +179,7 @@ fn a_replay_continues_only_the_evidence_that_it_overlaps() {
         let log = EvidenceLog::default();
         log.reset(Some(evidence(10..20, Some(15), 0)));
         log.extend(replayed);
-        let mut unfinished = Map::new();
-        log.add_to_unfinished_offset(&mut unfinished);
-        assert_eq!(WalEvidence::decode(&unfinished).as_ref(), Some(&expected));
+        assert_eq!(log.newest().as_ref(), Some(&expected));
         assert_eq!(stored(&log, 30, None), Some(expected));
     }
 }

@@ -11,7 +11,7 @@ use crate::common::lsn::Lsn;
 use crate::comparison::recovery::StartupFacts;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::offset::{OffsetStore, Ownership};
+use crate::offset::{Offset, OffsetStore, Ownership};
 use crate::postgres::Session;
 use crate::publish::startup::Prepared;
 use crate::records::{record_shape, route_table};
@@ -74,7 +74,7 @@ pub(in crate::publish) async fn adopt_tables(
                 known.complete_snapshot(table.origin.oid);
             }
         }
-        if let Some(wait) = ready.store.loaded_table_wait()
+        if let Some(wait) = ready.store.loaded().and_then(Offset::table_wait)
             && wait.system_id == ready.server.system_id
             && wait.database == ready.server.database
         {

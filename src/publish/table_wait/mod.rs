@@ -22,7 +22,7 @@ use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, Worker};
 use crate::observability::Awaited;
-use crate::offset::{OffsetStore, TableWait};
+use crate::offset::{Offset, OffsetStore, TableWait};
 use crate::postgres::Session;
 use crate::records::route_table;
 use crate::source::{
@@ -228,7 +228,7 @@ async fn store_wait(
         store.begin_table_wait(wait.clone()).await?;
     }
     lock.release().await?;
-    Ok(store.loaded_table_wait())
+    Ok(store.loaded().and_then(Offset::table_wait))
 }
 
 async fn load_wait(context: &Context) -> Result<Option<TableWait>, Failure> {
@@ -237,5 +237,5 @@ async fn load_wait(context: &Context) -> Result<Option<TableWait>, Failure> {
         return Ok(None);
     };
     store.load().await?;
-    Ok(store.loaded_table_wait())
+    Ok(store.loaded().and_then(Offset::table_wait))
 }

@@ -1,7 +1,9 @@
 use proptest::prelude::*;
+use serde_json::json;
 
 use super::*;
-use crate::offset::Own;
+use crate::common::lsn::{CommitInfo, Lsn};
+use crate::offset::{OffsetIdentity, OffsetState, Own, SnapshotState};
 
 fn lsn(raw: u64) -> Lsn {
     Lsn::new(raw).unwrap()
@@ -65,12 +67,15 @@ fn a_stop_is_read_back_and_changes_nothing_else() {
         lsn: lsn(0x1_0000_0520),
         events: Some(3),
     };
-    let mut members = encode(at, None, &OffsetMetadata::default()).into_members();
-    let before = StoredOffset::decode(&members).unwrap();
-    assert_eq!(decode_poison_position(&members), None);
-    add_poison_position(&mut members, behind);
-    assert_eq!(decode_poison_position(&members), Some(behind));
-    assert_eq!(StoredOffset::decode(&members).unwrap(), before);
+    let before = decode(encode(at, None, Metadata::default()).into_members());
+    assert_eq!(before.metadata.stopped_behind, None);
+    let metadata = Metadata {
+        stopped_behind: Some(behind),
+        ..Metadata::default()
+    };
+    let stopped = decode(encode(at, None, metadata).into_members());
+    assert_eq!(stopped.metadata.stopped_behind, Some(behind));
+    assert_eq!(stopped.stored, before.stored);
 }
 
 #[test]
@@ -82,8 +87,7 @@ fn the_value_is_what_debezium_stores_at_a_commit() {
             time_us: 1_700_000_000_123_456,
         },
     );
-    let text =
-        Value::Object(encode(at, None, &OffsetMetadata::default()).into_members()).to_string();
+    let text = Value::Object(encode(at, None, Metadata::default()).into_members()).to_string();
     assert_eq!(
         text,
         r#"{"lsn_proc":22275400,"messageType":"COMMIT","lsn_commit":22275400,"lsn":22275400,"txId":727,"ts_usec":1700000000123456}"#
@@ -142,10 +146,9 @@ fn snapshots_in_each_state() {
     ] {
         assert_eq!(read(text).snapshot, SnapshotState::Unfinished, "{text}");
     }
-    let ours = StoredOffset::decode(
-        &encode_unfinished_snapshot(&OffsetMetadata::default()).into_members(),
-    )
-    .unwrap();
+    let ours =
+        StoredOffset::decode(&encode_unfinished_snapshot(Metadata::default()).into_members())
+            .unwrap();
     assert_eq!(ours.snapshot, SnapshotState::Unfinished);
     assert_eq!(ours.position, None);
 }
@@ -167,6 +170,86 @@ fn a_value_without_a_position_is_refused() {
     }
 }
 
+fn decoded(value: Value) -> Offset {
+    decode(serde_json::from_value(value).unwrap())
+}
+
+#[test]
+fn the_metadata_has_its_released_names_values_and_order() {
+    let value = json!({
+        "walpost_wal": r#"{"at":30,"since":10,"publication":"b","messages":false}"#,
+        "walpost_system_id": "700",
+        "walpost_timeline": 1,
+        "walpost_slot": "s",
+        "walpost_database": "shop",
+        "walpost_publication": "b",
+        "walpost_previous_publication": "a",
+        "walpost_started_ms": 5,
+        "walpost_routing": u32::MAX,
+        "walpost_transforms": 7,
+        "walpost_snapshot_skipped": true,
+        "walpost_tables": "tables",
+        "walpost_lost_roots": "roots",
+        "walpost_snapshots": "work",
+        "walpost_snapshot_tables": "known",
+        "walpost_source_time_us": 7,
+        "walpost_drift": r#"{"id":"d","since_ms":1,"has_gap":true,"has_skipped_row":true,"doubt":"no_offset"}"#,
+        "walpost_horizon": "horizon",
+        "walpost_stopped_behind": "7 1/520 3",
+        "walpost_table_wait": TABLE_WAIT,
+    });
+    for value in [value, json!({})] {
+        let draft = metadata::encode(Map::new(), decoded(value.clone()).metadata);
+        assert_eq!(json!(draft.into_members()).to_string(), value.to_string());
+    }
+}
+
+#[test]
+fn unknown_and_invalid_members_keep_their_values_and_places() {
+    let with_horizon =
+        |text: &str| json!({"walpost_later": [1], names::HORIZON: text, names::DRIFT: 7, "lsn": 5});
+    let changes = Metadata {
+        horizon: Some("new".to_owned()),
+        ..Metadata::default()
+    };
+    let draft = encode_again(&decoded(with_horizon("old")), changes);
+    assert_eq!(
+        draft.into_bytes(),
+        with_horizon("new").to_string().as_bytes()
+    );
+}
+
+#[test]
+fn an_invalid_mark_still_warns() {
+    let mark = decoded(json!({ names::DRIFT: 7 })).metadata.drift;
+    assert!(mark.unwrap().has_gap);
+}
+
+#[test]
+fn a_missing_or_invalid_time_is_unknown() {
+    for value in [
+        json!({ "ts_usec": 7 }),
+        json!({ names::SOURCE_TIME_US: "7" }),
+        json!({ names::SOURCE_TIME_US: -7 }),
+    ] {
+        assert_eq!(decoded(value).metadata.source_time_us, None);
+    }
+}
+
+const TABLE_WAIT: &str =
+    r#"{"system_id":"7","database":"shop","lists":[[],[],["a"],[]],"newest_oid":100}"#;
+
+#[test]
+fn a_table_wait_is_no_offset_until_it_has_an_identity_or_an_lsn() {
+    let members = Map::from_iter([(names::TABLE_WAIT.to_owned(), TABLE_WAIT.into())]);
+    assert!(is_only_table_wait(&members));
+    for name in ["walpost_system_id", "lsn", "lsn_proc", names::TABLE_WAIT] {
+        let mut members = members.clone();
+        members.insert(name.to_owned(), json!("7"));
+        assert!(!is_only_table_wait(&members), "{name}");
+    }
+}
+
 proptest! {
     #[test]
     fn what_we_store_we_read(raw in 1u64..i64::MAX as u64, xid: u32, time in 0i64.., slot in "[a-z]{1,9}") {
@@ -180,17 +263,17 @@ proptest! {
             ResumePoint::after_commit(lsn(raw), CommitInfo { xid, time_us: time }),
             ResumePoint::idle(lsn(raw)),
         ] {
-            let metadata = OffsetMetadata {
+            let state = OffsetState {
                 identity: Some(identity.clone()),
-                ..OffsetMetadata::default()
+                ..OffsetState::default()
             };
-            metadata.ownership.learn(16_403, Own::Table("größe".to_owned(), "\"a.b".to_owned()));
-            let text = Value::Object(encode(at, None, &metadata).into_members()).to_string();
+            state.ownership.learn(16_403, Own::Table("größe".to_owned(), "\"a.b".to_owned()));
+            let text = Value::Object(state.encode(at, None).into_members()).to_string();
             let offset = read(&text);
             prop_assert_eq!(offset.position, Some(at));
             prop_assert_eq!(offset.partial, None);
             prop_assert_eq!(offset.identity.as_ref(), Some(&identity));
-            prop_assert_eq!(offset.tables, metadata.ownership.all());
+            prop_assert_eq!(offset.tables, state.ownership.all());
             prop_assert_eq!(offset.snapshot, SnapshotState::None);
         }
     }

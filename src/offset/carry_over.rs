@@ -1,0 +1,156 @@
+//! What a new offset keeps of the one that it replaces. No I/O.
+//!
+//! `offsets reset` deletes every member. An heir loads its predecessor's offset with a new stamp, and then
+//! starts as usual.
+//!
+//! | Member | A start, also an heir's | `offsets set` | Either, in another cluster or database |
+//! |---|---|---|---|
+//! | Position | Kept | The operator's | A gap for a start |
+//! | `identity` | This server's | This server's | This server's |
+//! | `wal_evidence` | Kept unless there is a gap | Dropped | Dropped |
+//! | `publications` | Kept, then the configured one is added | Kept | The same |
+//! | `stamp` | New, with the old `has_skipped_snapshot` | Kept (1) | As for a start |
+//! | `tables`, `lost_roots`, `snapshots.known` | Kept | Kept | Dropped |
+//! | `snapshots.work` | Kept | Kept | The same |
+//! | `source_time_us` | Kept | Dropped if the LSN advances | The same |
+//! | `drift` | Kept | Kept; with change events, raised if the LSN advances or the tables are lost | The same |
+//! | `horizon` | Kept | Only what verification needs (1) | Left to the recovery, or dropped |
+//! | `stopped_behind` | Checked, then dropped | Dropped | Dropped |
+//! | `table_wait` | Kept until the snapshot ends | Dropped | The same |
+//! | Unknown members | Kept only while a recovery is unfinished | Dropped | The same |
+//!
+//! (1) If the slot and the timeline are the same too; otherwise as in another cluster.
+//!
+//! An offset that is supplied through the REST API follows `offsets set`, and fills in the members that
+//! would be absent, except for the source time. It brings its own `wal_evidence` and `horizon`, which count
+//! only if it has this server's identity.
+
+use super::draft::Draft;
+use super::lineage::StartStamp;
+use super::source_time::SourceTime;
+use super::{
+    Drift, DriftCause, Horizon, Metadata, Mode, Offset, OffsetIdentity, OffsetState, OwnTables,
+    Ownership, SnapshotLog, StoredOffset, codec, ownership,
+};
+use crate::common::lsn::{Lsn, ResumePoint};
+
+impl Offset {
+    /// The offset as its heir loads it. It needs the heir's `stamp` already, because an interrupted
+    /// recovery stores the loaded members as they are.
+    pub(super) fn inherited(&self, stamp: StartStamp) -> Offset {
+        let changes = Metadata {
+            stamp: StartStamp {
+                has_skipped_snapshot: self.metadata.stamp.has_skipped_snapshot,
+                ..stamp
+            },
+            ..Metadata::default()
+        };
+        codec::decode(codec::encode_again(self, changes).into_members())
+    }
+}
+
+impl OffsetState {
+    /// Continues from the offset that has `stored` and `metadata`, for a start or an operator's change.
+    pub(super) fn recall(
+        &mut self,
+        ownership: Ownership,
+        stored: Option<&StoredOffset>,
+        metadata: Metadata,
+    ) {
+        // Every field is named, so that a new one cannot be forgotten.
+        let Metadata {
+            publications,
+            lost_roots,
+            mut snapshots,
+            source_time_us,
+            drift,
+            // `stored` has these.
+            identity: _,
+            tables: _,
+            // Each start sets these.
+            mode: _,
+            stamp: _,
+            // A start checks these against the server first.
+            wal_evidence: _,
+            horizon: _,
+            stopped_behind: _,
+            table_wait: _,
+        } = metadata;
+        let place = |of: &OffsetIdentity| (of.system_id.clone(), of.database.clone());
+        let here = self.identity.as_ref().map(place);
+        match stored.filter(|stored| stored.identity.as_ref().map(place) == here) {
+            Some(stored) => {
+                ownership.recall(stored.tables.clone());
+                let roots = lost_roots.as_deref().and_then(ownership::decode_roots);
+                ownership.recall_roots(roots.unwrap_or_default());
+            }
+            // The OIDs of another database do not apply.
+            None => {
+                ownership.recall(OwnTables::new());
+                snapshots.known = None;
+            }
+        }
+        let at = stored.and_then(|stored| stored.position);
+        self.ownership = ownership;
+        self.snapshots = SnapshotLog::recalled(snapshots);
+        self.drift = Drift::recalled(drift);
+        self.source_time = SourceTime::recalled(source_time_us, at.map(ResumePoint::lsn));
+        self.publications = publications;
+    }
+
+    /// Encodes the offset that replaces `loaded` for `offsets set`.
+    pub(super) fn set(&mut self, loaded: Option<&Offset>, at: Lsn) -> Draft {
+        self.note_move(loaded, Some(at));
+        if let Some(loaded) = loaded.filter(|loaded| self.has_identity_of(loaded)) {
+            // What is kept lets a verification find the events that the new offset skips.
+            let earlier = loaded.horizon();
+            let horizon = Horizon {
+                checkpoints: earlier.checkpoints,
+                verified: earlier.verified,
+                uncompared: earlier.uncompared,
+                open_cause: earlier.open_cause,
+                routing: earlier.routing,
+                ..Horizon::default()
+            };
+            self.horizon.reset(horizon, None);
+            self.snapshots = SnapshotLog::recalled(loaded.metadata.snapshots.clone());
+        }
+        self.encode(ResumePoint::restored(at, None), None)
+    }
+
+    /// Encodes the valid offset that an operator has `supplied` to replace `loaded`.
+    pub(super) fn put(&mut self, loaded: Option<&Offset>, supplied: Offset) -> Draft {
+        let at = supplied.lsn();
+        self.note_move(loaded, at);
+        // An offset that was read from this server and edited keeps the part of its horizon that holds.
+        if self.has_identity_of(&supplied) {
+            self.horizon.reset(supplied.horizon(), at);
+        }
+        codec::encode_supplied(supplied, self.advance_to(at))
+    }
+
+    /// An operator replaces `loaded` with an offset at `to`, which may skip changes.
+    fn note_move(&mut self, loaded: Option<&Offset>, to: Option<Lsn>) {
+        let Some(loaded) = loaded.filter(|loaded| loaded.stored.is_ok()) else {
+            return;
+        };
+        // An operator's write is no start, so the offset keeps its place among those of its slot.
+        if self.has_identity_of(loaded) {
+            self.stamp = loaded.metadata.stamp;
+        }
+        // An outbox's verification finds the skipped events.
+        if self.mode == Mode::ChangeEvents && to > loaded.lsn() {
+            // A killed run may have published some of the skipped changes, with later times.
+            self.source_time.forget();
+            self.drift.raise(DriftCause::Gap);
+        }
+    }
+
+    fn has_identity_of(&self, offset: &Offset) -> bool {
+        offset.stored.is_ok() && offset.metadata.identity == self.identity
+    }
+}
+
+#[cfg(test)]
+#[path = "carry_over_tests.rs"]
+mod tests;

@@ -1,0 +1,95 @@
+use serde_json::{Map, Value, json};
+
+use super::*;
+
+/// An offset of change events at the LSN 100.
+fn members() -> Map<String, Value> {
+    let value = json!({
+        "lsn": 100,
+        "unknown": 1,
+        "walpost_wal": r#"{"at":100,"since":10,"publication":"p","messages":false}"#,
+        "walpost_changes_system_id": "700",
+        "walpost_changes_timeline": 1,
+        "walpost_changes_slot": "s",
+        "walpost_changes_database": "shop",
+        "walpost_publication": "p",
+        "walpost_started_ms": 5,
+        "walpost_routing": 0,
+        "walpost_tables": r#"[[1,"s","t"]]"#,
+        "walpost_snapshots": "work",
+        "walpost_snapshot_tables": "known",
+        "walpost_source_time_us": 7,
+        "walpost_drift": r#"{"id":"d","since_ms":1,"has_gap":false,"has_skipped_row":true}"#,
+        "walpost_stopped_behind": "7 0/70 1",
+    });
+    serde_json::from_value(value).unwrap()
+}
+
+fn recalled(loaded: &Offset, database: &str) -> OffsetState {
+    let mut state = OffsetState {
+        mode: Mode::ChangeEvents,
+        identity: Some(OffsetIdentity {
+            database: database.to_owned(),
+            ..loaded.metadata.identity.clone().unwrap()
+        }),
+        ..OffsetState::default()
+    };
+    let stored = loaded.stored.as_ref().ok();
+    state.recall(Ownership::default(), stored, loaded.metadata.clone());
+    state
+}
+
+/// The names of the [`members`] that `draft` drops or changes, without their prefix.
+fn changed(draft: Draft) -> String {
+    let new = draft.into_members();
+    let mut old = members();
+    old.retain(|name, value| new.get(name) != Some(value));
+    Vec::from_iter(old.keys().map(|name| name.trim_start_matches("walpost_"))).join(" ")
+}
+
+#[test]
+fn a_set_offset_keeps_what_still_holds() {
+    let loaded = codec::decode(members());
+    for (database, at, expected) in [
+        ("shop", 100, "unknown wal stopped_behind"),
+        ("shop", 99, "lsn unknown wal stopped_behind"),
+        (
+            "shop",
+            101,
+            "lsn unknown wal source_time_us drift stopped_behind",
+        ),
+        (
+            "other",
+            100,
+            "unknown wal changes_database started_ms routing tables snapshot_tables stopped_behind",
+        ),
+    ] {
+        let draft = recalled(&loaded, database).set(Some(&loaded), Lsn::new(at).unwrap());
+        assert_eq!(changed(draft), expected, "{database} {at}");
+    }
+}
+
+#[test]
+fn a_supplied_offset_keeps_its_members_unless_they_mislead() {
+    let loaded = codec::decode(members());
+    for (database, at, expected) in [
+        ("shop", 100, ""),
+        ("shop", 101, "lsn source_time_us drift"),
+        ("other", 100, "wal changes_database"),
+    ] {
+        let mut supplied = members();
+        supplied["lsn"] = at.into();
+        let draft = recalled(&loaded, database).put(Some(&loaded), codec::decode(supplied));
+        assert_eq!(changed(draft), expected, "{database} {at}");
+    }
+}
+
+#[test]
+fn an_heir_changes_only_the_stamp() {
+    let inherited = codec::decode(members()).inherited(StartStamp {
+        started_ms: 6,
+        ..StartStamp::default()
+    });
+    let draft = codec::encode_again(&inherited, Metadata::default());
+    assert_eq!(changed(draft), "started_ms");
+}

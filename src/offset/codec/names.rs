@@ -1,0 +1,48 @@
+//! The names of the members that walpost adds to Debezium's offset. They are a stored format.
+
+use crate::offset::Mode;
+
+// In the order in which they are written. The identity follows `WAL`.
+pub(super) const WAL: &str = "walpost_wal";
+pub(super) const PUBLICATION: &str = "walpost_publication";
+pub(super) const PREVIOUS_PUBLICATION: &str = "walpost_previous_publication";
+pub(super) const STARTED_MS: &str = "walpost_started_ms";
+pub(super) const ROUTING: &str = "walpost_routing";
+pub(super) const TRANSFORMS: &str = "walpost_transforms";
+pub(super) const SNAPSHOT_SKIPPED: &str = "walpost_snapshot_skipped";
+pub(crate) const TABLES: &str = "walpost_tables";
+pub(crate) const LOST_ROOTS: &str = "walpost_lost_roots";
+pub(crate) const WORK: &str = "walpost_snapshots";
+pub(crate) const KNOWN: &str = "walpost_snapshot_tables";
+pub(super) const SOURCE_TIME_US: &str = "walpost_source_time_us";
+pub(super) const DRIFT: &str = "walpost_drift";
+pub(super) const HORIZON: &str = "walpost_horizon";
+pub(super) const STOPPED_BEHIND: &str = "walpost_stopped_behind";
+pub(super) const TABLE_WAIT: &str = "walpost_table_wait";
+
+// Only the two records of a split offset have these; see `split` and `backlog`.
+pub(crate) const WRITTEN_MS: &str = "walpost_tables_ms";
+pub(crate) const COMPRESSED: &str = "walpost_tables_zstd";
+pub(crate) const HASH: &str = "walpost_tables_sha256";
+pub(crate) const BACKLOG: &str = "walpost_snapshots_backlog";
+pub(crate) const CURSOR: &str = "walpost_snapshots_cursor";
+pub(crate) const INSERT_AT: &str = "walpost_snapshots_insert_at";
+
+/// The members for the system identifier, timeline, slot and database. Their names record the mode:
+/// 0.3.0 takes an offset of change events for Debezium's, and so does not apply its default router.
+pub(super) fn identity(mode: Mode) -> [&'static str; 4] {
+    match mode {
+        Mode::Outbox => [
+            "walpost_system_id",
+            "walpost_timeline",
+            "walpost_slot",
+            "walpost_database",
+        ],
+        Mode::ChangeEvents => [
+            "walpost_changes_system_id",
+            "walpost_changes_timeline",
+            "walpost_changes_slot",
+            "walpost_changes_database",
+        ],
+    }
+}

@@ -1,0 +1,104 @@
+//! The state that a connector stores with each offset. No I/O.
+
+use std::sync::Arc;
+
+use super::draft::Draft;
+use super::lineage::StartStamp;
+use super::source_time::SourceTime;
+use super::write_requests::WriteRequests;
+use super::{
+    Drift, EvidenceLog, HorizonTracker, Metadata, Mode, OffsetIdentity, Ownership, Partial,
+    PublicationNames, SnapshotLog, codec,
+};
+use crate::common::lsn::{Lsn, ResumePoint};
+use crate::config::internal::SourceConnector;
+
+/// The live counterpart of [`Metadata`]. The stream is ahead of the stored offset, so several parts keep
+/// a version for each LSN.
+#[derive(Debug, Default)]
+pub(super) struct OffsetState {
+    pub(super) mode: Mode,
+    pub(super) identity: Option<OffsetIdentity>,
+    pub(super) ownership: Ownership,
+    pub(super) horizon: HorizonTracker,
+    pub(super) wal_evidence: EvidenceLog,
+    pub(super) snapshots: SnapshotLog,
+    pub(super) source_time: SourceTime,
+    pub(super) drift: Drift,
+    pub(super) stamp: StartStamp,
+    pub(super) write_requests: WriteRequests,
+    pub(super) publications: PublicationNames,
+}
+
+impl OffsetState {
+    pub(super) fn new(connector: &SourceConnector) -> Self {
+        Self {
+            mode: Mode::of(connector),
+            stamp: StartStamp {
+                routing: connector.recovery.routing_checksum,
+                transforms: Some(connector.recovery.transforms_checksum),
+                ..StartStamp::default()
+            },
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn has_unstored_changes(&self) -> bool {
+        self.ownership.is_owed()
+            || self.write_requests.is_due()
+            || self.horizon.has_unstored_changes()
+            || (self.mode == Mode::ChangeEvents && self.snapshots.has_unstored())
+    }
+
+    /// Encodes the offset at `at`, with the delivered part of the next transaction.
+    pub(super) fn encode(&self, at: ResumePoint, partial: Option<Partial>) -> Draft {
+        codec::encode(at, partial, self.for_stream(at, partial))
+    }
+
+    /// [`OffsetState::advance_to`] for an offset that the stream has reached.
+    pub(super) fn for_stream(&self, at: ResumePoint, partial: Option<Partial>) -> Metadata {
+        let partial_xid = partial.and_then(|partial| partial.xid);
+        Metadata {
+            wal_evidence: self.wal_evidence.advance_to(at.lsn(), partial_xid),
+            ..self.advance_to(Some(at.lsn()))
+        }
+    }
+
+    /// [`OffsetState::advance_to`] for the offset that marks a snapshot as in progress.
+    pub(super) fn for_unfinished_snapshot(&self) -> Metadata {
+        let wal_evidence = match self.mode {
+            Mode::Outbox => None,
+            // Repeating a snapshot does not delete the published rows that a restore has removed.
+            Mode::ChangeEvents => self.wal_evidence.newest(),
+        };
+        Metadata {
+            wal_evidence,
+            ..self.advance_to(None)
+        }
+    }
+
+    /// Returns what holds at the LSN `at`, and forgets earlier versions. The caller must store the result,
+    /// because its changes no longer count as unstored.
+    pub(super) fn advance_to(&self, at: Option<Lsn>) -> Metadata {
+        // First, so that a request never counts as served by an offset that lacks its change.
+        self.write_requests.on_encoded();
+        let mut metadata = Metadata {
+            mode: Some(self.mode),
+            identity: self.identity.clone(),
+            publications: self.publications.clone(),
+            stamp: self.stamp,
+            tables: self.ownership.encode_for_offset(at),
+            lost_roots: self.ownership.encode_roots_for_offset(at).map(Arc::from),
+            ..Metadata::default()
+        };
+        if self.mode == Mode::ChangeEvents {
+            metadata.snapshots = self.snapshots.advance_to(at);
+            metadata.source_time_us = self.source_time.greatest_us();
+        }
+        metadata.drift = self.drift.mark();
+        // The tracker must advance in both modes, or its changes would stay due.
+        let horizon = at.and_then(|at| self.horizon.encode_for_offset(at));
+        metadata.horizon = horizon.filter(|_| self.mode == Mode::Outbox);
+        metadata
+    }
+}
