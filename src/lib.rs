@@ -38,12 +38,13 @@ mod records;
 mod registry;
 pub mod source;
 
-// Layer 4, connectors: the three types, and a source's marking, recovery and verification.
+// Layer 4, connectors: the three types, and a source's start, marking, recovery and verification.
 mod comparison;
 mod mark;
 pub mod publish;
 pub mod reconcile;
 mod sink;
+mod start;
 
 // Layer 5, operations: what an operator asks for, through the CLI or the REST API.
 mod admin;

@@ -3,12 +3,12 @@
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;
-use crate::comparison::recovery::StartupFacts;
 use crate::comparison::{Comparison, LocateRequest, LocatedEvent, Locator, RowState, Target};
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::dry_run::backlog::Backlog;
 use crate::sink::{self, SinkState};
+use crate::start::StartupFacts;
 
 pub(crate) struct Located {
     pub(crate) event: LocatedEvent,

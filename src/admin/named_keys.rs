@@ -8,7 +8,6 @@ use serde_json::value::RawValue;
 
 use crate::common::error::Failure;
 use crate::common::text::counted;
-use crate::comparison::recovery::StartupFacts;
 use crate::config::SnapshotRequest;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::key_list::{KeyColumn, KeyGroup, KeyTerms, NamedKeys, key_from_json};
@@ -17,6 +16,7 @@ use crate::publish::known_in;
 use crate::records::{KeyOverlap, delete_refusal, record_shape, route_table, shares_keys};
 use crate::source::incremental::{Key, KeySpeller, LocatedKey, Plan, Spelling};
 use crate::source::tables::{CapturedTable, CapturedTables, captured_tables};
+use crate::start::StartupFacts;
 
 const NO_ROOT_KEY: &str =
     "it has no usable key that is unique across its partitions; name one partition";

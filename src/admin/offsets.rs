@@ -8,15 +8,15 @@ use super::skipped::SkipCheck;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::comparison::recovery::Inheritance;
 use crate::config::Worker;
 use crate::config::internal::{Connector, SourceConnector};
 use crate::offset::{Doubt, DriftCause, Mode, OffsetStore, Ownership, SnapshotState, StoredOffset};
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, Producer};
-use crate::publish::{identity, producer_options, slot_owner};
+use crate::publish::producer_options;
 use crate::sink;
 use crate::source::{ReplicationSlot, Server, SlotState, may_have_rows};
+use crate::start::{Inheritance, identity, slot_owner};
 
 const KAFKA_TOPIC: &str = "kafka_topic";
 const KAFKA_PARTITION: &str = "kafka_partition";

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use crate::common::error::Failure;
-use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{RecoverOptions, Recovery, StartupFacts, SwitchCheck};
 use crate::config::internal::{Config, SourceConnector};
 use crate::kafka::ReadEnd;
-use crate::offset::Policy;
 use crate::postgres::Session;
 use crate::publish::ownership::resolve_stored_renames;
 use crate::publish::{self, Recovered};
+use crate::start::{Purpose, RecoverOptions, Request, Start, gather, plan_with_probes};
 
 /// Closes the gap of a stopped source, and stores the offset from which it continues.
 pub(crate) async fn recover(
@@ -29,29 +27,14 @@ pub(crate) async fn dry_run(
 ) -> Result<Recovered, Failure> {
     let configured = config.single_source("recover")?;
     let (session, connector) = connect(config, configured, "recover").await?;
-    let mut facts = StartupFacts::read(&config.worker, &connector, &session).await?;
-    publish::slot_owner::verify(&session, &connector, &facts).await?;
-    facts
-        .check_wal_preferring_copy(&connector, &session)
-        .await?;
-    facts
-        .verify_publication_switch(&connector, &session, SwitchCheck::Recovery(options))
-        .await?;
-    facts.verify(&connector)?;
-    facts.probe_publication(&connector, &session).await?;
-    let late_tables = LateTables::stored(&connector, &facts);
-    let policy = Policy::for_source(&connector);
-    let decision = facts.decide(&policy);
-    let recovery = Recovery::plan(
-        &session,
-        &facts,
-        &policy,
-        &decision,
-        &late_tables,
-        Some(options),
-    )
-    .await?;
-    let recovery = recovery.ok_or_else(|| Failure::internal("no recovery was planned"))?;
+    let purpose = Purpose::DryRecovery(options);
+    let facts = gather(&config.worker, &connector, &session, purpose).await?;
+    let late_tables = facts.late_tables(&connector);
+    let request = Request::dry_run(&connector, Some(options));
+    let plan = plan_with_probes(&session, &facts, &request, &late_tables).await?;
+    let Start::Recover(recovery) = plan.start else {
+        return Err(Failure::internal("no recovery was planned"));
+    };
     recovery.dry_run(&session, &late_tables).await
 }
 

@@ -11,13 +11,13 @@ use super::newer_records::{Conflicts, NewerRecords};
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot, repair};
 use crate::common::error::Failure;
-use crate::comparison::recovery::StartupFacts;
 use crate::comparison::{Comparison, Refusal, id_header, plan_resend};
 use crate::config::Worker;
 use crate::config::internal::{Config, SourceConnector};
 use crate::dry_run::backlog::Backlog;
 use crate::postgres::Session;
 use crate::source::{ReplicationSlot, SetupLock};
+use crate::start::StartupFacts;
 
 /// The most ids that an error lists for each reason.
 const SHOWN_IDS: usize = 20;

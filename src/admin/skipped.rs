@@ -3,14 +3,14 @@
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
-use crate::comparison::recovery::StartupFacts;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
-    Decision, Gap, MUST_VERIFY, Mode, Offset, OffsetStore, Policy, SlotFate, SnapshotState,
+    Decision, Gap, MUST_VERIFY, Mode, OffsetStore, Policy, SlotFate, SnapshotState,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::SlotState;
+use crate::start::{Gatherer, Inheritance, Purpose, StartupFacts};
 
 /// The facts from before a change. The change does not depend on them, since it is also the remedy for
 /// an offset that cannot be read.
@@ -35,11 +35,13 @@ impl SkipCheck {
     ) -> Self {
         let reading = async {
             let stored = store.load_to_replace().await?;
-            let horizon = store.loaded().map(Offset::horizon).unwrap_or_default();
-            let mut facts = StartupFacts::new(connector, stored, horizon, slot, server).await?;
-            facts.wal_evidence = store.loaded().and_then(Offset::wal_evidence);
+            let inheritance = Inheritance::default();
+            let mut facts =
+                StartupFacts::new(connector, Some(store), stored, inheritance, slot, server)
+                    .await?;
             let pinned = connector.at(session.host());
-            facts.check_wal_preferring_copy(&pinned, session).await?;
+            let gatherer = Gatherer::new(session, Purpose::ChangeOffset);
+            gatherer.finish(&pinned, &mut facts).await?;
             Ok(facts)
         };
         Self(reading.await)
@@ -80,9 +82,7 @@ impl SkipCheck {
         let mut facts = self.0?;
         let policy = Policy::for_source(connector);
         let delivered = delivered(&facts, &policy)?;
-        facts.stored = store.load().await?;
-        facts.wal_differs = false;
-        facts.lacks_publication = false;
+        facts.replace_offset(store.load().await?);
         // An outbox has no deletes to miss.
         let replaces_slot = Mode::of(connector) == Mode::ChangeEvents
             && !matches!(facts.gap(&policy)?, (_, SlotFate::Keep(_)));

@@ -14,7 +14,6 @@ use crate::common::log::{LogCode, error};
 use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::common::xid::{FullXid, XidTime};
-use crate::comparison::recovery::StartupFacts;
 use crate::comparison::recovery::horizon::ServerReading;
 use crate::comparison::{
     Comparison, ComparisonReport, Verifier, VerifyRequest, blocked_aggregates, log_progress,
@@ -25,11 +24,11 @@ use crate::config::{SnapshotMode, Worker};
 use crate::offset::{Gap, Own, Policy, RowScope, SlotFate, SnapshotState};
 use crate::postgres::Session;
 use crate::publish::produce::{self, flush, send};
-use crate::publish::slot_owner;
 use crate::records::{Item, Outcome, RecordBuilder, exposed_columns, verify_hidden};
 use crate::registry::Resolver;
 use crate::source::row::Event;
 use crate::source::{OutboxReader, ReplicationSlot, ResolvedTable, SetupLock, TableSummary};
+use crate::start::{Purpose, StartupFacts, gather};
 
 const RESEND_HEADER: &str = "resend";
 
@@ -169,14 +168,10 @@ pub(super) async fn await_snapshot(
     let progress = log_progress(|seconds| info!(seconds, "waiting for the connector to catch up"));
     wait_for_connector(end, confirmed).await?;
     drop(progress);
-    let mut facts = StartupFacts::read(worker, connector, session).await?;
-    if facts.inheritance.predecessor.is_some() {
-        Box::pin(slot_owner::verify(session, connector, &facts)).await?;
-    }
-    if slot_use == SlotUse::IfIdle {
-        facts.check_wal_preferring_copy(connector, session).await?;
-        facts.probe_publication(connector, session).await?;
-    }
+    let purpose = Purpose::VerifyOutbox {
+        may_decode_slot: slot_use == SlotUse::IfIdle,
+    };
+    let mut facts = gather(worker, connector, session, purpose).await?;
     let (gap, fate) = facts.gap(&Policy::for_source(connector))?;
     if matches!(gap, Some(Gap::Foreign { .. })) {
         facts.horizon.forget_transaction_ids();
@@ -186,7 +181,7 @@ pub(super) async fn await_snapshot(
         && SetupLock::is_held(session, &connector.slot.name).await?;
     let pending_from = match &facts.stored {
         Some(stored) if stored.snapshot == SnapshotState::Unfinished => Some(FullXid::ZERO),
-        None if facts.has_waited => Some(FullXid::ZERO),
+        None if facts.has_waited.is_yes() => Some(FullXid::ZERO),
         None if facts.slot.is_none() && connector.snapshot.mode == SnapshotMode::NoData => {
             facts.horizon.scope = RowScope::From(XidTime::MAX);
             None

@@ -15,6 +15,7 @@ use crate::common::lsn::Lsn;
 use crate::config::{LoadRequest, Problem, WorkerPairs, internal};
 use crate::dry_run;
 use crate::dry_run::{PreviewRequest, ShadowRequest};
+use crate::offset::{Decision, Mode, Policy, ServerFacts, SlotFacts, StoredOffset};
 use crate::outbound::credentials;
 use crate::reconcile::{KeyFinding, ReconcileRequest, RunTotals};
 use crate::worker;
@@ -259,6 +260,16 @@ pub async fn reconcile(
     tell: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
     commands::reconcile::reconcile(&config.convert(), request, format, tell).await
+}
+
+/// Decides whether to create the slot, take a snapshot, resume, wait or stop.
+pub fn decide(
+    stored: Option<&StoredOffset>,
+    slot: Option<&SlotFacts>,
+    server: &ServerFacts,
+    policy: &Policy,
+) -> Decision {
+    crate::start::decide_in_mode(stored, slot, server, policy, Mode::Outbox)
 }
 
 #[cfg(test)]

@@ -58,7 +58,6 @@ pub(crate) use units::Selection;
 use units::{ConnectorTables, LeftBehind};
 
 use crate::common::error::Failure;
-use crate::comparison::recovery::StartupFacts;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::{Offsets, TopicReader};
@@ -69,6 +68,7 @@ use crate::postgres::Session;
 use crate::publish::{known_in, queued_tables};
 use crate::records::{record_shape, route_table};
 use crate::source::tables::{captured_tables, changed_keys};
+use crate::start::{Purpose, StartupFacts, gather};
 
 /// How often a table is compared if its definition keeps changing.
 const MAX_ROUNDS: usize = 3;
@@ -104,10 +104,7 @@ impl<'w> Comparison<'w> {
     ) -> Result<Self, Failure> {
         let session = Session::open(&configured.database, "verify").await?;
         let connector = configured.at(session.host());
-        let mut facts = StartupFacts::read(worker, &connector, &session).await?;
-        facts
-            .check_wal_preferring_copy(&connector, &session)
-            .await?;
+        let facts = gather(worker, &connector, &session, Purpose::VerifyChanges).await?;
         verify_streaming(&connector, &facts)?;
         let known = known_in(&facts);
         let has_same_tables = known.has_lists_of(&connector);
@@ -123,7 +120,7 @@ impl<'w> Comparison<'w> {
             has_same_tables,
             has_same_rules,
             marked: known.marked().into_values().collect(),
-            doubt: facts.drift.as_ref().and_then(|mark| mark.doubt),
+            doubt: facts.stored_doubt(),
             mark: facts.drift.map(|mark| mark.id),
         })
     }

@@ -20,12 +20,12 @@ use super::{Comparison, waits};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::comparison::log_reading;
-use crate::comparison::recovery::StartupFacts;
 use crate::kafka::{Offsets, ScannedPartition};
 use crate::postgres::Session;
 use crate::records::{record_shape, route_table};
 use crate::source::ReplicationSlot;
 use crate::source::tables::{CapturedTable, captured_tables};
+use crate::start::StartupFacts;
 
 /// Runs blocking work on another thread.
 pub(super) fn blocking<T: Send + 'static>(

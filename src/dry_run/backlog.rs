@@ -14,7 +14,6 @@ use super::{Prediction, Router, poison_reason};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::Record;
-use crate::comparison::recovery::StartupFacts;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::{Inspector, Leaders, missing_key_advice};
@@ -26,6 +25,7 @@ use crate::records::route_table;
 use crate::registry::is_unregistered_schema;
 use crate::source::row::{Details, Event};
 use crate::source::{Server, SnapshotReader, TemporaryStream};
+use crate::start::StartupFacts;
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 const MAX_SNAPSHOT_ROWS: u64 = 100_000;

@@ -1,13 +1,9 @@
-//! The part of the startup decision that says whether Kafka may lack the rows that exist already.
+//! The stored reasons why Kafka may lack the rows that exist already.
 //!
 //! A missing offset does not show that nothing is owed: the slot may have been created by hand, or the offset
 //! deleted during a snapshot, or lost with all topics.
 
 use serde::{Deserialize, Serialize};
-
-use super::{Decision, SnapshotState};
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
 
 /// Why nothing shows that Kafka has the rows that precede the stream. The names are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,81 +65,5 @@ impl Doubt {
             self.cause(),
             Self::SNAPSHOT
         )
-    }
-}
-
-/// What a connector's file says about the rows that exist already.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ExistingRows {
-    /// It asks for a snapshot or for verification.
-    are_wanted: bool,
-    /// It sets `snapshot.existing.slot`, so the operator expects a slot without an offset.
-    expects_slot: bool,
-    /// It hides values of change events by name.
-    has_hiding_rules: bool,
-}
-
-impl ExistingRows {
-    pub(crate) fn of(connector: &SourceConnector) -> Self {
-        Self {
-            are_wanted: connector.snapshot.mode != SnapshotMode::NoData
-                || connector.recovery.verify_interval.is_some(),
-            expects_slot: connector.expects_existing_slot,
-            has_hiding_rules: connector.hides_by_name(),
-        }
-    }
-}
-
-impl Decision {
-    /// The doubt that this start raises if the tables have rows. `stored` is `None` without an offset.
-    pub(crate) fn doubt(&self, stored: Option<SnapshotState>, rows: ExistingRows) -> Option<Doubt> {
-        match (self, stored) {
-            (Decision::Adopt { .. }, None) if rows.are_wanted && !rows.expects_slot => {
-                if rows.has_hiding_rules {
-                    Some(Doubt::UnknownRules)
-                } else {
-                    Some(Doubt::NoOffset)
-                }
-            }
-            (
-                Decision::Adopt { .. } | Decision::Create { snapshot: false },
-                Some(SnapshotState::Unfinished),
-            ) => Some(Doubt::AbandonedSnapshot),
-            _ => None,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::common::lsn::{Lsn, ResumePoint};
-
-    #[test]
-    fn only_a_start_that_leaves_out_wanted_rows_raises_a_doubt() {
-        let adopt = Decision::Adopt {
-            at: ResumePoint::slot_start(Lsn::MIN),
-        };
-        let create = Decision::Create { snapshot: false };
-        let snapshot = Decision::Create { snapshot: true };
-        let unfinished = Some(SnapshotState::Unfinished);
-        let abandoned = Some(Doubt::AbandonedSnapshot);
-        for (decision, stored, are_wanted, expects_slot, expected) in [
-            (&adopt, None, true, false, Some(Doubt::NoOffset)),
-            (&adopt, None, true, true, None),
-            (&adopt, None, false, false, None),
-            (&create, None, true, false, None),
-            (&adopt, unfinished, false, true, abandoned),
-            (&create, unfinished, false, false, abandoned),
-            (&snapshot, unfinished, true, false, None),
-        ] {
-            let rows = ExistingRows {
-                are_wanted,
-                expects_slot,
-                has_hiding_rules: false,
-            };
-            let doubt = decision.doubt(stored, rows);
-            assert_eq!(doubt, expected, "{decision:?} {stored:?} {rows:?}");
-        }
     }
 }

@@ -1,7 +1,6 @@
 //! The stored offset, from which a connector resumes after a restart.
 //!
-//! This module owns the offset stores and the startup decision. It never touches Kafka's data
-//! topics or the slot.
+//! This module owns the offset stores. It never touches Kafka's data topics or the slot.
 //!
 //! `value` lists what an offset contains, and `codec` has its stored form. `state` is what a running
 //! connector will store next, `carry_over` initializes it from the last offset, and `backend` reads and writes.
@@ -10,6 +9,7 @@ mod backend;
 mod backlog;
 mod carry_over;
 mod codec;
+mod decision;
 mod doubt;
 mod draft;
 mod drift;
@@ -26,10 +26,8 @@ mod publication_names;
 mod snapshots;
 mod source_time;
 mod split;
-mod startup;
 mod state;
 mod table_wait;
-mod takeover;
 mod transaction;
 mod value;
 mod wal_evidence;
@@ -41,7 +39,8 @@ use std::time::Duration;
 
 use backend::Backend;
 pub(crate) use backlog::Backlog;
-pub(crate) use doubt::{Doubt, ExistingRows};
+pub use decision::{Decision, Policy, ServerFacts, SlotFacts, SlotFate};
+pub(crate) use doubt::Doubt;
 use draft::Draft;
 pub(crate) use drift::{Drift, DriftCause, DriftMark};
 use file::FileStore;
@@ -65,13 +64,8 @@ use source_time::SourceTime;
 pub(crate) use split::TablesReceipt;
 #[cfg(feature = "fuzzing")]
 pub use split::check_tables_record;
-pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
-pub(crate) use startup::{
-    decide_in_mode, decide_with_other_wal, decide_without_publication, find_gap,
-};
 use state::OffsetState;
 pub(crate) use table_wait::TableWait;
-pub(crate) use takeover::verify_takeover;
 use value::Metadata;
 pub(crate) use value::Offset;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
@@ -85,6 +79,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::losses::REPLACE_OFFSET;
 use crate::common::lsn::{Lsn, ResumePoint};
+pub use crate::compat::functions::decide;
 use crate::config::internal::SourceConnector;
 use crate::config::{OffsetStorage, Worker};
 use crate::producer::{Committed, Delivered};

@@ -13,7 +13,7 @@ use super::observers::ObserverTasks;
 use super::pipeline::EventSource as _;
 use super::retry::Reason;
 use super::slot_reader::SlotReader;
-use super::startup::{Prepared, Start, prepare};
+use super::startup::{Prepared, prepare};
 use super::stream::RunningStream;
 use super::table_wait::{self, deleted_rows};
 use super::{
@@ -40,6 +40,7 @@ use crate::source::{
     CreatedSlot, Foreign, ProtocolSwitch, Replication, ReplicationSlot, SlotState, StartOptions,
     check_snapshot,
 };
+use crate::start::Start;
 
 /// How an attempt has ended.
 pub(super) enum AttemptEnd {

@@ -5,39 +5,13 @@ use std::time::{Duration, Instant};
 
 use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
-use crate::comparison::recovery::StartupFacts;
 use crate::observability::{ConcernKind, LossCause, Telemetry};
-use crate::offset::{Decision, Doubt, DriftCause, OffsetStore, Policy, SlotFate};
+use crate::offset::{Doubt, DriftCause, OffsetStore};
 use crate::publish::requests::SnapshotReceipt;
 
 const GAP: &str =
     "deletes may be missing, because the connector has continued after a gap in its changes";
 const SKIPPED_ROW: &str = "a row was skipped (errors.tolerance=all)";
-
-/// Reports the stored mark, and raises it if the attempt begins by passing a gap.
-pub(super) fn on_start(
-    store: &OffsetStore,
-    telemetry: &Telemetry,
-    facts: &StartupFacts,
-    (policy, decision): (&Policy, &Decision),
-) {
-    let has_gap = facts.gap(policy).is_ok_and(|(gap, _)| gap.is_some());
-    let was_in_snapshot = facts.has_unfinished_snapshot();
-    let passes_gap = match decision {
-        Decision::Stop(_) | Decision::Wait { .. } | Decision::Done => false,
-        _ if facts.inheritance.has_missed_changes || facts.wal_differs => true,
-        // The slot has the deletes of the rows that an unfinished snapshot has published.
-        Decision::SnapshotAgain {
-            slot: SlotFate::Keep(_),
-            ..
-        } => has_gap && !was_in_snapshot,
-        _ => has_gap || was_in_snapshot,
-    };
-    if passes_gap {
-        raise(store, telemetry, DriftCause::Gap);
-    }
-    report(store, telemetry);
-}
 
 /// Does nothing for an outbox.
 pub(super) fn raise(store: &OffsetStore, telemetry: &Telemetry, cause: DriftCause) {
@@ -103,7 +77,7 @@ pub(super) fn clear(
     receipt
 }
 
-fn report(store: &OffsetStore, telemetry: &Telemetry) {
+pub(super) fn report(store: &OffsetStore, telemetry: &Telemetry) {
     let mark = store.drift().mark().unwrap_or_default();
     let age_ms = u64::try_from(wall_clock_ms() - mark.since_ms).unwrap_or(0);
     let now = Instant::now();

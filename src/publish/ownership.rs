@@ -4,10 +4,8 @@ use tracing::info;
 
 use super::incremental::{stored_listing, upgrade_listing};
 use super::publication::TableLog;
-use super::startup::identity;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::comparison::recovery::Inheritance;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
@@ -18,6 +16,7 @@ use crate::records::route_table;
 use crate::source::{
     Deselected, Inventory, LastListing, Preflight, ReplicationSlot, Server, follow_outboxes,
 };
+use crate::start::{Inheritance, identity};
 
 /// Updates `ownership` from the catalog and logs renamed tables. Returns the connector with the
 /// current table names.

@@ -25,11 +25,12 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{GapSearch, Recovery, RecoveryCause, WalHistory};
+use crate::comparison::recovery::{GapSearch, WalHistory};
 use crate::comparison::{AbsenceReason, Comparison, ComparisonReport, RowState};
 use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::Session;
 use crate::source::{CreatedSlot, Replication, ReplicationSlot, TableSummary};
+use crate::start::{Recovery, RecoveryCause};
 
 /// A finished recovery, or one that a dry run would make.
 #[derive(Debug)]
@@ -125,7 +126,7 @@ impl<'c> Attempt<'c> {
         let context = &*self.context;
         publication::prepare(context, ready, false).await?;
         ready.sampler.sample(&ready.session).await?;
-        recovery.add_late_tables(&context.observers.horizon);
+        recovery.add_late_tables(context.observers.horizon.current().1);
         ready
             .store
             .prepare_recovery(&recovery.interrupted_horizon());
@@ -180,7 +181,7 @@ impl Recovery {
         late_tables: &LateTables,
     ) -> Result<Recovered, Failure> {
         late_tables.find(session).await?;
-        self.add_late_tables(&late_tables.horizon);
+        self.add_late_tables(late_tables.horizon.current().1);
         let comparing = async {
             let connector = &late_tables.connector;
             let mut comparison = Comparison::open(session, connector, None).await?;

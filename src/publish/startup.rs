@@ -13,7 +13,6 @@ use super::incremental::upgrade_listing;
 use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
-use super::slot_owner::{self, OwnerWarning};
 use super::table_findings::verify_keys;
 use super::table_wait;
 use super::wal_check;
@@ -22,21 +21,22 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::HorizonSampler;
-use crate::comparison::recovery::{
-    Inheritance, Recovery, StartupFacts, SwitchCheck, server_facts, slot_facts,
-};
 use crate::config::OffsetStorage;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Awaited, ConcernKind};
 use crate::offset::{
-    Decision, Doubt, Mode, Offset, OffsetIdentity, OffsetStore, OwnTables, Policy, SlotFacts,
-    SnapshotState, StoredOffset, decide_in_mode,
+    Decision, Doubt, DriftCause, Horizon, Mode, OffsetStore, OwnTables, Policy, SlotFacts,
+    SnapshotState, StoredOffset,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, probe_transport_at_start};
 use crate::source::{
     Catalog, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock, SlotState,
-    has_waited_for_tables,
+};
+use crate::start::slot_owner::OwnerWarning;
+use crate::start::{
+    Gatherer, Inheritance, Purpose, Request, Start, StartupFacts, Step, SwitchCheck,
+    decide_in_mode, identity, plan_with_probes, server_facts, slot_facts,
 };
 
 /// The connections and state that startup hands to the attempt.
@@ -66,21 +66,6 @@ pub(super) struct Prepared {
     pub(super) has_waited: bool,
     /// The cause of the gap between the stored offset and the slot, if there is one.
     pub(super) gap: Option<LogCode>,
-}
-
-/// How an attempt starts.
-pub(super) enum Start {
-    /// As the stored offset and the slot require.
-    Decided(Decision),
-    /// By publishing the rows that Kafka lacks.
-    Recover(Box<Recovery>),
-}
-
-impl Start {
-    /// Whether it streams from the existing slot at once. Otherwise it may publish existing rows first.
-    pub(super) fn streams(&self) -> bool {
-        matches!(self, Start::Decided(decision) if decision.streams())
-    }
 }
 
 /// Connects, runs the checks and decides how to start. Waits as a standby while another process
@@ -342,7 +327,7 @@ struct Observed {
     replication: Option<Replication>,
 }
 
-/// Reads the stored offset and the server's state, and makes the startup decision for `slot`.
+/// Reads the stored offset and the server's state, and plans the start for `slot`.
 async fn load_and_decide(
     context: &Context,
     learned: &mut Learned,
@@ -398,76 +383,68 @@ async fn load_and_decide(
     store.identify(identity(connector, &server));
     store.recall(context.ownership.clone(), stored.as_ref());
     upgrade_listing(store, &context.ownership);
-    let horizon = stored.as_ref().and(store.loaded()).map(Offset::horizon);
     let mut facts =
-        StartupFacts::new(connector, stored, horizon.unwrap_or_default(), slot, server).await?;
-    facts.inheritance = inheritance;
-    if let Some(loaded) = store.loaded() {
-        facts.snapshots = loaded.metadata.snapshots.clone();
-        facts.publications = loaded.metadata.publications.clone();
+        StartupFacts::new(connector, Some(store), stored, inheritance, slot, server).await?;
+    if facts.stored.is_none() {
+        // An interrupted recovery can leave a horizon in the record of a wait for a table.
+        facts.horizon = Horizon::default();
     }
-    facts.other_offsets = store.loaded_others().to_vec();
-    let owner_warnings = slot_owner::verify(session, connector, &facts).await?;
-    wal_check::on_start(context, session, store, &mut facts, lock, &mut replication).await?;
-    store.set_publication(&connector.publication.name);
-    if let Some(options) = context.recover_once {
-        facts
-            .verify_publication_switch(connector, session, SwitchCheck::Recovery(options))
-            .await?;
-    } else if !held {
-        facts
-            .verify_publication_switch(connector, session, SwitchCheck::Start)
-            .await?;
-    }
-    context
-        .observers
-        .horizon
-        .reset(facts.horizon.clone(), facts.offset());
-    store.track_horizon(context.observers.horizon.clone());
-    if !held {
-        facts.verify(connector)?;
-        let wait = store.loaded().and_then(Offset::table_wait);
-        facts.has_waited = has_waited_for_tables(session, connector, &facts.server, wait).await?;
-        if needs_publication_probe(context, learned, session, &facts).await? {
-            facts.probe_publication(connector, session).await?;
-        }
-    }
-    let policy = policy(context, learned);
-    let decision = facts.decide(&policy);
-    if !held {
-        drift::on_start(store, &context.telemetry, &facts, (&policy, &decision));
-        let stored = facts.stored.as_ref();
-        if let Some(skips) = facts.inheritance.skips_snapshot(stored, &decision, &policy) {
-            store.set_snapshot_skipped(skips);
-        }
-    }
-    let late_tables = context.late_tables(connector, facts.server.version);
-    let command = context.recover_once;
-    let recovery =
-        Recovery::plan(session, &facts, &policy, &decision, &late_tables, command).await?;
-    // Without a period, a recovery compares all rows that no offset covers.
-    let compares_all = command.is_some_and(|options| options.since_ms.is_none());
-    let doubt = facts.new_doubt(connector, session, &decision).await?;
-    let start = match recovery {
-        Some(recovery) => Start::Recover(Box::new(recovery)),
-        None => Start::Decided(decision),
+    let purpose = Purpose::Run {
+        command: context.recover_once,
+        has_lacked_publication: learned.lacked_publication,
     };
-    // An unfinished snapshot is repeated whatever has become of its slot.
-    let stored = facts.stored.as_ref();
-    let was_in_snapshot = stored.is_some_and(|it| it.snapshot == SnapshotState::Unfinished);
-    let gap = facts.gap(&policy).ok().and_then(|(gap, _)| gap);
+    let mut gatherer = Gatherer::new(session, purpose);
+    gatherer
+        .run_through(Step::SlotOwner, connector, &mut facts)
+        .await?;
+    if facts.needs_wal_check(connector) {
+        wal_check::before_replay(connector, session, lock, &mut replication).await?;
+    }
+    gatherer
+        .run_through(Step::Wal, connector, &mut facts)
+        .await?;
+    store
+        .wal_evidence()
+        .reset(facts.wal_evidence_to_keep(connector));
+    store.set_publication(&connector.publication.name);
+    gatherer
+        .run_through(Step::PublicationSwitch, connector, &mut facts)
+        .await?;
+    let horizon = &context.observers.horizon;
+    horizon.reset(facts.horizon.clone(), facts.offset());
+    store.track_horizon(horizon.clone());
+    gatherer.finish(connector, &mut facts).await?;
+
+    let request = Request {
+        connector,
+        policy: policy(context, learned),
+        command: context.recover_once,
+        is_dry_run: false,
+    };
+    let late_tables = context.late_tables(connector, facts.server.version);
+    if !held {
+        // The status shows the stored mark also if a probe fails.
+        drift::report(store, &context.telemetry);
+    }
+    let plan = plan_with_probes(session, &facts, &request, &late_tables).await?;
+    if plan.raises_drift {
+        drift::raise(store, &context.telemetry, DriftCause::Gap);
+    }
+    if let Some(skips) = plan.skips_snapshot {
+        store.set_snapshot_skipped(skips);
+    }
     let observed = Observed {
-        owner_warnings,
+        owner_warnings: facts.owner_warnings,
         predecessor: facts.inheritance.predecessor,
-        doubt: doubt.filter(|_| !compares_all),
-        gap: gap.filter(|_| !was_in_snapshot).map(|gap| gap.code()),
+        doubt: plan.doubt,
+        gap: plan.gap,
         slot_confirmed: facts.slot.as_ref().and_then(|slot| slot.confirmed),
         failover: facts.slot.and_then(|slot| slot.failover),
-        has_waited: facts.has_waited,
+        has_waited: facts.has_waited.is_yes(),
         replication,
         server: facts.server,
     };
-    Ok((start, observed))
+    Ok((plan.start, observed))
 }
 
 /// Asks for an operator's attention, because the attempt continues as a first start would, and verification
@@ -481,32 +458,6 @@ fn report_lost_offset(context: &Context, store: &OffsetStore) {
     context
         .telemetry
         .add_concern(ConcernKind::LostOffset, cause);
-}
-
-/// Whether to find out now if the slot can be decoded, because the last stream has failed or a recovery
-/// may follow. Otherwise the stream first delivers what precedes a dropped publication.
-async fn needs_publication_probe(
-    context: &Context,
-    learned: &Learned,
-    session: &Session,
-    facts: &StartupFacts,
-) -> Result<bool, Failure> {
-    let horizon = &facts.horizon;
-    // A prepared slot that is older than its publication has no delivered event to continue from.
-    let position = facts.stored.as_ref().and_then(|stored| stored.position);
-    let has_delivered = match Mode::of(&context.connector) {
-        Mode::Outbox => {
-            position.and_then(ResumePoint::commit).is_some() || !horizon.samples.is_empty()
-        }
-        Mode::ChangeEvents => position.is_some(),
-    };
-    let has_failed = learned.lacked_publication && has_delivered;
-    if has_failed || context.recover_once.is_some() || horizon.recovering.is_some() {
-        return Ok(true);
-    }
-    let name = &context.connector.publication.name;
-    let members = Catalog::new(session).publication_checksum(name, facts.server.version);
-    Ok(context.connector.recovery.recovers_gaps && members.await? != horizon.members)
 }
 
 /// Replaces an offset store `failure` with a gap error if the slot is invalidated. Kafka may be
@@ -551,17 +502,6 @@ fn warn_slot_lacks_failover(slot: &str) {
          stop the connector and run ALTER_REPLICATION_SLOT {slot} (FAILOVER true) on a replication \
          connection"
     );
-}
-
-/// The server, database and slot to store with the offset, so that an offset of another cluster is
-/// detected.
-pub(crate) fn identity(connector: &SourceConnector, server: &ServerIdentity) -> OffsetIdentity {
-    OffsetIdentity {
-        system_id: server.system_id.clone(),
-        timeline: server.timeline,
-        slot: connector.slot.name.clone(),
-        database: server.database.clone(),
-    }
 }
 
 /// Combines failures into one, so that the operator sees all of them. The result has the first

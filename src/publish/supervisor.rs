@@ -18,18 +18,17 @@ use super::outage;
 use super::requests::SourceRequests;
 use super::retry::{Next, Reason, Remedy, Situation, decide};
 use super::slot_monitor::{DropOutcome, SlotMonitor};
-use super::slot_owner;
 use super::table_wait::DroppedTables;
 use crate::common::control::{Control, SlotPermits};
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::log::{LogCode, error, warn};
-use crate::comparison::recovery::RecoverOptions;
 use crate::config::internal::{Definition, SourceConnector};
 use crate::config::{OffsetStorage, Worker};
 use crate::kafka::missing_key_advice;
 use crate::observability::{About, Direction, Observability, State, Telemetry};
 use crate::outbound::backoff::Backoff;
 use crate::postgres::report_blocked_sessions;
+use crate::start::{RecoverOptions, slot_owner};
 
 /// The backoff is reset after an attempt that stored a newer offset or, for idle servers, ran this
 /// long.

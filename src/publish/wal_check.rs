@@ -1,61 +1,42 @@
-//! Checks the stored offset against the WAL at a start, and carries its evidence into later offsets.
+//! Prepares a start's check of the stored offset against the WAL, and gathers evidence for later offsets.
 
 use tracing::{debug, info};
 
-use super::context::Context;
 use super::startup::Prepared;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::comparison::recovery::StartupFacts;
 use crate::config::internal::SourceConnector;
-use crate::offset::{DecodingOptions, Offset, OffsetStore, Policy, SlotFate, WalEvidence};
+use crate::offset::{DecodingOptions, WalEvidence};
 use crate::postgres::Session;
 use crate::source::{ProbedSlot, Replication, SetupLock, WalReplay};
 
-/// Adds the result of the check to `facts`.
+/// Prepares the replay that compares the stored offset with the WAL.
 ///
 /// A replay needs no spare slot or WAL sender: it reads the connector's slot, and closes the `idle`
 /// connection. It takes the setup `lock`, or two instances could keep taking the slot from each other
 /// between their replay and their stream.
-pub(super) async fn on_start(
-    context: &Context,
+pub(super) async fn before_replay(
+    connector: &SourceConnector,
     session: &Session,
-    store: &OffsetStore,
-    facts: &mut StartupFacts,
     lock: &mut Option<SetupLock>,
     idle: &mut Option<Replication>,
 ) -> Result<(), Failure> {
-    let connector = &context.connector;
-    facts.wal_evidence = store.loaded().and_then(Offset::wal_evidence);
-    if facts.needs_wal_check(connector) {
-        let slot = &connector.slot.name;
-        if lock.is_none() {
-            #[cfg(debug_assertions)]
-            crate::common::pause::at("wal_check_needs_lock").await;
-            let acquired = SetupLock::try_acquire(session, slot).await?;
-            *lock = Some(acquired.ok_or_else(|| {
-                Failure::retriable(format!("another instance is about to read slot {slot:?}"))
-                    .coded(LogCode::SlotInUse)
-                    .about_held_slot()
-            })?);
-        }
-        if let Some(replication) = idle.take() {
-            replication.close().await;
-        }
-        info!(slot, "comparing the stored offset with the server's WAL");
-        if context.recover_once.is_some() {
-            facts.check_wal_preferring_copy(connector, session).await?;
-        } else {
-            facts.check_wal(connector, session, ProbedSlot::Own).await?;
-        }
+    let slot = &connector.slot.name;
+    if lock.is_none() {
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("wal_check_needs_lock").await;
+        let acquired = SetupLock::try_acquire(session, slot).await?;
+        *lock = Some(acquired.ok_or_else(|| {
+            Failure::retriable(format!("another instance is about to read slot {slot:?}"))
+                .coded(LogCode::SlotInUse)
+                .about_held_slot()
+        })?);
     }
-    let has_no_gap = matches!(
-        facts.gap(&Policy::for_source(connector)),
-        Ok((None, SlotFate::Keep(_)))
-    );
-    let evidence = facts.applicable_wal_evidence().filter(|_| has_no_gap);
-    store.wal_evidence().reset(evidence);
+    if let Some(replication) = idle.take() {
+        replication.close().await;
+    }
+    info!(slot, "comparing the stored offset with the server's WAL");
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Recovery of outbox events that the slot can no longer deliver. `publish/recovery` publishes them.
 //!
-//! `plan` decides from the `facts` whether a start needs a recovery, and `gap` chooses its rows. `horizon`
+//! `start/recovery` decides whether a start needs a recovery, and `gap` chooses its rows. `horizon`
 //! collects the evidence for that choice while the connector streams.
 //!
 //! - Postgres sorts the rows, but the decision chooses the last event of each compacted key, and stops if it
@@ -11,14 +11,7 @@
 //!   The difference is immune to a cleanup during the gap. The statistics lag, so the offset keeps its highest
 //!   value, and a recovery waits for them.
 
-mod facts;
 mod gap;
 pub(crate) mod horizon;
-mod inheritance;
-mod plan;
-mod wal_check;
 
-pub(crate) use facts::{StartupFacts, SwitchCheck, server_facts, slot_facts};
-pub(crate) use gap::{GapRequest, GapSearch, WalHistory};
-pub(crate) use inheritance::Inheritance;
-pub(crate) use plan::{RecoverOptions, Recovery, RecoveryCause};
+pub(crate) use gap::{GapRequest, GapSearch, WalHistory, lacks_transactions};

@@ -7,6 +7,14 @@ use tracing_subscriber::filter::{EnvFilter, ParseError};
 const MOVED: &[(&str, &str)] = &[
     ("walpost::cluster", "walpost::worker::cluster"),
     ("walpost::commands", "walpost::cli::commands"),
+    (
+        "walpost::comparison::recovery::plan",
+        "walpost::start::recovery",
+    ),
+    (
+        "walpost::comparison::recovery::wal_check",
+        "walpost::start::wal_check",
+    ),
     ("walpost::credentials", "walpost::outbound::credentials"),
     ("walpost::fleet", "walpost::worker::fleet"),
     ("walpost::herder", "walpost::worker::herder"),
@@ -15,6 +23,7 @@ const MOVED: &[(&str, &str)] = &[
         "walpost::observability::log_queue",
         "walpost::observability::logs::queue",
     ),
+    ("walpost::offset::takeover", "walpost::start::takeover"),
     ("walpost::outbox", "walpost::records"),
     (
         "walpost::outbox::json_headers",
@@ -24,6 +33,7 @@ const MOVED: &[(&str, &str)] = &[
         "walpost::publish::incremental::migrations::listing",
         "walpost::publish::incremental::findings",
     ),
+    ("walpost::publish::slot_owner", "walpost::start::slot_owner"),
     ("walpost::recovery", "walpost::comparison"),
     (
         "walpost::recovery::continuous",
@@ -37,10 +47,7 @@ const MOVED: &[(&str, &str)] = &[
         "walpost::recovery::horizon",
         "walpost::comparison::recovery::horizon",
     ),
-    (
-        "walpost::recovery::plan",
-        "walpost::comparison::recovery::plan",
-    ),
+    ("walpost::recovery::plan", "walpost::start::recovery"),
     (
         "walpost::source::changed_tables",
         "walpost::source::change_events::altered",
@@ -96,6 +103,7 @@ mod tests {
     const MODULES: &[(&str, &str)] = &[
         ("observability::log_queue", "observability::logs::queue"),
         ("observability::telemetry", "observability::telemetry"),
+        ("offset::takeover", "start::takeover"),
         ("outbound::traces", "outbound::traces"),
         (
             "outbox::json_headers",
@@ -107,6 +115,7 @@ mod tests {
             "publish::incremental::findings",
         ),
         ("publish::recovery", "publish::recovery"),
+        ("publish::slot_owner", "start::slot_owner"),
         ("recovery::continuous", "comparison::background"),
         ("recovery::gap", "comparison::recovery::gap"),
         (
@@ -114,7 +123,7 @@ mod tests {
             "comparison::recovery::horizon::sampler",
         ),
         ("recovery::locate", "comparison::locate"),
-        ("recovery::plan", "comparison::recovery::plan"),
+        ("recovery::plan", "start::recovery"),
         ("recovery::progress", "comparison::progress"),
         ("recovery::topics", "comparison::topics"),
         ("source::changed_tables", "source::change_events::altered"),
@@ -140,9 +149,11 @@ mod tests {
         let mut targets = vec![
             "walpost",
             "walpost::observability",
+            "walpost::offset",
             "walpost::outbo",
             "walpost::outbox",
             "walpost::outbox::json",
+            "walpost::publish",
             "walpost::publish::incremental",
             "walpost::publish::incremental::migrations",
             "walpost::recov",

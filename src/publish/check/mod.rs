@@ -7,28 +7,26 @@ use std::sync::Arc;
 use super::incremental::{known_in, listing_in};
 use super::ownership;
 use super::producer_options;
-use super::slot_owner;
 use super::table_findings::TableFindings;
 use super::table_wait::{are_stored_tables_dropped, table_problem};
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
-use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{Recovery, StartupFacts, SwitchCheck};
 use crate::comparison::{Comparison, RowState};
 use crate::config::internal::SourceConnector;
 use crate::config::{DeadLetters, SnapshotMode, Worker};
 use crate::deadletter::Log;
 use crate::kafka::{Inspector, TransportMode};
-use crate::offset::{Decision, OffsetStore, Policy};
+use crate::offset::{Decision, OffsetStore};
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits, probe_transport};
 use crate::records::{route_table, verify_hidden};
 use crate::source::{
-    Deselected, Inventory, LastListing, Preflight, ProbedSlot, Replication, ReplicationSlot,
+    Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot,
     check_snapshot_and_partitions, find_table_wait, follow_outboxes,
 };
+use crate::start::{Gatherer, Purpose, Request, Start, StartupFacts, Step, plan_with_probes};
 use broker::{check_transaction_timeout, topic_creation_warning};
 
 /// Checks all that a source needs. `checks` already has the result of [`probe`]. Returns what
@@ -68,18 +66,16 @@ pub(crate) async fn check_startup(
         None
     };
     let mut earlier = LastListing::default();
-    if let Some(Ok(facts)) = &facts {
-        match slot_owner::verify(&session, &connector, facts).await {
-            Ok(warnings) => {
-                for warning in warnings {
-                    checks.warn(Subject::Startup, warning.text());
-                }
-            }
-            // The remaining checks would advise changes to the owner's publication.
-            Err(failure) => {
-                checks.add(Subject::Startup, Outcome::Failed(failure));
-                return None;
-            }
+    let mut gatherer = Gatherer::new(&session, Purpose::Check);
+    if let Some(Ok(facts)) = &mut facts {
+        let verified = gatherer.run_through(Step::SlotOwner, &connector, facts);
+        // The remaining checks would advise changes to the owner's publication.
+        if let Err(failure) = verified.await {
+            checks.add(Subject::Startup, Outcome::Failed(failure));
+            return None;
+        }
+        for warning in &facts.owner_warnings {
+            checks.warn(Subject::Startup, warning.text());
         }
         if let Some(outcome) = table_wait(worker, &session, &connector, facts)
             .await
@@ -107,13 +103,13 @@ pub(crate) async fn check_startup(
         }
     }
     if let Some(Ok(read)) = &mut facts {
-        let checked = read.check_wal(&connector, &session, ProbedSlot::TemporaryCopy);
+        let checked = gatherer.run_through(Step::Wal, &connector, read);
         if let Err(failure) = checked.await {
             let text = format!("whether the server was restored: {failure}");
             checks.add(Subject::Startup, Outcome::NotChecked(text));
         }
-        let verified = read
-            .verify_publication_switch(&connector, &session, SwitchCheck::Diagnosis)
+        let verified = gatherer
+            .run_through(Step::PublicationSwitch, &connector, read)
             .await;
         // First, because the remedies of the other checks assume that the publication is the right one.
         if let Err(failure) = verified {
@@ -123,8 +119,11 @@ pub(crate) async fn check_startup(
     }
     check_objects(worker, &session, &connector, &earlier, checks).await;
     let facts = match facts {
-        Some(Ok(facts)) => {
-            let outcome = decision(&connector, &session, &facts, checks).await;
+        Some(Ok(mut facts)) => {
+            let outcome = match gatherer.finish(&connector, &mut facts).await {
+                Ok(()) => decision(&connector, &session, &facts, checks).await,
+                Err(failure) => Err(failure),
+            };
             checks.add(Subject::Startup, outcome);
             Some(facts).filter(|_| !checks.has_failed(Subject::Startup))
         }
@@ -164,7 +163,7 @@ async fn table_wait(
         }
     } else {
         let new_wait = find_table_wait(session, connector, &facts.server).await?;
-        new_wait.is_some() || (facts.slot.is_none() && facts.has_waited)
+        new_wait.is_some() || (facts.slot.is_none() && facts.has_waited.is_yes())
     };
     if !would_wait {
         return Ok(None);
@@ -344,21 +343,22 @@ async fn decision(
     facts: &StartupFacts,
     checks: &mut Checks,
 ) -> Result<Outcome, Failure> {
-    facts.verify(connector)?;
-    let policy = Policy::for_source(connector);
-    let decision = facts.decide(&policy);
-    let late_tables = LateTables::stored(&Arc::new(connector.clone()), facts);
-    let recovery = Recovery::plan(session, facts, &policy, &decision, &late_tables, None);
-    if let Some(recovery) = recovery.await? {
-        let reason = recovery.reason.clone();
-        let recovered = recovery.dry_run(session, &late_tables).await?;
-        let rows = counted(recovered.report.count(RowState::Missing), "row", "rows");
-        let text = format!("{reason}; would recover {rows}, then stream");
-        return Ok(Outcome::Warning(text));
-    }
+    let late_tables = facts.late_tables(&Arc::new(connector.clone()));
+    let request = Request::dry_run(connector, None);
+    let plan = plan_with_probes(session, facts, &request, &late_tables).await?;
+    let decision = match plan.start {
+        Start::Decided(decision) => decision,
+        Start::Recover(recovery) => {
+            let reason = recovery.reason.clone();
+            let recovered = recovery.dry_run(session, &late_tables).await?;
+            let rows = counted(recovered.report.count(RowState::Missing), "row", "rows");
+            let text = format!("{reason}; would recover {rows}, then stream");
+            return Ok(Outcome::Warning(text));
+        }
+    };
     if let Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } = decision {
         check_snapshot_and_partitions(session, connector, known_in(facts).detached()).await?;
-    } else if let Some(doubt) = facts.doubt(connector, session).await? {
+    } else if let Some(doubt) = plan.doubt.or(facts.stored_doubt()) {
         checks.warn(Subject::Startup, doubt.warning());
     }
     Ok(Outcome::Passed(match decision {

@@ -8,7 +8,6 @@ use super::findings::log_findings;
 use super::queue::decode_tables;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::comparison::recovery::StartupFacts;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Offset, OffsetStore, Ownership};
@@ -18,6 +17,7 @@ use crate::records::{record_shape, route_table};
 use crate::source::tables::{
     CapturedTables, KnownTables, LastListing, captured_tables, compare_at_start, snapshot_exclusion,
 };
+use crate::start::StartupFacts;
 
 /// Whether the stream starts from an existing slot, from a new slot, or after an initial snapshot.
 #[derive(Clone, Copy, PartialEq)]

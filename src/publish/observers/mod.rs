@@ -15,12 +15,13 @@ use tokio::sync::Mutex;
 
 use super::context::Context;
 use super::requests::SourceRequests;
-use super::startup::{Prepared, Start};
+use super::startup::Prepared;
 use crate::common::error::Failure;
 use crate::mark::{MarkQueue, Marker, MarkerOptions, Target};
 use crate::observability::Telemetry;
 use crate::offset::{Decision, HorizonTracker};
 use crate::source::Server;
+use crate::start::Start;
 pub(super) use causes::LossCauses;
 pub(super) use events::EventObserver;
 pub(super) use tasks::ObserverTasks;

@@ -8,7 +8,6 @@ use tracing::info;
 use super::{CatalogVersion, report_wait, table_problem};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
-use crate::comparison::recovery::StartupFacts;
 use crate::config::internal::SourceConnector;
 use crate::observability::Awaited;
 use crate::offset::is_complete;
@@ -17,6 +16,7 @@ use crate::publish::context::Context;
 use crate::publish::startup::combine_failures;
 use crate::records::route_table;
 use crate::source::{Catalog, LastListing, Preflight, ReplicationSlot};
+use crate::start::StartupFacts;
 
 /// How far a connector has got with the absence of all its tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

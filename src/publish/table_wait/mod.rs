@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
 use super::context::{Context, Learned};
-use super::slot_owner;
 use super::startup::combine_failures;
 use super::table_findings::TableFindings;
 use crate::common::error::Failure;
@@ -29,6 +28,7 @@ use crate::source::{
     Catalog, Preflight, ReplicationSlot, Server, SetupLock, find_table_wait, has_waited_for_tables,
     state_at_registration,
 };
+use crate::start::slot_owner;
 pub(super) use dropped::{DroppedTables, are_stored_tables_dropped, wait_for_new_tables};
 
 /// How often to look for changes in the catalog. Rows that are deleted before the slot exists are lost, so

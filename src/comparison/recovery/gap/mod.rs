@@ -22,7 +22,7 @@ use crate::offset::{Horizon, RowScope, Witness};
 use crate::source::{ComparedTable, Condition, FoundRow, Selection};
 use bound::select_gap;
 use deletes::{CleanedTable, count_records_without_row, find_deletes, lacks_row_of_newest_record};
-pub(super) use restore::lacks_transactions;
+pub(crate) use restore::lacks_transactions;
 
 const FORCE: &str = "\"walpost recover --force\"";
 

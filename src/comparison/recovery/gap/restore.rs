@@ -18,7 +18,7 @@ use crate::source::{ComparedTable, Condition};
 /// Whether Postgres lacks transactions that the stored offset's history, `horizon`, shows it once
 /// had, as after a restore. The server must have started, at `started_ms`, after the newest sample
 /// of that history.
-pub(in crate::comparison::recovery) async fn lacks_transactions(
+pub(crate) async fn lacks_transactions(
     comparison: &mut Comparison,
     horizon: &Horizon,
     started_ms: i64,

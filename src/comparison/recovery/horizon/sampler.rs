@@ -19,7 +19,6 @@ use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
 use crate::common::xid::Xid;
-use crate::comparison::recovery::StartupFacts;
 use crate::comparison::{check_tables, routed_tables};
 use crate::config::internal::SourceConnector;
 use crate::kafka::WrittenEnds;
@@ -42,19 +41,6 @@ pub(crate) struct LateTables {
 }
 
 impl LateTables {
-    /// Creates a search for tables that were newly added to the publication, for commands that run
-    /// outside the connector. It works on a copy of the stored offset's state.
-    pub(crate) fn stored(connector: &Arc<SourceConnector>, facts: &StartupFacts) -> Self {
-        let horizon = HorizonTracker::default();
-        horizon.reset(facts.horizon.clone(), facts.offset());
-        Self {
-            connector: Arc::clone(connector),
-            horizon,
-            ownership: facts.stored_tables(),
-            version: facts.server.version,
-        }
-    }
-
     /// Finds the outbox tables that were added to the publication after they may have had rows, and
     /// records them for recovery. The stream awaits this, so it must not wait for a migration's
     /// locks.

@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::startup::identity;
+use super::{StartupFacts, identity};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::shell::{option, program};
-use crate::comparison::recovery::StartupFacts;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Mode, OffsetIdentity, OtherOffset, Own, OwnTables};
@@ -35,13 +34,13 @@ pub(crate) enum OwnerWarning {
 }
 
 impl OwnerWarning {
-    pub(super) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         match self {
             Self::SameSlot(text) | Self::InactiveSlot(text) => text,
         }
     }
 
-    pub(super) fn log(&self) {
+    pub(crate) fn log(&self) {
         match self {
             Self::SameSlot(text) => warn!(LogCode::SlotShared, "{text}"),
             Self::InactiveSlot(text) => warn!(LogCode::SlotOrphaned, "{text}"),
@@ -50,7 +49,7 @@ impl OwnerWarning {
 }
 
 /// Fails if the connector has no offset of its own, and would skip events of its slot's owner. Changes nothing.
-pub(crate) async fn verify(
+pub(super) async fn verify(
     session: &Session,
     connector: &SourceConnector,
     facts: &StartupFacts,
@@ -96,7 +95,7 @@ pub(crate) async fn read_and_verify(
 
 /// Fails only if the slot is known to have another owner, because `slot.retained.wal.drop.bytes` must also
 /// protect the disk while Kafka is unavailable.
-pub(super) async fn verify_before_drop(
+pub(crate) async fn verify_before_drop(
     worker: &Worker,
     connector: &SourceConnector,
 ) -> Result<(), Failure> {

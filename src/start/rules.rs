@@ -1,183 +1,16 @@
-//! Decides how to start, from the stored offset, the slot and the server.
+//! Compares the stored offset with the slot and the server. No I/O.
 //!
-//! The decision is pure: it uses no connection and no clock. Each row of the table in
-//! docs/architecture.md has a test here.
+//! Each row of the table in docs/architecture.md has a test here.
 
-use super::gap::{Gap, MUST_VERIFY};
-use super::{Mode, Partial, SnapshotState, StoredOffset};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::losses;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::SourceConnector;
 use crate::config::{OffsetMismatch, SnapshotMode};
-
-/// The slot as `pg_replication_slots` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SlotFacts {
-    /// Output plugin; `None` for a physical slot.
-    pub plugin: Option<String>,
-    /// Database; `None` for a physical slot.
-    pub database: Option<String>,
-    /// The client that streams from the slot: pid, application and address, as far as known.
-    pub holder: Option<String>,
-    /// `confirmed_flush_lsn`.
-    pub confirmed: Option<Lsn>,
-    /// `wal_status`.
-    pub wal_status: Option<String>,
-    /// `invalidation_reason`.
-    pub invalidation_reason: Option<String>,
-}
-
-impl SlotFacts {
-    /// Whether the server has invalidated the slot, which is permanent.
-    pub fn is_invalidated(&self) -> bool {
-        self.invalidation().is_some()
-    }
-
-    fn invalidation(&self) -> Option<String> {
-        if let Some(reason) = &self.invalidation_reason {
-            return Some(reason.clone());
-        }
-        (self.wal_status.as_deref() == Some("lost")).then(|| "wal_status is lost".to_owned())
-    }
-}
-
-/// The server's identity and WAL position.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerFacts {
-    /// System identifier.
-    pub system_id: String,
-    /// Timeline.
-    pub timeline: u32,
-    /// The database we are connected to.
-    pub database: String,
-    /// Current write position, read after the stored offset.
-    pub wal_position: Lsn,
-    /// From the timeline history: each earlier timeline and where it ended. May be empty.
-    pub past_timelines: Vec<(u32, Lsn)>,
-}
-
-/// The connector's settings that decide whether a start resumes, takes a snapshot or stops.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Policy {
-    /// Connector name, for the commands in messages.
-    pub connector: String,
-    /// `slot.name`.
-    pub slot: String,
-    /// `snapshot.mode`.
-    pub snapshot: SnapshotMode,
-    /// `snapshot.existing.slot` is `snapshot`.
-    pub over_existing_slot: bool,
-    /// `offset.mismatch.strategy`.
-    pub mismatch: OffsetMismatch,
-    /// The process has not streamed yet, so this is a start and not a reconnect.
-    pub starting: bool,
-}
-
-impl Policy {
-    /// The policy of `connector`.
-    pub(crate) fn for_source(connector: &SourceConnector) -> Self {
-        Self {
-            connector: connector.name.clone(),
-            slot: connector.slot.name.clone(),
-            snapshot: connector.snapshot.mode,
-            over_existing_slot: connector.snapshot.over_existing_slot,
-            mismatch: connector.offset_mismatch,
-            starting: true,
-        }
-    }
-}
-
-/// How the connector starts.
-#[derive(Debug)]
-pub enum Decision {
-    /// Create the publication and the slot, and take a snapshot with the slot's exported snapshot
-    /// if configured.
-    Create {
-        /// Whether to publish the existing rows first.
-        snapshot: bool,
-    },
-    /// A snapshot has to be taken (again).
-    SnapshotAgain {
-        /// What to do with the slot.
-        slot: SlotFate,
-        /// Why the snapshot is taken, for the log.
-        reason: String,
-    },
-    /// No offset is stored: stream from the slot's confirmed LSN. Rows older than the slot are not
-    /// published.
-    Adopt {
-        /// The slot's confirmed position.
-        at: ResumePoint,
-    },
-    /// Resume from the stored offset.
-    Resume {
-        /// The position to resume from.
-        at: ResumePoint,
-        /// The part of the first transaction that is already delivered.
-        partial: Option<Partial>,
-        /// Move the slot here first (`offset.mismatch.strategy`).
-        advance_slot_to: Option<Lsn>,
-    },
-    /// `snapshot.mode=initial_only`, and the snapshot is done.
-    Done,
-    /// Another client streams from the slot: try again later.
-    Wait {
-        /// A description of the client that streams from the slot.
-        holder: String,
-    },
-    /// Stop with this error.
-    Stop(Failure),
-}
-
-impl Decision {
-    /// Whether the decision is to stream from the existing slot without a snapshot.
-    pub fn streams(&self) -> bool {
-        matches!(self, Decision::Adopt { .. } | Decision::Resume { .. })
-    }
-
-    /// The decision of a connector that has waited for its tables. All their rows are newer than the
-    /// connector, so it skips none.
-    pub(crate) fn with_existing_rows(self) -> Self {
-        match self {
-            Decision::Create { .. } => Decision::Create { snapshot: true },
-            Decision::Adopt { at } => Decision::SnapshotAgain {
-                slot: SlotFate::Keep(at.lsn()),
-                reason: "the slot exists: first publishing the rows that were written during the wait for \
-                         the table"
-                    .to_owned(),
-            },
-            decision => decision,
-        }
-    }
-}
-
-/// What a new snapshot does with the slot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SlotFate {
-    /// There is no slot: continue as with [`Decision::Create`].
-    Create,
-    /// The slot is unusable: drop it, then continue as with [`Decision::Create`].
-    Replace,
-    /// The slot is usable: read the existing rows in a separate snapshot, then stream from this
-    /// LSN. Rows written in between are duplicated. Dropping the slot would lose the rows deleted
-    /// since, and many outboxes delete rows at once.
-    Keep(Lsn),
-    /// The slot is usable, but the operator chose Debezium's behavior: read the existing rows, then
-    /// stream only what commits after the snapshot.
-    PassOver,
-}
-
-/// Decides whether to create the slot, take a snapshot, resume, wait or stop.
-pub fn decide(
-    stored: Option<&StoredOffset>,
-    slot: Option<&SlotFacts>,
-    server: &ServerFacts,
-    policy: &Policy,
-) -> Decision {
-    decide_in_mode(stored, slot, server, policy, Mode::Outbox)
-}
+use crate::offset::{
+    Decision, Gap, MUST_VERIFY, Mode, Partial, Policy, ServerFacts, SlotFacts, SlotFate,
+    SnapshotState, StoredOffset,
+};
 
 /// Decides whether a connector for an outbox or for change events creates the slot, takes a
 /// snapshot, resumes, waits or stops.
@@ -198,88 +31,17 @@ pub(crate) fn decide_in_mode(
     case.decide().unwrap_or_else(Decision::Stop)
 }
 
-/// Why resuming from the stored offset could skip events, whatever the operator has chosen to accept,
-/// and what a new snapshot has to do with the slot.
-pub(crate) fn find_gap(
-    stored: Option<&StoredOffset>,
-    slot: Option<&SlotFacts>,
-    server: &ServerFacts,
-    policy: &Policy,
-    mode: Mode,
-) -> Result<(Option<Gap>, SlotFate), Failure> {
-    let case = StartupState {
-        stored,
-        slot,
-        server,
-        policy,
-        mode,
-    };
-    case.verify_slot_kind()?;
-    let gap = stored.and_then(|stored| {
-        let at = stored.position?.lsn();
-        let confirmed = slot.and_then(|slot| slot.confirmed);
-        let ahead = confirmed.filter(|confirmed| *confirmed > at);
-        case.foreign_offset()
-            .or_else(|| case.gap_before_slot_position(stored, at))
-            .or(ahead.map(Gap::SlotAhead))
-    });
-    Ok((gap, case.slot_fate()))
-}
-
-/// The decision for [`Gap::NoPublication`]. The slot is intact, but can only continue after a snapshot.
-pub(crate) fn decide_without_publication(
-    stored: Option<&StoredOffset>,
-    server: &ServerFacts,
-    policy: &Policy,
-    mode: Mode,
-) -> Decision {
-    let case = StartupState {
-        stored,
-        slot: None,
-        server,
-        policy,
-        mode,
-    };
-    let at = stored.and_then(|stored| stored.position);
-    match case.snapshot_or_fail(Gap::NoPublication, at) {
-        Ok(Decision::SnapshotAgain { reason, .. }) => Decision::SnapshotAgain {
-            slot: SlotFate::PassOver,
-            reason,
-        },
-        decision => decision.unwrap_or_else(Decision::Stop),
-    }
-}
-
-/// The decision for [`Gap::WalDiffers`], which is that for any restore.
-pub(crate) fn decide_with_other_wal(
-    stored: Option<&StoredOffset>,
-    slot: Option<&SlotFacts>,
-    server: &ServerFacts,
-    policy: &Policy,
-    mode: Mode,
-) -> Decision {
-    let case = StartupState {
-        stored,
-        slot,
-        server,
-        policy,
-        mode,
-    };
-    let at = stored.and_then(|stored| stored.position);
-    case.snapshot_or_fail(Gap::WalDiffers, at)
-        .unwrap_or_else(Decision::Stop)
-}
-
-struct StartupState<'a> {
-    stored: Option<&'a StoredOffset>,
-    slot: Option<&'a SlotFacts>,
-    server: &'a ServerFacts,
-    policy: &'a Policy,
-    mode: Mode,
+#[derive(Clone, Copy)]
+pub(super) struct StartupState<'a> {
+    pub(super) stored: Option<&'a StoredOffset>,
+    pub(super) slot: Option<&'a SlotFacts>,
+    pub(super) server: &'a ServerFacts,
+    pub(super) policy: &'a Policy,
+    pub(super) mode: Mode,
 }
 
 impl StartupState<'_> {
-    fn decide(&self) -> Result<Decision, Failure> {
+    pub(super) fn decide(&self) -> Result<Decision, Failure> {
         if let Some(gap) = self.foreign_offset() {
             let what = gap.explain(&self.policy.slot, self.server.wal_position, None);
             let connector = &self.policy.connector;
@@ -314,7 +76,7 @@ impl StartupState<'_> {
 
     /// Rejects a slot that is physical, uses another plugin or belongs to another database. Such a
     /// slot is never waited for, confirmed or dropped.
-    fn verify_slot_kind(&self) -> Result<(), Failure> {
+    pub(super) fn verify_slot_kind(&self) -> Result<(), Failure> {
         let Some(slot) = self.slot else { return Ok(()) };
         let name = &self.policy.slot;
         match slot.plugin.as_deref() {
@@ -346,7 +108,7 @@ impl StartupState<'_> {
 
     /// The reason to stop if the stored offset belongs to another cluster, database or slot, or to
     /// a later timeline.
-    fn foreign_offset(&self) -> Option<Gap> {
+    pub(super) fn foreign_offset(&self) -> Option<Gap> {
         let identity = self.stored?.identity.as_ref()?;
         let server = self.server;
         let timelines = (identity.timeline.to_string(), server.timeline.to_string());
@@ -396,7 +158,7 @@ impl StartupState<'_> {
     }
 
     /// Whether a new snapshot creates, keeps or replaces the slot.
-    fn slot_fate(&self) -> SlotFate {
+    pub(super) fn slot_fate(&self) -> SlotFate {
         match self.slot {
             None => SlotFate::Create,
             Some(slot) => match slot.confirmed {
@@ -523,7 +285,7 @@ impl StartupState<'_> {
     }
 
     /// A gap that does not depend on how far the slot is confirmed.
-    fn gap_before_slot_position(&self, stored: &StoredOffset, at: Lsn) -> Option<Gap> {
+    pub(super) fn gap_before_slot_position(&self, stored: &StoredOffset, at: Lsn) -> Option<Gap> {
         if let Some(fork) = self.forked_before(stored, at) {
             return Some(Gap::TimelineForked(fork));
         }
@@ -551,7 +313,11 @@ impl StartupState<'_> {
 
     /// Fails because rows may be missing, unless `snapshot.mode` allows a new snapshot to fill the
     /// gap.
-    fn snapshot_or_fail(&self, gap: Gap, at: Option<ResumePoint>) -> Result<Decision, Failure> {
+    pub(super) fn snapshot_or_fail(
+        &self,
+        gap: Gap,
+        at: Option<ResumePoint>,
+    ) -> Result<Decision, Failure> {
         #[cfg(feature = "sabotage")]
         if crate::common::sabotage::is("overlook") && self.invalidation().is_none() {
             return self.decide_without_offset();
@@ -570,5 +336,5 @@ impl StartupState<'_> {
 }
 
 #[cfg(test)]
-#[path = "startup_tests.rs"]
+#[path = "rules_tests.rs"]
 mod tests;

@@ -1,19 +1,15 @@
-//! Decides whether a start begins with a recovery, and of which kind.
+//! Decides whether a start begins with a recovery, and of which kind. No I/O.
 
-use crate::common::error::{Class, Failure};
+use super::StartupFacts;
+use super::plan::{NoPlan, Request};
+use super::probes::Answers;
+use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
-use crate::comparison::Comparison;
-use crate::comparison::recovery::gap::lacks_transactions;
-use crate::comparison::recovery::horizon::{LateTables, postpone_recovery};
-use crate::comparison::recovery::{GapRequest, StartupFacts, WalHistory};
+use crate::comparison::recovery::{GapRequest, WalHistory};
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::offset::{
-    Decision, Gap, Horizon, HorizonTracker, Partial, Policy, RecoveryMark, SlotFate, SnapshotState,
-};
-use crate::postgres::Session;
-use crate::source::Server;
+use crate::offset::{Decision, Gap, Horizon, Partial, RecoveryMark, SlotFate};
 
 /// The options of `walpost recover`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -66,43 +62,38 @@ pub(crate) struct Recovery {
     /// the position of the recovery's snapshot.
     pub(crate) resume: Option<(ResumePoint, Option<Partial>)>,
     mark: Option<RecoveryMark>,
+    /// The recovery publishes the remaining rows of an unfinished snapshot.
+    completes_snapshot: bool,
 }
 
 impl Recovery {
     /// Plans a recovery of events from the outbox tables, if one must replace the startup
-    /// `decision`. `command` is set for `walpost recover`. `late_tables` must have been initialized
-    /// from the stored offset.
-    pub(crate) async fn plan(
-        session: &Session,
+    /// `decision`.
+    pub(super) fn plan(
         facts: &StartupFacts,
-        policy: &Policy,
+        request: &Request<'_>,
         decision: &Decision,
-        late_tables: &LateTables,
-        command: Option<RecoverOptions>,
-    ) -> Result<Option<Self>, Failure> {
-        let connector = &late_tables.connector;
+        answers: &Answers,
+    ) -> Result<Option<Self>, NoPlan> {
+        let connector = request.connector;
+        let policy = &request.policy;
+        let command = request.command;
         // The unsent rows are all that a snapshot would publish, so the command can complete one.
-        let completes_snapshot =
-            command.is_some() && late_tables.connector.recovery.unsent_condition.is_some();
+        let completes_snapshot = command.is_some() && connector.recovery.unsent_condition.is_some();
         let verify = || verify_recoverable(connector, facts, completes_snapshot);
         if command.is_some() {
             verify()?;
         }
         let snapshots_anyway = policy.snapshot == SnapshotMode::Always && policy.starting;
-        let is_automatic = late_tables.connector.recovery.recovers_gaps
-            && !snapshots_anyway
-            && facts.offset().is_some();
+        let is_automatic =
+            connector.recovery.recovers_gaps && !snapshots_anyway && facts.offset().is_some();
         if command.is_none() && !(is_automatic && verify().is_ok()) {
             return Ok(None);
         }
         let (gap, slot) = facts.gap(policy)?;
         let mut recovery = Self::new(facts, slot, command.unwrap_or_default());
-        if has_unfinished_snapshot(facts) {
-            warn!(
-                LogCode::SnapshotRepeated,
-                "the snapshot has not finished; its remaining rows are selected by mark.unsent.condition, \
-                 whatever snapshot.select.statement.overrides says"
-            );
+        if facts.has_unfinished_snapshot() {
+            recovery.completes_snapshot = true;
             return Ok(Some(recovery));
         }
         let may_hide_restore = !matches!(
@@ -114,7 +105,7 @@ impl Recovery {
                     | Gap::WalDiffers
             )
         );
-        if may_hide_restore && was_restored(session, facts, late_tables, gap.is_none()).await? {
+        if may_hide_restore && answers.was_restored(gap.is_none())? {
             recovery.reason =
                 "the server lacks transactions that it once had: it was restored from a backup"
                     .to_owned();
@@ -137,24 +128,23 @@ impl Recovery {
                         "{}; only \"walpost recover\" {limit}, not offset.gap.strategy=recover",
                         recovery.reason
                     ))
-                    .coded(gap.code())),
+                    .coded(gap.code())
+                    .into()),
                     (None, _) => Ok(None),
                 }
             }
             (None, Some(stored)) => {
-                late_tables.find(session).await?;
-                let postponed = postpone_recovery(session, connector, &late_tables.horizon).await?;
-                if postponed.is_some() && command.is_none() {
+                let late_tables = answers.late_tables()?;
+                if late_tables.is_postponed && command.is_none() {
                     return Ok(None);
                 }
-                recovery.add_late_tables(&late_tables.horizon);
+                recovery.add_late_tables(late_tables.horizon.clone());
                 recovery.resume = stored.position.map(|at| match decision {
                     Decision::Resume { partial, .. } => (at, *partial),
                     _ => (at, None),
                 });
                 let request = &mut recovery.request;
-                request.slot_provides_from =
-                    Some(facts.oldest_unread_xid(connector, session).await?);
+                request.slot_provides_from = Some(answers.oldest_unread_xid()?);
                 request.all_tables = command.is_some();
                 (recovery.cause, recovery.reason) = match request.horizon.late.first() {
                     Some(late) => (
@@ -169,6 +159,16 @@ impl Recovery {
                 Ok(Some(recovery))
             }
             (None, None) => Ok(Some(recovery)),
+        }
+    }
+
+    pub(super) fn log_warning(&self) {
+        if self.completes_snapshot {
+            warn!(
+                LogCode::SnapshotRepeated,
+                "the snapshot has not finished; its remaining rows are selected by mark.unsent.condition, \
+                 whatever snapshot.select.statement.overrides says"
+            );
         }
     }
 
@@ -194,6 +194,7 @@ impl Recovery {
             slot,
             resume: None,
             mark: None,
+            completes_snapshot: false,
         }
     }
 
@@ -223,10 +224,9 @@ impl Recovery {
     }
 
     /// Adds to the recovery the tables that may have had rows before they were added to the
-    /// publication, according to `tracker`. On another cluster it adds none, because every table
+    /// publication, according to `current`. On another cluster it adds none, because every table
     /// looks newly added there.
-    pub(crate) fn add_late_tables(&mut self, tracker: &HorizonTracker) {
-        let (_, current) = tracker.current();
+    pub(crate) fn add_late_tables(&mut self, current: Horizon) {
         self.request.horizon.members = current.members;
         self.request.horizon.held = current.held;
         self.request.horizon.late = match self.request.history {
@@ -258,44 +258,6 @@ impl Recovery {
     }
 }
 
-/// Whether Postgres has restarted since the connector last sampled its transaction ids, and lacks
-/// transactions that it had then. A slot that is exactly at the stored offset rules out a restore.
-async fn was_restored(
-    session: &Session,
-    facts: &StartupFacts,
-    late_tables: &LateTables,
-    has_slot: bool,
-) -> Result<bool, Failure> {
-    let confirmed = facts.slot.as_ref().and_then(|slot| slot.confirmed);
-    let Some(sample) = facts
-        .horizon
-        .samples
-        .last()
-        .filter(|_| confirmed != facts.offset())
-    else {
-        return Ok(false);
-    };
-    let started_ms = Server::new(session).start_ms().await?;
-    if started_ms <= sample.time_ms {
-        return Ok(false);
-    }
-    match Comparison::open(session, &late_tables.connector, None).await {
-        Ok(mut comparison) => {
-            lacks_transactions(&mut comparison, &facts.horizon, started_ms, has_slot).await
-        }
-        // Streaming needs none of what a comparison needs.
-        Err(failure) if failure.class() == Class::Config => Ok(false),
-        Err(failure) => Err(failure),
-    }
-}
-
-fn has_unfinished_snapshot(facts: &StartupFacts) -> bool {
-    facts
-        .stored
-        .as_ref()
-        .is_some_and(|stored| stored.snapshot == SnapshotState::Unfinished)
-}
-
 fn verify_recoverable(
     connector: &SourceConnector,
     facts: &StartupFacts,
@@ -308,7 +270,7 @@ fn verify_recoverable(
         )
     } else if connector.snapshot.mode == SnapshotMode::InitialOnly {
         "snapshot.mode=initial_only has no stream".to_owned()
-    } else if has_unfinished_snapshot(facts) && !completes_snapshot {
+    } else if facts.has_unfinished_snapshot() && !completes_snapshot {
         "the snapshot has not finished; \"walpost run\" takes it again".to_owned()
     } else {
         return Ok(());

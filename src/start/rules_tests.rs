@@ -1,7 +1,6 @@
 use super::*;
 use crate::common::error::Class;
-use crate::offset::OffsetIdentity;
-use crate::offset::OwnTables;
+use crate::offset::{OffsetIdentity, OwnTables, decide};
 
 fn lsn(raw: u64) -> Lsn {
     Lsn::new(raw).unwrap()

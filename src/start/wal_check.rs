@@ -4,11 +4,12 @@
 use tracing::debug;
 
 use super::StartupFacts;
+use super::facts::Finding;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::offset::WalEvidence;
+use crate::offset::{Policy, SlotFate, WalEvidence};
 use crate::postgres::Session;
 use crate::source::{ProbedSlot, WalReplay};
 
@@ -20,7 +21,7 @@ impl StartupFacts {
 
     /// Compares the stored offset with the WAL that its slot has not confirmed. A difference is a gap
     /// from then on.
-    pub(crate) async fn check_wal(
+    pub(super) async fn check_wal(
         &mut self,
         connector: &SourceConnector,
         session: &Session,
@@ -30,7 +31,7 @@ impl StartupFacts {
             return Ok(());
         };
         if evidence.end() > self.server.wal_position.as_u64() {
-            self.wal_differs = true;
+            self.wal_differs = Finding::Yes;
             return Ok(());
         }
         let replay = WalReplay {
@@ -41,16 +42,18 @@ impl StartupFacts {
         let replayed = Box::pin(replay.run(session, connector, &self.server, probed))
             .await
             .map_err(|failure| failure.within("compare the stored offset with the server's WAL"))?;
-        self.wal_differs = evidence.is_contradicted_by(&replayed.seen);
+        self.wal_differs = evidence.is_contradicted_by(&replayed.seen).into();
         // An undecodable change shows no restore, but it is a gap on either side of the offset.
-        self.lacks_publication = replayed.lacks_publication && !self.wal_differs;
+        if replayed.lacks_publication && !self.wal_differs.is_yes() {
+            self.lacks_publication = Finding::Yes;
+        }
         Ok(())
     }
 
     /// [`StartupFacts::check_wal`] for a command that may occupy the idle slot if the server refuses a
     /// copy. A copy does not wait for `synchronized_standby_slots`, whose replicas a restored server
     /// may lack.
-    pub(crate) async fn check_wal_preferring_copy(
+    pub(super) async fn check_wal_preferring_copy(
         &mut self,
         connector: &SourceConnector,
         session: &Session,
@@ -61,6 +64,13 @@ impl StartupFacts {
             self.check_wal(connector, session, ProbedSlot::Own).await?;
         }
         Ok(())
+    }
+
+    /// The evidence that later offsets continue, once it has been checked.
+    pub(crate) fn wal_evidence_to_keep(&self, connector: &SourceConnector) -> Option<WalEvidence> {
+        let gap = self.gap(&Policy::for_source(connector));
+        let has_no_gap = matches!(gap, Ok((None, SlotFate::Keep(_))));
+        self.applicable_wal_evidence().filter(|_| has_no_gap)
     }
 
     /// The evidence and the slot's confirmed LSN, if a start would keep the slot and it can still decode
@@ -76,7 +86,7 @@ impl StartupFacts {
 
     /// The stored evidence, without a partly delivered transaction whose commit a standby has yet to
     /// replay, or that a promotion has lost. The timeline decides about that transaction.
-    pub(crate) fn applicable_wal_evidence(&self) -> Option<WalEvidence> {
+    fn applicable_wal_evidence(&self) -> Option<WalEvidence> {
         let mut evidence = self.wal_evidence.clone()?;
         let timeline = self.stored.as_ref()?.identity.as_ref()?.timeline;
         let end = evidence.end();

@@ -1,16 +1,16 @@
 //! Detects defaults that would be wrong when walpost takes over from Debezium.
 
-use super::value::StoredOffset;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::internal::{SourceConnector, Transform};
+use crate::offset::StoredOffset;
 
 /// Checks that the connector's defaults keep the record format if Debezium wrote the stored offset.
 /// Warns if a connector name taken from the file name may be why no offset was found.
 ///
 /// # Errors
 /// `Config` when starting would change the format of every record.
-pub(crate) fn verify_takeover(
+pub(super) fn verify_takeover(
     connector: &SourceConnector,
     stored: Option<&StoredOffset>,
     slot_exists: bool,

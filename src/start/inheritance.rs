@@ -16,11 +16,11 @@ pub(crate) struct Inheritance {
     /// The name of the connector whose offset stands in for this connector's.
     pub(crate) predecessor: Option<String>,
     /// The slot's last change events went to other topics.
-    has_other_topics: bool,
+    pub(super) has_other_topics: bool,
     /// The connector returns to topics that lack the changes from a time under another prefix.
-    pub(crate) has_missed_changes: bool,
+    pub(super) has_missed_changes: bool,
     /// Why the inherited offset is no substitute for a snapshot.
-    doubt: Option<Doubt>,
+    pub(super) doubt: Option<Doubt>,
 }
 
 impl Inheritance {
@@ -67,7 +67,7 @@ impl Inheritance {
 
     /// Whether a later heir must know that the existing rows were left out. `None` if this start does not
     /// change that.
-    pub(crate) fn skips_snapshot(
+    pub(super) fn skips_snapshot(
         &self,
         stored: Option<&StoredOffset>,
         decision: &Decision,

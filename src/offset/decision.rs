@@ -1,0 +1,150 @@
+//! The inputs and the result of [`decide`](super::decide). These types are released, so they cannot grow;
+//! the module `start` has the private ones that can.
+
+use super::Partial;
+use crate::common::error::Failure;
+use crate::common::lsn::{Lsn, ResumePoint};
+use crate::config::internal::SourceConnector;
+use crate::config::{OffsetMismatch, SnapshotMode};
+
+/// The slot as `pg_replication_slots` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SlotFacts {
+    /// Output plugin; `None` for a physical slot.
+    pub plugin: Option<String>,
+    /// Database; `None` for a physical slot.
+    pub database: Option<String>,
+    /// The client that streams from the slot: pid, application and address, as far as known.
+    pub holder: Option<String>,
+    /// `confirmed_flush_lsn`.
+    pub confirmed: Option<Lsn>,
+    /// `wal_status`.
+    pub wal_status: Option<String>,
+    /// `invalidation_reason`.
+    pub invalidation_reason: Option<String>,
+}
+
+impl SlotFacts {
+    /// Whether the server has invalidated the slot, which is permanent.
+    pub fn is_invalidated(&self) -> bool {
+        self.invalidation().is_some()
+    }
+
+    pub(crate) fn invalidation(&self) -> Option<String> {
+        if let Some(reason) = &self.invalidation_reason {
+            return Some(reason.clone());
+        }
+        (self.wal_status.as_deref() == Some("lost")).then(|| "wal_status is lost".to_owned())
+    }
+}
+
+/// The server's identity and WAL position.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerFacts {
+    /// System identifier.
+    pub system_id: String,
+    /// Timeline.
+    pub timeline: u32,
+    /// The database we are connected to.
+    pub database: String,
+    /// Current write position, read after the stored offset.
+    pub wal_position: Lsn,
+    /// From the timeline history: each earlier timeline and where it ended. May be empty.
+    pub past_timelines: Vec<(u32, Lsn)>,
+}
+
+/// The connector's settings that decide whether a start resumes, takes a snapshot or stops.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Policy {
+    /// Connector name, for the commands in messages.
+    pub connector: String,
+    /// `slot.name`.
+    pub slot: String,
+    /// `snapshot.mode`.
+    pub snapshot: SnapshotMode,
+    /// `snapshot.existing.slot` is `snapshot`.
+    pub over_existing_slot: bool,
+    /// `offset.mismatch.strategy`.
+    pub mismatch: OffsetMismatch,
+    /// The process has not streamed yet, so this is a start and not a reconnect.
+    pub starting: bool,
+}
+
+impl Policy {
+    /// The policy of `connector`.
+    pub(crate) fn for_source(connector: &SourceConnector) -> Self {
+        Self {
+            connector: connector.name.clone(),
+            slot: connector.slot.name.clone(),
+            snapshot: connector.snapshot.mode,
+            over_existing_slot: connector.snapshot.over_existing_slot,
+            mismatch: connector.offset_mismatch,
+            starting: true,
+        }
+    }
+}
+
+/// How the connector starts.
+#[derive(Debug)]
+pub enum Decision {
+    /// Create the publication and the slot, and take a snapshot with the slot's exported snapshot
+    /// if configured.
+    Create {
+        /// Whether to publish the existing rows first.
+        snapshot: bool,
+    },
+    /// A snapshot has to be taken (again).
+    SnapshotAgain {
+        /// What to do with the slot.
+        slot: SlotFate,
+        /// Why the snapshot is taken, for the log.
+        reason: String,
+    },
+    /// No offset is stored: stream from the slot's confirmed LSN. Rows older than the slot are not
+    /// published.
+    Adopt {
+        /// The slot's confirmed position.
+        at: ResumePoint,
+    },
+    /// Resume from the stored offset.
+    Resume {
+        /// The position to resume from.
+        at: ResumePoint,
+        /// The part of the first transaction that is already delivered.
+        partial: Option<Partial>,
+        /// Move the slot here first (`offset.mismatch.strategy`).
+        advance_slot_to: Option<Lsn>,
+    },
+    /// `snapshot.mode=initial_only`, and the snapshot is done.
+    Done,
+    /// Another client streams from the slot: try again later.
+    Wait {
+        /// A description of the client that streams from the slot.
+        holder: String,
+    },
+    /// Stop with this error.
+    Stop(Failure),
+}
+
+impl Decision {
+    /// Whether the decision is to stream from the existing slot without a snapshot.
+    pub fn streams(&self) -> bool {
+        matches!(self, Decision::Adopt { .. } | Decision::Resume { .. })
+    }
+}
+
+/// What a new snapshot does with the slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SlotFate {
+    /// There is no slot: continue as with [`Decision::Create`].
+    Create,
+    /// The slot is unusable: drop it, then continue as with [`Decision::Create`].
+    Replace,
+    /// The slot is usable: read the existing rows in a separate snapshot, then stream from this
+    /// LSN. Rows written in between are duplicated. Dropping the slot would lose the rows deleted
+    /// since, and many outboxes delete rows at once.
+    Keep(Lsn),
+    /// The slot is usable, but the operator chose Debezium's behavior: read the existing rows, then
+    /// stream only what commits after the snapshot.
+    PassOver,
+}

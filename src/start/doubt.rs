@@ -1,0 +1,93 @@
+//! Decides whether Kafka may lack the rows that exist already. No I/O.
+
+use super::StartupFacts;
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
+use crate::offset::{Decision, Doubt, SnapshotState};
+
+impl StartupFacts {
+    /// The doubt that a start with `decision` raises if the tables have rows.
+    pub(super) fn possible_doubt(
+        &self,
+        connector: &SourceConnector,
+        decision: &Decision,
+    ) -> Option<Doubt> {
+        let stored = self.stored.as_ref().map(|stored| stored.snapshot);
+        let own = ExistingRows::of(connector).doubt(decision, stored);
+        own.or(self.inheritance.doubt(connector, decision))
+    }
+}
+
+/// What a connector's file says about the rows that exist already.
+#[derive(Debug, Clone, Copy)]
+struct ExistingRows {
+    /// It asks for a snapshot or for verification.
+    are_wanted: bool,
+    /// It sets `snapshot.existing.slot`, so the operator expects a slot without an offset.
+    expects_slot: bool,
+    /// It hides values of change events by name.
+    has_hiding_rules: bool,
+}
+
+impl ExistingRows {
+    fn of(connector: &SourceConnector) -> Self {
+        Self {
+            are_wanted: connector.snapshot.mode != SnapshotMode::NoData
+                || connector.recovery.verify_interval.is_some(),
+            expects_slot: connector.expects_existing_slot,
+            has_hiding_rules: connector.hides_by_name(),
+        }
+    }
+
+    /// `stored` is `None` without an offset.
+    fn doubt(self, decision: &Decision, stored: Option<SnapshotState>) -> Option<Doubt> {
+        match (decision, stored) {
+            (Decision::Adopt { .. }, None) if self.are_wanted && !self.expects_slot => {
+                if self.has_hiding_rules {
+                    Some(Doubt::UnknownRules)
+                } else {
+                    Some(Doubt::NoOffset)
+                }
+            }
+            (
+                Decision::Adopt { .. } | Decision::Create { snapshot: false },
+                Some(SnapshotState::Unfinished),
+            ) => Some(Doubt::AbandonedSnapshot),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::lsn::{Lsn, ResumePoint};
+
+    #[test]
+    fn only_a_start_that_leaves_out_wanted_rows_raises_a_doubt() {
+        let adopt = Decision::Adopt {
+            at: ResumePoint::slot_start(Lsn::MIN),
+        };
+        let create = Decision::Create { snapshot: false };
+        let snapshot = Decision::Create { snapshot: true };
+        let unfinished = Some(SnapshotState::Unfinished);
+        let abandoned = Some(Doubt::AbandonedSnapshot);
+        for (decision, stored, are_wanted, expects_slot, expected) in [
+            (&adopt, None, true, false, Some(Doubt::NoOffset)),
+            (&adopt, None, true, true, None),
+            (&adopt, None, false, false, None),
+            (&create, None, true, false, None),
+            (&adopt, unfinished, false, true, abandoned),
+            (&create, unfinished, false, false, abandoned),
+            (&snapshot, unfinished, true, false, None),
+        ] {
+            let rows = ExistingRows {
+                are_wanted,
+                expects_slot,
+                has_hiding_rules: false,
+            };
+            let doubt = rows.doubt(decision, stored);
+            assert_eq!(doubt, expected, "{decision:?} {stored:?} {rows:?}");
+        }
+    }
+}

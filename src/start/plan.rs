@@ -1,0 +1,132 @@
+//! The whole plan of a start, as a pure function of the facts. It uses no connection and no clock.
+
+use super::probes::{Answers, Probe};
+use super::{RecoverOptions, Recovery, StartupFacts};
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::config::internal::SourceConnector;
+use crate::offset::{Decision, Doubt, Mode, Policy, SlotFate};
+
+/// The start to plan.
+pub(crate) struct Request<'c> {
+    pub(crate) connector: &'c SourceConnector,
+    pub(crate) policy: Policy,
+    /// Set for `walpost recover`.
+    pub(crate) command: Option<RecoverOptions>,
+    /// The plan is only reported.
+    pub(crate) is_dry_run: bool,
+}
+
+impl<'c> Request<'c> {
+    pub(crate) fn dry_run(connector: &'c SourceConnector, command: Option<RecoverOptions>) -> Self {
+        Self {
+            connector,
+            policy: Policy::for_source(connector),
+            command,
+            is_dry_run: true,
+        }
+    }
+}
+
+/// What a start does, and what it records in its offsets.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) start: Start,
+    /// The cause of the gap between the stored offset and the slot, if there is one.
+    pub(crate) gap: Option<LogCode>,
+    /// The start passes a gap in change events, so their topics may lack deletes.
+    pub(crate) raises_drift: bool,
+    /// A new reason why Kafka may lack the existing rows.
+    pub(crate) doubt: Option<Doubt>,
+    /// Whether a later heir must know that the existing rows were left out. `None` if this start does not
+    /// change that.
+    pub(crate) skips_snapshot: Option<bool>,
+}
+
+/// How an attempt starts.
+#[derive(Debug)]
+pub(crate) enum Start {
+    /// As the stored offset and the slot require.
+    Decided(Decision),
+    /// By publishing the rows that Kafka lacks.
+    Recover(Box<Recovery>),
+}
+
+impl Start {
+    /// Whether it streams from the existing slot at once. Otherwise it may publish existing rows first.
+    pub(crate) fn streams(&self) -> bool {
+        matches!(self, Start::Decided(decision) if decision.streams())
+    }
+}
+
+/// Why [`plan`] has no result.
+#[derive(Debug)]
+pub(super) enum NoPlan {
+    /// Call it again with the answer.
+    Needs(Probe),
+    /// The command or `offset.gap.strategy` asks for a recovery that is not possible.
+    Rejected(Failure),
+}
+
+impl From<Failure> for NoPlan {
+    fn from(failure: Failure) -> Self {
+        Self::Rejected(failure)
+    }
+}
+
+pub(super) fn plan(
+    facts: &StartupFacts,
+    request: &Request<'_>,
+    answers: &Answers,
+) -> Result<Plan, NoPlan> {
+    let policy = &request.policy;
+    let decision = facts.decide(policy);
+    let recovery = Recovery::plan(facts, request, &decision, answers)?;
+
+    // A dry run of a recovery reports only the rows to publish.
+    let needs_doubt = !request.is_dry_run || recovery.is_none();
+    // Without a period, `walpost recover` compares all rows that no offset covers.
+    let compares_all = request.command.is_some_and(|it| it.since_ms.is_none());
+    let doubt = match facts.possible_doubt(request.connector, &decision) {
+        Some(doubt) if needs_doubt && answers.has_rows()? && !compares_all => Some(doubt),
+        _ => None,
+    };
+
+    let gap = facts.gap(policy).ok().and_then(|(gap, _)| gap);
+    let stored = facts.stored.as_ref();
+    let skips_snapshot = facts.inheritance.skips_snapshot(stored, &decision, policy);
+    Ok(Plan {
+        raises_drift: facts.mode == Mode::ChangeEvents
+            && passes_gap(facts, &decision, gap.is_some()),
+        // An unfinished snapshot is repeated whatever has become of its slot.
+        gap: gap
+            .filter(|_| !facts.has_unfinished_snapshot())
+            .map(|gap| gap.code()),
+        doubt,
+        // A standby instance has not read the offset.
+        skips_snapshot: skips_snapshot.filter(|_| !facts.is_slot_active()),
+        start: match recovery {
+            Some(recovery) => Start::Recover(Box::new(recovery)),
+            None => Start::Decided(decision),
+        },
+    })
+}
+
+/// Whether the stream continues after changes that the connector's topics have not received.
+fn passes_gap(facts: &StartupFacts, decision: &Decision, has_gap: bool) -> bool {
+    let was_in_snapshot = facts.has_unfinished_snapshot();
+    match decision {
+        Decision::Stop(_) | Decision::Wait { .. } | Decision::Done => false,
+        _ if facts.inheritance.has_missed_changes || facts.wal_differs.is_yes() => true,
+        // The slot has the deletes of the rows that an unfinished snapshot has published.
+        Decision::SnapshotAgain {
+            slot: SlotFate::Keep(_),
+            ..
+        } => has_gap && !was_in_snapshot,
+        _ => has_gap || was_in_snapshot,
+    }
+}
+
+#[cfg(test)]
+#[path = "plan_tests.rs"]
+mod tests;

@@ -1,0 +1,138 @@
+//! Finds out whether the configured publication can deliver the changes in the slot.
+//!
+//! Changes from a time without the publication are a gap. The catalog cannot show one, so a start decodes the
+//! slot without confirming it: after a stream has failed that way, and before a recovery that would keep the
+//! stored offset. `check` never occupies the slot.
+
+use super::{RecoverOptions, StartupFacts};
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::common::lsn::{Lsn, ResumePoint};
+use crate::config::internal::SourceConnector;
+use crate::offset::{Mode, Policy};
+use crate::postgres::Session;
+use crate::source::{Catalog, ProbedSlot, PublicationSwitch, slot_lacks_publication};
+
+/// The occasion on which a changed `publication.name` is checked.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SwitchCheck {
+    /// The connector is about to stream, so the check may occupy its slot.
+    Start,
+    /// The check only reports what a start would find, and decodes a temporary copy of the slot.
+    Diagnosis,
+    /// `walpost recover` is about to skip the changes in the slot.
+    Recovery(RecoverOptions),
+}
+
+impl StartupFacts {
+    /// Checks a change of `publication.name`. Fails if the slot has changes that only the previous
+    /// publication can deliver; before a recovery, only if the change can still be undone. If any
+    /// other check passes, and the previous publication is unchanged and has every selected table,
+    /// this updates the remembered checksum of the publication's tables, so that they do not look
+    /// newly added.
+    pub(crate) async fn verify_publication_switch(
+        &mut self,
+        connector: &SourceConnector,
+        session: &Session,
+        check: SwitchCheck,
+    ) -> Result<(), Failure> {
+        let probed = match check {
+            SwitchCheck::Recovery(options) if options.force || self.is_slot_active() => {
+                return Ok(());
+            }
+            SwitchCheck::Start | SwitchCheck::Recovery(_) => ProbedSlot::Own,
+            SwitchCheck::Diagnosis => ProbedSlot::TemporaryCopy,
+        };
+        let Some(delivered) = self.resumes_from(connector) else {
+            return Ok(());
+        };
+        let Some(switch) = PublicationSwitch::find(session, connector, &self.publications).await?
+        else {
+            return Ok(());
+        };
+        let is_recovery = matches!(check, SwitchCheck::Recovery(_));
+        if is_recovery && !switch.can_be_undone() {
+            return Ok(());
+        }
+        let verified = Box::pin(switch.verify(delivered, probed)).await;
+        if is_recovery {
+            return verified.map_err(suggest_force);
+        }
+        verified?;
+        let catalog = Catalog::new(session);
+        let version = self.server.version;
+        if let Some(previous) = switch.complete_predecessor()
+            && catalog.publication_checksum(previous, version).await? == self.horizon.members
+        {
+            let name = &connector.publication.name;
+            self.horizon.members = catalog.publication_checksum(name, version).await?;
+        }
+        Ok(())
+    }
+
+    /// The LSN from which streaming would resume; `None` if the slot is unusable, resuming would
+    /// skip changes, or a snapshot or recovery is unfinished.
+    fn resumes_from(&self, connector: &SourceConnector) -> Option<Lsn> {
+        let confirmed = self.usable_slot(connector)?.confirmed;
+        self.offset()
+            .max(confirmed)
+            .filter(|_| !self.has_unfinished_snapshot())
+    }
+
+    /// Whether to find out now if the slot can be decoded, because the last stream has failed or a recovery
+    /// may follow. Otherwise the stream first delivers what precedes a dropped publication.
+    pub(super) async fn needs_publication_probe(
+        &self,
+        connector: &SourceConnector,
+        session: &Session,
+        has_lacked_publication: bool,
+    ) -> Result<bool, Failure> {
+        let horizon = &self.horizon;
+        // A prepared slot that is older than its publication has no delivered event to continue from.
+        let position = self.stored.as_ref().and_then(|stored| stored.position);
+        let has_delivered = match self.mode {
+            Mode::Outbox => {
+                position.and_then(ResumePoint::commit).is_some() || !horizon.samples.is_empty()
+            }
+            Mode::ChangeEvents => position.is_some(),
+        };
+        let has_failed = has_lacked_publication && has_delivered;
+        if has_failed || horizon.recovering.is_some() {
+            return Ok(true);
+        }
+        let name = &connector.publication.name;
+        let members = Catalog::new(session).publication_checksum(name, self.server.version);
+        Ok(connector.recovery.recovers_gaps && members.await? != horizon.members)
+    }
+
+    /// Finds out whether the slot has changes from a time when the publication did not exist, which
+    /// Postgres cannot decode.
+    pub(super) async fn probe_publication(
+        &mut self,
+        connector: &SourceConnector,
+        session: &Session,
+    ) -> Result<(), Failure> {
+        if let (Some(at), false) = (self.offset(), self.is_slot_active())
+            && self.gap(&Policy::for_source(connector))?.0.is_none()
+        {
+            let range = at..self.server.wal_position;
+            self.lacks_publication =
+                slot_lacks_publication(session, connector, range, ProbedSlot::Own)
+                    .await?
+                    .into();
+        }
+        Ok(())
+    }
+}
+
+/// Turns the rejection of a changed `publication.name` into an error which says that
+/// `walpost recover --force` recovers anyway.
+fn suggest_force(failure: Failure) -> Failure {
+    match failure.code() {
+        code @ LogCode::PublicationMismatch => Failure::gap(format!(
+            "{failure}; --force recovers anyway, and loses the events of deleted rows"
+        ))
+        .coded(code),
+        _ => failure,
+    }
+}
