@@ -15,8 +15,10 @@ pub(crate) enum Doubt {
     AbandonedSnapshot,
     /// The inherited offset is that of a connector that has left out the existing rows.
     SkippedSnapshot,
-    /// The inherited offset is that of a connector that may have had other topics.
+    /// The inherited offset is that of a connector that may have had other topics. Only 0.7.0 raises it.
     OtherTransforms,
+    /// An inherited offset has replaced a snapshot. With Debezium, a new name is the usual way to get one.
+    Renamed,
     /// An operator has set the offset while a snapshot was unfinished or due.
     OffsetSet,
     /// The snapshot of a table in the initial load has failed or was stopped.
@@ -50,6 +52,10 @@ impl Doubt {
             Self::SkippedSnapshot => {
                 "the connector has inherited an offset instead of taking a snapshot, and its predecessor \
                  had skipped the existing rows (snapshot.mode=no_data)"
+            }
+            Self::Renamed => {
+                "the connector has inherited an offset instead of taking a snapshot, and nothing shows that \
+                 its topics have the rows that its predecessor has published"
             }
             Self::OtherTransforms => {
                 "the connector has inherited an offset instead of taking a snapshot, and its predecessor \

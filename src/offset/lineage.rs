@@ -21,19 +21,23 @@ pub(crate) struct StartStamp {
     pub(crate) started_ms: i64,
     /// The checksum of `topic.prefix`, the transforms and the column rules.
     pub(crate) routing: u32,
-    /// The checksum of the transforms, which decide the topics together with `topic.prefix`.
+    /// The checksum of the transforms, which 0.7.0 needs after a rollback.
     pub(super) transforms: Option<u32>,
     /// This start or an earlier one has left out the existing rows, under `snapshot.mode=no_data`.
     pub(super) has_skipped_snapshot: bool,
 }
 
-impl StartStamp {
-    /// Why the topics of `heir` may lack the rows that precede an offset with this stamp.
-    fn doubt_for(self, heir: Self) -> Option<Doubt> {
-        if self.transforms.is_some() && self.transforms != heir.transforms {
-            return Some(Doubt::OtherTransforms);
+impl Offset {
+    /// Why an heir's topics may lack the rows that precede this offset. `None` if the offset already has a
+    /// doubt about all its tables, whose cause is more specific.
+    fn doubt_for_heir(&self) -> Option<Doubt> {
+        if self.metadata.stamp.has_skipped_snapshot {
+            return Some(Doubt::SkippedSnapshot);
         }
-        self.has_skipped_snapshot.then_some(Doubt::SkippedSnapshot)
+        match self.metadata.drift.as_ref().and_then(|mark| mark.doubt) {
+            None | Some(Doubt::IncompleteLoad) => Some(Doubt::Renamed),
+            Some(_) => None,
+        }
     }
 }
 
@@ -139,7 +143,7 @@ impl OffsetStore {
             && let Some(offset) = &newest.offset
         {
             lineage.predecessor = Some(newest.connector.clone());
-            lineage.doubt = newest.stamp.doubt_for(self.state.stamp);
+            lineage.doubt = offset.doubt_for_heir();
             let inherited = offset.inherited(self.next_stamp());
             *stored = inherited.stored.clone().ok();
             self.loaded = Some(Box::new(inherited));
@@ -177,6 +181,7 @@ fn may_be_superseded(own: &StoredOffset, confirmed: Lsn) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::offset::{DriftMark, codec};
 
     /// An LSN of 0 stands for an unfinished snapshot.
     fn offset(name: &str, lsn: u64, started_ms: i64) -> OtherOffset {
@@ -245,20 +250,20 @@ mod tests {
     }
 
     #[test]
-    fn only_stored_facts_give_an_heir_a_doubt() {
-        let stamp = |transforms, has_skipped_snapshot| StartStamp {
-            transforms,
-            has_skipped_snapshot,
-            ..StartStamp::default()
-        };
-        let heir = stamp(Some(1), false);
-        for (earlier, expected) in [
-            (StartStamp::default(), None),
-            (StartStamp { routing: 7, ..heir }, None),
-            (stamp(Some(2), false), Some(Doubt::OtherTransforms)),
-            (stamp(Some(1), true), Some(Doubt::SkippedSnapshot)),
+    fn every_heir_has_a_doubt_about_all_tables() {
+        for (has_skipped_snapshot, doubt, expected) in [
+            (false, None, Some(Doubt::Renamed)),
+            (true, None, Some(Doubt::SkippedSnapshot)),
+            (false, Some(Doubt::IncompleteLoad), Some(Doubt::Renamed)),
+            (false, Some(Doubt::OtherTransforms), None),
         ] {
-            assert_eq!(earlier.doubt_for(heir), expected, "{earlier:?}");
+            let mut offset = codec::decode(serde_json::Map::new());
+            offset.metadata.stamp.has_skipped_snapshot = has_skipped_snapshot;
+            offset.metadata.drift = Some(DriftMark {
+                doubt,
+                ..DriftMark::default()
+            });
+            assert_eq!(offset.doubt_for_heir(), expected, "{doubt:?}");
         }
     }
 }

@@ -80,7 +80,7 @@ impl Inheritance {
             return Some(false);
         }
         let lacks_rows = self.has_other_topics
-            || self.doubt.is_some()
+            || self.doubt.is_some_and(|doubt| doubt != Doubt::Renamed)
             || stored.is_none_or(|it| it.snapshot == SnapshotState::Unfinished);
         // In the other modes, the start raises a doubt, which an heir inherits until it is cleared.
         lacks_rows.then_some(policy.snapshot == SnapshotMode::NoData)

@@ -25,7 +25,7 @@ enum History {
     Streamed,
     WithoutHorizon,
     OtherPrefix,
-    OtherTransforms,
+    Renamed,
 }
 
 /// What has happened to the slot or the server since.
@@ -53,7 +53,7 @@ const HISTORIES: [History; 8] = [
     History::Streamed,
     History::WithoutHorizon,
     History::OtherPrefix,
-    History::OtherTransforms,
+    History::Renamed,
 ];
 
 const HARMLESS: [Incident; 3] = [Incident::Nothing, Incident::SlotInUse, Incident::LateTable];
@@ -204,9 +204,9 @@ impl History {
                 facts.inheritance.predecessor = Some("old".to_owned());
                 facts.inheritance.has_other_topics = true;
             }
-            Self::OtherTransforms => {
+            Self::Renamed => {
                 facts.inheritance.predecessor = Some("old".to_owned());
-                facts.inheritance.doubt = Some(Doubt::OtherTransforms);
+                facts.inheritance.doubt = Some(Doubt::Renamed);
             }
         }
     }
@@ -336,7 +336,7 @@ fn no_plan_passes_a_gap_unless_it_recovers_or_a_setting_asks_for_it() {
         History::Streamed,
         History::WithoutHorizon,
         History::OtherPrefix,
-        History::OtherTransforms,
+        History::Renamed,
     ];
     assert_plans(&with_lsn, &GAPS, |case, plan, _| {
         let policy = &case.request.policy;
@@ -366,7 +366,7 @@ fn no_plan_leaves_out_existing_rows_without_a_doubt_unless_a_setting_asks_for_it
         History::TableWait,
         History::UnfinishedSnapshot,
         History::OtherPrefix,
-        History::OtherTransforms,
+        History::Renamed,
     ];
     let incidents = [&HARMLESS[..], &GAPS].concat();
     assert_plans(&owing_rows, &incidents, |case, plan, _| {

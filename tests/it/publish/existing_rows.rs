@@ -173,7 +173,7 @@ fn change_events_on_a_slot_made_by_hand_need_a_repair_or_a_snapshot_of_every_tab
 }
 
 #[test]
-fn an_heir_that_gets_no_snapshot_doubts_skipped_rows_and_other_topics() {
+fn an_heir_that_gets_no_snapshot_has_a_doubt() {
     let mut scene = Scene::new("doubt");
     let worker = scene.worker();
     let file = scene.connector();
@@ -191,11 +191,11 @@ fn an_heir_that_gets_no_snapshot_doubts_skipped_rows_and_other_topics() {
     paste(&mut walpost, "--dismiss").expect(0);
     stop(&mut scene, walpost);
 
-    let rerouted = named("d").set("transforms.outbox.route.topic.replacement", "elsewhere");
-    check(&rerouted).warns(&["had other transforms"]);
+    let renamed = named("d");
+    check(&renamed).warns(&["instead of taking a snapshot", "walpost verify"]);
     for quiet in [
-        named("d").set("topic.prefix", "other"),
-        rerouted.clone().set("snapshot.existing.slot", "stream"),
+        named("d").set("snapshot.mode", "no_data"),
+        named("d").set("snapshot.existing.slot", "stream"),
     ] {
         assert!(!check(&quiet).warnings().contains("its predecessor"));
     }
@@ -203,9 +203,24 @@ fn an_heir_that_gets_no_snapshot_doubts_skipped_rows_and_other_topics() {
     // No start inherits an offset after this command, so the command stores the doubt.
     let end = scene.position();
     let lsn = format!("{:X}/{:X}", end >> 32, end & 0xffff_ffff);
-    let files = crate::support::connector::write_files(&worker, &[&rerouted]);
+    let files = crate::support::connector::write_files(&worker, &[&renamed]);
     run(&["offsets", "set", &files[0], &files[1], &files[2], &lsn]).expect(0);
-    check(&rerouted).warns(&["had other transforms"]);
+    check(&renamed).warns(&["instead of taking a snapshot"]);
+}
+
+#[test]
+fn a_new_name_for_a_deleted_topic_asks_for_the_repair_that_fills_it() {
+    let mut scene = changes::scene("doubt");
+    let (worker, file) = (scene.worker(), changes::connector(&scene));
+    scene.sql("insert into orders values (1), (2)");
+    stop(&mut scene, start(&worker, &file));
+    let topic = scene.topic("public.orders");
+    scene.kafka.delete_topic(&topic);
+    scene.kafka.create_topic(&topic, 1, &[]);
+    let mut walpost = start(&worker, &file.named("reloaded"));
+    paste(&mut walpost, "--repair").expect(0);
+    assert!(!has_doubt(&mut walpost));
+    assert_eq!(scene.records("public.orders").len(), 2);
 }
 
 #[test]

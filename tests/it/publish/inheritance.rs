@@ -32,6 +32,7 @@ fn start(worker: &Worker, file: &Connector) -> Walpost {
     let split = [("WALPOST_OFFSET_SPLIT_BYTES", "1")];
     let mut walpost = Walpost::start_files(write_files(worker, &[file]), &split).allowing_codes(&[
         "slot_shared",
+        "existing_rows_unverified",
         "snapshot_repeated",
         "rows_changed_without_events",
     ]);

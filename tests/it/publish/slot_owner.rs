@@ -74,7 +74,7 @@ fn a_copied_file_is_refused_and_a_renamed_connector_continues() {
 
     // This event arrives only if the publication still has the table.
     scene.event("k", 2);
-    let renamed = scene.connector().named("renamed");
+    let renamed = scene.connector().named("renamed").on_existing_slot();
     let mut walpost = Walpost::start(&worker, &[&renamed]).allowing_codes(&["slot_shared"]);
     walpost.wait_code("slot_shared");
     walpost.wait_streaming();

@@ -109,7 +109,7 @@ fn the_newest_offset_of_every_release_is_inherited_and_matches_its_wal() {
         let mut walpost = it.start();
         walpost.wait_log("comparing the stored offset with the server's WAL");
         it.catch_up();
-        // Another checksum of the transforms would give another cause, and a forgotten dismissal a second one.
+        // A forgotten dismissal would give a second cause.
         let causes = status(&mut walpost, "loss_causes");
         assert!(
             causes[0]

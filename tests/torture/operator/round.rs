@@ -178,10 +178,11 @@ impl Round<'_> {
     }
 
     fn accept_alarm(&mut self, alarm: &str) {
-        let has_cause = self
-            .steps
-            .iter()
-            .any(|step| !matches!(step, Step::Kill | Step::Rename));
+        let has_cause = self.steps.iter().any(|step| match step {
+            Step::Kill => false,
+            Step::Rename => alarm.contains("inherited an offset instead of taking a snapshot"),
+            _ => true,
+        });
         assert!(has_cause, "a false alarm: {alarm}");
         self.journal.note(alarm);
     }
