@@ -322,6 +322,7 @@ fn no_recovery() -> RecoveryOptions {
         verify_interval: None,
         routing_checksum: 0,
         transforms_checksum: 0,
+        host_checksum: None,
         version_column: None,
         sequence_column: None,
         time_column: None,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::marking;
 use super::properties::OWN;
 use super::settings::Settings;
 use super::statement::Statement;
+use super::{Host, marking};
 use crate::common::hash::fnv1a;
 
 #[derive(Debug, Clone)]
@@ -17,6 +17,8 @@ pub(crate) struct RecoveryOptions {
     pub(crate) routing_checksum: u32,
     /// The checksum of the transforms and their predicates alone.
     pub(crate) transforms_checksum: u32,
+    /// The checksum of the configured hosts and ports. `None` if the connector was not read from properties.
+    pub(crate) host_checksum: Option<u32>,
     pub(crate) version_column: Option<String>,
     pub(crate) sequence_column: Option<String>,
     pub(crate) time_column: Option<String>,
@@ -26,7 +28,7 @@ pub(crate) struct RecoveryOptions {
 }
 
 impl RecoveryOptions {
-    pub(super) fn read(settings: &Settings) -> Self {
+    pub(super) fn read(settings: &Settings, hosts: &[Host]) -> Self {
         let own = settings.view("", &OWN);
         let column = |property| own.optional(property).map(|name| name.trim().to_owned());
         Self {
@@ -34,6 +36,7 @@ impl RecoveryOptions {
             verify_interval: Some(own.millis("verify.interval.ms")).filter(|time| !time.is_zero()),
             routing_checksum: routing_checksum(settings),
             transforms_checksum: transforms_checksum(settings),
+            host_checksum: Some(host_checksum(hosts)),
             version_column: column("outbox.version.column"),
             sequence_column: column("outbox.sequence.column"),
             time_column: column("outbox.time.column"),
@@ -67,6 +70,14 @@ fn transforms_checksum(settings: &Settings) -> u32 {
     checksum(settings, &[], &["transforms", "predicates"])
 }
 
+/// FNV-1a of the sorted, comma-separated `host:port` pairs, in lower case. Offsets store it.
+fn host_checksum(hosts: &[Host]) -> u32 {
+    let pair = |host: &Host| format!("{}:{}", host.name.to_ascii_lowercase(), host.port);
+    let mut pairs = Vec::from_iter(hosts.iter().map(pair));
+    pairs.sort();
+    fnv1a(pairs.join(",").as_bytes())
+}
+
 fn checksum(settings: &Settings, names: &[&str], prefixes: &[&str]) -> u32 {
     let selected = settings.iter().filter(|setting| {
         let name = setting.name.as_str();
@@ -80,6 +91,12 @@ fn checksum(settings: &Settings, names: &[&str], prefixes: &[&str]) -> u32 {
 mod tests {
     use super::*;
     use crate::config::settings::Setting;
+
+    #[test]
+    fn the_host_checksum_ignores_order_and_case() {
+        let hosts = [Host::new("DB2", 5433), Host::new("db1", 5432)];
+        assert_eq!(host_checksum(&hosts), fnv1a(b"db1:5432,db2:5433"));
+    }
 
     #[test]
     fn the_routing_checksum_has_its_released_value() {

@@ -62,9 +62,11 @@ pub(super) fn read(
             .iter()
             .any(|word| word.eq_ignore_ascii_case(operation))
     };
+    let database = database::read(settings, findings);
+    let recovery = super::RecoveryOptions::read(settings, &database.hosts);
     let source = SourceConnector {
         origin: settings.origin().to_owned(),
-        database: database::read(settings, findings),
+        database,
         slot: slot(&view, &own),
         publication: publication(&view, &own),
         tables,
@@ -103,7 +105,7 @@ pub(super) fn read(
             producer,
         },
         errors: errors::read(settings, findings),
-        recovery: super::RecoveryOptions::read(settings),
+        recovery,
         streaming: own.flag("slot.streaming"),
         waits_for_table: worker_settings.view("", &WORKER).flag("table.wait.enabled"),
         expects_existing_slot: own.configured("snapshot.existing.slot").is_some(),

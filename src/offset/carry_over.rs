@@ -1,7 +1,7 @@
 //! What a new offset keeps of the one that it replaces. No I/O.
 //!
 //! `offsets reset` deletes every member. An heir loads its predecessor's offset with a new stamp, and then
-//! starts as usual.
+//! starts as usual. From another host, it gets only `tables`, `lost_roots`, `snapshots.known` and `drift`.
 //!
 //! | Member | A start, also an heir's | `offsets set` | Either, in another cluster or database |
 //! |---|---|---|---|
@@ -30,7 +30,7 @@ use super::lineage::StartStamp;
 use super::source_time::SourceTime;
 use super::{
     Drift, DriftCause, Horizon, Metadata, Mode, Offset, OffsetIdentity, OffsetState, OwnTables,
-    Ownership, SnapshotLog, StoredOffset, codec, ownership,
+    Ownership, SnapshotLog, SnapshotMembers, StoredOffset, codec, ownership,
 };
 use crate::common::lsn::{Lsn, ResumePoint};
 
@@ -46,6 +46,32 @@ impl Offset {
             ..Metadata::default()
         };
         codec::decode(codec::encode_again(self, changes).into_members())
+    }
+
+    /// An offset at the slot's `confirmed` LSN that knows which tables have lost a rule. `None` if this
+    /// offset cannot know, as with an outbox.
+    pub(super) fn for_other_host(
+        &self,
+        here: OffsetIdentity,
+        confirmed: Lsn,
+        stamp: StartStamp,
+    ) -> Option<Offset> {
+        let old = self.metadata.clone();
+        let metadata = Metadata {
+            mode: old.mode,
+            identity: Some(here),
+            stamp,
+            tables: old.tables,
+            lost_roots: old.lost_roots,
+            snapshots: SnapshotMembers {
+                known: Some(old.snapshots.known?),
+                ..SnapshotMembers::default()
+            },
+            drift: old.drift,
+            ..Metadata::default()
+        };
+        let draft = codec::encode(ResumePoint::slot_start(confirmed), None, metadata);
+        Some(codec::decode(draft.into_members()))
     }
 }
 

@@ -93,3 +93,16 @@ fn an_heir_changes_only_the_stamp() {
     let draft = codec::encode_again(&inherited, Metadata::default());
     assert_eq!(changed(draft), "started_ms");
 }
+
+#[test]
+fn another_host_passes_on_nothing_that_counts_as_delivered() {
+    let offset = codec::decode(members());
+    let here = offset.metadata.identity.clone().unwrap();
+    let inherited = offset
+        .for_other_host(here, Lsn::MIN, offset.metadata.stamp)
+        .unwrap();
+    assert_eq!(
+        changed(codec::encode_again(&inherited, Metadata::default())),
+        "lsn unknown wal publication snapshots source_time_us stopped_behind"
+    );
+}

@@ -19,6 +19,8 @@ pub(crate) enum Doubt {
     OtherTransforms,
     /// An inherited offset has replaced a snapshot. With Debezium, a new name is the usual way to get one.
     Renamed,
+    /// The offset that names the slot was stored for another host, and so perhaps for a copy of this server.
+    OtherHost,
     /// An operator has set the offset while a snapshot was unfinished or due.
     OffsetSet,
     /// The snapshot of a table in the initial load has failed or was stopped.
@@ -56,6 +58,10 @@ impl Doubt {
             Self::Renamed => {
                 "the connector has inherited an offset instead of taking a snapshot, and nothing shows that \
                  its topics have the rows that its predecessor has published"
+            }
+            Self::OtherHost => {
+                "the only offset that names the slot was stored with another database.hostname or port, so \
+                 nothing shows that Kafka has this server's rows from before the slot's position"
             }
             Self::OtherTransforms => {
                 "the connector has inherited an offset instead of taking a snapshot, and its predecessor \

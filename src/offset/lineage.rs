@@ -3,6 +3,10 @@
 //!
 //! LSNs cannot order those offsets: an unfinished snapshot has none, an idle slot gives several offsets the same
 //! one, and a restore turns them back. Each offset therefore has a [`StartStamp`].
+//!
+//! Servers from one image have the same system identifier, so only the configured host tells their slots apart.
+//! A server can also get a new host name. The offset of another host therefore passes on what hides values,
+//! but nothing that counts as delivered.
 
 use super::{
     Doubt, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, ServerFacts, SlotFacts,
@@ -23,8 +27,17 @@ pub(crate) struct StartStamp {
     pub(crate) routing: u32,
     /// The checksum of the transforms, which 0.7.0 needs after a rollback.
     pub(super) transforms: Option<u32>,
+    /// The checksum of the configured hosts and ports. Offsets of 0.7.0 or earlier lack it.
+    pub(super) host: Option<u32>,
     /// This start or an earlier one has left out the existing rows, under `snapshot.mode=no_data`.
     pub(super) has_skipped_snapshot: bool,
+}
+
+impl StartStamp {
+    /// An unknown host counts as the same.
+    pub(crate) fn is_of_host(self, host: Option<u32>) -> bool {
+        self.host.zip(host).is_none_or(|(own, other)| own == other)
+    }
 }
 
 impl Offset {
@@ -59,6 +72,7 @@ struct Successor {
     here: OffsetIdentity,
     mode: Mode,
     routing: u32,
+    host: Option<u32>,
     /// The stamp of its own offset, if it has one.
     own: Option<StartStamp>,
     /// The slot's confirmed LSN.
@@ -66,11 +80,25 @@ struct Successor {
 }
 
 impl Successor {
-    /// The newest offset that names the slot, unless that is the connector's own.
+    /// The newest offset that names the slot on this host, unless that is the connector's own.
     fn newest<'o>(&self, others: &'o [OtherOffset]) -> Option<&'o OtherOffset> {
+        self.newest_of(others.iter().filter(|it| it.stamp.is_of_host(self.host)))
+    }
+
+    /// The offset that the connector would inherit if it had the same host.
+    fn of_other_host<'o>(&self, others: &'o [OtherOffset]) -> Option<&'o OtherOffset> {
+        let elsewhere = others.iter().filter(|it| !it.stamp.is_of_host(self.host));
+        self.newest_of(elsewhere)
+            .filter(|newest| self.own.is_none() && self.may_inherit(newest))
+    }
+
+    fn newest_of<'o>(
+        &self,
+        others: impl Iterator<Item = &'o OtherOffset>,
+    ) -> Option<&'o OtherOffset> {
         // Among offsets without a stamp, one that the slot has not passed supersedes an unfinished snapshot.
         let order = |it: &&OtherOffset| (it.stamp.started_ms, !self.has_passed(it), it.lsn);
-        let of_slot = others.iter().filter(|it| it.has_slot_of(&self.here));
+        let of_slot = others.filter(|it| it.has_slot_of(&self.here));
         let newest = of_slot.max_by_key(order)?;
         let own_ms = self.own.map(|own| own.started_ms);
         (Some(newest.stamp.started_ms) > own_ms).then_some(newest)
@@ -124,27 +152,40 @@ impl OffsetStore {
             },
             mode: self.state.mode,
             routing: self.state.stamp.routing,
+            host: self.state.stamp.host,
             own: self.loaded().map(|own| own.metadata.stamp),
             confirmed,
         };
-        let Some(newest) = successor.newest(&self.others) else {
-            return Ok(Lineage::default());
-        };
+        let newest = successor.newest(&self.others);
         let prefix = &connector.topic_prefix;
         let has_prefix =
             |it: &OtherOffset| it.has_slot_of(&successor.here) && it.topic_prefix == *prefix;
         let mut lineage = Lineage {
             predecessor: None,
             doubt: None,
-            last_prefix: Some(newest.topic_prefix.clone()).filter(|last| last != prefix),
+            last_prefix: newest
+                .map(|it| it.topic_prefix.clone())
+                .filter(|last| last != prefix),
             has_used_prefix: stored.is_some() || self.others.iter().any(has_prefix),
         };
-        if successor.may_inherit(newest)
-            && let Some(offset) = &newest.offset
+        let (from, inherited) = if let Some(from) = newest.filter(|it| successor.may_inherit(it))
+            && let Some(offset) = &from.offset
         {
-            lineage.predecessor = Some(newest.connector.clone());
             lineage.doubt = offset.doubt_for_heir();
-            let inherited = offset.inherited(self.next_stamp());
+            (from, Some(offset.inherited(self.next_stamp())))
+        } else if let Some(from) = successor.of_other_host(&self.others)
+            && let Some(offset) = &from.offset
+        {
+            lineage.doubt = Some(Doubt::OtherHost);
+            (
+                from,
+                offset.for_other_host(successor.here, confirmed, self.next_stamp()),
+            )
+        } else {
+            return Ok(lineage);
+        };
+        if let Some(inherited) = inherited {
+            lineage.predecessor = Some(from.connector.clone());
             *stored = inherited.stored.clone().ok();
             self.loaded = Some(Box::new(inherited));
             self.lacks_tables = false;
@@ -191,14 +232,19 @@ mod tests {
     }
 
     /// For a slot that is confirmed up to 20.
-    fn inherited(own: Option<StartStamp>, others: &[OtherOffset]) -> Option<&str> {
-        let successor = Successor {
+    fn successor(own: Option<StartStamp>) -> Successor {
+        Successor {
             here: offset("", 0, 0).identity,
             mode: Mode::Outbox,
             routing: 0,
+            host: Some(1),
             own,
             confirmed: Lsn::new(20).unwrap(),
-        };
+        }
+    }
+
+    fn inherited(own: Option<StartStamp>, others: &[OtherOffset]) -> Option<&str> {
+        let successor = successor(own);
         let newest = successor.newest(others)?;
         successor.may_inherit(newest).then_some(&*newest.connector)
     }
@@ -247,6 +293,22 @@ mod tests {
         others[0].stamp.routing = 7;
         assert_eq!(inherited(own(1), &others), None);
         assert_eq!(inherited(None, &others), Some("b"));
+    }
+
+    #[test]
+    fn another_hosts_offset_is_neither_inherited_nor_hides_ours() {
+        let mut others = [offset("a", 20, 1), offset("b", 30, 2)];
+        for (host, expected) in [(None, "b"), (Some(1), "b"), (Some(2), "a")] {
+            others[1].stamp.host = host;
+            assert_eq!(inherited(None, &others), Some(expected));
+        }
+        assert_eq!(inherited(None, &others[1..]), None);
+        assert!(successor(None).of_other_host(&others).is_some());
+        assert!(
+            successor(Some(others[0].stamp))
+                .of_other_host(&others)
+                .is_none()
+        );
     }
 
     #[test]

@@ -37,6 +37,7 @@ impl OffsetState {
             stamp: StartStamp {
                 routing: connector.recovery.routing_checksum,
                 transforms: Some(connector.recovery.transforms_checksum),
+                host: connector.recovery.host_checksum,
                 ..StartStamp::default()
             },
             ..Self::default()

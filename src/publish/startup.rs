@@ -64,6 +64,8 @@ pub(super) struct Prepared {
     pub(super) sampler: HorizonSampler,
     /// The connector has waited for its tables, and has not delivered their rows yet.
     pub(super) has_waited: bool,
+    /// The offset's tables are inherited from another host, and may differ from this server's.
+    pub(super) has_foreign_tables: bool,
     /// The cause of the gap between the stored offset and the slot, if there is one.
     pub(super) gap: Option<LogCode>,
 }
@@ -175,8 +177,15 @@ pub(super) async fn prepare(
     let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
     slot_wait.stop_waiting();
     observed.owner_warnings.iter().for_each(OwnerWarning::log);
-    if let Some(from) = &observed.predecessor {
-        info!(from, "inheriting the offset that names the slot");
+    if let Some(from) = &observed.inheritance.predecessor {
+        if observed.inheritance.is_from_other_host() {
+            info!(
+                from,
+                "inheriting only the known tables of another host's offset"
+            );
+        } else {
+            info!(from, "inheriting the offset that names the slot");
+        }
         // Commands do not look for a predecessor while the slot is active.
         store.write_requests().add();
     }
@@ -219,6 +228,7 @@ pub(super) async fn prepare(
         slot_confirmed: observed.slot_confirmed,
         permit: claim.permit,
         has_waited: observed.has_waited,
+        has_foreign_tables: observed.inheritance.is_from_other_host(),
         gap: observed.gap,
     };
     Ok(Some((ready, start)))
@@ -314,8 +324,7 @@ fn policy(context: &Context, learned: &Learned) -> Policy {
 /// What was found while making the startup decision.
 struct Observed {
     owner_warnings: Vec<OwnerWarning>,
-    /// The connector whose offset is inherited.
-    predecessor: Option<String>,
+    inheritance: Inheritance,
     doubt: Option<Doubt>,
     gap: Option<LogCode>,
     server: ServerIdentity,
@@ -435,7 +444,7 @@ async fn load_and_decide(
     }
     let observed = Observed {
         owner_warnings: facts.owner_warnings,
-        predecessor: facts.inheritance.predecessor,
+        inheritance: facts.inheritance,
         doubt: plan.doubt,
         gap: plan.gap,
         slot_confirmed: facts.slot.as_ref().and_then(|slot| slot.confirmed),

@@ -14,7 +14,7 @@ impl StartupFacts {
     ) -> Option<Doubt> {
         let stored = self.stored.as_ref().map(|stored| stored.snapshot);
         let own = ExistingRows::of(connector).doubt(decision, stored);
-        own.or(self.inheritance.doubt(connector, decision))
+        self.inheritance.doubt(connector, decision).or(own)
     }
 }
 

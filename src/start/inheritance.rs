@@ -53,16 +53,31 @@ impl Inheritance {
     /// The doubt of a connector that asks for a snapshot, and gets an inherited offset instead.
     pub(super) fn doubt(&self, connector: &SourceConnector, decision: &Decision) -> Option<Doubt> {
         // A recovery can replace a stop, and covers only the gap.
-        let gets_none = matches!(decision, Decision::Resume { .. } | Decision::Stop(_));
-        self.doubt
-            .filter(|_| expects_snapshot(connector) && gets_none)
+        let gets_none = decision.streams() || matches!(decision, Decision::Stop(_));
+        self.doubt_for(connector).filter(|_| gets_none)
     }
 
     /// The doubt of a connector whose inherited offset an operator replaces. No later start inherits it.
     pub(crate) fn doubt_if_replaced(&self, connector: &SourceConnector) -> Option<Doubt> {
-        let is_snapshot_due = self.predecessor.is_some() && self.has_other_topics;
-        let doubt = is_snapshot_due.then_some(Doubt::OffsetSet).or(self.doubt);
-        doubt.filter(|_| expects_snapshot(connector))
+        if self.predecessor.is_some() && self.has_other_topics && expects_snapshot(connector) {
+            return Some(Doubt::OffsetSet);
+        }
+        self.doubt_for(connector)
+    }
+
+    fn doubt_for(&self, connector: &SourceConnector) -> Option<Doubt> {
+        match self.doubt? {
+            _ if connector.expects_existing_slot => None,
+            // The inherited rules may be those of another server.
+            Doubt::OtherHost if connector.hides_by_name() => Some(Doubt::UnknownRules),
+            // In every `snapshot.mode`, that offset may have had unfinished snapshots.
+            Doubt::OtherHost => Some(Doubt::OtherHost),
+            doubt => expects_snapshot(connector).then_some(doubt),
+        }
+    }
+
+    pub(crate) fn is_from_other_host(&self) -> bool {
+        self.doubt == Some(Doubt::OtherHost)
     }
 
     /// Whether a later heir must know that the existing rows were left out. `None` if this start does not

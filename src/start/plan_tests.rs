@@ -26,6 +26,7 @@ enum History {
     WithoutHorizon,
     OtherPrefix,
     Renamed,
+    OtherHost,
 }
 
 /// What has happened to the slot or the server since.
@@ -45,7 +46,8 @@ enum Incident {
     RestoredAndInterrupted,
 }
 
-const HISTORIES: [History; 8] = [
+const HISTORIES: [History; 9] = [
+    History::OtherHost,
     History::Nothing,
     History::TableWait,
     History::UnfinishedSnapshot,
@@ -203,6 +205,13 @@ impl History {
             Self::OtherPrefix => {
                 facts.inheritance.predecessor = Some("old".to_owned());
                 facts.inheritance.has_other_topics = true;
+            }
+            Self::OtherHost => {
+                facts.inheritance.doubt = Some(Doubt::OtherHost);
+                match facts.mode {
+                    Mode::Outbox => facts.stored = None,
+                    Mode::ChangeEvents => facts.inheritance.predecessor = Some("old".to_owned()),
+                }
             }
             Self::Renamed => {
                 facts.inheritance.predecessor = Some("old".to_owned());
@@ -362,6 +371,7 @@ fn no_plan_passes_a_gap_unless_it_recovers_or_a_setting_asks_for_it() {
 #[test]
 fn no_plan_leaves_out_existing_rows_without_a_doubt_unless_a_setting_asks_for_it() {
     let owing_rows = [
+        History::OtherHost,
         History::Nothing,
         History::TableWait,
         History::UnfinishedSnapshot,
@@ -375,6 +385,7 @@ fn no_plan_leaves_out_existing_rows_without_a_doubt_unless_a_setting_asks_for_it
         let is_asked_for = match case.history {
             History::TableWait | History::UnfinishedSnapshot => false,
             History::OtherPrefix => wants_no_rows,
+            History::OtherHost => connector.expects_existing_slot,
             _ => wants_no_rows || connector.expects_existing_slot,
         };
         match &plan.start {

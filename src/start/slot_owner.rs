@@ -187,7 +187,11 @@ fn judge(
     // In the mode `filtered`, a start would also remove the owner's tables from a shared publication.
     const SEPARATE: &str = "give this connector its own slot.name and publication.name";
     let slot = &connector.slot.name;
-    let ownership = describe_ownership(owner);
+    let mut ownership = describe_ownership(owner);
+    if !owner.stamp.is_of_host(connector.recovery.host_checksum) {
+        ownership +=
+            ", unless its different database.hostname or port leads to a copy of this server";
+    }
     let mode = Mode::of(connector);
     let difference = if owner.mode != mode {
         format!("publishes {mode} instead of {}", owner.mode)

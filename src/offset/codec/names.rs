@@ -9,6 +9,7 @@ pub(super) const PREVIOUS_PUBLICATION: &str = "walpost_previous_publication";
 pub(super) const STARTED_MS: &str = "walpost_started_ms";
 pub(super) const ROUTING: &str = "walpost_routing";
 pub(super) const TRANSFORMS: &str = "walpost_transforms";
+pub(super) const HOST: &str = "walpost_host";
 pub(super) const SNAPSHOT_SKIPPED: &str = "walpost_snapshot_skipped";
 pub(crate) const TABLES: &str = "walpost_tables";
 pub(crate) const LOST_ROOTS: &str = "walpost_lost_roots";

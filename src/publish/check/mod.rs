@@ -368,8 +368,11 @@ async fn decision(
             format!("would stream from the slot's confirmed LSN, {}", at.lsn())
         }
         Decision::Resume { at, .. } => match &facts.inheritance.predecessor {
-            Some(name) => format!("would resume from {}, the offset of {name:?}", at.lsn()),
-            None => format!("would resume from {}", at.lsn()),
+            Some(name) if !facts.inheritance.is_from_other_host() => format!(
+                "would resume from {}, and inherit the offset of {name:?}",
+                at.lsn()
+            ),
+            _ => format!("would resume from {}", at.lsn()),
         },
         Decision::Wait { holder } => {
             if let SlotHolder::Unidentified = SlotHolder::verify(session, connector).await? {

@@ -36,7 +36,7 @@ pub(in crate::publish) async fn adopt_tables(
     ready: &mut Prepared,
     start: StreamStart,
 ) -> Result<Vec<u32>, Failure> {
-    let replaces = start != StreamStart::ExistingSlot;
+    let replaces = start != StreamStart::ExistingSlot || ready.has_foreign_tables;
     let connector = &ready.connector;
     if connector.change_events.is_none() {
         return Ok(Vec::new());

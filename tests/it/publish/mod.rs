@@ -1,5 +1,6 @@
 //! A source connector as a whole: startup, snapshot, delivery, outages and restarts.
 
+mod clones;
 mod delivery;
 mod duplicates;
 mod existing_rows;
