@@ -10,7 +10,9 @@ use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::{Connector, SourceConnector};
-use crate::offset::{Doubt, DriftCause, Mode, OffsetStore, Ownership, SnapshotState, StoredOffset};
+use crate::offset::{
+    Doubt, DriftCause, Mode, OffsetStore, OtherOffset, Ownership, SnapshotState, StoredOffset,
+};
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, Producer};
 use crate::publish::producer_options;
@@ -137,7 +139,7 @@ async fn reset_source(
     all_prefixes: bool,
 ) -> Result<(), Failure> {
     let (mut store, check) = free_store(worker, source, "reset").await?;
-    store.reset(all_prefixes).await?;
+    reset_store(worker, source, &mut store, all_prefixes).await?;
     check.warn(source, &mut store).await;
     Ok(())
 }
@@ -178,7 +180,7 @@ pub(crate) async fn delete_lsn(
 ) -> Result<StoredLsn, Failure> {
     let (mut store, check) = free_store(worker, source, "reset").await?;
     let previous = store.load_even_if_invalid().await?;
-    store.reset(false).await?;
+    reset_store(worker, source, &mut store, false).await?;
     check.warn(source, &mut store).await;
     Ok(StoredLsn::new(&store, previous))
 }
@@ -206,16 +208,37 @@ pub(crate) async fn adopt_slot(
     owners.sort_by_key(|owner| owner.connector == from);
     let mut names = Vec::new();
     for owner in owners {
-        let retired = SourceConnector {
-            name: owner.connector.clone(),
-            topic_prefix: owner.topic_prefix.clone(),
-            ..source.clone()
-        };
-        let mut store = OffsetStore::open_or_create(worker, &retired).await?;
-        store.reset(false).await?;
-        names.push(retired.name);
+        delete_other(worker, source, owner).await?;
+        names.push(owner.connector.clone());
     }
     Ok(names)
+}
+
+async fn reset_store(
+    worker: &Worker,
+    source: &SourceConnector,
+    store: &mut OffsetStore,
+    all_prefixes: bool,
+) -> Result<(), Failure> {
+    // They go first, because only the connector's offset shows that they are superseded.
+    for superseded in store.superseded_snapshots().await? {
+        delete_other(worker, source, superseded).await?;
+    }
+    store.reset(all_prefixes).await
+}
+
+async fn delete_other(
+    worker: &Worker,
+    source: &SourceConnector,
+    other: &OtherOffset,
+) -> Result<(), Failure> {
+    let retired = SourceConnector {
+        name: other.connector.clone(),
+        topic_prefix: other.topic_prefix.clone(),
+        ..source.clone()
+    };
+    let mut store = OffsetStore::open_or_create(worker, &retired).await?;
+    store.reset(false).await
 }
 
 pub(crate) fn no_offsets(connector: &Connector) -> Failure {

@@ -1,6 +1,7 @@
 //! What a new offset keeps of the one that it replaces. No I/O.
 //!
-//! `offsets reset` deletes every member. An heir loads its predecessor's offset with a new stamp, and then
+//! `offsets reset` deletes every member, and the unfinished snapshots of earlier names.
+//! An heir loads its predecessor's offset with a new stamp, and then
 //! starts as usual. From another host, it gets only `tables`, `lost_roots`, `snapshots.known` and `drift`.
 //!
 //! | Member | A start, also an heir's | `offsets set` | Either, in another cluster or database |

@@ -193,6 +193,28 @@ impl OffsetStore {
         Ok(lineage)
     }
 
+    /// The offsets with unfinished snapshots that the connector's own offset has superseded. Without that
+    /// offset, a start could inherit one of them.
+    pub(crate) async fn superseded_snapshots(&mut self) -> Result<Vec<&OtherOffset>, Failure> {
+        self.load_even_if_invalid().await?;
+        let Some(own) = self.loaded() else {
+            return Ok(Vec::new());
+        };
+        let Some(identity) = own.metadata.identity.clone() else {
+            return Ok(Vec::new());
+        };
+        let stamp = own.metadata.stamp;
+        let own_order = (stamp.started_ms, own.lsn());
+        self.load_others().await?;
+        let is_superseded = |other: &&OtherOffset| {
+            other.has_slot_of(&identity)
+                && other.stamp.is_of_host(stamp.host)
+                && other.has_unfinished_snapshot()
+                && (other.stamp.started_ms, other.lsn) < own_order
+        };
+        Ok(self.others.iter().filter(is_superseded).collect())
+    }
+
     /// Stores with each later offset whether the existing rows were left out. Call this after
     /// [`OffsetStore::recall`].
     pub(crate) fn set_snapshot_skipped(&mut self, is_skipped: bool) {

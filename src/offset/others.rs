@@ -107,6 +107,12 @@ impl OtherOffset {
         self.identity.system_id == here.system_id && self.identity.database == here.database
     }
 
+    /// Whether an initial or incremental snapshot was unfinished.
+    pub(super) fn has_unfinished_snapshot(&self) -> bool {
+        let has_queue = |offset: &Offset| offset.metadata.snapshots.work.is_some();
+        self.lsn.is_none() || self.offset.as_deref().is_some_and(has_queue)
+    }
+
     pub(crate) fn has_slot_of(&self, here: &OffsetIdentity) -> bool {
         self.has_database_of(here) && self.identity.slot == here.slot
     }

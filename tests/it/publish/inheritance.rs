@@ -78,6 +78,18 @@ fn an_unfinished_snapshot_is_taken_once_under_any_later_name() {
 }
 
 #[test]
+fn a_superseded_snapshot_does_not_return_after_a_reset() {
+    let mut scene = Scene::new("inherit");
+    let (worker, file) = (scene.worker(), scene.connector());
+    scene.event("k", 1);
+    kill_in_snapshot(&worker, &file.clone().named("failed"));
+    stop(&mut scene, start(&worker, &file));
+    run_files(&["offsets", "reset"], &worker, &[&file]).expect(0);
+    stop(&mut scene, start(&worker, &file.on_existing_slot()));
+    assert_eq!(numbers(&scene.records("order")), [1]);
+}
+
+#[test]
 fn change_events_keep_their_marks_and_fill_new_topics() {
     let mut scene = changes::scene("inherit");
     let worker = scene.worker_for(true);
