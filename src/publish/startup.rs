@@ -409,9 +409,8 @@ async fn load_and_decide(
     if facts.needs_wal_check(connector) {
         wal_check::before_replay(connector, session, lock, &mut replication).await?;
     }
-    gatherer
-        .run_through(Step::Wal, connector, &mut facts)
-        .await?;
+    let replay = gatherer.run_through(Step::Wal, connector, &mut facts);
+    wal_check::report_if_slow(&context.telemetry, replay).await?;
     store
         .wal_evidence()
         .reset(facts.wal_evidence_to_keep(connector));

@@ -1,15 +1,23 @@
 //! Prepares a start's check of the stored offset against the WAL, and gathers evidence for later offsets.
 
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::timeout;
 use tracing::{debug, info};
 
 use super::startup::Prepared;
 use crate::common::error::Failure;
-use crate::common::log::LogCode;
+use crate::common::log::{LogCode, OngoingError};
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
+use crate::observability::{Telemetry, Trouble};
 use crate::offset::{DecodingOptions, WalEvidence};
 use crate::postgres::Session;
 use crate::source::{ProbedSlot, Replication, SetupLock, WalReplay};
+
+/// The status names a replay that takes longer.
+const SLOW_REPLAY: Duration = Duration::from_secs(2);
 
 /// Prepares the replay that compares the stored offset with the WAL.
 ///
@@ -38,6 +46,21 @@ pub(super) async fn before_replay(
     }
     info!(slot, "comparing the stored offset with the server's WAL");
     Ok(())
+}
+
+/// Awaits the `replay`, and names it in the status if it is slow.
+pub(super) async fn report_if_slow<T>(telemetry: &Telemetry, replay: impl Future<Output = T>) -> T {
+    const CAUSE: &str = "comparing the stored offset with the server's WAL, which postgres has to replay \
+        from the slot's restart_lsn";
+    let mut replay = pin!(replay);
+    if let Ok(result) = timeout(SLOW_REPLAY, &mut replay).await {
+        return result;
+    }
+    let cause = OngoingError::new(LogCode::OffsetCheckSlow, CAUSE);
+    telemetry.coded_trouble(Trouble::SetUp, Some(cause));
+    let result = replay.await;
+    telemetry.trouble(Trouble::SetUp, None);
+    result
 }
 
 /// Gathers evidence for an offset at `to`, with which a recovery or a snapshot skips a kept slot's

@@ -414,6 +414,8 @@ log_codes! {
     TopicAwaited = "topic_awaited", "kafka.md#topics-and-replication-factor";
     /// The connector waits for its offsets file.
     OffsetAwaited = "offset_awaited", "metrics.md#readiness";
+    /// Postgres is decoding retained WAL to check the stored offset.
+    OffsetCheckSlow = "offset_check_slow", "troubleshooting.md#a-restart-is-slow";
     /// The lag exceeds a minute.
     EventsLate = "events_late", "alerts.md#walpostlate";
     /// An incident may have lost outbox events, and no comparison has cleared it.

@@ -36,6 +36,9 @@ const ATTEMPT_REMEDY: &str =
 const SETUP_REMEDY: &str = "the connector continues once the reported problem is fixed; a new slot \
                         captures no change from before its creation has finished";
 
+const REPLAY_REMEDY: &str =
+    "wait; streaming starts automatically, and a restart repeats the replay";
+
 const LOOKUP_REMEDY: &str = "if the topic does not exist, create it or set topic.creation.*; otherwise \
                          check the brokers in bootstrap.servers";
 
@@ -192,6 +195,10 @@ fn offset_wait(what: &str) -> Obstacle {
 }
 
 fn starting(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
+    let setup = board.source.trouble_with(Trouble::SetUp);
+    if setup.is_some_and(|cause| cause.code == LogCode::OffsetCheckSlow) {
+        return None;
+    }
     let lasted = board.interrupted_for(now);
     let wait = match board.source.awaited() {
         Awaited::Postgres => postgres_wait("starting, waiting for postgres"),
@@ -292,6 +299,10 @@ fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
     ];
     let known = known.into_iter().filter_map(|(trouble, what, remedy)| {
         let cause = board.source.trouble_with(trouble)?;
+        let (what, remedy) = match cause.code {
+            LogCode::OffsetCheckSlow => ("replaying the slot's wal", REPLAY_REMEDY),
+            _ => (what, remedy),
+        };
         Some(Obstacle::new(what, cause.code, remedy).caused_by(&cause.text))
     });
     let sample = board.source.fresh_sample(now);

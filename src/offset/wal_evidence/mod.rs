@@ -23,7 +23,7 @@ use crate::config::internal::SourceConnector;
 /// Identifies a commit, or a non-transactional logical message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommitStamp {
-    /// A stream that starts at or before this LSN receives it.
+    /// A stream receives it if it starts between two WAL records, at or before this LSN.
     pub(crate) lsn: u64,
     /// The commit time in microseconds since the Unix epoch. A message has no time, so this is the
     /// CRC-32C of its content.
@@ -37,6 +37,12 @@ impl CommitStamp {
             lsn: end.saturating_sub(1),
             stamp: crc32c::crc32c(content).into(),
         }
+    }
+
+    /// Where the WAL record begins, which is unknown for a message. Records are aligned, so only a
+    /// message has an odd LSN.
+    fn record_start(self) -> Option<u64> {
+        self.lsn.is_multiple_of(2).then_some(self.lsn)
     }
 }
 
@@ -103,9 +109,12 @@ impl WalEvidence {
         }
     }
 
-    /// The WAL that can be compared through a slot with this confirmed LSN. Often empty.
+    /// The WAL to compare through a slot with this confirmed LSN. Often empty. Only the last commit is
+    /// compared, so the server need not send earlier ones.
     pub(crate) fn range(&self, confirmed: Lsn) -> Range<u64> {
-        self.seen.since.max(confirmed.as_u64())..self.end()
+        let last = self.seen.last.and_then(CommitStamp::record_start);
+        let start = self.seen.since.max(last.unwrap_or(0));
+        start.max(confirmed.as_u64())..self.end()
     }
 
     /// Whether a replay of [`WalEvidence::range`], or of a later part of it, shows that the server has

@@ -183,3 +183,20 @@ fn a_replay_continues_only_the_evidence_that_it_overlaps() {
         assert_eq!(stored(&log, 30, None), Some(expected));
     }
 }
+
+#[test]
+fn a_replay_starts_at_the_last_commit_unless_the_slot_has_passed_it() {
+    let commit = CommitStamp { lsn: 80, stamp: 1 };
+    let message = CommitStamp::of_message(80, b"");
+    for (last, confirmed, start) in [(commit, 16, 80), (commit, 88, 88), (message, 16, 16)] {
+        let evidence = WalEvidence {
+            at: 96,
+            seen: SeenCommits {
+                last: Some(last),
+                ..SeenCommits::none_since(8)
+            },
+            options: options(0),
+        };
+        assert_eq!(evidence.range(lsn(confirmed)), start..96);
+    }
+}

@@ -68,6 +68,8 @@ impl WalReplay<'_> {
         let confirmed = slot.state().await?.and_then(|state| state.confirmed);
         let start = self.range.start.max(confirmed.map_or(0, Lsn::as_u64));
         let mut search = CommitSearch::new(start..self.range.end, self.offset);
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("wal_replay").await;
         let searched = source.feed(&mut search).await;
         // Ending the stream first would wait for the rest of a large transaction.
         if let Some(connection) = source.connection.take() {

@@ -8,6 +8,7 @@ use crate::support::command::run_files;
 use crate::support::outbox::{Outbox, insert};
 use crate::support::pause::Pauses;
 use crate::support::postgres::Shutdown;
+use crate::support::relay::Relay;
 use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
 
 const MISMATCH: &[&str] = &["has other commits", "restored from a backup"];
@@ -209,7 +210,37 @@ fn a_publication_that_is_dropped_after_the_offset_is_no_restore() {
     outbox.assert_exactly(1..=2);
 }
 
-/// The slot is never confirmed, so each start replays all that the earlier ones have read.
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_replay_skips_earlier_commits_and_is_named_while_it_lasts() {
+    let mut outbox = outbox(Postgres::shared()).set("lsn.flush.mode", "manual");
+    let relay = Relay::to(outbox.scene.postgres.port());
+    outbox = outbox.set("database.port", &relay.port().to_string());
+    let mut walpost = outbox.start();
+    outbox.scene.sql(
+        "insert into outbox (aggregatetype, aggregateid, type, payload)
+         select 'large', 'k', 'T', to_jsonb(repeat('x', 100000)) from generate_series(1, 20)",
+    );
+    outbox.insert([1]);
+    outbox.scene.tail("order").at_least(1);
+    walpost.stop();
+    let before = relay.carried();
+    outbox.start().stop();
+    assert!(relay.carried() - before < 1_000_000);
+
+    let pauses = Pauses::new();
+    let pause = pauses.at("wal_replay");
+    let mut walpost = outbox.spawn_with(&pauses);
+    pause.wait();
+    wait::until("the status names the replay", wait::SOON, || {
+        walpost.get("/status").body.contains("offset_check_slow")
+    });
+    pause.release();
+    walpost.wait_streaming();
+    assert!(!walpost.get("/status").body.contains("offset_check_slow"));
+}
+
+/// The slot is never confirmed, so each start replays the last commit.
 #[test]
 fn no_kind_of_last_commit_raises_a_false_alarm() {
     let postgres = Postgres::at_least(14, &[("logical_decoding_work_mem", "64kB")]);
