@@ -35,6 +35,7 @@ mod write_requests;
 
 use std::path::Path;
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use backend::Backend;
@@ -188,6 +189,12 @@ impl OffsetStore {
     /// start.
     pub fn identify(&mut self, identity: OffsetIdentity) {
         self.state.identity = Some(identity);
+    }
+
+    /// Stores a later timeline of the identified server, also if the stream is idle.
+    pub(crate) fn follow_timeline(&self, timeline: u32) {
+        self.state.later_timeline.store(timeline, Relaxed);
+        self.state.write_requests.add();
     }
 
     /// Initializes `ownership` with the outbox tables listed in `stored`, and stores its tables

@@ -1,6 +1,7 @@
 //! The state that a connector stores with each offset. No I/O.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use super::draft::Draft;
 use super::lineage::StartStamp;
@@ -19,6 +20,8 @@ use crate::config::internal::SourceConnector;
 pub(super) struct OffsetState {
     pub(super) mode: Mode,
     pub(super) identity: Option<OffsetIdentity>,
+    /// The timeline that a replica has reached since `identity` was read, or 0.
+    pub(super) later_timeline: AtomicU32,
     pub(super) ownership: Ownership,
     pub(super) horizon: HorizonTracker,
     pub(super) wal_evidence: EvidenceLog,
@@ -85,7 +88,10 @@ impl OffsetState {
         self.write_requests.on_encoded();
         let mut metadata = Metadata {
             mode: Some(self.mode),
-            identity: self.identity.clone(),
+            identity: self.identity.clone().map(|identity| OffsetIdentity {
+                timeline: identity.timeline.max(self.later_timeline.load(Relaxed)),
+                ..identity
+            }),
             publications: self.publications.clone(),
             stamp: self.stamp,
             tables: self.ownership.encode_for_offset(at),

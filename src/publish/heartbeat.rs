@@ -1,5 +1,5 @@
 //! A background task beside the stream. It publishes heartbeats, runs their query, and checks the
-//! publication. It never advances an offset.
+//! publication and a replica's timeline. It never advances an offset.
 //!
 //! Heartbeats have their own producer, so that a missing or offline topic delays no event. The stream's
 //! loop admits each one, so that they end when the loop is blocked.
@@ -13,8 +13,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
 use super::context::Context;
-use super::produce;
 use super::publication::PublicationCheck;
+use super::{produce, timeline};
 use crate::common::error::Failure;
 use crate::common::log::warn;
 use crate::common::record::{Record, wall_clock_ms};
@@ -23,7 +23,7 @@ use crate::config::internal::SourceConnector;
 use crate::observability::Telemetry;
 use crate::offset::OffsetStore;
 use crate::outbound::credentials::CredentialSource;
-use crate::postgres::{LockTimeout, Session};
+use crate::postgres::{LockTimeout, ServerIdentity, Session};
 use crate::producer::Producer;
 use crate::records::{Pending, RecordBuilder};
 use crate::registry::Resolver;
@@ -42,7 +42,12 @@ pub(super) struct HeartbeatTask {
 }
 
 impl HeartbeatTask {
-    pub(super) fn start(context: &Context, session: &Session, store: &Arc<OffsetStore>) -> Self {
+    pub(super) fn start(
+        context: &Context,
+        session: &Session,
+        store: &Arc<OffsetStore>,
+        server: &ServerIdentity,
+    ) -> Self {
         let (sender, requests) = mpsc::channel(1);
         let publisher = Publisher {
             worker: Arc::clone(&context.worker),
@@ -51,12 +56,15 @@ impl HeartbeatTask {
             telemetry: context.telemetry.clone(),
         };
         let check = PublicationCheck::new(context, session, store);
+        let timeline =
+            timeline::follow(context, session.clone(), Arc::clone(store), server.clone());
         let task = async move {
             // Each may wait for a lock or for Kafka, which must not hold up the others.
             tokio::join!(
                 publisher.run(&sender),
                 run_action_query(&publisher.connector, &publisher.credentials),
-                check.run()
+                check.run(),
+                timeline
             );
         };
         Self {

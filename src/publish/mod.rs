@@ -36,6 +36,7 @@ mod stream;
 mod supervisor;
 mod table_findings;
 mod table_wait;
+mod timeline;
 mod timer;
 mod wal_check;
 

@@ -203,7 +203,7 @@ pub(super) async fn prepare(
     let following = Arc::new(following);
     let late_tables = context.late_tables(&following, observed.server.version);
     let ready = Prepared {
-        heartbeat: HeartbeatTask::start(context, &session, &store),
+        heartbeat: HeartbeatTask::start(context, &session, &store, &observed.server),
         session,
         connector: following,
         pipeline: Pipeline::new(
@@ -392,6 +392,7 @@ async fn load_and_decide(
     store.identify(identity(connector, &server));
     store.recall(context.ownership.clone(), stored.as_ref());
     upgrade_listing(store, &context.ownership);
+    let loaded_lsn = stored.as_ref().and_then(|it| Some(it.position?.lsn()));
     let mut facts =
         StartupFacts::new(connector, Some(store), stored, inheritance, slot, server).await?;
     if facts.stored.is_none() {
@@ -411,6 +412,9 @@ async fn load_and_decide(
     }
     let replay = gatherer.run_through(Step::Wal, connector, &mut facts);
     wal_check::report_if_slow(&context.telemetry, replay).await?;
+    if let Some(lsn) = facts.offset().filter(|lsn| Some(*lsn) < loaded_lsn) {
+        info!(%lsn, "rewinding the offset, because the WAL after this LSN may be another server's");
+    }
     store
         .wal_evidence()
         .reset(facts.wal_evidence_to_keep(connector));

@@ -96,7 +96,7 @@ pub use slot::{Holder, ServerSample, SlotState};
 pub use snapshot::{SnapshotProgress, SnapshotReader};
 pub(crate) use snapshot::{check_snapshot, check_snapshot_and_partitions};
 pub use stream::Source;
-pub(crate) use stream::WalReplay;
+pub(crate) use stream::{Replayed, WalReplay};
 pub(crate) use stream_facts::StreamFacts;
 pub(crate) use streaming::{ProtocolSwitch, Streaming};
 pub(crate) use tables::{Hiding, LastListing, LostRestriction};

@@ -98,7 +98,7 @@ impl StartupFacts {
         }
         let loaded = store.and_then(OffsetStore::loaded);
         let metadata = loaded.map(|it| &it.metadata);
-        Ok(Self {
+        let mut facts = Self {
             mode: Mode::of(connector),
             stored,
             horizon: loaded.map(Offset::horizon).unwrap_or_default(),
@@ -119,7 +119,9 @@ impl StartupFacts {
             wal_differs: Finding::NotChecked,
             lacks_publication: Finding::NotChecked,
             has_waited: Finding::NotChecked,
-        })
+        };
+        facts.resolve_fork();
+        Ok(facts)
     }
 
     /// Reads the stored offset and the state of the slot and the server, for a command that runs

@@ -13,6 +13,7 @@ mod facts;
 mod gather;
 mod inheritance;
 mod plan;
+mod position;
 mod probes;
 mod publication;
 mod recovery;

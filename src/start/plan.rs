@@ -129,4 +129,4 @@ fn passes_gap(facts: &StartupFacts, decision: &Decision, has_gap: bool) -> bool 
 
 #[cfg(test)]
 #[path = "plan_tests.rs"]
-mod tests;
+pub(super) mod tests;

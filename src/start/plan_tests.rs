@@ -72,11 +72,11 @@ const GAPS: [Incident; 9] = [
     Incident::RestoredAndInterrupted,
 ];
 
-fn lsn(raw: u64) -> Lsn {
+pub(in crate::start) fn lsn(raw: u64) -> Lsn {
     Lsn::new(raw).unwrap()
 }
 
-fn connector(extra: &[(&str, &str)]) -> SourceConnector {
+pub(in crate::start) fn connector(extra: &[(&str, &str)]) -> SourceConnector {
     let pair = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
     let common = [
         ("name", "c"),
@@ -134,7 +134,7 @@ fn requests(connector: &SourceConnector) -> Vec<Request<'_>> {
 }
 
 /// The facts of a connector that can resume.
-fn healthy(connector: &SourceConnector) -> StartupFacts {
+pub(in crate::start) fn healthy(connector: &SourceConnector) -> StartupFacts {
     let server = ServerIdentity {
         system_id: "700".to_owned(),
         timeline: 1,

@@ -11,12 +11,12 @@ use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Policy, SlotFate, WalEvidence};
 use crate::postgres::Session;
-use crate::source::{ProbedSlot, WalReplay};
+use crate::source::{ProbedSlot, Replayed, WalReplay};
 
 impl StartupFacts {
     /// Whether [`StartupFacts::check_wal`] has anything to compare.
     pub(crate) fn needs_wal_check(&self, connector: &SourceConnector) -> bool {
-        self.comparable_evidence(connector).is_some()
+        self.commit_after_fork(connector).is_some() || self.comparable_evidence(connector).is_some()
     }
 
     /// Compares the stored offset with the WAL that its slot has not confirmed. A difference is a gap
@@ -27,27 +27,55 @@ impl StartupFacts {
         session: &Session,
         probed: ProbedSlot,
     ) -> Result<(), Failure> {
+        if let Some((evidence, confirmed)) = self.commit_after_fork(connector) {
+            let replayed = self
+                .replay(connector, session, probed, &evidence, confirmed)
+                .await?;
+            if let Some(commit) = replayed.seen.last
+                && Some(commit) == evidence.seen.last
+            {
+                self.set_timeline_of(commit.lsn);
+                self.resolve_fork();
+            }
+        }
         let Some((evidence, confirmed)) = self.comparable_evidence(connector) else {
+            self.distrust_inherited_position(connector);
             return Ok(());
         };
         if evidence.end() > self.server.wal_position.as_u64() {
             self.wal_differs = Finding::Yes;
             return Ok(());
         }
-        let replay = WalReplay {
-            options: &evidence.options,
-            range: evidence.range(confirmed),
-            offset: evidence.at,
-        };
-        let replayed = Box::pin(replay.run(session, connector, &self.server, probed))
-            .await
-            .map_err(|failure| failure.within("compare the stored offset with the server's WAL"))?;
+        let replayed = self
+            .replay(connector, session, probed, &evidence, confirmed)
+            .await?;
         self.wal_differs = evidence.is_contradicted_by(&replayed.seen).into();
         // An undecodable change shows no restore, but it is a gap on either side of the offset.
         if replayed.lacks_publication && !self.wal_differs.is_yes() {
             self.lacks_publication = Finding::Yes;
         }
+        if replayed.seen.last.is_none() && replayed.seen.partial.is_none() {
+            self.distrust_inherited_position(connector);
+        }
         Ok(())
+    }
+
+    async fn replay(
+        &self,
+        connector: &SourceConnector,
+        session: &Session,
+        probed: ProbedSlot,
+        evidence: &WalEvidence,
+        confirmed: Lsn,
+    ) -> Result<Replayed, Failure> {
+        let replay = WalReplay {
+            options: &evidence.options,
+            range: evidence.range(confirmed),
+            offset: evidence.at,
+        };
+        Box::pin(replay.run(session, connector, &self.server, probed))
+            .await
+            .map_err(|failure| failure.within("compare the stored offset with the server's WAL"))
     }
 
     /// [`StartupFacts::check_wal`] for a command that may occupy the idle slot if the server refuses a

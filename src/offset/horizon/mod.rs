@@ -180,6 +180,27 @@ impl XminSample {
 }
 
 impl Horizon {
+    /// Forgets what was learned from the WAL after `lsn`, whose LSNs and transaction ids the server may reuse.
+    pub(crate) fn rewind_to(&mut self, lsn: Lsn) {
+        self.samples.retain(|sample| sample.lsn <= lsn);
+        let newest = self.samples.last().copied();
+        self.marked_below = self.marked_below.min(newest.map(|sample| sample.xmin));
+        for held in self.held.values_mut().filter(|held| held.lsn > lsn) {
+            *held = newest.unwrap_or(XminSample {
+                lsn,
+                xmin: FullXid::ZERO,
+                time_ms: 0,
+                began_ms: 0,
+            });
+        }
+        for witness in self.witnesses.values_mut().flatten() {
+            witness.lsn = witness.lsn.min(lsn);
+        }
+        for (_, end) in &mut self.recovered {
+            *end = lsn.as_u64().min(*end);
+        }
+    }
+
     /// The newest sample of the oldest open transaction that was taken at or before the WAL
     /// position `lsn`.
     pub(crate) fn sample_at(&self, lsn: Lsn) -> Option<XminSample> {

@@ -117,6 +117,14 @@ impl WalEvidence {
         start.max(confirmed.as_u64())..self.end()
     }
 
+    /// Whether the stream has read all WAL from `lsn` to the offset, and has found no change in it.
+    pub(crate) fn is_idle_from(&self, lsn: Lsn) -> bool {
+        let lsn = lsn.as_u64();
+        self.seen.since <= lsn
+            && self.seen.last.is_none_or(|commit| commit.lsn < lsn)
+            && self.seen.partial.is_none()
+    }
+
     /// Whether a replay of [`WalEvidence::range`], or of a later part of it, shows that the server has
     /// other WAL than the one that the offset was read from.
     pub(crate) fn is_contradicted_by(&self, replayed: &SeenCommits) -> bool {

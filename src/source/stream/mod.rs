@@ -24,7 +24,7 @@ use self::in_progress::StreamingState;
 use self::last_commit::LastCommit;
 use self::parts::EventParts;
 use self::send_lag::SendLag;
-pub(crate) use self::wal_replay::WalReplay;
+pub(crate) use self::wal_replay::{Replayed, WalReplay};
 use super::RouteTable;
 use super::partitions::Partitions;
 use super::relation::Relations;

@@ -4,4 +4,5 @@ mod connections;
 pub(crate) mod failover;
 pub(crate) mod managed;
 mod oldest;
+mod timelines;
 mod versions;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::inheritance::stop;
 use crate::changes;
 use crate::support::command::run_files;
-use crate::support::consumer::numbers;
+use crate::support::consumer::{self, numbers};
 use crate::support::relay::Relay;
 use crate::support::scene::OUTBOX;
 use crate::support::verification::{connector, wait_for};
@@ -74,6 +74,26 @@ fn the_position_of_another_host_is_not_inherited() {
         !keys.is_empty() && keys.iter().all(|key| key.starts_with("[\"b\"")),
         "{keys:?}"
     );
+}
+
+#[test]
+fn an_inherited_position_needs_its_commit_on_this_server() {
+    let (mut scene, running, clone) = original_and_clone();
+    stop(&mut scene, running);
+    // Offsets of 0.7.0 record no host.
+    let (bootstrap, topic) = (scene.kafka.bootstrap(), scene.offset_topic());
+    let record = consumer::read(&bootstrap, &[&topic]).pop().unwrap();
+    let mut offset = record.json();
+    offset.as_object_mut().unwrap().remove("walpost_host");
+    consumer::write(&bootstrap, &topic, record.key_text(), &*offset.to_string());
+
+    let file = scene
+        .connector()
+        .named("b")
+        .set("database.port", &clone.port().to_string());
+    let mut walpost = start(&scene, &file);
+    walpost.wait_log("inheriting the offset");
+    assert_eq!(first_events_of_clone(&scene), [1]);
 }
 
 fn first_events_of_clone(scene: &Scene) -> Vec<i64> {
