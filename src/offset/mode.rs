@@ -9,7 +9,6 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
-use crate::kafka::ReadEnd;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Mode {
@@ -71,16 +70,15 @@ impl fmt::Display for Mode {
     }
 }
 
-/// The mode of the connector's offset, if walpost has stored one. It does not wait for an open Kafka
-/// transaction, so a start verifies the mode again.
+/// The mode of the connector's offset, if walpost has stored one. It reads only
+/// [one partition](ReadScope::OwnPartition), so a start verifies the mode again.
 pub(crate) async fn stored_mode(
     worker: &Worker,
     connector: &SourceConnector,
 ) -> Result<Option<Mode>, Failure> {
-    let Some(mut store) = OffsetStore::open_if_exists(worker, connector).await? else {
+    let Some(store) = OffsetStore::open_if_exists(worker, connector).await? else {
         return Ok(None);
     };
-    store.read_to(ReadEnd::LastStableOffset);
-    let own = store.backend.read(ReadScope::Own).await?.own;
+    let own = store.backend.read(ReadScope::OwnPartition).await?.own;
     Ok(own.and_then(|own| codec::decode_mode(&own.members)))
 }

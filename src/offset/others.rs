@@ -11,8 +11,11 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 
 /// Which offsets a read must find. Only those of other connectors need all of a topic.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadScope {
+    /// For a request, which can wait neither for a large topic nor for another connector's transaction. The
+    /// offset may be uncommitted, and is missed if the topic has gained partitions since it was stored.
+    OwnPartition,
     Own,
     /// Also the other offsets, if the connector has none.
     Start,

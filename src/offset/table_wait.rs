@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::others::ReadScope;
 use super::{Metadata, Offset, OffsetStore, codec};
 use crate::common::error::Failure;
 
@@ -37,27 +38,43 @@ impl TableWait {
 }
 
 impl OffsetStore {
-    /// Stores `wait`, unless the connector has an offset. The caller must hold the slot's setup lock.
-    pub(crate) async fn begin_table_wait(&mut self, mut wait: TableWait) -> Result<(), Failure> {
-        if self.load().await?.is_some() {
-            return Ok(());
-        }
-        if let Some(earlier) = self.loaded().and_then(Offset::table_wait)
-            && earlier.has_database_of(&wait)
-        {
-            if wait.had_tables {
-                return Ok(());
+    /// Stores `wait`, unless the connector has an offset. Returns the wait that is stored afterwards. The caller
+    /// must hold the slot's setup lock.
+    pub(crate) async fn begin_table_wait(
+        &self,
+        mut wait: TableWait,
+    ) -> Result<Option<TableWait>, Failure> {
+        if let Some(own) = self.read_own_partition().await? {
+            if !own.members.is_only_table_wait() {
+                self.state.mode.verify(own.metadata.mode, &self.connector)?;
+                return Ok(own.table_wait());
             }
-            wait.newest_oid = earlier.newest_oid;
+            if let Some(earlier) = own.table_wait().filter(|it| it.has_database_of(&wait)) {
+                if wait.had_tables {
+                    return Ok(Some(earlier));
+                }
+                wait.newest_oid = earlier.newest_oid;
+            }
         }
         // Debezium and earlier releases read this as an unfinished snapshot.
         let draft = codec::encode_unfinished_snapshot(Metadata {
-            table_wait: Some(wait),
+            table_wait: Some(wait.clone()),
             ..Metadata::default()
         });
-        self.backend.write(Some(draft.clone())).await?;
-        self.loaded = Some(Box::new(codec::decode(draft.into_members())));
-        Ok(())
+        self.backend.write(Some(draft)).await?;
+        Ok(Some(wait))
+    }
+
+    pub(crate) async fn read_table_wait(&self) -> Result<Option<TableWait>, Failure> {
+        Ok(self
+            .read_own_partition()
+            .await?
+            .and_then(|own| own.table_wait()))
+    }
+
+    async fn read_own_partition(&self) -> Result<Option<Offset>, Failure> {
+        let own = self.backend.read(ReadScope::OwnPartition).await?.own;
+        Ok(own.map(|own| codec::decode(own.members)))
     }
 }
 

@@ -192,6 +192,10 @@ impl Claim {
     ) -> Result<ClaimOutcome, Failure> {
         if held {
             self.permit = None;
+            self.producer = None;
+            if let Some(lock) = self.lock.take() {
+                lock.release().await?;
+            }
         } else if self.permit.is_none() {
             let permit = self.permit.insert(context.control.slot_permits.take());
             if !permit.claim_delay.is_zero() {
@@ -207,10 +211,6 @@ impl Claim {
             return self.check_setup_lock(session, slot, held).await;
         }
         if held {
-            self.producer = None;
-            if let Some(lock) = self.lock.take() {
-                lock.release().await?;
-            }
             return Ok(ClaimOutcome::Proceed);
         }
         if self.lock.is_none() {

@@ -115,6 +115,17 @@ pub(super) async fn prepare(
         match claim.acquire(context, learned, &session, held).await? {
             ClaimOutcome::Recheck => continue,
             ClaimOutcome::LockedByOther => slot_wait.report_setup_lock_wait(),
+            // Without the lock, another instance could create the slot and store an offset, so the read
+            // would have to be repeated. For a new connector it covers the whole offsets topic.
+            ClaimOutcome::Proceed if absent && claim.lock.is_none() => {
+                #[cfg(debug_assertions)]
+                crate::common::pause::at("startup_found_no_slot").await;
+                claim.lock = SetupLock::try_acquire(&session, &connector.slot.name).await?;
+                if claim.lock.is_some() {
+                    continue;
+                }
+                slot_wait.report_setup_lock_wait();
+            }
             ClaimOutcome::Proceed => {
                 match load_and_decide(
                     context,
@@ -127,17 +138,6 @@ pub(super) async fn prepare(
                 )
                 .await?
                 {
-                    // Another instance may have created the slot and stored an offset since the
-                    // slot was queried.
-                    (Start::Decided(Decision::Stop(_)), _)
-                        if absent
-                            && ReplicationSlot::of(&session, connector)
-                                .state()
-                                .await?
-                                .is_some() =>
-                    {
-                        continue;
-                    }
                     (Start::Decided(Decision::Stop(failure)), _) if absent => {
                         return Err(with_slot_risk(failure, &session, connector).await);
                     }
@@ -353,8 +353,6 @@ async fn load_and_decide(
         Some(_) if held => (None, None),
         None => {
             context.telemetry.awaits(Awaited::Offsets);
-            #[cfg(debug_assertions)]
-            crate::common::pause::at("startup_found_no_slot").await;
             (store.load().await?, None)
         }
         Some(_) => {

@@ -8,6 +8,7 @@ use rdkafka::Offset;
 use rdkafka::message::BorrowedMessage;
 use tokio_util::sync::CancellationToken;
 
+use super::READ_UNCOMMITTED;
 use super::scan::{OnRecord, Scan, ranges};
 use crate::common::error::Failure;
 use crate::config::KafkaProperties;
@@ -41,6 +42,8 @@ pub(crate) enum ReadEnd {
     HighWatermark,
     /// Stops at the first open transaction, so the result may be stale.
     LastStableOffset,
+    /// Neither waits nor stops early, but includes the records of open and aborted transactions.
+    Uncommitted,
 }
 
 /// Passes each committed record of a topic to `on_record`, in order per partition, up to the
@@ -69,6 +72,7 @@ pub(crate) struct StateReader {
     topic: String,
     group: String,
     attempt: String,
+    read_end: ReadEnd,
     settings: Settings,
     inspector: Inspector,
     starts: Offsets,
@@ -87,7 +91,7 @@ impl StateReader {
     ) -> Result<Self, Failure> {
         let attempt = format!("read {what} {topic:?}");
         let inspector = match end {
-            ReadEnd::HighWatermark => Inspector::open(java)?,
+            ReadEnd::HighWatermark | ReadEnd::Uncommitted => Inspector::open(java)?,
             ReadEnd::LastStableOffset => {
                 Inspector::open_with(java, &[("isolation.level", "read_committed")])?
             }
@@ -109,6 +113,7 @@ impl StateReader {
             group: group.to_owned(),
             settings: Settings::translate(java, Role::Consumer, group)?,
             attempt,
+            read_end: end,
             inspector,
         })
     }
@@ -121,6 +126,13 @@ impl StateReader {
 
     fn topic_partition_of(&self, key: &[u8]) -> TopicPartition {
         (self.topic.clone(), self.partition_of(key))
+    }
+
+    /// Treats all other partitions than that of `key` as read.
+    pub(crate) fn limit_to_partition_of(&mut self, key: &[u8]) {
+        let mut others = self.starts.clone();
+        others.remove(&self.topic_partition_of(key));
+        self.ends.extend(others);
     }
 
     /// Reads the partition of `key` from its end in growing windows, until a window has a match.
@@ -191,7 +203,10 @@ impl StateReader {
             return Ok(());
         }
         let never = CancellationToken::new();
-        let overrides = [("group.id", self.group.as_str())];
+        let mut overrides = vec![("group.id", self.group.as_str())];
+        if self.read_end == ReadEnd::Uncommitted {
+            overrides.push(READ_UNCOMMITTED);
+        }
         Scan::new(&self.settings, &overrides, &self.attempt, &never)?.read(ranges, on_record)
     }
 }

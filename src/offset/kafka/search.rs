@@ -3,7 +3,7 @@
 //! The search begins in the partition that Connect chooses for a key. The other partitions count only
 //! if that one lacks the key, as after the topic has gained partitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rdkafka::Message as _;
 use rdkafka::message::BorrowedMessage;
@@ -30,27 +30,30 @@ pub(super) struct Search {
 impl Search {
     pub(super) fn read(&self, scope: ReadScope) -> Result<StoreContents, Failure> {
         let key = codec::key(&self.connector, &self.topic_prefix);
-        let mut reader = self.open(self.end)?;
+        let mut reader = if scope == ReadScope::OwnPartition {
+            let mut reader = self.open(ReadEnd::Uncommitted)?;
+            reader.limit_to_partition_of(&key);
+            reader
+        } else {
+            self.open(self.end)?
+        };
         let mut seen = NewestRecords::default();
         reader.search(&key, &mut |record| self.note(record, &mut seen))?;
-        let own = seen.value(&key, &reader).map(|value| self.parse(value));
-        let own = match own.transpose()? {
-            Some(members) => Some(self.complete(members, &seen, &reader)?),
-            None => None,
-        };
         let needs_others = match scope {
-            ReadScope::Own => false,
-            ReadScope::Start => own
-                .as_ref()
-                .is_none_or(|own| codec::is_only_table_wait(&own.members)),
+            ReadScope::OwnPartition | ReadScope::Own => false,
+            ReadScope::Start => seen.value(&key, &reader).is_none_or(is_only_table_wait),
             ReadScope::All => true,
         };
         let mut others = BTreeMap::new();
         if needs_others {
             self.read_rest(&mut reader, &mut seen)?;
-            let keys = seen.0.keys().filter(|other| **other != key);
+            let keys = seen.by_key.keys().filter(|other| **other != key);
             others.extend(keys.filter_map(|other| other_offset(other, &seen, &reader)));
         }
+        let own = match seen.value(&key, &reader) {
+            Some(value) => Some(self.complete(self.parse(value)?, &seen, &reader)?),
+            None => None,
+        };
         Ok(StoreContents { own, others })
     }
 
@@ -62,7 +65,7 @@ impl Search {
         let is_wanted = |key: &&Vec<u8>| {
             self.match_key(key) != KeyMatch::Other && seen.value(key, &reader).is_some()
         };
-        Ok(seen.0.keys().filter(is_wanted).cloned().collect())
+        Ok(seen.by_key.keys().filter(is_wanted).cloned().collect())
     }
 
     fn open(&self, end: ReadEnd) -> Result<StateReader, Failure> {
@@ -202,7 +205,11 @@ fn join(offset_record: Map<String, Value>, tables_record: Option<TablesRecord>) 
 
 /// The newest record of each key in each partition, whatever the order of reading.
 #[derive(Default)]
-struct NewestRecords(BTreeMap<Vec<u8>, BTreeMap<i32, SeenRecord>>);
+struct NewestRecords {
+    by_key: BTreeMap<Vec<u8>, BTreeMap<i32, SeenRecord>>,
+    /// The keys and partitions that have a tombstone, even an overwritten one.
+    deleted: BTreeSet<(Vec<u8>, i32)>,
+}
 
 struct SeenRecord {
     offset: i64,
@@ -212,7 +219,10 @@ struct SeenRecord {
 
 impl NewestRecords {
     fn add(&mut self, key: Vec<u8>, record: &BorrowedMessage<'_>) {
-        let partitions = self.0.entry(key).or_default();
+        if record.payload().is_none() {
+            self.deleted.insert((key.clone(), record.partition()));
+        }
+        let partitions = self.by_key.entry(key).or_default();
         let known = partitions.get(&record.partition());
         if known.is_none_or(|known| known.offset < record.offset()) {
             let newest = SeenRecord {
@@ -226,11 +236,27 @@ impl NewestRecords {
 
     /// `None` without a record, and after a tombstone.
     fn value(&self, key: &[u8], reader: &StateReader) -> Option<&[u8]> {
-        let partitions = self.0.get(key)?;
-        let elsewhere = || partitions.values().max_by_key(|it| it.timestamp_ms);
-        let newest = partitions
-            .get(&reader.partition_of(key))
-            .or_else(elsewhere)?;
-        newest.value.as_deref()
+        let partitions = self.by_key.get(key)?;
+        let present = reader.partition_of(key);
+        let former = partitions
+            .iter()
+            .filter(|(partition, _)| **partition != present);
+        let former = former.max_by_key(|(_, record)| record.timestamp_ms);
+        let former = former.and_then(|(_, record)| record.value.as_deref());
+        let Some(record) = partitions.get(&present) else {
+            return former;
+        };
+        let value = record.value.as_deref()?;
+        // A wait is stored after reading only the present partition, so it replaces no offset in a former one.
+        let still_counts = |former: &&[u8]| {
+            is_only_table_wait(value)
+                && !is_only_table_wait(former)
+                && !self.deleted.contains(&(key.to_vec(), present))
+        };
+        former.filter(still_counts).or(Some(value))
     }
+}
+
+fn is_only_table_wait(value: &[u8]) -> bool {
+    serde_json::from_slice(value).is_ok_and(|members| codec::is_only_table_wait(&members))
 }

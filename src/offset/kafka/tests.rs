@@ -210,6 +210,22 @@ async fn an_offset_in_a_former_partition_counts_until_the_present_one_has_a_reco
     }
     producer.flush(Duration::from_secs(10)).unwrap();
     assert_eq!(read(&store).await, Some(members(2)));
-    store.delete(false).await.unwrap();
-    assert!(store.read(ReadScope::All).await.unwrap().own.is_none());
+    assert!(
+        store
+            .read(ReadScope::OwnPartition)
+            .await
+            .unwrap()
+            .own
+            .is_none()
+    );
+
+    let wait = r#"{"system_id":"7","database":"d","lists":[[],[],[],[]],"newest_oid":1}"#;
+    let wait = Map::from_iter([("walpost_table_wait".to_owned(), json!(wait))]);
+    for expected in [members(2), wait.clone()] {
+        store.write(Some(wait.clone().into())).await.unwrap();
+        let own = store.read(ReadScope::Start).await.unwrap().own;
+        assert_eq!(own.unwrap().members, expected);
+        store.delete(false).await.unwrap();
+        assert!(store.read(ReadScope::All).await.unwrap().own.is_none());
+    }
 }

@@ -21,7 +21,7 @@ use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, Worker};
 use crate::observability::Awaited;
-use crate::offset::{Offset, OffsetStore, TableWait};
+use crate::offset::{OffsetStore, TableWait};
 use crate::postgres::Session;
 use crate::records::route_table;
 use crate::source::{
@@ -222,20 +222,20 @@ async fn store_wait(
     lock: SetupLock,
     wait: &TableWait,
 ) -> Result<Option<TableWait>, Failure> {
-    let mut store = OffsetStore::open_or_create(worker, connector).await?;
+    let store = OffsetStore::open_or_create(worker, connector).await?;
     // The lock and the inactive slot prove that no other instance is storing an offset.
-    if !is_slot_active(session, connector).await? {
-        store.begin_table_wait(wait.clone()).await?;
-    }
+    let stored = if is_slot_active(session, connector).await? {
+        None
+    } else {
+        store.begin_table_wait(wait.clone()).await?
+    };
     lock.release().await?;
-    Ok(store.loaded().and_then(Offset::table_wait))
+    Ok(stored)
 }
 
 async fn load_wait(context: &Context) -> Result<Option<TableWait>, Failure> {
-    let store = OffsetStore::open_if_exists(&context.worker, &context.connector).await?;
-    let Some(mut store) = store else {
-        return Ok(None);
-    };
-    store.load().await?;
-    Ok(store.loaded().and_then(Offset::table_wait))
+    match OffsetStore::open_if_exists(&context.worker, &context.connector).await? {
+        Some(store) => store.read_table_wait().await,
+        None => Ok(None),
+    }
 }

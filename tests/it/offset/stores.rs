@@ -252,3 +252,51 @@ fn a_position_behind_somebody_else_s_open_transaction_is_waited_for() {
     other.abort_transaction(wait::SOON).unwrap();
     walpost.expect_exit(3, &["slot"]);
 }
+
+#[test]
+fn a_registration_passes_an_open_transaction_and_a_first_start_reads_the_topic_once() {
+    const MALFORMED: &str = "whose key is not Connect's";
+    let mut scene = Scene::new("offsets");
+    let (bootstrap, topic) = (scene.kafka.bootstrap(), scene.offset_topic());
+    scene
+        .kafka
+        .create_topic(&topic, 2, &[("cleanup.policy", "compact")]);
+    let other: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", &bootstrap)
+        .set("transactional.id", &topic)
+        .create()
+        .unwrap();
+    other.init_transactions(wait::SOON).unwrap();
+    other.begin_transaction().unwrap();
+    // Each read of a partition logs a warning about this record.
+    for partition in 0..2 {
+        let record = BaseRecord::to(&topic).key("malformed").payload("{}");
+        other
+            .send(record.partition(partition))
+            .map_err(|(error, _)| error)
+            .unwrap();
+    }
+    other.flush(wait::SOON).unwrap();
+
+    let worker = crate::support::connect::worker_topics(&scene).set("table.wait.enabled", "true");
+    let mut walpost = Walpost::start(&worker, &[]).allowing_any_warning();
+    walpost.wait_ready();
+    let file = (scene.connector())
+        .set("table.include.list", "public.later")
+        .set("snapshot.mode", "no_data");
+    let url = format!("http://127.0.0.1:{}/connectors", walpost.port());
+    let request: serde_json::Value = serde_json::from_str(&file.json()).unwrap();
+    let response = crate::support::http::agent(wait::SOON)
+        .post(url)
+        .send_json(&request);
+    assert_eq!(response.unwrap().status().as_u16(), 201);
+    other.commit_transaction(wait::SOON).unwrap();
+    scene.sql("create table later (like outbox including all)");
+    walpost.wait_streaming();
+    let log = walpost.log();
+    let reads = ["\"partition\":0", "\"partition\":1"].map(|partition| {
+        let is_read = |line: &&str| line.contains(MALFORMED) && line.contains(partition);
+        log.lines().filter(is_read).count()
+    });
+    assert_eq!(reads.iter().min(), Some(&1), "{log}");
+}
