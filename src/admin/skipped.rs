@@ -10,7 +10,7 @@ use crate::offset::{
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::SlotState;
-use crate::start::{Gatherer, Inheritance, Purpose, StartupFacts};
+use crate::start::{Gatherer, Inheritance, Purpose, StartupFacts, slot_owner};
 
 /// The facts from before a change. The change does not depend on them, since it is also the remedy for
 /// an offset that cannot be read.
@@ -36,9 +36,16 @@ impl SkipCheck {
         let reading = async {
             let stored = store.load_to_replace().await?;
             let inheritance = Inheritance::default();
-            let mut facts =
-                StartupFacts::new(connector, Some(store), stored, inheritance, slot, server)
-                    .await?;
+            let mut facts = StartupFacts::new(
+                session,
+                connector,
+                Some(store),
+                stored,
+                inheritance,
+                slot,
+                server,
+            )
+            .await?;
             let pinned = connector.at(session.host());
             let gatherer = Gatherer::new(session, Purpose::ChangeOffset);
             gatherer.finish(&pinned, &mut facts).await?;
@@ -80,6 +87,9 @@ impl SkipCheck {
         store: &mut OffsetStore,
     ) -> Result<Option<String>, Failure> {
         let mut facts = self.0?;
+        if let Some(slot) = &facts.previous_slot {
+            warn!(LogCode::SlotOrphaned, "{}", slot_owner::left_behind(slot));
+        }
         let policy = Policy::for_source(connector);
         let delivered = delivered(&facts, &policy)?;
         facts.replace_offset(store.load().await?);

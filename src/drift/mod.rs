@@ -63,7 +63,7 @@ use crate::config::internal::SourceConnector;
 use crate::kafka::{Offsets, TopicReader};
 pub(crate) use crate::observability::ComparisonVerdict as Verdict;
 use crate::observability::MarkedTable;
-use crate::offset::{Doubt, Mode, Policy, SnapshotState};
+use crate::offset::{Doubt, Policy, SnapshotState};
 use crate::postgres::Session;
 use crate::publish::{known_in, queued_tables};
 use crate::records::{record_shape, route_table};
@@ -293,11 +293,12 @@ fn verify_streaming(connector: &SourceConnector, facts: &StartupFacts) -> Result
             "the connector has not completed its snapshot; try again once it streams",
         ));
     }
-    if let (Some(gap), _) = facts.gap(&Policy::for_source(connector))? {
+    let policy = Policy::for_source(connector);
+    if let (Some(gap), _) = facts.gap(&policy)? {
         let at = stored.and_then(|it| it.position);
         let what = gap.explain(&connector.slot.name, facts.server.wal_position, at);
         return Err(
-            Failure::gap(format!("{what}; {}", gap.remedy(Mode::ChangeEvents))).coded(gap.code()),
+            Failure::gap(format!("{what}; {}", facts.advice(&policy, &gap))).coded(gap.code()),
         );
     }
     if !facts.is_slot_active() {

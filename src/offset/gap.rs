@@ -1,8 +1,6 @@
-//! Reasons why rows may be missing, with an explanation and a remedy for the operator.
+//! Reasons why rows may be missing, with an explanation for the operator.
 
-use super::Mode;
 use crate::common::log::LogCode;
-use crate::common::losses;
 use crate::common::lsn::{Lsn, ResumePoint};
 
 /// The last step after a gap in change events. A snapshot has only the rows that still exist.
@@ -58,59 +56,12 @@ impl Gap {
         }
     }
 
-    /// Advises an operator how to continue when resuming would skip changes.
-    pub(crate) fn remedy(&self, mode: Mode) -> String {
-        if mode == Mode::Outbox {
-            return format!("{}; {}", self.outbox_remedy(), losses::OF_DELETED_ROWS);
-        }
-        let remedy = match self {
-            Gap::SlotAhead(_) => {
-                "publish the current rows with snapshot.mode=when_needed, or accept the gap with \
-                 offset.mismatch.strategy=trust_slot, which loses its changes"
-            }
-            Gap::NoSlot | Gap::Invalidated(_) | Gap::NoPublication => {
-                "publish the current rows with snapshot.mode=when_needed"
-            }
-            Gap::OffsetPastWalEnd | Gap::WalDiffers | Gap::TimelineForked(_) => {
-                "connect to the server that has the newest data, or publish the current rows with \
-                 snapshot.mode=when_needed"
-            }
-            Gap::Foreign { .. } => {
-                "correct the configuration or, after an upgrade or a move, run \"walpost offsets reset\"; \
-                 the next start takes a snapshot if it has to create the slot"
-            }
-        };
-        format!("{remedy}; {MUST_VERIFY}")
-    }
-
-    fn outbox_remedy(&self) -> &'static str {
-        match self {
-            Gap::SlotAhead(_) => {
-                "if the outbox keeps its rows, publish the rows that Kafka lacks with \"walpost recover\" or \
-                 offset.gap.strategy=recover; otherwise accept the gap with \
-                 offset.mismatch.strategy=trust_slot or \"walpost offsets set\" to the slot's LSN, which \
-                 loses the gap's events but keeps those in the slot, or publish every row \
-                 again with snapshot.mode=when_needed"
-            }
-            Gap::NoSlot | Gap::Invalidated(_) | Gap::NoPublication => {
-                "publish the rows that Kafka lacks with \"walpost recover\" or \
-                 offset.gap.strategy=recover; otherwise publish every row again with \
-                 snapshot.mode=when_needed, or accept the loss of all undelivered events: \
-                 drop the slot if it exists, then use \
-                 \"walpost offsets reset\" and snapshot.mode=no_data"
-            }
-            Gap::OffsetPastWalEnd | Gap::WalDiffers | Gap::TimelineForked(_) => {
-                "connect to the server that has the newest data, or publish the rows that Kafka lacks \
-                 with \"walpost recover\" or offset.gap.strategy=recover; otherwise publish every row \
-                 again with snapshot.mode=when_needed, or accept the gap with \"walpost offsets set\", \
-                 which loses the undelivered events before its LSN"
-            }
-            Gap::Foreign { .. } => {
-                "correct the configuration or, after an upgrade or a move, publish the rows that Kafka \
-                 lacks with \"walpost recover\"; \"walpost offsets reset\" and \"walpost offsets set\" \
-                 may skip events; once the connector streams, compare with \"walpost verify --all\""
-            }
-        }
+    /// Whether a connection to the wrong server, database or slot has the same symptom.
+    pub(crate) fn may_be_misconfiguration(&self) -> bool {
+        matches!(
+            self.code(),
+            LogCode::OffsetAheadOfServer | LogCode::OffsetForeign
+        )
     }
 
     /// Describes the gap: the stored offset, the server's LSN, and how many bytes may be missing.
@@ -169,19 +120,6 @@ impl Gap {
                  promoted, {}",
                 differing(*end)
             ),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_remedy_ends_with_what_it_cannot_restore() {
-        for gap in [Gap::NoSlot, Gap::OffsetPastWalEnd] {
-            assert!(gap.remedy(Mode::Outbox).ends_with(losses::OF_DELETED_ROWS));
-            assert!(gap.remedy(Mode::ChangeEvents).ends_with(MUST_VERIFY));
         }
     }
 }

@@ -19,6 +19,7 @@ mod horizon;
 mod kafka;
 mod lineage;
 mod mode;
+mod next_step;
 mod operator;
 mod others;
 mod ownership;
@@ -55,6 +56,7 @@ pub(crate) use horizon::{
 };
 use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
+pub(crate) use next_step::NextStep;
 pub(crate) use others::OtherOffset;
 use others::ReadScope;
 pub(crate) use ownership::is_complete;

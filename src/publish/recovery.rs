@@ -39,6 +39,8 @@ pub(crate) struct Recovered {
     pub(crate) report: ComparisonReport,
     /// Whether the recovery has to create, replace or keep the replication slot.
     pub(crate) slot: SlotFate,
+    /// See [`Recovery::previous_slot`].
+    pub(crate) previous_slot: Option<String>,
     /// The last time that the stored offset knows of.
     pub(crate) offset_ms: Option<i64>,
     pub(crate) tables: Vec<TableSummary>,
@@ -205,6 +207,7 @@ impl Recovery {
             cause: self.cause,
             report,
             slot: self.slot,
+            previous_slot: self.previous_slot.clone(),
             offset_ms: sampled_ms.max(self.request.offset_time_ms),
             tables,
         }

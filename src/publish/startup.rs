@@ -391,8 +391,16 @@ async fn load_and_decide(
     store.recall(context.ownership.clone(), stored.as_ref());
     upgrade_listing(store, &context.ownership);
     let loaded_lsn = stored.as_ref().and_then(|it| Some(it.position?.lsn()));
-    let mut facts =
-        StartupFacts::new(connector, Some(store), stored, inheritance, slot, server).await?;
+    let mut facts = StartupFacts::new(
+        session,
+        connector,
+        Some(store),
+        stored,
+        inheritance,
+        slot,
+        server,
+    )
+    .await?;
     if facts.stored.is_none() {
         // An interrupted recovery can leave a horizon in the record of a wait for a table.
         facts.horizon = Horizon::default();

@@ -74,6 +74,11 @@ impl StartupFacts {
             .or(ahead.map(Gap::SlotAhead))
     }
 
+    /// What an operator should do about `gap`.
+    pub(crate) fn advice(&self, policy: &Policy, gap: &Gap) -> String {
+        self.with_state(policy, |state| state.advice(gap))
+    }
+
     fn with_state<T>(&self, policy: &Policy, apply: impl FnOnce(StartupState<'_>) -> T) -> T {
         apply(StartupState {
             stored: self.stored.as_ref(),
@@ -81,6 +86,8 @@ impl StartupFacts {
             server: &self.server_facts(),
             policy,
             mode: self.mode,
+            is_comparable: self.is_comparable,
+            previous_slot: self.previous_slot.as_deref(),
         })
     }
 }

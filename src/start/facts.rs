@@ -45,6 +45,8 @@ impl From<bool> for Finding {
 /// can resume or needs a recovery.
 pub(crate) struct StartupFacts {
     pub(super) mode: Mode,
+    /// The configuration lets a recovery compare rows with Kafka.
+    pub(super) is_comparable: bool,
 
     // From the offset store.
     pub(crate) stored: Option<StoredOffset>,
@@ -63,6 +65,8 @@ pub(crate) struct StartupFacts {
 
     // From the server.
     pub(crate) slot: Option<SlotState>,
+    /// The slot that the offset names instead of `slot.name`, if it exists in this database.
+    pub(crate) previous_slot: Option<String>,
     pub(crate) server: ServerIdentity,
     /// Each earlier timeline and its end, if the server was promoted since the offset was stored.
     pub(super) past_timelines: Vec<(u32, Lsn)>,
@@ -82,6 +86,7 @@ impl StartupFacts {
     /// Combines what `store` has loaded with the state of the slot and the server. `server` must have been
     /// read after the offset, which a running connector moves ahead of any earlier WAL position.
     pub(crate) async fn new(
+        session: &Session,
         connector: &SourceConnector,
         store: Option<&OffsetStore>,
         stored: Option<StoredOffset>,
@@ -100,6 +105,7 @@ impl StartupFacts {
         let metadata = loaded.map(|it| &it.metadata);
         let mut facts = Self {
             mode: Mode::of(connector),
+            is_comparable: crate::comparison::id_header(connector).is_ok(),
             stored,
             horizon: loaded.map(Offset::horizon).unwrap_or_default(),
             wal_evidence: loaded.and_then(Offset::wal_evidence),
@@ -114,14 +120,35 @@ impl StartupFacts {
             inheritance,
             slot,
             server,
+            previous_slot: None,
             past_timelines,
             owner_warnings: Vec::new(),
             wal_differs: Finding::NotChecked,
             lacks_publication: Finding::NotChecked,
             has_waited: Finding::NotChecked,
         };
+        facts.previous_slot = facts.find_previous_slot(connector, session).await?;
         facts.resolve_fork();
         Ok(facts)
+    }
+
+    async fn find_previous_slot(
+        &self,
+        connector: &SourceConnector,
+        session: &Session,
+    ) -> Result<Option<String>, Failure> {
+        let identity = self
+            .stored_in_this_database()
+            .and_then(|it| it.identity.as_ref());
+        let Some(identity) = identity.filter(|it| it.slot != connector.slot.name) else {
+            return Ok(None);
+        };
+        let state = ReplicationSlot::new(session, &identity.slot)
+            .state()
+            .await?;
+        let is_here = state
+            .is_some_and(|it| !it.is_lost() && it.database.as_ref() == Some(&identity.database));
+        Ok(is_here.then(|| identity.slot.clone()))
     }
 
     /// Reads the stored offset and the state of the slot and the server, for a command that runs
@@ -165,8 +192,16 @@ impl StartupFacts {
             inheritance =
                 Inheritance::load(session, connector, store, &mut stored, slot, &server).await?;
         }
-        let mut facts =
-            Self::new(connector, store.as_ref(), stored, inheritance, slot, server).await?;
+        let mut facts = Self::new(
+            session,
+            connector,
+            store.as_ref(),
+            stored,
+            inheritance,
+            slot,
+            server,
+        )
+        .await?;
         facts.check_table_wait(connector, session).await?;
         Ok(facts)
     }

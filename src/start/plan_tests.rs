@@ -1,11 +1,12 @@
 use super::*;
+use crate::common::error::Class;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::xid::FullXid;
 use crate::config::internal::source_from_pairs;
 use crate::config::{OffsetMismatch, SnapshotMode, WorkerPairs};
 use crate::offset::{
-    Horizon, LateJoin, OwnTables, PublicationNames, RecoveryMark, SnapshotMembers, SnapshotState,
-    StoredOffset, XminSample,
+    Horizon, LateJoin, NextStep, OwnTables, PublicationNames, RecoveryMark, SnapshotMembers,
+    SnapshotState, StoredOffset, XminSample,
 };
 use crate::postgres::ServerIdentity;
 use crate::source::SlotState;
@@ -40,6 +41,7 @@ enum Incident {
     SlotAdvanced,
     PublicationDropped,
     OtherCluster,
+    OtherSlotName,
     TimelineForked,
     Restored,
     RestoredAndCaughtUp,
@@ -60,7 +62,8 @@ const HISTORIES: [History; 9] = [
 
 const HARMLESS: [Incident; 3] = [Incident::Nothing, Incident::SlotInUse, Incident::LateTable];
 
-const GAPS: [Incident; 9] = [
+const GAPS: [Incident; 10] = [
+    Incident::OtherSlotName,
     Incident::SlotDropped,
     Incident::SlotInvalidated,
     Incident::SlotAdvanced,
@@ -152,6 +155,8 @@ pub(in crate::start) fn healthy(connector: &SourceConnector) -> StartupFacts {
     };
     StartupFacts {
         mode: Mode::of(connector),
+        is_comparable: true,
+        previous_slot: None,
         stored: Some(StoredOffset {
             position: Some(ResumePoint::restored(lsn(OFFSET), None)),
             partial: None,
@@ -237,6 +242,13 @@ impl Incident {
             Self::SlotAdvanced => slot.confirmed = Some(lsn(OFFSET + 1)),
             Self::PublicationDropped => facts.lacks_publication = Finding::Yes,
             Self::OtherCluster => facts.server.system_id.push('1'),
+            Self::OtherSlotName => {
+                facts.slot = None;
+                if let Some(identity) = facts.stored.as_mut().and_then(|it| it.identity.as_mut()) {
+                    identity.slot = "old".to_owned();
+                    facts.previous_slot = Some("old".to_owned());
+                }
+            }
             Self::TimelineForked => {
                 facts.server.timeline = 2;
                 facts.past_timelines = vec![(1, lsn(OFFSET - 1))];
@@ -260,17 +272,22 @@ struct Case<'c> {
 }
 
 impl Case<'_> {
-    /// The plan for tables with rows, unless it is rejected, and the probes that it has asked for.
-    fn plan(&self) -> (Option<Plan>, Vec<Probe>) {
+    fn facts(&self) -> StartupFacts {
         let mut facts = healthy(self.request.connector);
         self.history.apply(&mut facts);
         self.incident.apply(&mut facts);
+        facts
+    }
+
+    /// The plan for tables with rows, unless it is rejected, and the probes that it has asked for.
+    fn plan(&self, facts: &StartupFacts) -> (Result<Plan, Failure>, Vec<Probe>) {
         let mut answers = Answers::default();
         let mut asked = Vec::new();
         loop {
-            let probe = match plan(&facts, self.request, &answers) {
+            let probe = match plan(facts, self.request, &answers) {
                 Err(NoPlan::Needs(probe)) => probe,
-                result => return (result.ok(), asked),
+                Err(NoPlan::Rejected(failure)) => return (Err(failure), asked),
+                Ok(plan) => return (Ok(plan), asked),
             };
             assert!(!asked.contains(&probe), "{probe:?} was answered");
             asked.push(probe);
@@ -316,7 +333,7 @@ fn assert_plans(
                     history,
                     incident,
                 };
-                if let (Some(plan), asked) = case.plan() {
+                if let (Ok(plan), asked) = case.plan(&case.facts()) {
                     assert!(
                         holds(&case, &plan, &asked),
                         "{mode}, {history:?}, {incident:?}, {:?}: {plan:?} after {asked:?}",
@@ -385,7 +402,7 @@ fn no_plan_leaves_out_existing_rows_without_a_doubt_unless_a_setting_asks_for_it
         let is_asked_for = match case.history {
             History::TableWait | History::UnfinishedSnapshot => false,
             History::OtherPrefix => wants_no_rows,
-            History::OtherHost => connector.expects_existing_slot,
+            History::OtherHost if case.facts().slot.is_some() => connector.expects_existing_slot,
             _ => wants_no_rows || connector.expects_existing_slot,
         };
         match &plan.start {
@@ -427,4 +444,107 @@ fn initial_only_repeats_an_unfinished_load() {
             case.request.policy.snapshot != SnapshotMode::InitialOnly || takes_snapshot(plan)
         },
     );
+}
+
+/// The only step that the message of a gap names.
+fn advised_step(failure: &Failure) -> NextStep {
+    let text = failure.to_string();
+    let mut steps = vec![
+        ("slot.name=old", NextStep::UseSlot("old".to_owned())),
+        ("walpost recover", NextStep::Recover),
+        ("snapshot.mode=when_needed", NextStep::Snapshot),
+        ("walpost offsets reset", NextStep::ResetOffset),
+    ];
+    steps.retain(|(words, _)| text.contains(words));
+    assert_eq!(steps.len(), 1, "{text}");
+    steps.remove(0).1
+}
+
+/// Takes each advised step until the connector runs, and returns the steps. The outbox has lost its rows, so a
+/// recovery of a gap needs `--force`.
+fn follow_advice(first: &Case<'_>) -> Vec<NextStep> {
+    let mut connector = first.request.connector.clone();
+    let mut command = None;
+    let mut facts = first.facts();
+    let mut taken = Vec::new();
+    loop {
+        let request = Request::dry_run(&connector, command.take());
+        let case = Case {
+            request: &request,
+            ..*first
+        };
+        let step = match case.plan(&facts).0.map(|plan| plan.start) {
+            // `snapshot.mode=initial_only` rejects any existing slot, which is no gap.
+            Ok(Start::Decided(Decision::Stop(failure)))
+                if failure.code() == LogCode::SlotUnsuitable =>
+            {
+                return taken;
+            }
+            Ok(Start::Decided(Decision::Stop(failure))) | Err(failure) => {
+                assert_eq!(failure.class(), Class::Gap, "after {taken:?}: {failure}");
+                advised_step(&failure)
+            }
+            Ok(Start::Recover(recovery)) if !recovery.request.force => {
+                recovery.request.if_rows_are_gone
+            }
+            Ok(_) => return taken,
+        };
+        assert!(
+            !taken.contains(&step),
+            "{:?}, {:?}, {:?}: {step:?} after {taken:?}",
+            first.history,
+            first.incident,
+            first.request.policy
+        );
+        match &step {
+            NextStep::UseSlot(name) => {
+                connector.slot.name.clone_from(name);
+                facts.slot = healthy(&connector).slot;
+                facts.previous_slot = None;
+            }
+            NextStep::Recover | NextStep::ForceRecovery => {
+                command = Some(RecoverOptions {
+                    since_ms: None,
+                    force: step == NextStep::ForceRecovery,
+                });
+            }
+            NextStep::Snapshot => connector.snapshot.mode = SnapshotMode::WhenNeeded,
+            NextStep::DisableRecovery => connector.recovery.recovers_gaps = false,
+            NextStep::ResetOffset => facts.replace_offset(None),
+            NextStep::SetOffset(at) => {
+                let mut stored = healthy(&connector).stored.unwrap();
+                stored.position = Some(ResumePoint::restored(*at, None));
+                stored.identity = Some(identity(&connector, &facts.server));
+                facts.replace_offset(Some(stored));
+                facts.horizon = Horizon::default();
+            }
+        }
+        taken.push(step);
+    }
+}
+
+#[test]
+fn no_next_step_leads_back_to_its_stop() {
+    let mut kinds = std::collections::HashSet::new();
+    for connector in connectors() {
+        let request = Request::dry_run(&connector, None);
+        for history in HISTORIES
+            .into_iter()
+            .filter(|it| it.occurs_in(Mode::of(&connector)))
+        {
+            for incident in HARMLESS.into_iter().chain(GAPS) {
+                let case = Case {
+                    request: &request,
+                    history,
+                    incident,
+                };
+                // Only a stream from an offset can fail for lack of the publication.
+                if incident == Incident::PublicationDropped && case.facts().offset().is_none() {
+                    continue;
+                }
+                kinds.extend(follow_advice(&case).iter().map(std::mem::discriminant));
+            }
+        }
+    }
+    assert_eq!(kinds.len(), 7, "{kinds:?}");
 }

@@ -9,7 +9,7 @@ use crate::common::lsn::ResumePoint;
 use crate::comparison::recovery::{GapRequest, WalHistory};
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::offset::{Decision, Gap, Horizon, Partial, RecoveryMark, SlotFate};
+use crate::offset::{Decision, Gap, Horizon, NextStep, Partial, RecoveryMark, SlotFate};
 
 /// The options of `walpost recover`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -58,6 +58,8 @@ pub(crate) struct Recovery {
     pub(crate) reason: String,
     pub(crate) request: GapRequest,
     pub(crate) slot: SlotFate,
+    /// The slot that the offset has named so far, if it remains without a reader.
+    pub(crate) previous_slot: Option<String>,
     /// Where streaming resumes after the recovery if the slot is intact. With `None`, it starts at
     /// the position of the recovery's snapshot.
     pub(crate) resume: Option<(ResumePoint, Option<Partial>)>,
@@ -70,6 +72,39 @@ impl Recovery {
     /// Plans a recovery of events from the outbox tables, if one must replace the startup
     /// `decision`.
     pub(super) fn plan(
+        facts: &StartupFacts,
+        request: &Request<'_>,
+        decision: &Decision,
+        answers: &Answers,
+    ) -> Result<Option<Self>, NoPlan> {
+        let mut recovery = Self::choose(facts, request, decision, answers)?;
+        if let Some(recovery) = &mut recovery {
+            recovery.request.if_rows_are_gone = recovery.step_if_rows_are_gone(request.connector);
+        }
+        Ok(recovery)
+    }
+
+    /// A slot can have the only copy of an event, so a step that delivers its content precedes `--force`.
+    fn step_if_rows_are_gone(&self, connector: &SourceConnector) -> NextStep {
+        use RecoveryCause::{LateTable, NoGap, NoOffset, PublicationMissing};
+        if let Some(slot) = &self.previous_slot {
+            return NextStep::UseSlot(slot.clone());
+        }
+        let SlotFate::Keep(confirmed) = self.slot else {
+            return NextStep::ForceRecovery;
+        };
+        let is_automatic = connector.recovery.recovers_gaps;
+        let has_horizon = !self.request.horizon.samples.is_empty();
+        match self.cause {
+            LateTable if is_automatic => NextStep::DisableRecovery,
+            PublicationMissing if is_automatic && has_horizon => NextStep::DisableRecovery,
+            // A plain start delivers what it can from the slot.
+            LateTable | PublicationMissing | NoGap | NoOffset => NextStep::ForceRecovery,
+            _ => NextStep::SetOffset(confirmed),
+        }
+    }
+
+    fn choose(
         facts: &StartupFacts,
         request: &Request<'_>,
         decision: &Decision,
@@ -124,12 +159,14 @@ impl Recovery {
                 };
                 match (command, decision) {
                     (Some(_), _) => Ok(Some(recovery)),
-                    (None, Decision::Stop(_)) => Err(Failure::gap(format!(
-                        "{}; only \"walpost recover\" {limit}, not offset.gap.strategy=recover",
-                        recovery.reason
-                    ))
-                    .coded(gap.code())
-                    .into()),
+                    (None, Decision::Stop(_)) if facts.previous_slot.is_none() => {
+                        Err(Failure::gap(format!(
+                            "{}; only \"walpost recover\" {limit}, not offset.gap.strategy=recover",
+                            recovery.reason
+                        ))
+                        .coded(gap.code())
+                        .into())
+                    }
                     (None, _) => Ok(None),
                 }
             }
@@ -190,8 +227,10 @@ impl Recovery {
                 all_tables: true,
                 since_ms: options.since_ms,
                 force: options.force,
+                if_rows_are_gone: NextStep::ForceRecovery,
             },
             slot,
+            previous_slot: facts.previous_slot.clone(),
             resume: None,
             mark: None,
             completes_snapshot: false,

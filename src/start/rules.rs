@@ -8,7 +8,7 @@ use crate::common::losses;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{OffsetMismatch, SnapshotMode};
 use crate::offset::{
-    Decision, Gap, MUST_VERIFY, Mode, Partial, Policy, ServerFacts, SlotFacts, SlotFate,
+    Decision, Gap, MUST_VERIFY, Mode, NextStep, Partial, Policy, ServerFacts, SlotFacts, SlotFate,
     SnapshotState, StoredOffset,
 };
 
@@ -27,6 +27,8 @@ pub(crate) fn decide_in_mode(
         server,
         policy,
         mode,
+        is_comparable: true,
+        previous_slot: None,
     };
     case.decide().unwrap_or_else(Decision::Stop)
 }
@@ -38,6 +40,10 @@ pub(super) struct StartupState<'a> {
     pub(super) server: &'a ServerFacts,
     pub(super) policy: &'a Policy,
     pub(super) mode: Mode,
+    /// The connector's rows can be compared with Kafka.
+    pub(super) is_comparable: bool,
+    /// Another slot that the offset names, if it exists.
+    pub(super) previous_slot: Option<&'a str>,
 }
 
 impl StartupState<'_> {
@@ -47,7 +53,7 @@ impl StartupState<'_> {
             let connector = &self.policy.connector;
             return Err(Failure::gap(format!(
                 "connector {connector:?}: {what}; {}",
-                gap.remedy(self.mode)
+                self.advice(&gap)
             ))
             .coded(gap.code()));
         }
@@ -311,6 +317,30 @@ impl StartupState<'_> {
             .filter(|&end| end < at)
     }
 
+    /// The step that loses least, among those that are not rejected in this state.
+    fn next_step(&self, gap: &Gap) -> NextStep {
+        let can_recover = self.mode == Mode::Outbox
+            && self.is_comparable
+            && self.policy.snapshot != SnapshotMode::InitialOnly
+            && self
+                .stored
+                .is_none_or(|it| it.snapshot != SnapshotState::Unfinished);
+        match (gap, self.previous_slot) {
+            (_, Some(slot)) => NextStep::UseSlot(slot.to_owned()),
+            _ if can_recover => NextStep::Recover,
+            (Gap::Foreign { .. }, _) => NextStep::ResetOffset,
+            _ => NextStep::Snapshot,
+        }
+    }
+
+    pub(super) fn advice(&self, gap: &Gap) -> String {
+        let advice = self.next_step(gap).advice(self.mode);
+        if gap.may_be_misconfiguration() && self.previous_slot.is_none() {
+            return format!("if the file names the intended server, database and slot, {advice}");
+        }
+        advice
+    }
+
     /// Fails because rows may be missing, unless `snapshot.mode` allows a new snapshot to fill the
     /// gap.
     pub(super) fn snapshot_or_fail(
@@ -331,7 +361,7 @@ impl StartupState<'_> {
             let slot = self.slot_fate();
             return Ok(Decision::SnapshotAgain { slot, reason });
         }
-        Err(Failure::gap(format!("{what}; {}", gap.remedy(self.mode))).coded(gap.code()))
+        Err(Failure::gap(format!("{what}; {}", self.advice(&gap))).coded(gap.code()))
     }
 }
 

@@ -203,7 +203,7 @@ fn nothing_stored_and_an_invalidated_slot_is_a_gap() {
 fn the_slot_is_gone() {
     gap(
         decide(Some(&stored(0x500)), None, &server(), &policy()),
-        &["gone", "0/500", "0/1000", "2816 bytes", "when_needed"],
+        &["gone", "0/500", "0/1000", "2816 bytes", "walpost recover"],
     );
 }
 
@@ -239,7 +239,7 @@ fn the_slot_is_ahead() {
     };
     gap(
         ahead(OffsetMismatch::Stop),
-        &["0/500", "0/600", "256 bytes", "trust_slot"],
+        &["0/500", "0/600", "256 bytes", "walpost recover"],
     );
     gap(ahead(OffsetMismatch::TrustOffset), &["0/500", "0/600"]);
     resumes(ahead(OffsetMismatch::NoValidation), 0x500, None);
@@ -357,7 +357,7 @@ fn the_position_belongs_elsewhere() {
         ..slot(0x500)
     };
     let decision = decide(Some(&of_another), Some(&there), &server(), &policy());
-    gap(decision, &["offsets reset", "shop"]);
+    gap(decision, &["walpost recover", "shop"]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::{StartupFacts, identity};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::losses::OF_DROPPED_SLOT;
 use crate::common::lsn::Lsn;
 use crate::common::shell::{option, program};
 use crate::config::Worker;
@@ -249,6 +250,14 @@ fn inactive_slot_warning(other: &OtherOffset, shared: &[&str]) -> OwnerWarning {
         list(shared),
         drop_statement(&other.identity.slot)
     ))
+}
+
+/// The warning that a connector's new offset no longer names `slot`.
+pub(crate) fn left_behind(slot: &str) -> String {
+    format!(
+        "slot {slot:?} is left behind, and retains WAL until you run `{}`; {OF_DROPPED_SLOT}",
+        drop_statement(slot)
+    )
 }
 
 fn describe_ownership(owner: &OtherOffset) -> String {

@@ -88,6 +88,7 @@ pub(crate) async fn recover(
         let more = json!({
             "cause": cause, "dry_run": request.dry_run, "removed_rows": report.removed_rows,
             "since": since, "slot": slot, "tables": tables_json(&recovered.tables),
+            "previous_slot": recovered.previous_slot,
         });
         return Ok(json_line(report, more));
     }
@@ -98,6 +99,9 @@ pub(crate) async fn recover(
     period.extend(since.iter().map(|time| format!("; --since {time}")));
     let mut text = line("gap", cause) + &count_lines(report) + &line("period", &period);
     text += &(line("slot", &format!("was {slot}")) + &table_lines(&recovered.tables));
+    if let Some(slot) = &recovered.previous_slot {
+        text += &format!("{}\n", crate::start::slot_owner::left_behind(slot));
+    }
     if report.removed_rows > 0 {
         text += &format!(
             "{} no row any more; on a shared topic, this is an upper bound\n",

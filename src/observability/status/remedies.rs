@@ -70,7 +70,7 @@ pub(super) fn after_failure(code: LogCode, class: Option<Class>) -> String {
             "a poison event blocks the connector: apply the remedy in the message, {RESTART}"
         ),
         Some(Class::Gap) => {
-            format!("events may be missing: choose a recovery from the message, {RESTART}")
+            format!("events may be missing: take the step that the message names, {RESTART}")
         }
         Some(Class::Internal) => String::from(
             "restart the connector; if that does not help, report the message with the log around it",

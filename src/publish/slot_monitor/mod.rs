@@ -18,9 +18,9 @@ use tracing::debug;
 
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, OngoingError, warn};
-use crate::common::losses;
 use crate::config::internal::SourceConnector;
 use crate::observability::{SAMPLE_INTERVAL, ServerHealth, Telemetry, Trouble};
+use crate::offset::{Mode, NextStep};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
 use crate::source::{ReplicationSlot, SYNCHRONOUS_STANDBY, Server, ServerSample, SlotState};
@@ -203,7 +203,6 @@ impl SlotMonitor {
         reason: &str,
     ) -> DropOutcome {
         let attempt = self.attempt.borrow().clone();
-        let name = &connector.slot.name;
         self.kept_until = Some(Instant::now() + DROP_RETRY_DELAY);
         let Some(pinned) = attempt.connector else {
             return DropOutcome::Kept("its server is not known yet".to_owned());
@@ -212,7 +211,9 @@ impl SlotMonitor {
         loop {
             let outcome = self.try_to_drop(&pinned, attempt.walsender_pid).await;
             match outcome {
-                Ok(last) => return DropOutcome::Dropped(slot_dropped_failure(name, reason, &last)),
+                Ok(last) => {
+                    return DropOutcome::Dropped(slot_dropped_failure(connector, reason, &last));
+                }
                 Err(failure)
                     if failure.class() == Class::Retriable && Instant::now() < deadline => {}
                 Err(failure) => return DropOutcome::Kept(failure.to_string()),
@@ -377,7 +378,13 @@ fn matches_connector(slot: &SlotState, connector: &SourceConnector) -> bool {
         && slot.database.as_ref() == Some(&connector.database.dbname)
 }
 
-fn slot_dropped_failure(name: &str, reason: &str, last: &ServerSample) -> Failure {
+fn slot_dropped_failure(connector: &SourceConnector, reason: &str, last: &ServerSample) -> Failure {
+    let name = &connector.slot.name;
+    let mode = Mode::of(connector);
+    let next_step = match mode {
+        Mode::Outbox => NextStep::Recover,
+        Mode::ChangeEvents => NextStep::Snapshot,
+    };
     let confirmed = last.slot.as_ref().and_then(|slot| slot.confirmed);
     let missing = match confirmed {
         Some(confirmed) => format!(
@@ -390,10 +397,8 @@ fn slot_dropped_failure(name: &str, reason: &str, last: &ServerSample) -> Failur
     };
     Failure::gap(format!(
         "dropped slot {name:?} at the limit slot.retained.wal.drop.bytes, so that the server does not run \
-         out of disk: {reason}; {missing}; publish the rows that Kafka lacks with \"walpost recover\" or \
-         offset.gap.strategy=recover; otherwise publish every row again with snapshot.mode=when_needed, or continue without these rows with \"walpost offsets reset\" and \
-         snapshot.mode=no_data; {}",
-        losses::OF_DELETED_ROWS
+         out of disk: {reason}; {missing}; {}",
+        next_step.advice(mode)
     ))
     .coded(LogCode::SlotDropped)
 }

@@ -1,6 +1,7 @@
 //! Advice works when it is followed literally, with the role and the file that `init` creates.
 
 mod decommission;
+mod gaps;
 mod grants;
 mod guards;
 mod messages;

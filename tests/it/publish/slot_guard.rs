@@ -97,7 +97,7 @@ fn a_slot_above_the_limit_is_dropped_and_every_instance_stops() {
         &[
             "dropped slot",
             "slot.retained.wal.drop.bytes is 4000000",
-            "offsets reset",
+            "walpost recover",
         ],
     );
     assert_eq!(slots(&mut scene), Some(0));

@@ -98,7 +98,7 @@ fn a_stored_position_without_slot_is_a_gap() {
     scene.drop_slot();
     scene.event("k", 2);
     let mut walpost = scene.spawn();
-    walpost.expect_exit(3, &[&scene.name.clone(), "offsets reset"]);
+    walpost.expect_exit(3, &[&scene.name.clone(), "walpost recover"]);
     walpost.wait_code("slot_missing");
     let name = scene.name.clone();
     assert_eq!(
@@ -125,7 +125,7 @@ fn a_slot_made_anew_behind_our_back_is_a_gap_until_it_is_trusted() {
         "select pg_create_logical_replication_slot('{name}', 'pgoutput')"
     ));
     let mut walpost = scene.spawn();
-    walpost.expect_exit(3, &["offset.mismatch.strategy"]);
+    walpost.expect_exit(3, &["walpost recover"]);
     walpost.wait_code("slot_ahead");
     let lsn = |text: &str| text.matches('/').count();
     assert!(

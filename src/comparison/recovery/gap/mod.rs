@@ -18,7 +18,7 @@ use crate::comparison::fingerprints::is_uuid;
 use crate::comparison::judge::compare;
 use crate::comparison::{AbsenceReason, Comparison, ComparisonReport, last_routing_change};
 use crate::offset::Checkpoint;
-use crate::offset::{Horizon, RowScope, Witness};
+use crate::offset::{Horizon, Mode, NextStep, RowScope, Witness};
 use crate::source::{ComparedTable, Condition, FoundRow, Selection};
 use bound::select_gap;
 use deletes::{CleanedTable, count_records_without_row, find_deletes, lacks_row_of_newest_record};
@@ -58,6 +58,8 @@ pub(crate) struct GapRequest {
     /// offset says that they were delivered.
     pub(crate) since_ms: Option<i64>,
     pub(crate) force: bool,
+    /// What to advise if the tables may lack events of the gap.
+    pub(crate) if_rows_are_gone: NextStep,
 }
 
 /// Finds the outbox rows that a recovery must publish, because Kafka lacks them and the replication
@@ -256,13 +258,8 @@ fn may_lack_rows(table: &str, reason: &str) -> String {
 
 fn refuse_unless_forced(request: &GapRequest, reason: &str) -> Result<(), Failure> {
     if !request.force {
-        return Err(Failure::gap(format!(
-            "{reason}; a recovery skips the events that the slot still has, so first let the connector \
-             deliver any such events, with offset.gap.strategy=stop \
-             (docs/postgres-reference.md#events-that-only-the-slot-has); \
-             {FORCE} publishes the rows that exist, and accepts the loss of the others"
-        ))
-        .coded(LogCode::RecoveryRejected));
+        let advice = request.if_rows_are_gone.advice(Mode::Outbox);
+        return Err(Failure::gap(format!("{reason}; {advice}")).coded(LogCode::RecoveryRejected));
     }
     warn!(
         LogCode::RecoveryMayBeIncomplete,

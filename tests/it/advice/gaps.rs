@@ -1,0 +1,70 @@
+//! A stop at a gap names one step, which works.
+
+use crate::support::command::run;
+use crate::support::connector::write_files;
+use crate::support::outbox::Outbox;
+
+#[test]
+fn without_a_slot_or_the_delivered_rows_a_recovery_is_forced() {
+    let mut outbox = Outbox::new("advice");
+    outbox.deliver(1..=2);
+    outbox.scene.drop_slot();
+    outbox.scene.sql("truncate outbox");
+    outbox.insert([3]);
+    let mut walpost = outbox.spawn();
+    walpost.expect_exit(3, &["walpost recover --force"]);
+    assert!(!walpost.log().contains("offset.gap.strategy=stop"));
+    outbox.run(&["recover", "--force"]).expect(0);
+    outbox.deliver(4..=4);
+    outbox.assert_exactly(1..=4);
+}
+
+#[test]
+fn a_recreated_slot_keeps_the_events_of_deleted_rows() {
+    let mut outbox = Outbox::new("advice");
+    outbox.deliver(1..=1);
+    outbox.scene.drop_slot();
+    outbox.insert([2]);
+    outbox
+        .scene
+        .sql("select pg_create_logical_replication_slot(current_database(), 'pgoutput')");
+    outbox.insert([3]);
+    outbox.scene.sql("delete from outbox where version <> 2");
+    let mut walpost = outbox.spawn();
+    walpost.expect_exit(3, &["walpost offsets set FILE "]);
+    let log = walpost.log();
+    let (_, rest) = log.split_once("walpost offsets set FILE ").unwrap();
+    let lsn = rest.split(['"', '\\']).next().unwrap();
+    let files = write_files(&outbox.worker, &[&outbox.connector]);
+    run(&["offsets", "set", &files[0], &files[1], &files[2], lsn])
+        .expect(0)
+        .says(&["walpost recover"]);
+    outbox.run(&["recover"]).expect(0);
+    outbox.deliver(4..=4);
+    outbox.assert_exactly(1..=4);
+}
+
+#[test]
+fn another_slot_name_leads_back_to_the_slot_that_exists() {
+    let mut outbox = Outbox::new("advice");
+    outbox.deliver(1..=1);
+    let old = outbox.scene.name.clone();
+    outbox = outbox.set("slot.name", &format!("{old}_2"));
+    let mut walpost = outbox.spawn();
+    walpost.expect_exit(3, &[&format!("slot.name={old};")]);
+    assert!(!walpost.log().contains("walpost recover"));
+    assert_eq!(
+        outbox.json(&["recover", "--dry-run"], 0)["previous_slot"],
+        old
+    );
+    outbox.run(&["recover"]).expect(0).says(&[
+        "is left behind",
+        &format!("pg_drop_replication_slot('{old}')"),
+    ]);
+
+    outbox = outbox.set("slot.name", &old);
+    outbox
+        .run(&["offsets", "reset"])
+        .expect(0)
+        .says(&[&format!("pg_drop_replication_slot('{old}_2')")]);
+}
