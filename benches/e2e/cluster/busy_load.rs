@@ -142,6 +142,7 @@ fn load(table: &Backlog<'_>, application: Application, method: &str, setup: Setu
     let consuming = thread::spawn(move || consume_updates(&consumer));
 
     let mut walpost = stage.start((worker, connector), setup);
+    walpost.allow_codes(&["snapshot_committed_in_parts"]);
     let start = meter.start(walpost.pid());
     let mut figures = meter.finish(&start, wait::POLL);
     drop(running);
