@@ -61,6 +61,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             })?;
             Ok(0)
         }
+        Command::Sql { name } => answer(commands::sql::file(name.as_deref())?).map(|()| 0),
         Command::Init(told) => block_on(told.run(answer)),
         Command::Validate(files) => with(admin::validate(&files.request()), |loaded| {
             let summaries: String = loaded.config.connectors.iter().map(summary).collect();

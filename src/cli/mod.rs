@@ -253,6 +253,14 @@ pub(crate) enum Command {
         #[arg(long, default_value = "md")]
         format: ReferenceFormat,
     },
+    /// Print one of walpost's SQL files, such as outbox, inbox or cleanup.
+    ///
+    /// The file's header says what it requires, and which role must run it.
+    #[command(after_help = "Example:\n  walpost sql inbox | psql reports")]
+    Sql {
+        /// The file's name, with or without `.sql`. Omit it to list the names.
+        name: Option<String>,
+    },
     /// Print a shell completion script.
     #[command(after_help = COMPLETIONS)]
     Completions {

@@ -11,6 +11,7 @@ pub(crate) mod resend;
 pub(crate) mod snapshot;
 mod snapshot_keys;
 mod snapshot_wait;
+pub(crate) mod sql;
 pub(crate) mod status;
 pub(crate) mod verify_changes;
 pub(crate) mod warning;

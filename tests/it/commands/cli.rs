@@ -185,3 +185,13 @@ fn completions_name_the_commands_for_each_shell() {
         script.says(&["walpost", "reconcile", "log-format"]);
     }
 }
+
+#[test]
+fn sql_prints_a_file_or_lists_the_names() {
+    let printed = run(&["sql", "inbox"]).expect(0).stdout;
+    assert_eq!(printed, crate::support::scene::file("inbox.sql"));
+    for (arguments, problem) in [(&["sql"][..], "is missing"), (&["sql", "inbx"][..], "inbx")] {
+        let failed = run(arguments).expect(2).says(&[problem, "guards, inbox"]);
+        assert_eq!(failed.stdout, "", "psql would run it");
+    }
+}

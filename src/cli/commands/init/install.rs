@@ -5,15 +5,11 @@ use postgres_protocol::password::scram_sha_256;
 use super::polled::Polled;
 use super::schemas::Schemas;
 use super::survey::{PUBLICATION, Rights, Stream};
+use crate::cli::commands::sql::{INBOX, OUTBOX, PUBLICATION as PUBLICATION_SQL, ROLE as ROLE_SQL};
 use crate::common::error::Failure;
 use crate::postgres::{LockWait, Session, identifier, literal, lock_against_migrations, qualified};
 use crate::source::catalog::Table;
 use crate::source::{OutboxTable, TABLES_PER_TRANSACTION, create_in_batches};
-
-const OUTBOX: &str = include_str!("../../../../sql/outbox.sql");
-const PUBLICATION_SQL: &str = include_str!("../../../../sql/publication.sql");
-const ROLE_SQL: &str = include_str!("../../../../sql/role.sql");
-const INBOX: &str = include_str!("../../../../sql/inbox.sql");
 
 /// The role that [`ROLE_SQL`] creates, unless another one has the name.
 pub(super) const ROLE: &str = "walpost";
