@@ -25,7 +25,8 @@ IF (SELECT count(*) < 6 FROM pg_attribute
                      AND pronamespace = quote_ident(current_schema())::regnamespace)
 THEN
     RAISE EXCEPTION 'cleanup.sql needs a table outbox with id, aggregatetype, aggregateid, type, payload and a timestamp created_at; nothing was changed'
-        USING ERRCODE = 'invalid_table_definition', HINT = 'For another table, fill in recipe_cleanup.sql.';
+        USING ERRCODE = 'invalid_table_definition',
+              HINT = 'For another table, fill in the output of "walpost sql recipe_cleanup".';
 END IF;
 
 -- The index for batched deletes; guards.sql uses it too. Building it blocks inserts, so on a large

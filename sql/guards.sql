@@ -68,13 +68,14 @@ BEGIN
 
 IF existing IS NOT NULL AND problem IS NOT NULL THEN
     RAISE WARNING 'only state_guard was installed: outbox_expect does not fit table outbox, which %', problem
-        USING HINT = 'To find missing events, fill in recipe_guard.sql.';
+        USING HINT = 'To find missing events, fill in the output of "walpost sql recipe_guard".';
     RETURN;
 ELSIF existing IS NOT NULL
     AND (SELECT count(*) < 2 FROM pg_attribute WHERE attrelid = existing AND attname IN ('created_at', 'resend'))
 THEN
     RAISE WARNING 'only state_guard was installed: outbox_expect needs created_at and resend in table outbox'
-        USING HINT = 'Fill in recipe_guard.sql. Or, if a file of walpost has created the table, run the current '
+        USING HINT = 'Fill in the output of "walpost sql recipe_guard". '
+                     'Or, if a file of walpost has created the table, run the current '
                      'version of that file, and then this one.';
     RETURN;
 END IF;

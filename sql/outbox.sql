@@ -44,7 +44,8 @@ BEGIN
     IF existing IS NOT NULL AND problem IS NOT NULL THEN
         RAISE EXCEPTION 'outbox.sql does not fit table outbox, which %; nothing was changed', problem
             USING ERRCODE = 'invalid_table_definition',
-                  HINT = 'walpost publishes your table as it is. Use "walpost resend", recipe_guard.sql and recipe_cleanup.sql.';
+                  HINT = 'walpost publishes your table as it is. Use "walpost resend", '
+                         '"walpost sql recipe_guard" and "walpost sql recipe_cleanup".';
     END IF;
 END;
 

@@ -169,13 +169,16 @@ async fn cleanup(
     }
     let remedy = match (fits_kit, is_polled, signs.oldest_days) {
         (true, ..) => {
-            "install sql/cleanup.sql, and schedule CALL outbox_delete_older_than(interval '3 days')"
+            "run the output of \"walpost sql cleanup\", and schedule \
+             CALL outbox_delete_older_than(interval '3 days')"
         }
         (_, true, _) => {
-            "schedule a job that deletes only rows that are marked as sent; see sql/recipe_cleanup.sql"
+            "schedule a job that deletes only rows that are marked as sent; see \
+             \"walpost sql recipe_cleanup\""
         }
         (.., Some(_)) => {
-            "schedule a job that deletes old rows or drops old partitions; see sql/recipe_cleanup.sql"
+            "schedule a job that deletes old rows or drops old partitions; see \
+             \"walpost sql recipe_cleanup\""
         }
         (.., None) => {
             "add the column created_at timestamptz NOT NULL DEFAULT now(), and schedule a job that \

@@ -100,7 +100,8 @@ impl Cutoff {
             warn!(
                 LogCode::ReconcileCutoffUnknown,
                 "the installed outbox cleanup records no cutoff, so deleted events are reported as \
-                 MISSING_EVENT; run sql/cleanup.sql again or set reconcile.log.retention.ms"
+                 MISSING_EVENT; run the output of \"walpost sql cleanup\", or set \
+                 reconcile.log.retention.ms"
             );
         }
         let Some(cutoff) = self.read(source).await? else {

@@ -122,7 +122,8 @@ impl RunReport {
         self.totals.keys = keys;
         if !self.has_table {
             tracing::info!(
-                "no report is kept: there is no table reconcile_report; sql/reconcile.sql creates it"
+                "no report is kept: there is no table reconcile_report; the output of \
+                 \"walpost sql reconcile\" creates it"
             );
             return Ok(self.totals);
         }
@@ -197,7 +198,7 @@ pub(super) async fn check(session: &Session) -> Result<String, Failure> {
     let reports = if has_table(session).await? {
         "reports are kept"
     } else {
-        "no reports are kept, sql/reconcile.sql creates their table"
+        "no reports are kept, the output of \"walpost sql reconcile\" creates their table"
     };
     Ok(format!("{} can be compared; {reports}", session.host()))
 }

@@ -152,10 +152,10 @@ async fn check_inbox(db: &Transactional, sink: &SinkConnector) -> Result<String,
             "apply events: GRANT SELECT, INSERT, UPDATE, DELETE ON {tables} to the sink's user"
         ))
         .coded(LogCode::PostgresPrivilegeMissing)),
-        (None, Some("t")) => Ok("sql/inbox.sql is installed".to_owned()),
+        (None, Some("t")) => Ok("inbox.sql is installed".to_owned()),
         (None, _) => Ok(
-            "an older sql/inbox.sql is installed; run the current one to detect events that \
-            share id and payload but have different keys"
+            "an older inbox.sql is installed; run the output of \"walpost sql inbox\" to detect \
+             events that share id and payload but have different keys"
                 .to_owned(),
         ),
     }

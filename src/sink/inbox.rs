@@ -15,7 +15,7 @@ use crate::config::{Parameter, SqlType, Statement, Versions};
 use crate::postgres::{Transactional, literal};
 
 /// The operation named in the errors of these statements.
-pub(super) const ATTEMPT: &str = "query the inbox (sql/inbox.sql)";
+pub(super) const ATTEMPT: &str = "query the inbox (see \"walpost sql inbox\")";
 
 /// A generous estimate of an event's JSON without its payload.
 const EVENT_OVERHEAD_BYTES: usize = 256;

@@ -25,7 +25,7 @@ use crate::config::internal::{EventHeaders, SinkConnector};
 use crate::config::{Parameter, SqlType, Statement, Versions};
 use crate::postgres::{Query, Transactional, literal, number};
 
-const READ: &str = "read the offsets from the inbox (sql/inbox.sql)";
+const READ: &str = "read the offsets from the inbox (see \"walpost sql inbox\")";
 
 /// The key of the row that records a first start, even one without partitions.
 const STARTED: &str = "started";
@@ -338,7 +338,7 @@ impl OffsetWriter {
             consumer(sink)
         );
         let parameters = vec![Parameter::new("changes", SqlType::Jsonb)];
-        let attempt = "store the offsets in the inbox (sql/inbox.sql)";
+        let attempt = "store the offsets in the inbox (see \"walpost sql inbox\")";
         let query = db.prepare(attempt, &Statement { sql, parameters }).await?;
         let row = db
             .transact(db.session().row(attempt, &format!("SELECT {INBOX_OID}")))

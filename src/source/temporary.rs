@@ -233,7 +233,7 @@ async fn require_stream(
     if Catalog::new(session).publication(name).await?.is_none() {
         let tables = match connector.change_events {
             Some(_) => "the selected tables, which need a replica identity",
-            None => "the outbox table (sql/publication.sql)",
+            None => "the outbox table (see \"walpost sql publication\")",
         };
         return Err(Failure::config(format!(
             "publication {name:?} does not exist, and this command creates none; check \

@@ -170,7 +170,9 @@ impl AppliedEvents {
 
 fn unknown_order(failure: &Failure) -> String {
     let cause = match sqlstate(failure) {
-        Some(UNDEFINED_COLUMN) => "the inbox has no keys; run the current sql/inbox.sql".to_owned(),
+        Some(UNDEFINED_COLUMN) => {
+            "the inbox has no keys; run the output of \"walpost sql inbox\"".to_owned()
+        }
         _ => failure.to_string(),
     };
     format!("it is unknown whether an event was applied after a later one of its key: {cause}")

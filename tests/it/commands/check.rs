@@ -132,7 +132,11 @@ fn each_warning_about_the_database_ends_with_its_remedy() {
     outbox.scene.sql("select pg_reload_conf()");
 
     outbox.insert(1..=3);
-    warns(&outbox, "cleanup", &["public.outbox", "sql/cleanup.sql"]);
+    warns(
+        &outbox,
+        "cleanup",
+        &["public.outbox", "walpost sql cleanup"],
+    );
     outbox
         .scene
         .sql("update outbox set created_at = created_at - interval '10 days' where version = 1");

@@ -433,7 +433,7 @@ fn the_first_released_inbox_holds_blocks() {
     it.expect_blocks(3);
     it.fix();
     let replay = it.run("dlq replay --all").expect(0);
-    replay.says(&["replayed 3", "run the current sql/inbox.sql"]);
+    replay.says(&["replayed 3", "walpost sql inbox"]);
     it.expect("A", "A0 A1 A2");
     walpost.stop();
 }

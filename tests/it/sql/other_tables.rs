@@ -46,7 +46,7 @@ fn no_file_changes_a_table_that_it_does_not_fit() {
                 .psql(&scene.name, &file(&format!("{name}.sql")));
             assert_eq!(scene.number(CATALOG), before, "{name}, {table}");
             if name == "guards" {
-                assert!(messages.contains("recipe_guard.sql"), "{messages}");
+                assert!(messages.contains("walpost sql recipe_guard"), "{messages}");
                 assert!(!messages.contains("ERROR"), "{messages}");
                 scene.sql("select 'state_guard'::regproc");
             } else {

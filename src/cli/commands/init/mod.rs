@@ -328,7 +328,7 @@ fn warn_of_own_credentials(login: &Login, rights: &Rights, dialogue: &Dialogue) 
         dialogue.tell(format!(
             "warning: no dedicated role was created, so the file uses your own credentials (role \
              {:?}); for least privilege, have an administrator who can grant REPLICATION run \
-             sql/role.sql (see --print-sql), then change database.user and database.password",
+             the output of \"walpost sql role\", then change database.user and database.password",
             login.database.user
         ));
     }

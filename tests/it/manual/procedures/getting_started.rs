@@ -7,7 +7,6 @@ use serde_json::json;
 
 use super::expect_recovery;
 use super::steps::Procedure;
-use crate::manual::root;
 use crate::manual::samples::sample;
 use crate::support::outbox::Outbox;
 use crate::support::{Kafka, Postgres, Record, Scene, Tail, kafka, wait};
@@ -99,7 +98,6 @@ fn build_a_read_model(outbox: &Outbox, publish: &Procedure) {
     let scene = &outbox.scene;
     let mut page = Procedure::open(SINK_PAGE, "Build a read model").in_a_terminal();
     page.share_directory(publish);
-    page.replace("sql/inbox.sql", root().join("sql/inbox.sql").display());
     page.run(1, outbox);
     let database = format!("127.0.0.1:{}/{}", scene.postgres.port(), scene.name);
     let secret = page.file("shop.secret", outbox);
