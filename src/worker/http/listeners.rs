@@ -78,9 +78,10 @@ impl Listeners {
             sockets.extend(bound.map(|socket| (socket, https.clone())));
         }
         let mut first = None;
-        for (socket, _) in &sockets {
+        for (socket, https) in &sockets {
             let address = address(socket)?;
-            tracing::info!(%address, "listening");
+            let web_ui = web_ui_url(address, https.is_some());
+            tracing::info!(%address, %web_ui, "listening");
             first.get_or_insert(address);
         }
         Ok(Self {
@@ -134,6 +135,15 @@ fn address(socket: &StdListener) -> Result<SocketAddr, Failure> {
     socket
         .local_addr()
         .map_err(|error| Failure::internal("read a listener's address").caused_by(error))
+}
+
+/// Browsers reject a wildcard address, so `localhost` replaces it.
+fn web_ui_url(address: SocketAddr, tls: bool) -> String {
+    if address.ip().is_unspecified() {
+        format!("{}://localhost:{}/", scheme(tls), address.port())
+    } else {
+        format!("{}://{address}/", scheme(tls))
+    }
 }
 
 /// Whether the port in the worker id belongs to an `https://` listener.
@@ -354,5 +364,19 @@ async fn serve_request(
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = connection.await {
         tracing::debug!(%error, "serve an HTTP connection");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_browser_can_open_the_url_of_the_web_ui() {
+        for (address, tls, url) in [
+            ("127.0.0.1:8083", false, "http://127.0.0.1:8083/"),
+            ("[::1]:8443", true, "https://[::1]:8443/"),
+            ("[::]:8083", false, "http://localhost:8083/"),
+        ] {
+            assert_eq!(super::web_ui_url(address.parse().unwrap(), tls), url);
+        }
     }
 }

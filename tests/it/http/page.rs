@@ -232,6 +232,7 @@ fn a_browser_gets_the_page_and_everybody_else_connects_answer() {
         .unwrap()
         .parse()
         .unwrap();
+    assert!(log.contains(&format!("http://localhost:{port}/")), "{log}");
     let get = |headers| http::send(port, "GET", "/", headers, "").unwrap();
     for headers in [
         &[][..],
