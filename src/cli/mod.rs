@@ -141,8 +141,8 @@ impl Logging {
 pub(crate) enum Command {
     /// Inspect a database and generate a connector file.
     ///
-    /// Detects the outbox table, its columns, and any existing slot and publication. Shows the SQL for
-    /// missing objects and offers to run it. With `--change-events`, the file is for ordinary tables instead.
+    /// Detects the outbox table, its columns, and any existing slot and publication. Lists the missing
+    /// objects and offers to create them. With `--change-events`, the file is for ordinary tables instead.
     #[command(after_help = init::AFTER_HELP)]
     Init(Box<Init>),
     /// Run connectors until stopped.

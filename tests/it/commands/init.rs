@@ -339,10 +339,8 @@ fn at_a_terminal_each_question_has_an_answer_to_start_from() {
     let screen = terminal.screen();
     assert!(ended.success(), "{screen}");
     no_secret(&screen);
-    assert!(
-        screen.contains("CREATE TABLE IF NOT EXISTS outbox"),
-        "shown before: {screen}"
-    );
+    assert!(screen.contains("walpost sql outbox"), "{screen}");
+    assert!(!screen.contains("CREATE TABLE"), "{screen}");
     for name in ["json", "secret"] {
         let name = format!("{}.{name}", scene.name);
         fs::rename(folder.join(&name), cleanup::run_folder().join(&name)).unwrap();

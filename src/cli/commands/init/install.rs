@@ -173,7 +173,7 @@ impl Plan {
             Some(privilege) => format!("has SELECT and {privilege} on {tables}"),
             None if self.tables.is_empty() => "may use the selected schemas".to_owned(),
             None if self.is_reused => format!("may also read {tables}"),
-            None => format!("may read {tables} and nothing else"),
+            None => format!("has REPLICATION, and SELECT on {tables}"),
         };
         let only = if self.is_reused { "privileges of " } else { "" };
         let parts = [
@@ -189,6 +189,25 @@ impl Plan {
                 .then(|| "the sample's inbox and read model".to_owned()),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+
+    /// Where to read the SQL. A generated statement is shown, because no file has it.
+    pub(super) fn overview(&self) -> String {
+        let publishes = self.publication.is_some();
+        let files = [
+            self.table.then_some("outbox"),
+            (publishes && self.statement.is_none()).then_some("publication"),
+            self.role.is_some().then_some("role"),
+            self.sample.then_some("inbox"),
+        ];
+        let mut text = "The installation is based on this SQL:\n".to_owned();
+        if let Some(statement) = self.statement.as_ref().filter(|_| publishes) {
+            text.push_str(&format!("  {statement}\n"));
+        }
+        for name in files.into_iter().flatten() {
+            text.push_str(&format!("  the output of \"walpost sql {name}\"\n"));
+        }
+        text
     }
 
     /// The statements; `user` is whom the connector will log in as.

@@ -348,7 +348,7 @@ async fn install(
     let user = plan.role().unwrap_or(&login.database.user).to_owned();
     let summary = plan.summary();
     if dialogue.asks() && !request.install {
-        dialogue.tell(format!("\n{}\n", plan.shown(&user)));
+        dialogue.tell(format!("\n{}", plan.overview()));
     }
     let agreed = request.install || request.yes || {
         let question = format!("Install in database {}: {summary}", login.database.dbname);
