@@ -5,7 +5,7 @@ use crate::common::error::Failure;
 use crate::comparison::id_header;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::postgres::Session;
+use crate::postgres::{Session, literal};
 use crate::records::router_of;
 use crate::source::{CleanupSigns, ComparedTable, Server};
 
@@ -143,6 +143,10 @@ async fn cleanup(
     let state = &table.state;
     let not_checked = |why: &str| Some(Outcome::NotChecked(format!("table {label}: {why}")));
     let marking = connector.recovery.mark_statement.as_ref();
+    let is_polled = marking.is_some() || connector.recovery.unsent_condition.is_some();
+    if is_polled && let Some(outcome) = cleanup_beside_marking(session, table).await {
+        return Some(outcome);
+    }
     if connector.recovery.deletes_sent_rows() {
         return None;
     }
@@ -156,7 +160,6 @@ async fn cleanup(
         Ok(signs) => signs,
         Err(failure) => return Some(Outcome::NotChecked(failure.to_string())),
     };
-    let is_polled = marking.is_some() || connector.recovery.unsent_condition.is_some();
     let has_kit_columns = KIT_COLUMNS.iter().all(|it| state.column(it).is_some());
     // The kit deletes by age alone, so it would also delete unsent rows.
     let fits_kit =
@@ -194,6 +197,32 @@ async fn cleanup(
     Some(Outcome::Warning(format!(
         "nothing seems to clean table {label}{age}, and walpost does not delete published rows; \
          once the connector has delivered the existing rows, {remedy}"
+    )))
+}
+
+/// Warns if `sql/cleanup.sql` is installed for a table with a sent marker. It looks for the routines instead of
+/// `walpost_cleanup`, so that the warning can end while a recovery still finds the cutoff.
+async fn cleanup_beside_marking(session: &Session, table: &ComparedTable) -> Option<Outcome> {
+    let (schema, name) = &table.state.name;
+    if name != "outbox" {
+        return None;
+    }
+    let sql = format!(
+        "SELECT string_agg(format('%I.%I', nspname, proname), ', ' ORDER BY proname) \
+         FROM pg_proc JOIN pg_namespace n ON n.oid = pronamespace WHERE nspname = {} \
+         AND proname IN ('outbox_delete_older_than', 'outbox_drop_partitions_older_than')",
+        literal(schema)
+    );
+    let row = match session.row("look for cleanup routines", &sql).await {
+        Ok(row) => row,
+        Err(failure) => return Some(Outcome::NotChecked(failure.to_string())),
+    };
+    let routines = row.get(0)?;
+    Some(Outcome::Warning(format!(
+        "cleanup.sql is installed for table {}, and deletes by age alone, so it also deletes unsent \
+         rows; replace its job with one that keeps them (see \"walpost sql recipe_cleanup\"), and \
+         run: DROP ROUTINE {routines}",
+        table.label
     )))
 }
 

@@ -308,3 +308,21 @@ fn a_name_cannot_control_the_terminal() {
     assert!(!checked.text().contains('\u{1b}'), "{checked:?}");
     checked.says(&[r"public.odd\u000a\u001b[2J"]);
 }
+
+#[test]
+fn cleanup_by_age_beside_marking_is_reported_until_it_is_dropped() {
+    let mut outbox = Outbox::new("check");
+    outbox.scene.sql(&scene::file("cleanup.sql"));
+    is_silent(&outbox, "cleanup");
+    // This marking needs no cleanup, and leaves only unsent rows.
+    outbox = outbox
+        .set(
+            "mark.sent.statement",
+            "DELETE FROM outbox WHERE id = ANY (:ids)",
+        )
+        .set("mark.unsent.condition", "true");
+    let warning = warnings(outbox.run(&["check"]), "cleanup");
+    assert!(warning.contains("also deletes unsent rows"), "{warning}");
+    outbox.scene.sql(warning.split_once("run: ").unwrap().1);
+    is_silent(&outbox, "cleanup");
+}
