@@ -21,6 +21,7 @@
 #       debian               a Debian that boots beside this one, to install packages in
 #       prometheus           Prometheus and promtool
 #       drivers              for Postgres, Kafka and Connect, in Python, Go, Node and Java
+#       applications         the drivers of the manual's sample services; needs Go and Python
 #       collector            what the OpenTelemetry Collector receives spans with; needs Go
 #       watermill            an application with Watermill's outbox, relay, forwarder and consumer; needs Go
 #       wagtail              a Django application with a long history of migrations; needs Python
@@ -54,6 +55,7 @@ helm_version=3.17.3.post1
 kubernetes_validate_version=1.37.0
 lychee_version=0.23.0
 mdbook_version=0.5.2
+pgx_version=5.13.0
 prometheus_operator_version=0.93.0
 semver_checks_version=0.51.0
 zig_version=0.17.1
@@ -381,12 +383,30 @@ browser() {
 # The programs of docs/inbox-examples.md need them, and those that manage connectors as people's tools do. Java's
 # for Postgres and Kafka come with Debezium.
 drivers() {
-    driver python pip3 'psycopg[binary]==3.3.10' confluent-kafka==2.16.2 kafka-connect-py==1.0.0
+    python_drivers
     driver node npm pg@8.23.1 kafkajs@2.2.4
-    driver go go github.com/jackc/pgx/v5@v5.13.0 github.com/twmb/franz-go/pkg/kgo@v1.22.3
+    driver go go "github.com/jackc/pgx/v5@v$pgx_version" github.com/twmb/franz-go/pkg/kgo@v1.22.3
     driver partitioners go github.com/IBM/sarama@v1.62.0 github.com/segmentio/kafka-go@v0.4.51
     driver java javac org.sourcelab:kafka-connect-client:4.0.5
 }
+
+python_drivers() {
+    driver python pip3 'psycopg[binary]==3.3.10' confluent-kafka==2.16.2 kafka-connect-py==1.0.0
+}
+
+# For docs/publish-from-your-application.md. Its Java sample uses Debezium's JDBC driver.
+applications() {
+    have pip3 || apt_install python3-pip
+    have javac || apt_install openjdk-17-jdk-headless
+    debezium
+    python_drivers
+    driver pytest pip3 pytest==8.4.2
+    driver pgx go "github.com/jackc/pgx/v5@v$pgx_version"
+}
+
+drivers_for_pytest() { drivers_for_python "$@"; }
+
+drivers_for_pgx() { drivers_for_go "$@"; }
 
 # driver NAME TOOL PACKAGE...
 driver() {
@@ -546,9 +566,9 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | maintenance | pgvector) "$part" ;;
-        book | pngquant | registry | semver | watermill | wagtail | clickhouse | torture_kafka) "$part" ;;
+        book | pngquant | registry | semver | watermill | wagtail | clickhouse | torture_kafka | applications) "$part" ;;
         kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
         [0-9]*) postgres "$part"; dump_tools "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
     esac
 done

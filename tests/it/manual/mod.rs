@@ -1,5 +1,6 @@
 //! The manual matches the product: its links resolve, its error texts exist and its samples run.
 
+mod applications;
 pub(crate) mod connector_configs;
 mod contents;
 mod embedded;
