@@ -8,7 +8,7 @@
 #
 # With `--target connect`, a replacement for debezium/connect; see docs/connect-image.md.
 
-# The builder's C library must not be newer than that of the final images: all are Debian 12.
+# The builder's C library must not be newer than that of either final image, and the connect image is Debian 12.
 FROM docker.io/library/rust:1.95-bookworm AS build
 # librdkafka is built by CMake; OpenSSL, curl and zstd are built from source and linked in.
 RUN apt-get update \
@@ -49,7 +49,7 @@ ENTRYPOINT ["/docker-entrypoint.sh"]
 CMD ["start"]
 
 # The default image, which must stay the last stage: glibc and libgcc, CA certificates, time zones, and no shell.
-FROM gcr.io/distroless/cc-debian12:nonroot
+FROM gcr.io/distroless/cc-debian13:nonroot
 LABEL org.opencontainers.image.title="walpost" \
       org.opencontainers.image.description="Outbox rows and change events from Postgres to Kafka" \
       org.opencontainers.image.licenses="Apache-2.0"
