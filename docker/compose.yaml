@@ -1,13 +1,19 @@
-# Postgres, Kafka and walpost on one machine, to try it out.
+# Postgres, Kafka and walpost on one machine, at the addresses of `make dev`:
 #
-#   docker compose -f docker/compose.yaml up --build
+#   Postgres  postgresql://postgres:postgres@127.0.0.1:15432/shop   from a container, postgres:5432
+#   Kafka     127.0.0.1:19092                                       from a container, kafka:9092
+#   Web UI    http://127.0.0.1:18083
+#
+# Start them, write and read an event, and remove them with their data:
+#
+#   docker compose -f docker/compose.yaml up --build --wait
 #   docker compose -f docker/compose.yaml exec postgres psql -U postgres shop -c \
 #     "INSERT INTO outbox (aggregatetype, aggregateid, type, payload)
 #      VALUES ('order', '4711', 'OrderPaid', '{\"id\": 4711}')"
 #   docker compose -f docker/compose.yaml exec kafka /opt/kafka/bin/kafka-console-consumer.sh \
 #     --bootstrap-server kafka:9092 --topic outbox.event.order --from-beginning \
 #     --property print.key=true --property print.headers=true
-#   curl http://localhost:8083/status
+#   docker compose -f docker/compose.yaml down --volumes
 #
 # The passwords below are for local testing only.
 
@@ -26,6 +32,8 @@ services:
     environment:
       POSTGRES_DB: shop
       POSTGRES_PASSWORD: postgres
+    ports:
+      - "127.0.0.1:15432:5432"
     volumes:
       - postgres-data:/var/lib/postgresql/data
       - ../sql/outbox.sql:/docker-entrypoint-initdb.d/1-outbox.sql:ro
@@ -44,10 +52,11 @@ services:
     environment:
       KAFKA_NODE_ID: "1"
       KAFKA_PROCESS_ROLES: broker,controller
-      KAFKA_LISTENERS: PLAINTEXT://:9092,CONTROLLER://:9093
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka:9092
+      # Clients connect to the advertised address, and the host cannot resolve `kafka`.
+      KAFKA_LISTENERS: PLAINTEXT://:9092,HOST://:19092,CONTROLLER://:9093
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka:9092,HOST://127.0.0.1:19092
       KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
-      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
+      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,HOST:PLAINTEXT
       KAFKA_CONTROLLER_QUORUM_VOTERS: 1@kafka:9093
       KAFKA_LOG_DIRS: /var/lib/kafka/data
       # One broker, so every replication factor is 1.
@@ -55,6 +64,8 @@ services:
       KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: "1"
       KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: "1"
       KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: "0"
+    ports:
+      - "127.0.0.1:19092:19092"
     volumes:
       - kafka-data:/var/lib/kafka/data
     healthcheck:
@@ -85,11 +96,13 @@ services:
       CONNECT_OFFSET_STORAGE_TOPIC: walpost-offsets
       CONNECT_OFFSET_STORAGE_REPLICATION_FACTOR: "1"
       CONNECT_LISTENERS: http://:8083
+      # For the web UI's search and buttons. There is no authentication, so keep the port on loopback.
+      CONNECT_REST_WRITE: all
       WALPOST_DB_PASSWORD: walpost
     volumes:
       - ./connector.json:/etc/walpost/connector.json:ro
     ports:
-      - "127.0.0.1:8083:8083"
+      - "127.0.0.1:18083:8083"
     read_only: true
     cap_drop: [ALL]
     security_opt:

@@ -81,10 +81,14 @@ fn commands_get_the_url_of_the_workers_listener() {
 fn the_binary_warns_of_a_converter_that_debeziums_image_ignores() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/docker/connector.json");
     let text = std::fs::read_to_string(file).unwrap();
-    let lines = text.lines().filter(|it| !it.contains("value.converter"));
-    let file = cleanup::folder("connector").join("shop.json");
-    std::fs::write(&file, lines.collect::<String>()).unwrap();
     let string = "org.apache.kafka.connect.storage.StringConverter";
+    let mut connector: serde_json::Value = serde_json::from_str(&text).unwrap();
+    let config = &mut connector["config"];
+    config["connector.class"] = "io.debezium.connector.postgresql.PostgresConnector".into();
+    config["topic.prefix"] = "shop".into();
+    config["key.converter"] = string.into();
+    let file = cleanup::folder("connector").join("shop.json");
+    std::fs::write(&file, connector.to_string()).unwrap();
     for (variables, converter, warns) in [
         ("BOOTSTRAP_SERVERS=k:1".to_owned(), string, true),
         ("BOOTSTRAP_SERVERS=k:1".to_owned(), JSON, false),

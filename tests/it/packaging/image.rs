@@ -194,6 +194,16 @@ fn the_compose_file_is_valid_and_mounts_files_that_exist() {
     let output = command.current_dir(folder).output().unwrap();
     assert!(output.status.success(), "{output:#?}");
     let project: Value = serde_json::from_slice(&output.stdout).unwrap();
+    for (service, port) in [
+        ("postgres", "15432"),
+        ("kafka", "19092"),
+        ("walpost", "18083"),
+    ] {
+        let published = project["services"][service]["ports"].as_array().unwrap();
+        assert_eq!(published.len(), 1, "{service}");
+        assert_eq!(published[0]["host_ip"], "127.0.0.1", "{service}");
+        assert_eq!(published[0]["published"], port, "{service}");
+    }
     let services = project["services"].as_object().unwrap().values();
     let volumes = services.filter_map(|service| service["volumes"].as_array());
     let mounted: Vec<&str> = volumes
