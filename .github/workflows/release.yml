@@ -31,8 +31,11 @@ jobs:
           path: dist/
           if-no-files-found: error
 
+  compose:
+    uses: ./.github/workflows/compose.yml
+
   images:
-    needs: files
+    needs: [files, compose]
     strategy:
       matrix:
         include:
