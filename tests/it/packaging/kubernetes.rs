@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::{wait_metric, wait_outdated_topic};
 use crate::changes::without_events;
+use crate::manual::samples::sample;
 use crate::packaging::image::shop;
 use crate::support::command::{Finished, run};
 use crate::support::image::Image;
@@ -21,14 +22,14 @@ use crate::support::{Scene, Walpost, cleanup, http, ports, services, wait};
 /// The oldest version of Kubernetes that the chart is for, and the newest with schemas here.
 const VERSIONS: [&str; 2] = ["1.27", "1.37"];
 
-/// What docs/kubernetes.md shows, and `kubernetes/walpost.yaml` is made with.
+/// What `kubernetes/walpost.yaml` is made with.
 const VALUES: &str = "kubernetes/values.yaml";
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// `helm COMMAND` with the chart, the values of docs/kubernetes.md, and these.
+/// `helm COMMAND` with the chart, [`VALUES`], and these.
 fn helm(tools: &Path, words: &[&str], values: &Value) -> Output {
     let more = cleanup::folder("helm").join("values.json");
     fs::write(&more, values.to_string()).unwrap();
@@ -264,16 +265,17 @@ fn the_plain_manifests_are_those_of_the_chart() {
     );
 }
 
-/// docs/kubernetes.md shows the values that the manifests are made with.
+/// `make_dev` compares them with the file that `init` writes.
 #[test]
-fn the_values_that_the_manual_shows_are_those_that_are_tested() {
-    let values = fs::read_to_string(root().join(VALUES)).unwrap();
-    let shown: String = values.lines().map(|line| format!("    {line}\n")).collect();
-    let page = fs::read_to_string(root().join("docs/kubernetes.md")).unwrap();
-    assert!(
-        page.contains(&shown),
-        "docs/kubernetes.md and {VALUES} differ"
-    );
+fn the_values_that_the_manual_shows_are_valid() {
+    let tools = services::drivers("helm");
+    let values = cleanup::folder("helm").join("values.yaml");
+    fs::write(&values, sample("docs/kubernetes.md", "yaml")).unwrap();
+    let mut command = plain(tools.join("helm"));
+    command.args(["template", "walpost", "charts/walpost", "--values"]);
+    let chart = command.arg(values).current_dir(root()).output().unwrap();
+    assert!(chart.status.success(), "{chart:#?}");
+    with_files(&held_to_schemas(&tools, &chart.stdout), "validate").expect(0);
 }
 
 /// A pod of the chart, run by the test in place of a kubelet.
@@ -338,7 +340,7 @@ impl Pod {
     }
 }
 
-/// The addresses of a test's servers, for the values of docs/kubernetes.md.
+/// The addresses of a test's servers, for [`VALUES`].
 fn here(scene: &Scene) -> Value {
     let topic = format!("{}.${{routedByValue}}", scene.name);
     json!({
