@@ -22,14 +22,14 @@ export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 
 INSTALL = @tests/services/install.sh
 # What the tiers of tests/tiers.txt need beside one Postgres and one Kafka.
-FOR_EXTENDED = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus watermill wagtail browser patroni pg_upgrade postgis pgvector 14 17 18 19
+FOR_EXTENDED = applications aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus watermill wagtail browser patroni pg_upgrade postgis pgvector 14 17 18 19
 FOR_TESTS = $(FOR_EXTENDED) debian drivers maintenance collector clickhouse image helm kafka-3.4.1 13
 
 # The producer, security, poison and exactly-once tests, which `make test-batching` and `make test-librdkafka` repeat.
 TRANSPORT_TESTS = producer:: kafka:: tls:: credentials:: deadletter:: publish::outage:: postgres::oldest:: exactly_once \
     $(addprefix --skip ,::postgres_ credentials::kube::)
 
-# Demo, tests and torture share one build; PROFILE=release optimises it.
+# `make dev`, demo, tests and torture share one build; PROFILE=release optimises it.
 PROFILE ?= dev
 # Development builds link the system's OpenSSL 3 if there is one; `make test FEATURES=` compiles the
 # release's. The shell evaluates this in each recipe, after the installation.
@@ -41,15 +41,21 @@ export TESTS ROUNDS SEED FROM MODE DELIVERY JOBS TRANSPORT BROKERS BROKER_FAULTS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-librdkafka test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check sbom release services services-ci clean
+.PHONY: help build docs screenshots image manifests dev demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-librdkafka test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check sbom release services services-ci clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 ##@ Demos
 
+dev: ## Postgres, Kafka and walpost for your application, until Ctrl-C (DEV_POSTGRES_PORT=15432 DEV_KAFKA_PORT=19092 DEV_UI_PORT=18083)
+	@tests/install-beside '$(TEST) --no-run --test demo'
+	@# Not run by Cargo, which would neither pass on a SIGTERM nor wait for the cleanup.
+	@built=$$($(TEST) --no-run --test demo --message-format json-render-diagnostics) && \
+	    exec "$$(sed -n 's|.*"executable":"\([^"]*/demo-[^"/]*\)".*|\1|p' <<<"$$built")" dev
+
 demo: ## a source and a sink survive a SIGKILL and a dropped slot; KEEP=1 leaves them running
-	$(INSTALL)
+	@tests/install-beside '$(TEST) --no-run --test demo'
 	@$(TEST) --test demo
 
 demo-takeover: ## migrate a Connect cluster (CONNECTORS=20) to walpost and back; compare resource use
@@ -59,7 +65,7 @@ demo-takeover: ## migrate a Connect cluster (CONNECTORS=20) to walpost and back;
 ##@ Tests for every change
 
 test: ## all unit tests, and an integration test for each guarantee and command
-	$(INSTALL)
+	@tests/install-beside '$(TEST) --no-run --lib --bins --test it'
 	@tests/run quick $(TEST)
 
 test-extended: ## the other integration tests of .ci/run; TESTS="sink:: offset::" narrows any tier

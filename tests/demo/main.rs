@@ -5,12 +5,14 @@
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
+    clippy::print_stderr,
     reason = "a demonstration talks, and ends where it fails"
 )]
 
 #[path = "../support/mod.rs"]
 mod support;
 
+mod dev;
 mod proof;
 mod reports;
 mod shop;
@@ -32,6 +34,9 @@ const STOCK: u32 = 200_000;
 const GAP: u32 = 1_000;
 
 fn main() {
+    if std::env::args().nth(1).as_deref() == Some("dev") {
+        return dev::run();
+    }
     if std::env::args().nth(1).as_deref() == Some("takeover") {
         let connectors = std::env::var("CONNECTORS").ok();
         return takeover::run(

@@ -34,7 +34,7 @@ pub(super) fn ordinary() {
 }
 
 /// For a test that runs `count` brokers or other JVMs of its own.
-pub(super) fn with_jvms(count: usize) {
+pub(crate) fn with_jvms(count: usize) {
     raise_to(ORDINARY + count);
 }
 

@@ -1,4 +1,4 @@
-//! A new user's path: the README's connector, a Kafka with SASL and ACLs, and a sink.
+//! A new user's path: the README's event, Compose's connector, a Kafka with SASL and ACLs, and a sink.
 
 use std::fs;
 
@@ -38,9 +38,9 @@ fn save(scene: &Scene, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-/// The connector on `page`, with the settings that point it at the test's database.
-fn connector(scene: &Scene, page: &str, settings: &[(&str, &str)]) -> String {
-    let mut connector: Value = serde_json::from_str(&sample(page, "json")).unwrap();
+/// The connector in `json`, with the settings that point it at the test's database.
+fn connector(scene: &Scene, json: &str, settings: &[(&str, &str)]) -> String {
+    let mut connector: Value = serde_json::from_str(json).unwrap();
     for (name, value) in settings {
         connector["config"][name] = (*value).into();
     }
@@ -62,8 +62,8 @@ fn source_and_sink(scene: &Scene) -> [String; 2] {
         ("connection.url", &url),
     ];
     [
-        connector(scene, "README.md", &source),
-        connector(scene, "docs/sink.md", &sink),
+        connector(scene, &read("docker/connector.json"), &source),
+        connector(scene, &sample("docs/sink.md", "json"), &sink),
     ]
 }
 
@@ -77,20 +77,28 @@ fn grant_documented_acls(kafka: &Kafka) {
     }
 }
 
+pub(crate) fn readme_insert() -> String {
+    let readme = read("README.md");
+    let insert = &readme[readme.find("INSERT INTO outbox").unwrap()..];
+    insert.split_once(';').unwrap().0.to_owned()
+}
+
 /// The README shows the console consumer's output: headers, key and value, separated by tabs.
-fn expect_record_as_in_readme(scene: &mut Scene) {
-    let mut tail = Tail::new(&scene.kafka.bootstrap(), &["outbox.event.order"]);
+pub(crate) fn expect_record_as_in_readme(client: &mut ::postgres::Client, bootstrap: &str) {
+    let mut tail = Tail::new(bootstrap, &["outbox.event.order"]);
     let record = &tail.at_least(1)[0];
-    assert_eq!(record.headers.len(), 1);
+    assert_eq!(record.headers.len(), 2);
     // The id is generated, so it is compared with the row instead of the README.
-    let id = record.header("id").unwrap();
-    let rows = format!("SELECT count(*) FROM outbox WHERE id = '{id}'");
-    assert_eq!(scene.number(&rows), Some(1));
+    let row = client
+        .query_one("SELECT id::text FROM outbox", &[])
+        .unwrap();
+    assert_eq!(record.header("id").unwrap(), row.get::<_, &str>(0));
     let shown = sample("README.md", "text");
-    let (header, rest) = shown.split_once('\t').unwrap();
+    let (header, rest) = shown.split_once(',').unwrap();
     assert!(header.starts_with("id:"), "{header}");
-    let printed = format!("{}\t{}\n", record.key_text(), record.value_text());
-    assert_eq!(rest, printed);
+    let kind = record.header("eventType").unwrap();
+    let (key, value) = (record.key_text(), record.value_text());
+    assert_eq!(rest, format!("eventType:{kind}\t{key}\t{value}\n"));
 }
 
 #[test]
@@ -193,12 +201,10 @@ fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
     };
     let mut source = start(&source);
     source.wait_streaming();
-    let readme = read("README.md");
-    let insert = &readme[readme.find("INSERT INTO outbox").unwrap()..];
-    scene.sql(insert.split_once(';').unwrap().0);
+    scene.sql(&readme_insert());
     let position = scene.position();
     scene.wait_confirmed(position);
-    expect_record_as_in_readme(&mut scene);
+    expect_record_as_in_readme(&mut scene.connect(), &scene.kafka.bootstrap());
     let mut sink = start(&sink);
     wait::until("the event reaches the read model", wait::SOON, || {
         scene.number("SELECT count(*) FROM order_view WHERE id = '4711' AND state = 'paid'")

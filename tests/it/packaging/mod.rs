@@ -4,6 +4,7 @@ mod connect_image;
 mod entrypoint;
 pub(crate) mod image;
 mod kubernetes;
+mod make_dev;
 mod package;
 
 use crate::support::{http, wait};

@@ -59,6 +59,8 @@ pub(crate) struct Options<'a> {
     pub(crate) version: Option<&'static str>,
     /// Nodes; 0 means one.
     pub(crate) nodes: usize,
+    /// The plain listener's port, in place of a free one. Single node only.
+    pub(crate) port: Option<u16>,
     /// Broker properties beside the kit's.
     pub(crate) properties: &'a [(&'a str, &'a str)],
     /// Further options for the broker's JVM.
@@ -165,7 +167,7 @@ impl Kafka {
     /// A cluster for a `static`. It adds no weight, because the tests that wait for it keep theirs.
     pub(crate) fn start_shared(options: &Options<'_>) -> Arc<Kafka> {
         let controllers = (0..options.nodes.max(1)).map(|_| {
-            let own = ports::free();
+            let own = options.port.unwrap_or_else(ports::free);
             (true, options.behind.unwrap_or((own, own)))
         });
         let nodes: Vec<Node> = controllers

@@ -127,6 +127,14 @@ impl Postgres {
         Self::installed(bin(), settings)
     }
 
+    /// As [`Postgres::private`], on this port.
+    pub(crate) fn on_port(port: u16, settings: &[(&str, &str)]) -> Self {
+        let mut server = Self::over(bin(), settings);
+        server.port = port;
+        server.start();
+        server
+    }
+
     /// As [`Postgres::private`], of this major version or a newer one.
     pub(crate) fn at_least(major: u32, settings: &[(&str, &str)]) -> Arc<Postgres> {
         Self::installed(&bin_of(major), settings)
