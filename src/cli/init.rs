@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::cli::commands::{
-    CutOverOptions, InitRequest, RelayOptions, init_change_events, init_cut_over,
+    CutOverOptions, InitRequest, RelayOptions, Retention, init_change_events, init_cut_over,
 };
 use crate::common::error::Failure;
 use clap::{ArgGroup, Args};
@@ -12,6 +12,7 @@ pub(crate) const AFTER_HELP: &str = "\
 Examples:
   walpost init
   walpost init --url postgresql://postgres@localhost/shop --bootstrap-servers localhost:9092 --install
+  walpost init --install --cleanup 7d
   walpost init --table public.outbox --topic orders --sent-value SENT
   walpost init --topic orders --computed 'json.value={\"eventId\":${id},\"data\":${payload}}'
   walpost init --change-events --table public.orders --table public.customers --install
@@ -67,6 +68,12 @@ pub(crate) struct Init {
     /// Create missing objects: outbox table, publication and a least-privilege role.
     #[arg(long, help_heading = "Database")]
     install: bool,
+    /// Also install cleanup.sql, and print how to schedule the deletion of rows older than AGE, such as `7d`.
+    ///
+    /// For walpost's own outbox table. Inserts into an existing table wait while an index is built.
+    #[arg(long, value_name = "AGE", value_parser = Retention::parse)]
+    #[arg(conflicts_with = "change_events", help_heading = "Database")]
+    cleanup: Option<Retention>,
     /// Print the SQL that --install would run, and exit.
     #[arg(long, help_heading = "Database")]
     print_sql: bool,
@@ -118,7 +125,14 @@ impl Init {
                 "an outbox has one --table; for the changes of several tables, add --change-events",
             )),
             (false, _) => {
-                Box::pin(init_cut_over(&request, &self.relay, &self.cut_over, answer)).await
+                Box::pin(init_cut_over(
+                    &request,
+                    &self.relay,
+                    &self.cut_over,
+                    self.cleanup,
+                    answer,
+                ))
+                .await
             }
         }
     }

@@ -617,6 +617,7 @@ mod tests {
             "walpost run -w worker.properties a.json b.properties",
             "walpost run -w connect-distributed.properties",
             "walpost init",
+            "walpost init --install --cleanup 7d",
             "walpost init --sample -y --url postgresql://db/shop -o folder",
             "walpost check a.json --log-level debug",
             "walpost validate a.json",
@@ -638,6 +639,8 @@ mod tests {
         }
         for line in [
             "walpost",
+            "walpost init --cleanup 7",
+            "walpost init --cleanup 7d --change-events --table t",
             "walpost offsets set a.json 12",
             "walpost offsets set a.json t:0",
             "walpost offsets set a.json t:x=1",

@@ -24,7 +24,7 @@ pub use crate::compat::functions::{
     show_letters, show_offset, validate, waiting_letters,
 };
 pub use dlq::{ListFormat, user_of_shell};
-pub(crate) use init::{CutOverOptions, init_change_events, init_cut_over};
+pub(crate) use init::{CutOverOptions, Retention, init_change_events, init_cut_over};
 pub use init::{InitRequest, init};
 
 // Released as hidden items, when the binary needed them.

@@ -4,6 +4,7 @@ mod check;
 mod cli;
 pub(crate) mod init;
 mod init_again;
+mod init_cleanup;
 mod init_cut_over;
 mod init_polled;
 mod init_verification;

@@ -2,10 +2,13 @@
 
 use postgres_protocol::password::scram_sha_256;
 
+use super::cleanup::Cleanup;
 use super::polled::Polled;
 use super::schemas::Schemas;
 use super::survey::{PUBLICATION, Rights, Stream};
-use crate::cli::commands::sql::{INBOX, OUTBOX, PUBLICATION as PUBLICATION_SQL, ROLE as ROLE_SQL};
+use crate::cli::commands::sql::{
+    CLEANUP, INBOX, OUTBOX, PUBLICATION as PUBLICATION_SQL, ROLE as ROLE_SQL,
+};
 use crate::common::error::Failure;
 use crate::postgres::{LockWait, Session, identifier, literal, lock_against_migrations, qualified};
 use crate::source::catalog::Table;
@@ -47,6 +50,7 @@ pub(super) struct Plan {
     /// The role only gets privileges.
     is_reused: bool,
     sample: bool,
+    cleanup: bool,
     /// The statement that creates the publication, unless [`PUBLICATION_SQL`] does.
     statement: Option<String>,
     /// For change events: the part of `statement` that follows `CREATE PUBLICATION`.
@@ -66,6 +70,7 @@ impl Plan {
         rights: &Rights,
         sample: bool,
         polled: Option<&Polled>,
+        cleanup: Option<&Cleanup>,
     ) -> Self {
         let marking = polled.and_then(|polled| polled.privilege.clone());
         let needs_grants = !rights.can_read || marking.is_some();
@@ -81,6 +86,7 @@ impl Plan {
             role,
             is_reused: rights.is_reused,
             sample,
+            cleanup: cleanup.is_some_and(|it| !it.is_installed),
             statement: polled.map(|polled| polled.publication(&stream.publication)),
             after_creation: None,
             marking,
@@ -121,6 +127,7 @@ impl Plan {
             role: rights.can_create_role.then(|| rights.role.clone()),
             is_reused: rights.is_reused,
             sample: false,
+            cleanup: false,
             statement: Some(statement),
             after_creation: Some(after_creation.to_vec()),
             marking: None,
@@ -137,18 +144,24 @@ impl Plan {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        !self.table && self.publication.is_none() && self.role.is_none() && !self.sample
+        !self.is_needed() && self.publication.is_none() && self.role.is_none()
     }
 
-    /// Whether the connector cannot do without it.
+    /// Whether the connector cannot do without it, or an option asks for it.
     pub(super) fn is_needed(&self) -> bool {
-        self.table || self.sample || (self.statement.is_some() && self.publication.is_some())
+        self.table
+            || self.sample
+            || self.cleanup
+            || (self.statement.is_some() && self.publication.is_some())
     }
 
     /// How to install it without `init`. `--print-sql` knows no polled table.
     pub(super) fn by_hand(&self, user: &str) -> String {
         if self.statement.is_some() {
             format!("run:\n{}", self.shown(user))
+        } else if self.cleanup && !self.table && !self.sample {
+            "run the output of \"walpost sql cleanup\" with the table's schema as search_path"
+                .to_owned()
         } else {
             "run what --print-sql prints".to_owned()
         }
@@ -187,6 +200,7 @@ impl Plan {
                 .map(|role| format!("{only}role {role} ({may})")),
             self.sample
                 .then(|| "the sample's inbox and read model".to_owned()),
+            self.cleanup.then(|| "cleanup routines".to_owned()),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
@@ -199,6 +213,7 @@ impl Plan {
             (publishes && self.statement.is_none()).then_some("publication"),
             self.role.is_some().then_some("role"),
             self.sample.then_some("inbox"),
+            self.cleanup.then_some("cleanup"),
         ];
         let mut text = "The installation is based on this SQL:\n".to_owned();
         if let Some(statement) = self.statement.as_ref().filter(|_| publishes) {
@@ -206,6 +221,9 @@ impl Plan {
         }
         for name in files.into_iter().flatten() {
             text.push_str(&format!("  the output of \"walpost sql {name}\"\n"));
+        }
+        if self.cleanup && !self.table {
+            text.push_str("Inserts into the outbox wait while the cleanup's index is built.\n");
         }
         text
     }
@@ -244,6 +262,11 @@ impl Plan {
                  GRANT INSERT ON {tables} TO {user};\n",
                 user = identifier(user)
             ));
+        }
+        if self.cleanup {
+            // The file names no schema. It comes last, so that this path affects no other file.
+            let schema = self.schemas.concat();
+            sql.push_str(&format!("SET LOCAL search_path = {schema};\n{CLEANUP}"));
         }
         sql
     }
@@ -329,6 +352,7 @@ mod tests {
             role: Some("walpost_2".to_owned()),
             is_reused: false,
             sample: false,
+            cleanup: false,
             statement: None,
             after_creation: None,
             marking: None,

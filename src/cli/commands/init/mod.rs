@@ -4,6 +4,7 @@
 //! changed. `check` has the last word on what was written.
 
 mod change_events;
+mod cleanup;
 mod cut_over;
 mod dialogue;
 mod files;
@@ -24,6 +25,8 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 pub(crate) use self::change_events::init_change_events;
+use self::cleanup::Cleanup;
+pub(crate) use self::cleanup::Retention;
 pub(crate) use self::cut_over::CutOverOptions;
 use self::dialogue::Dialogue;
 use self::files::{Pairs, Place};
@@ -101,7 +104,7 @@ pub async fn init_with(
     relay: &RelayOptions,
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
-    init_cut_over(request, relay, &CutOverOptions::default(), answer).await
+    init_cut_over(request, relay, &CutOverOptions::default(), None, answer).await
 }
 
 /// [`init`], with all options.
@@ -109,10 +112,13 @@ pub(crate) async fn init_cut_over(
     request: &InitRequest,
     relay: &RelayOptions,
     cut_over: &CutOverOptions,
+    retention: Option<Retention>,
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
     if request.print_sql {
-        return answer(&install::everything(request.sample)).map(|()| 0);
+        let mut sql = install::everything(request.sample);
+        sql.extend(retention.map(Retention::printed_sql));
+        return answer(&sql).map(|()| 0);
     }
     let mut dialogue = Dialogue::new(request.yes);
     let dialogue = &mut dialogue;
@@ -123,6 +129,12 @@ pub(crate) async fn init_cut_over(
     }
     let database = &login.database.dbname;
     let outbox = outbox::find(&session, request, (relay, cut_over), database, dialogue).await?;
+    let cleanup = match retention {
+        Some(retention) => {
+            Some(Cleanup::read(&session, &outbox, &login.database, retention).await?)
+        }
+        None => None,
+    };
     let stream = survey::stream(&session, request, dialogue, &outbox).await?;
     tell_found(dialogue, &outbox, &stream);
     let Outbox {
@@ -174,7 +186,14 @@ pub(crate) async fn init_cut_over(
         dialogue,
     )
     .await?;
-    let plan = Plan::new(table.as_ref(), &stream, &rights, request.sample, polled);
+    let plan = Plan::new(
+        table.as_ref(),
+        &stream,
+        &rights,
+        request.sample,
+        polled,
+        cleanup.as_ref(),
+    );
     let login = install(&session, request, dialogue, &plan, login).await;
     let login = login.map_err(|failure| cut_over.explain(failure))?;
     warn_of_own_credentials(&login, &rights, dialogue);
@@ -221,6 +240,9 @@ pub(crate) async fn init_cut_over(
     }
     let code = try_out(request, &place.connector, probed, dialogue).await;
     answer(&next(request, &place, &table, polled, &verification))?;
+    if let Some(cleanup) = cleanup {
+        answer(&cleanup.schedule())?;
+    }
     Ok(code)
 }
 

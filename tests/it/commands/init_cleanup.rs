@@ -1,0 +1,120 @@
+//! `walpost init --cleanup`, and the schedules that it and the manual print.
+
+use super::init::{PASSWORD, file, fresh, init, url};
+use crate::manual::read;
+use crate::support::command::run;
+use crate::support::plain::plain;
+use crate::support::{Scene, postgres as server, scene};
+
+const INSTALL: [&str; 3] = ["--install", "--cleanup", "7d"];
+
+/// Imitates pg_cron's function, and returns the job's command.
+const PG_CRON: &str = "create schema if not exists cron;
+    create or replace function cron.schedule_in_database(text, text, text, text) returns text
+    language sql as 'select $3 where $4 = current_database()'";
+
+/// The rest of the line that begins with `start`.
+fn after<'a>(text: &'a str, start: &str) -> &'a str {
+    let found = text.lines().find_map(|it| it.trim().strip_prefix(start));
+    found.unwrap_or_else(|| panic!("no {start:?} in {text}"))
+}
+
+/// Runs a program, which must delete a row of eight days and keep one of six.
+fn assert_cleans(scene: &mut Scene, table: &str, words: &[&str]) {
+    scene.sql(&format!(
+        "truncate {table};
+         insert into {table} (aggregatetype, aggregateid, type, created_at)
+         select 'order', n, 'T', now() - n * interval '1 day' from unnest(array[6, 8]) n"
+    ));
+    let output = plain(words[0])
+        .args(&words[1..])
+        .envs([PASSWORD])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{words:?}: {output:?}");
+    let left = format!("select sum(aggregateid::int) from {table}");
+    assert_eq!(scene.number(&left), Some(6), "{words:?}");
+}
+
+fn assert_both_schedules_clean(scene: &mut Scene, table: &str, text: &str) {
+    let line = after(text, "0 * * * * ");
+    assert!(!line.replace("\\%", "").contains('%'), "{line}");
+    assert_cleans(scene, table, &["sh", "-c", &line.replace("\\%", "%")]);
+
+    scene.sql(PG_CRON);
+    let schedule = format!("SELECT cron.{}", after(text, "SELECT cron."));
+    let row = scene.client().query_one(schedule.as_str(), &[]).unwrap();
+    let command: String = row.get(0);
+    let url = url(scene, server::USER);
+    assert_cleans(scene, table, &["psql", &url, "-c", &command]);
+}
+
+#[test]
+fn a_new_outbox_gets_a_cleanup_that_its_role_cannot_run() {
+    let mut scene = fresh();
+    let first = init(&scene, &INSTALL).expect(0).stdout;
+    assert_both_schedules_clean(&mut scene, "outbox", &first);
+    let may_delete = "select has_table_privilege('walpost', 'outbox', 'DELETE')::int::bigint";
+    assert_eq!(scene.number(may_delete), Some(0));
+
+    // The second run has nothing to install, and reuses the connector's role.
+    let second = init(&scene, &["--force", "--cleanup", "7d"])
+        .expect(0)
+        .stdout;
+    assert_eq!(after(&second, "0 * "), after(&first, "0 * "));
+}
+
+#[test]
+fn a_partitioned_outbox_in_another_schema_gets_it_only_with_install() {
+    const SCHEMA: &str = r#""Bob's 5% $x""#;
+    let mut scene = fresh();
+    scene.sql(&format!(
+        "create schema {SCHEMA}; set search_path = {SCHEMA}"
+    ));
+    scene.sql(&scene::file("outbox_partitioned.sql"));
+    init(&scene, &["--cleanup", "7d"])
+        .expect(2)
+        .says(&["--install", "walpost sql cleanup"]);
+    let done = init(&scene, &INSTALL).expect(0).says(&[
+        "outbox_drop_partitions_older_than",
+        "outbox_create_partitions",
+    ]);
+    assert_both_schedules_clean(&mut scene, &format!("{SCHEMA}.outbox"), &done.stdout);
+}
+
+#[test]
+fn another_table_is_rejected_and_nothing_is_changed() {
+    let mut scene = fresh();
+    scene.sql(r#"create schema "a\b""#);
+    let polled = ["--delete-sent", "--topic", "orders"];
+    for (table, options, problem) in [
+        ("events", &[][..], "needs a table named outbox"),
+        ("outbox", &[][..], "a timestamp created_at"),
+        ("outbox", &polled[..], "would also delete the unsent rows"),
+        (r#""a\b".outbox"#, &[][..], "backslashes"),
+    ] {
+        scene.sql(&format!(
+            "create table {table}
+             (id uuid primary key, aggregatetype text, aggregateid text, type text, payload jsonb)"
+        ));
+        init(&scene, &[&INSTALL[..], options].concat())
+            .expect(2)
+            .says(&[problem, "walpost sql recipe_cleanup"]);
+        assert_eq!(scene.number("select count(*) from pg_publication"), Some(0));
+        assert!(!file(&scene).exists());
+        scene.sql(&format!("drop table {table}"));
+    }
+}
+
+#[test]
+fn the_schedules_of_the_manual_work_with_the_printed_sql() {
+    let mut scene = fresh();
+    let printed = run(&["init", "--print-sql", "--cleanup", "7d"]).expect(0);
+    scene.sql(&printed.says(&["older_than('7 days')"]).stdout);
+    let page = read("docs/outbox.md")
+        .replace("postgresql://owner@db/shop", &url(&scene, server::USER))
+        .replace("'shop'", &format!("'{}'", scene.name));
+    assert_both_schedules_clean(&mut scene, "outbox", &page);
+    let cron_job: Vec<&str> = serde_json::from_str(after(&page, "command: ")).unwrap();
+    assert_cleans(&mut scene, "outbox", &cron_job);
+}
