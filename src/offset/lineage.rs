@@ -8,6 +8,8 @@
 //! A server can also get a new host name. The offset of another host therefore passes on what hides values,
 //! but nothing that counts as delivered.
 
+use std::cmp::Reverse;
+
 use super::{
     Doubt, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, ServerFacts, SlotFacts,
     SnapshotState, StoredOffset,
@@ -82,26 +84,24 @@ struct Successor {
 impl Successor {
     /// The newest offset that names the slot on this host, unless that is the connector's own.
     fn newest<'o>(&self, others: &'o [OtherOffset]) -> Option<&'o OtherOffset> {
-        self.newest_of(others.iter().filter(|it| it.stamp.is_of_host(self.host)))
-    }
-
-    /// The offset that the connector would inherit if it had the same host.
-    fn of_other_host<'o>(&self, others: &'o [OtherOffset]) -> Option<&'o OtherOffset> {
-        let elsewhere = others.iter().filter(|it| !it.stamp.is_of_host(self.host));
-        self.newest_of(elsewhere)
-            .filter(|newest| self.own.is_none() && self.may_inherit(newest))
-    }
-
-    fn newest_of<'o>(
-        &self,
-        others: impl Iterator<Item = &'o OtherOffset>,
-    ) -> Option<&'o OtherOffset> {
         // Among offsets without a stamp, one that the slot has not passed supersedes an unfinished snapshot.
         let order = |it: &&OtherOffset| (it.stamp.started_ms, !self.has_passed(it), it.lsn);
-        let of_slot = others.filter(|it| it.has_slot_of(&self.here));
+        let of_slot = others
+            .iter()
+            .filter(|it| it.has_slot_of(&self.here) && it.stamp.is_of_host(self.host));
         let newest = of_slot.max_by_key(order)?;
         let own_ms = self.own.map(|own| own.started_ms);
         (Some(newest.stamp.started_ms) > own_ms).then_some(newest)
+    }
+
+    /// An offset that the connector could inherit if it had the same host. Among several, the one nearest to
+    /// the slot is this server's, if any is.
+    fn of_other_host<'o>(&self, others: &'o [OtherOffset]) -> Option<&'o OtherOffset> {
+        others
+            .iter()
+            .filter(|it| it.has_slot_of(&self.here) && !it.stamp.is_of_host(self.host))
+            .filter(|it| self.own.is_none() && self.may_inherit(it))
+            .max_by_key(|it| (it.lsn.map(Reverse), it.stamp.started_ms))
     }
 
     fn has_passed(&self, other: &OtherOffset) -> bool {
@@ -325,7 +325,11 @@ mod tests {
             assert_eq!(inherited(None, &others), Some(expected));
         }
         assert_eq!(inherited(None, &others[1..]), None);
-        assert!(successor(None).of_other_host(&others).is_some());
+        others[0].stamp.host = Some(3);
+        assert_eq!(
+            successor(None).of_other_host(&others).unwrap().connector,
+            "a"
+        );
         assert!(
             successor(Some(others[0].stamp))
                 .of_other_host(&others)

@@ -62,8 +62,13 @@ pub(in crate::publish) async fn adopt_tables(
         comparison.known.guarded = guarded;
     }
     if replaces || !tables.tables.is_empty() || !comparison.losses.is_empty() {
-        log_findings(&comparison.findings);
         let mut known = comparison.known;
+        if ready.has_foreign_tables {
+            // A difference from another server is no migration, and its snapshot could lack a lost mask.
+            known.forget_migrations();
+        } else {
+            log_findings(&comparison.findings);
+        }
         // An initial snapshot is repeated or continued until it is complete, or else raises a doubt.
         for table in &tables.tables {
             if start == StreamStart::Snapshot

@@ -133,3 +133,28 @@ fn lost_rules_and_the_owner_count_under_any_host() {
     stop(&mut scene, walpost);
     assert!(scene.records("public.people").is_empty());
 }
+
+#[test]
+fn a_difference_from_another_hosts_tables_gets_no_snapshot() {
+    let mut scene = changes::scene("clones");
+    scene.sql("insert into orders values (1)");
+    let file = changes::connector(&scene).set("migration.strategy", "snapshot");
+    let walpost = start(&scene, &file);
+    stop(&mut scene, walpost);
+    scene.sql("alter table orders rename note to secret");
+    let relay = Relay::to(scene.postgres.port());
+    let moved = file
+        .named("moved")
+        .set("database.port", &relay.port().to_string());
+    let mut walpost = start(&scene, &moved);
+    assert_eq!(
+        changes::summary(changes::tail(&scene, "orders").complete()),
+        "r1"
+    );
+    let status = connector(&mut walpost);
+    assert!(
+        status["marked_tables"][0].is_null() && status["incremental_snapshots"][0].is_null(),
+        "{status}"
+    );
+    assert_eq!(status["loss_causes"][0]["existing_rows"], true);
+}

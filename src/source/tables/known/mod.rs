@@ -126,6 +126,16 @@ impl KnownTables {
         }
     }
 
+    /// Forgets the outdated topics and the layouts that could reveal more, so that no migration gets a snapshot.
+    pub(crate) fn forget_migrations(&mut self) {
+        for entry in self.entries.values_mut() {
+            entry.mark = None;
+        }
+        self.mark_count = 0;
+        self.layouts = Layouts::default();
+        self.last_comparison = None;
+    }
+
     pub(super) fn add_restriction(&mut self, restriction: Restriction) {
         match &restriction {
             Restriction::Table(table) | Restriction::Root { root: table } if table.oid != 0 => {
