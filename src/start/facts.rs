@@ -65,7 +65,7 @@ pub(crate) struct StartupFacts {
 
     // From the server.
     pub(crate) slot: Option<SlotState>,
-    /// The slot that the offset names instead of `slot.name`, if it exists in this database.
+    /// The slot that the offset names instead of `slot.name`, if the connector could resume from it.
     pub(crate) previous_slot: Option<String>,
     pub(crate) server: ServerIdentity,
     /// Each earlier timeline and its end, if the server was promoted since the offset was stored.
@@ -146,9 +146,13 @@ impl StartupFacts {
         let state = ReplicationSlot::new(session, &identity.slot)
             .state()
             .await?;
-        let is_here = state
-            .is_some_and(|it| !it.is_lost() && it.database.as_ref() == Some(&identity.database));
-        Ok(is_here.then(|| identity.slot.clone()))
+        let is_ours = state.is_some_and(|slot| {
+            // Another connector may have continued with the slot, which must then be neither used nor dropped.
+            let has_moved = self.offset().is_some_and(|at| slot.confirmed > Some(at));
+            let is_taken = has_moved || slot.active_pid.is_some();
+            !is_taken && !slot.is_lost() && slot.database.as_ref() == Some(&identity.database)
+        });
+        Ok(is_ours.then(|| identity.slot.clone()))
     }
 
     /// Reads the stored offset and the state of the slot and the server, for a command that runs
