@@ -3,6 +3,7 @@
 use rdkafka::Offset;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use tracing::info;
 
 use super::skipped::SkipCheck;
 use crate::common::error::Failure;
@@ -223,6 +224,10 @@ async fn reset_store(
     // They go first, because only the connector's offset shows that they are superseded.
     for superseded in store.superseded_snapshots().await? {
         delete_other(worker, source, superseded).await?;
+        info!(
+            name = superseded.connector,
+            "also deleted the offset of an earlier name, whose unfinished snapshot would have been repeated"
+        );
     }
     store.reset(all_prefixes).await
 }

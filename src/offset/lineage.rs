@@ -204,13 +204,15 @@ impl OffsetStore {
             return Ok(Vec::new());
         };
         let stamp = own.metadata.stamp;
-        let own_order = (stamp.started_ms, own.lsn());
+        let own_lsn = own.lsn();
         self.load_others().await?;
         let is_superseded = |other: &&OtherOffset| {
             other.has_slot_of(&identity)
                 && other.stamp.is_of_host(stamp.host)
                 && other.has_unfinished_snapshot()
-                && (other.stamp.started_ms, other.lsn) < own_order
+                // The slot has passed a lower LSN, and a higher one may be that of a clone.
+&& (other.lsn.is_none() || other.lsn == own_lsn)
+&& (other.stamp.started_ms, other.lsn) < (stamp.started_ms, own_lsn)
         };
         Ok(self.others.iter().filter(is_superseded).collect())
     }

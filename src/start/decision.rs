@@ -8,7 +8,12 @@ use crate::offset::{Decision, Gap, Policy, SlotFate, SnapshotState, StoredOffset
 impl StartupFacts {
     pub(crate) fn decide(&self, policy: &Policy) -> Decision {
         self.with_state(policy, |state| self.decide_or_fail(state))
-            .unwrap_or_else(Decision::Stop)
+            .unwrap_or_else(|failure| {
+                Decision::Stop(match &self.inheritance.predecessor {
+                    Some(name) => failure.within(&format!("inherit the offset of {name:?}")),
+                    None => failure,
+                })
+            })
     }
 
     fn decide_or_fail(&self, state: StartupState<'_>) -> Result<Decision, Failure> {

@@ -46,6 +46,7 @@ fn a_restore_stops_every_start_until_it_is_recovered() {
     let renamed = outbox.connector.clone().named("renamed");
     run_files(&["check"], &outbox.worker, &[&renamed])
         .expect(3)
+        .says(&["inherit the offset of"])
         .says(MISMATCH);
     let take_last_slot = "select pg_create_physical_replication_slot('last')";
     outbox.scene.sql(take_last_slot);

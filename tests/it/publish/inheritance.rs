@@ -84,7 +84,9 @@ fn a_superseded_snapshot_does_not_return_after_a_reset() {
     scene.event("k", 1);
     kill_in_snapshot(&worker, &file.clone().named("failed"));
     stop(&mut scene, start(&worker, &file));
-    run_files(&["offsets", "reset"], &worker, &[&file]).expect(0);
+    run_files(&["offsets", "reset"], &worker, &[&file])
+        .expect(0)
+        .says(&["also deleted the offset"]);
     stop(&mut scene, start(&worker, &file.on_existing_slot()));
     assert_eq!(numbers(&scene.records("order")), [1]);
 }
