@@ -135,15 +135,24 @@ async fn report_until_signal(ports: &Ports, walpost: &mut Service) {
 
 /// Prints the addresses once walpost is ready, and returns when it exits.
 async fn watch(ports: &Ports, walpost: &mut Service) -> ExitStatus {
-    let mut is_ready = false;
+    let mut has_started = false;
+    let mut was_ready = false;
     loop {
         if let Some(status) = walpost.ended() {
             return status;
         }
-        if !is_ready && http::get(ports.ui, "/health/ready").is_some_and(|it| it.status == 200) {
-            is_ready = true;
+        let is_ready = http::get(ports.ui, "/health/ready").is_some_and(|it| it.status == 200);
+        if is_ready && !has_started {
+            has_started = true;
             print_addresses(ports);
+        } else if was_ready && !is_ready {
+            // The advice in walpost's log preserves events, which takes more steps than a reset needs.
+            println!(
+                "\nwalpost is not ready. If you have dropped the outbox, ignore its advice and restart \
+                 `make dev`, which removes all data."
+            );
         }
+        was_ready = is_ready;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }

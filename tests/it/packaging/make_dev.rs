@@ -133,6 +133,15 @@ fn the_readme_works_until_ctrl_c_removes_everything() {
     // After the second `init`, which must not have changed the first connector's password.
     expect_the_password_to_move_to_the_environment(&files);
 
+    let alter = "alter publication dbz_publication";
+    client
+        .batch_execute(&format!("{alter} set (publish = '')"))
+        .unwrap();
+    dev.wait_output("If you have dropped the outbox");
+    client
+        .batch_execute(&format!("{alter} set (publish = 'insert')"))
+        .unwrap();
+
     let poison = "insert into outbox (aggregatetype, aggregateid, type, payload)
                   values ('order', '1', 'T', to_jsonb(repeat('x', 2000000)))";
     client.batch_execute(poison).unwrap();
