@@ -23,6 +23,7 @@ Examples:
 Exit codes:
   0  the file is written and passes `check`, except that Kafka may be unreachable
   2  a required option is missing, the records differ from the old relay's, or a reported step remains to be done
+  3  the file is written, but an earlier offset of its connector has a gap
   5  the database is unreachable";
 
 /// Every prompt has an option. Without a terminal, missing options are reported instead.

@@ -258,7 +258,7 @@ pub(crate) enum Command {
     /// The file's header says what it requires, and which role must run it.
     #[command(after_help = "Example:\n  walpost sql inbox | psql reports")]
     Sql {
-        /// The file's name, with or without `.sql`. Omit it to list the names.
+        /// The file's name, with or without `.sql`. Without it, the error lists the names.
         name: Option<String>,
     },
     /// Print a shell completion script.
