@@ -9,7 +9,7 @@ use std::thread;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, info_span};
+use tracing::{Instrument, Span, error_span};
 
 use crate::admin::dlq::Monitor;
 use crate::common::control::{Control, SlotPermits};
@@ -495,8 +495,14 @@ impl ConnectorAssignment {
         telemetry
     }
 
+    /// Adds the connector's name to log lines. A span of a lower level than `error` would be disabled
+    /// together with that level's lines.
+    fn span(&self) -> Span {
+        error_span!("connector", name = self.connector.name())
+    }
+
     fn monitor_dlq(&self, telemetry: &Telemetry) -> Option<Monitor> {
-        let _span = info_span!("connector", name = self.connector.name()).entered();
+        let _span = self.span().entered();
         Monitor::start(&self.worker, &self.connector, &self.definition, telemetry)
     }
 
@@ -513,7 +519,7 @@ impl ConnectorAssignment {
             .enable_all()
             .build()
             .map_err(|error| Failure::internal("start the connector's runtime").caused_by(error))?;
-        let span = info_span!("connector", name = self.connector.name());
+        let span = self.span();
         let work = async move {
             // The heartbeat is a separate task, so that a long wait does not look like a blocked
             // thread.

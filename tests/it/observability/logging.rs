@@ -1,4 +1,4 @@
-//! The log: a pipe that is not read, and names with control characters.
+//! The log: its levels, a pipe that is not read, and names with control characters.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Lines, PipeReader, Read as _};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use walpost::observability::{flush_log, queue_logs, write_log};
 
 use crate::support::cleanup::{self, Service, Signal};
-use crate::support::command::binary;
+use crate::support::command::{binary, run_files};
 use crate::support::connector::write_files;
 use crate::support::http::{self, Metrics};
 use crate::support::plain::plain;
@@ -164,4 +164,19 @@ fn a_table_name_cannot_forge_a_text_line_or_control_the_terminal() {
     });
     assert!(line.contains(r"out\u000aforged\u000d"), "{line:?}");
     assert!(!line.contains(char::is_control), "{line:?}");
+}
+
+#[test]
+fn an_error_names_its_connector_at_every_log_level() {
+    let mut scene = Scene::new("level");
+    scene.create_slot();
+    scene.events("invalid topic", "k", 1, 1);
+    let connector = scene.connector().named("orders");
+    for level in ["warn", "error"] {
+        let words = ["run", "--log-level", level];
+        let finished = run_files(&words, &scene.worker(), &[&connector]).expect(4);
+        let mut lines = finished.stderr.lines();
+        let error = lines.find(|line| line.contains("poison_event")).unwrap();
+        assert!(error.contains("name=\"orders\""), "{level}: {error}");
+    }
 }
