@@ -97,7 +97,13 @@ pub(crate) async fn recover(
         None => "no stored offset dates the gap".to_owned(),
     };
     period.extend(since.iter().map(|time| format!("; --since {time}")));
-    let mut text = line("gap", cause) + &count_lines(report) + &line("period", &period);
+    // The counts are from before the recovery, whose result is the last line.
+    let found = if request.dry_run {
+        RowState::Published.label()
+    } else {
+        "found in Kafka"
+    };
+    let mut text = line("gap", cause) + &count_lines(report, found) + &line("period", &period);
     text += &(line("slot", &format!("was {slot}")) + &table_lines(&recovered.tables));
     if let Some(slot) = &recovered.previous_slot {
         text += &format!("{}\n", crate::start::slot_owner::left_behind(slot));
@@ -177,7 +183,8 @@ pub(crate) async fn verify(
     let period = since
         .as_ref()
         .map_or("all".to_owned(), |time| format!("since {time}"));
-    let mut text = count_lines(report) + &line("period", &period) + &line("slot", state);
+    let mut text = count_lines(report, RowState::Published.label());
+    text += &(line("period", &period) + &line("slot", state));
     text.extend(slot.gap.iter().map(|gap| line("gap", gap)));
     text += &(table_lines(tables) + &unknown_lines(report));
     if report.unknown.contains_key(&AbsenceReason::Rerouted) {
@@ -326,8 +333,15 @@ fn json_line(report: &ComparisonReport, more: Value) -> String {
     format!("{}\n", Value::Object(object))
 }
 
-fn count_lines(report: &ComparisonReport) -> String {
-    let count = |state: RowState| line(state.label(), &report.count(state).to_string());
+/// `found` labels the rows whose records the comparison has found in Kafka.
+fn count_lines(report: &ComparisonReport, found: &str) -> String {
+    let count = |state: RowState| {
+        let label = match state {
+            RowState::Published => found,
+            _ => state.label(),
+        };
+        line(label, &report.count(state).to_string())
+    };
     RowState::ALL.into_iter().map(count).collect()
 }
 

@@ -514,10 +514,9 @@ fn only_the_command_crosses_to_another_cluster() {
         ("unknown 6, missing 6".to_owned(), &"other_cluster".into())
     );
     assert_eq!(outbox.scene.confirmed(), None);
-    outbox
-        .run(&["recover"])
-        .expect(0)
-        .says(&["published 6 rows"]);
+    let recovered = outbox.run(&["recover"]).expect(0);
+    assert_eq!(recovered.stdout.matches("\npublished ").count(), 1);
+    recovered.says(&["found in Kafka 0", "published 6 rows"]);
     outbox
         .run(&["recover"])
         .expect(0)
