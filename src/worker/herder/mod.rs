@@ -266,8 +266,18 @@ impl Herder {
     }
 
     /// Returns the states of a connector and its tasks. A distributed worker takes them from the
-    /// status topic.
+    /// status topic, and a connector without a record there is `UNASSIGNED`.
     pub fn status(&self, name: &str) -> Result<Status, Refusal> {
+        self.status_or_new(name, State::Unassigned)
+    }
+
+    /// As [`Herder::status`], but a connector without a record in the status topic counts as starting.
+    pub(crate) fn status_or_starting(&self, name: &str) -> Result<Status, Refusal> {
+        self.status_or_new(name, State::Running)
+    }
+
+    /// `state_of_new` is the state of a connector for which no worker has published a status yet.
+    fn status_or_new(&self, name: &str, state_of_new: State) -> Result<Status, Refusal> {
         // Read first, so that a start that fails in between is not reported as running.
         let is_starting = match &self.store {
             ConfigStore::Files(_) => self.fleet.is_starting(name),
@@ -285,7 +295,7 @@ impl Herder {
                     &self.worker_id,
                 ))
             }),
-            ConfigStore::Topics(topics) => topics.status(name)?,
+            ConfigStore::Topics(topics) => topics.status(name, state_of_new)?,
         };
         let mut status = found
             .ok_or_else(|| Refusal::Unknown(format!("No status found for connector {name}")))?;
@@ -300,17 +310,6 @@ impl Herder {
         let is_own = |task: &TaskStatus| task.standing.worker_id == *self.worker_id;
         let state = self.fleet.state(&status.name);
         status.tasks.iter().all(is_own) && matches!(state, None | Some(RunState::Failed { .. }))
-    }
-
-    /// As [`Herder::status`], but a connector without a record in the status topic counts as starting.
-    pub(crate) fn status_or_starting(&self, name: &str) -> Result<Status, Refusal> {
-        self.status(name).or_else(|_| {
-            let kind = self.info(name)?.kind;
-            let mut status =
-                Status::of_local_connector(name, kind, &RunState::Running, &self.worker_id);
-            status.mark_starting();
-            Ok(status)
-        })
     }
 
     /// Validates `config`, and creates a connector whose initial state is `target`.

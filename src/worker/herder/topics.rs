@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, SetOnce};
 use super::{Herder, Info, InstanceStatus, Kind, Refusal, State, Status, Target, TaskStatus};
 use crate::config::Properties;
 use crate::worker::cluster::{Cluster, Entry, PublishedStatus, StatusRecord, Verdict};
+use crate::worker::fleet::RunState;
 
 /// The herder's access to the config and status topics, which is unavailable until they have been
 /// read at startup.
@@ -49,7 +50,12 @@ impl ClusterTopics {
         Ok(self.cluster()?.entry(name))
     }
 
-    pub(super) fn status(&self, name: &str) -> Result<Option<Status>, Refusal> {
+    /// `state_of_new` is the state of a connector for which no worker has published a status yet.
+    pub(super) fn status(
+        &self,
+        name: &str,
+        state_of_new: State,
+    ) -> Result<Option<Status>, Refusal> {
         let cluster = self.cluster()?;
         let Some(entry) = cluster.entry(name) else {
             return Ok(None);
@@ -71,7 +77,14 @@ impl ClusterTopics {
                 version: None,
                 trace: Some(reason),
             },
-            (None, None) => return Ok(None),
+            (None, None) => {
+                let kind = Kind::of(&entry.properties);
+                let mut status =
+                    Status::of_local_connector(name, kind, &RunState::Running, &self.worker_id);
+                status.mark_starting();
+                status.connector.state = state_of_new;
+                return Ok(Some(status));
+            }
         };
         let tasks = tasks.into_iter().map(|(id, record)| TaskStatus {
             id,

@@ -29,7 +29,13 @@ async fn list(
     headers: HeaderMap,
 ) -> Answer<Value> {
     let login = headers.get(header::AUTHORIZATION).cloned();
-    let mut seen = see(&herder, vec![herder.status(&name)?], &peers, login).await;
+    let mut seen = see(
+        &herder,
+        vec![herder.status_or_starting(&name)?],
+        &peers,
+        login,
+    )
+    .await;
     let figures = seen.remove(0).figures.map_err(Refusal::Failed)?;
     let found = figures.source.verification.unwrap_or_default();
     Ok(Json(

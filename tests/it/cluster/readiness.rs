@@ -175,3 +175,33 @@ fn a_worker_holds_a_registration_until_kafka_starts_and_reports_a_wipe() {
     assert_eq!(saved[&scene.name]["info"]["config"]["name"], scene.name);
     walpost.kill();
 }
+
+#[test]
+fn a_connector_without_a_status_record_is_unassigned() {
+    let scene = Scene::new("unassigned");
+    let worker = connect::worker_topics(&scene);
+    // The worker cannot publish any status, because each record exceeds this limit.
+    let limits = [("cleanup.policy", "compact"), ("max.message.bytes", "100")];
+    let topic = worker.get("status.storage.topic");
+    scene.kafka.create_topic(topic, 1, &limits);
+    let mut walpost = Walpost::start(&worker, &[]).allowing_any_warning();
+    let name = &scene.name;
+    let path = format!("/connectors/{name}/status");
+    let created = send(
+        &mut walpost,
+        "POST",
+        "/connectors",
+        &scene.connector().json(),
+    );
+    assert_eq!(created.status, 201, "{}", created.body);
+
+    let status = walpost.get(&path);
+    assert_eq!(status.status, 200, "{}", status.body);
+    assert_eq!(status.json()["connector"]["state"], "UNASSIGNED");
+    assert_eq!(task_state(&mut walpost, name), "UNASSIGNED");
+    let listed = walpost.get("/connectors?expand=status").json();
+    assert_eq!(listed[name]["status"], status.json());
+    assert_starting(&mut walpost, name);
+    assert_eq!(walpost.get("/connectors/nobody/status").status, 404);
+    walpost.kill();
+}

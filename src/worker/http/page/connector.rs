@@ -124,7 +124,7 @@ pub(super) async fn page(
     PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Response {
-    let status = herder.status(&name);
+    let status = herder.status_or_starting(&name);
     let (status, definition) = match status.and_then(|it| Ok((it, herder.definition_of(&name)?))) {
         Ok(found) => found,
         Err(refusal) => return absent(&refusal),
