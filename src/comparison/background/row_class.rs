@@ -95,6 +95,8 @@ pub(super) struct RowFacts {
     pub(super) has_recent_record: bool,
     /// The row's topic has lost records since the previous run.
     pub(super) is_log_lost: bool,
+    /// The connector has dead-lettered or dropped the row's event, so its topic has no record of it.
+    pub(super) is_unpublished: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -186,11 +186,12 @@ impl Filter<'_> {
             is_sent: table.unsent_condition.as_ref().map(|_| row.order.is_sent),
             column_timestamp_ms: record.and_then(|record| record.column_timestamp_ms),
             is_log_lost: record.is_some_and(|record| self.lost.contains(&record.topic)),
+            is_unpublished: matches!(row.routed, Routed::Dropped),
         }
     }
 
-    fn step(&self, facts: &RowFacts, row: &Row) -> Step {
-        let is_verified = matches!(row.routed, Routed::Dropped) || facts.has_recent_record;
+    fn step(&self, facts: &RowFacts) -> Step {
+        let is_verified = facts.is_unpublished || facts.has_recent_record;
         let has_unnamed_events = self.judge.start.delivered.unnamed() > Some(0);
         match self.judge.classify(facts) {
             RowClass::Skipped => Step::Skip,
@@ -279,7 +280,7 @@ impl Search<'_> {
         let rows_before = batch.rows;
         let visit = |row: &Row, id: &str, id_column: Option<&[u8]>| {
             let facts = filter.facts(piece, row, id, id_column);
-            match filter.step(&facts, row) {
+            match filter.step(&facts) {
                 Step::Skip => return,
                 Step::Done(outcome) => tally.add(filter.judge, &facts, id, outcome),
                 Step::Search => batch.add(filter.judge, &facts, row),
@@ -353,14 +354,16 @@ impl Search<'_> {
                 rechecks_missing: self.options.rechecks_missing,
             };
             let visit = |row: &Row, id: &str, id_column: Option<&[u8]>| {
-                let facts = filter.facts(*piece, row, id, id_column);
-                if !matches!(filter.step(&facts, row), Step::Search) {
+                let mut facts = filter.facts(*piece, row, id, id_column);
+                if !matches!(filter.step(&facts), Step::Search) {
                     return;
                 }
                 let outcome = if row.is_published(&absent) {
                     Some(Outcome::Verified)
                 } else {
-                    disposals.outcome(row, piece.part)
+                    let outcome = disposals.outcome(row, piece.part);
+                    facts.is_unpublished = outcome == Some(Outcome::Verified);
+                    outcome
                 };
                 match outcome {
                     Some(outcome) => tally.add(filter.judge, &facts, id, outcome),

@@ -80,6 +80,8 @@ pub(crate) struct VerificationStatus {
     pub(crate) interval_seconds: Option<f64>,
     /// The number of verified events; `None` in the status of a worker before release 0.4.0.
     pub(crate) verified_events: Option<u64>,
+    /// How many of the verified events were dead-lettered or dropped.
+    pub(crate) unpublished_events: u64,
     pub(crate) verified_from_timestamp_seconds: Option<f64>,
     pub(crate) verified_through_timestamp_seconds: Option<f64>,
     /// The ids of some of the events that are missing from Kafka.
@@ -89,6 +91,14 @@ pub(crate) struct VerificationStatus {
     pub(crate) unreadable_topics: Vec<String>,
     #[serde(skip)]
     pub(super) last_success_us: Option<i64>,
+}
+
+impl VerificationStatus {
+    /// How many of the verified events were found in Kafka.
+    pub(crate) fn published_events(&self) -> Option<u64> {
+        let events = self.verified_events?;
+        Some(events.saturating_sub(self.unpublished_events))
+    }
 }
 
 impl Comparisons {
@@ -187,6 +197,7 @@ impl Comparisons {
             missing_events: (proof.missing > 0 || is_current).then_some(proof.missing),
             interval_seconds: interval.map(|interval| interval.as_secs_f64()),
             verified_events: Some(proof.events),
+            unpublished_events: proof.unpublished_events,
             verified_from_timestamp_seconds: proof.from_ms.map(timestamp),
             verified_through_timestamp_seconds: proof.through_ms.map(timestamp),
             missing_ids: proof.missing_ids.iter().take(LISTED_IDS).cloned().collect(),

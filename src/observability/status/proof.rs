@@ -15,6 +15,8 @@ const LISTED_CAUSES: usize = 10;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct VerificationReport {
     pub(crate) events: u64,
+    /// How many of `events` were dead-lettered or dropped.
+    pub(crate) unpublished_events: u64,
     /// The Unix time at which the verified period begins. It is set only if an earlier unverified
     /// period is no longer listed.
     pub(crate) from_ms: Option<i64>,

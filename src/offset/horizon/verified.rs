@@ -38,6 +38,8 @@ pub(crate) struct VerifiedPosition {
     pub(crate) is_for_cause: bool,
     /// The number of rows that were found published, dead-lettered or dropped.
     pub(crate) events: u64,
+    /// How many of `events` were dead-lettered or dropped. Releases before 0.8.0 have not counted them.
+    pub(crate) unpublished_events: u64,
     /// The start time of the Postgres server as of the last run. Another value reveals a restart or a restore.
     pub(crate) server_start_ms: i64,
     /// When release 0.4.0 made its first verification run. Set only until

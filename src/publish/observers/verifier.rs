@@ -274,6 +274,7 @@ impl Verifier {
         };
         VerificationReport {
             events: position.events,
+            unpublished_events: position.unpublished_events.min(position.events),
             from_ms: time(position.from_ms),
             // A comparison for a cause covers only some tables.
             through_ms: time(position.through_ms).filter(|_| self.interval.is_some()),

@@ -125,7 +125,7 @@ fn proof(active: &[&ConnectorStatus], all: &[ObservedConnector]) -> Vec<String> 
 
 /// How many events one source has verified in Kafka, and why others are not verified.
 struct VerifiedDelivery {
-    /// The number of verified events, and the Unix time through which outbox rows are compared with
+    /// The number of events that were found in Kafka, and the Unix time through which outbox rows are compared with
     /// Kafka.
     verified: Option<(u64, f64)>,
     /// A sentence without its period for each reason why events are not verified, or for the last comparison
@@ -163,7 +163,7 @@ impl VerifiedDelivery {
     }
 
     fn through(verification: &VerificationStatus, through: f64) -> Self {
-        let events = verification.verified_events.unwrap_or_default();
+        let events = verification.published_events().unwrap_or_default();
         let reasons = verification.unverified.iter().map(|it| {
             let what = match (it.rows, events) {
                 (Some(1), _) => "1 event is".to_owned(),
@@ -173,7 +173,15 @@ impl VerifiedDelivery {
             };
             format!("{what} not verified: {}", it.explanation)
         });
-        let reasons: Vec<String> = reasons.collect();
+        let mut reasons: Vec<String> = reasons.collect();
+        reasons.extend(match verification.unpublished_events {
+            0 => None,
+            1 => Some("1 event was dead-lettered or dropped".to_owned()),
+            more => Some(format!(
+                "{} were dead-lettered or dropped",
+                many(more, "event")
+            )),
+        });
         Self {
             verified: (events > 0 || reasons.is_empty()).then_some((events, through)),
             reasons,

@@ -57,6 +57,15 @@ fn everything_is_delivered_only_with_proof() {
              2 events are not verified: they may have expired.",
         ),
         (
+            verified(json!({"unpublished_events": 1})),
+            "1,199 events verified in Kafka through 2026-01-31 12:00:00 UTC. \
+             1 event was dead-lettered or dropped.",
+        ),
+        (
+            verified(json!({"unpublished_events": 1200})),
+            "1,200 events were dead-lettered or dropped.",
+        ),
+        (
             verified(json!({"unverified": deleted})),
             "1,200 events verified in Kafka through 2026-01-31 12:00:00 UTC. \
              Some events are not verified: rows were deleted.",

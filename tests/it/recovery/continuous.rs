@@ -583,3 +583,35 @@ fn a_large_table_is_compared_in_bounded_memory_and_scanned_less_often() {
         runs.count(&mut walpost) == 1
     });
 }
+
+#[test]
+fn a_discarded_event_is_not_counted_as_verified_in_kafka() {
+    let mut outbox = verifying()
+        .set("errors.tolerance", "all")
+        .set("errors.deadletterqueue.topic.replication.factor", "1");
+    let letters = outbox.scene.topic("dead");
+    outbox = outbox.set("errors.deadletterqueue.topic.name", &letters);
+    let mut walpost = outbox.start();
+    outbox.insert(1..=4);
+    outbox.scene.sql(
+        "alter table outbox drop constraint outbox_aggregatetype_check;
+         insert into outbox (aggregatetype, aggregateid, type, payload) values ('not a topic', 'k', 'T', '{}')",
+    );
+    outbox.catch_up();
+    assert_eq!(proven(&mut walpost), "verified 5");
+    outbox.run(&["dlq", "discard", "--all"]).expect(0);
+    // The count is stored with the offset.
+    walpost.stop();
+    let mut walpost = outbox.start();
+    assert_eq!(proven(&mut walpost), "verified 5");
+    let verdict = wait::value("the status is well", wait::SOON, || {
+        let verdict = walpost.get("/status").json()["verdict"].take();
+        (verdict["level"] == "well").then(|| verdict.to_string())
+    });
+    for text in [
+        "4 events verified in Kafka",
+        "1 event was dead-lettered or dropped",
+    ] {
+        assert!(verdict.contains(text), "{verdict}");
+    }
+}

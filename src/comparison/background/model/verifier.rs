@@ -166,6 +166,7 @@ impl Verifier {
         for row in &world.disk.rows {
             let facts = RowFacts {
                 table: 0,
+                is_unpublished: false,
                 xid: row.xid,
                 time_us: row.time_us,
                 event: row.event as u64,

@@ -29,6 +29,8 @@ pub(super) struct Tally {
     /// By table: the transaction of the newest unverified row that a consumer may lack.
     pub(super) newest_unverified: BTreeMap<usize, FullXid>,
     verified: u64,
+    /// How many of the verified rows were dead-lettered or dropped.
+    unpublished: u64,
     /// The number of rows that an earlier verification run has counted as verified, and whose
     /// records are now missing from Kafka.
     revoked: u64,
@@ -116,7 +118,10 @@ impl Tally {
     }
 
     fn add_uncounted(&mut self, row: &RowFacts, outcome: Outcome) {
-        self.verified += u64::from(outcome == Outcome::Verified);
+        if outcome == Outcome::Verified {
+            self.verified += 1;
+            self.unpublished += u64::from(row.is_unpublished);
+        }
         let Some(label) = reason_label(outcome) else {
             return;
         };
@@ -202,6 +207,7 @@ impl Tally {
 
         self.verified += new_rows + repaired;
         position.events = (position.events + self.verified).saturating_sub(self.revoked);
+        position.unpublished_events += self.unpublished + self.renewable.unpublished.min(new_rows);
         for (label, rows) in &self.unverified {
             position.add_unverified(label, period(judge, Some(*rows)));
         }

@@ -16,6 +16,8 @@ pub(super) struct RenewableRows {
     /// How many of the rows that are not provably new have their record in Kafka.
     found: u64,
     found_recently: u64,
+    /// How many of the found rows were dead-lettered or dropped instead.
+    pub(super) unpublished: u64,
     /// By table index: the rows without a record of which nothing shows whether they are new or updated.
     pub(super) undated: BTreeMap<usize, Doubtful>,
     /// The number of rows without a record that may predate verification.
@@ -29,6 +31,7 @@ impl RenewableRows {
         match class {
             _ if outcome == Outcome::Verified => {
                 self.found += 1;
+                self.unpublished += u64::from(row.is_unpublished);
                 self.found_recently += u64::from(row.has_recent_record);
             }
             RowClass::Undated => self.undated.entry(row.table).or_default().add(row.xid),

@@ -1,6 +1,7 @@
 //! The stored form of a [`VerifiedPosition`]. The names and the order of its members are released.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +59,8 @@ pub(super) struct StoredPosition {
     unverified: BTreeMap<String, UnverifiedPeriod>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unreadable_topics: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unpublished_events: Option<NonZeroU64>,
 }
 
 /// The stored form of what verification remembers about a topic's retention. Its member names are
@@ -83,6 +86,7 @@ impl StoredPosition {
             started_ms: position.started_ms,
             is_for_cause: position.is_for_cause,
             events: position.events,
+            unpublished_events: NonZeroU64::new(position.unpublished_events),
             server_start_ms: position.server_start_ms,
             began: position.legacy_first_run,
             routing: position.routing.properties,
@@ -117,6 +121,7 @@ impl StoredPosition {
             started_ms: self.started_ms,
             is_for_cause: self.is_for_cause,
             events: self.events,
+            unpublished_events: self.unpublished_events.map_or(0, NonZeroU64::get),
             server_start_ms: self.server_start_ms,
             legacy_first_run: self.began,
             routing: VerifiedRouting {

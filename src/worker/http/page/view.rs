@@ -168,12 +168,15 @@ fn figures(figures: &ConnectorStatus) -> Vec<Figure> {
 
 fn verified(verification: &VerificationStatus) -> Option<Figure> {
     let through = timestamp(verification.verified_through_timestamp_seconds?);
-    let events = count(verification.verified_events?);
-    Some(figure(
-        "Verified events",
-        events,
-        format!("through {through}"),
-    ))
+    let events = count(verification.published_events()?);
+    let detail = match verification.unpublished_events {
+        0 => format!("through {through}"),
+        more => format!(
+            "through {through}; {} more dead-lettered or dropped",
+            count(more)
+        ),
+    };
+    Some(figure("Verified events", events, detail))
 }
 
 fn missing_events(verification: &VerificationStatus) -> Figure {
