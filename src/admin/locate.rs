@@ -3,7 +3,7 @@
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;
-use crate::comparison::{Comparison, LocateRequest, LocatedEvent, Locator, RowState, Target};
+use crate::comparison::{Comparison, EventQuery, LocateRequest, LocatedEvent, Locator, RowState};
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::dry_run::backlog::Backlog;
@@ -16,10 +16,20 @@ pub(crate) struct Located {
     pub(crate) sinks: Vec<(String, SinkState)>,
 }
 
-/// How far each event of `target` has got in the configuration's source and sinks.
+impl Located {
+    /// Whether the source, a topic or a sink has any trace of the event.
+    fn has_evidence(&self) -> bool {
+        let is_received = |(_, state): &(String, SinkState)| *state != SinkState::Unknown;
+        self.event.has_row
+            || self.event.state != RowState::Unknown
+            || self.sinks.iter().any(is_received)
+    }
+}
+
+/// How far each event that matches `query` has got in the configuration's source and sinks.
 pub(crate) async fn locate(
     config: &Config,
-    target: &Target,
+    query: &EventQuery,
     slot_use: SlotUse,
 ) -> Result<Vec<Located>, Failure> {
     let (configured, sinks) = source_and_sinks(config)?;
@@ -28,7 +38,7 @@ pub(crate) async fn locate(
     let (facts, pending_from, _) =
         await_snapshot(&config.worker, &connector, &session, slot_use).await?;
     let request = LocateRequest {
-        target,
+        query,
         horizon: &facts.horizon,
         pending_from,
         subscriptions: sinks.iter().map(|sink| &sink.topics).collect(),
@@ -45,7 +55,12 @@ pub(crate) async fn locate(
         }
     }
     let located = |(event, sinks)| Located { event, sinks };
-    Ok(events.into_iter().zip(states).map(located).collect())
+    let mut located: Vec<Located> = events.into_iter().zip(states).map(located).collect();
+    // The text may be a key, so without evidence it must not be presented as an event's id.
+    if query.by_key {
+        located.retain(Located::has_evidence);
+    }
+    Ok(located)
 }
 
 /// Marks the events that a start of the stopped connector would not deliver, because of a poison event.

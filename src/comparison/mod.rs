@@ -63,7 +63,7 @@ pub(crate) use computed::{sample_routing_values, sample_versions};
 use decision::MAX_ZONE_OFFSET_MS;
 pub(crate) use letters::blocked_aggregates;
 pub use locate::Target;
-pub(crate) use locate::{LocateRequest, LocatedEvent, Locator, may_publish_to};
+pub(crate) use locate::{EventQuery, LocateRequest, LocatedEvent, Locator, may_publish_to};
 pub(crate) use progress::{log_progress, log_reading};
 pub(crate) use report::ComparisonReport;
 pub(crate) use resend::{Refusal, plan_resend};

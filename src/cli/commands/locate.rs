@@ -22,7 +22,8 @@ pub(crate) async fn locate(
     target: &Target,
     format: ListFormat,
 ) -> Result<String, Failure> {
-    let events = crate::admin::locate::locate(config, target, SlotUse::IfIdle).await?;
+    let events =
+        crate::admin::locate::locate(config, &target.clone().into(), SlotUse::IfIdle).await?;
     Ok(match format {
         ListFormat::Json => events.iter().map(json_line).collect(),
         _ if events.is_empty() => "no row, record or dead-letter record has this key\n".to_owned(),

@@ -25,11 +25,11 @@ use crate::config::Topics as Subscription;
 use crate::offset::Horizon;
 use crate::source::Condition;
 pub use search::Target;
-pub(crate) use search::may_publish_to;
+pub(crate) use search::{EventQuery, may_publish_to};
 use search::{FoundRecord, RecordSearch};
 
 pub(crate) struct LocateRequest<'a> {
-    pub(crate) target: &'a Target,
+    pub(crate) query: &'a EventQuery,
     pub(crate) horizon: &'a Horizon,
     /// The connector has yet to read the rows of this transaction and later ones.
     pub(crate) pending_from: Option<FullXid>,
@@ -119,9 +119,14 @@ impl<'a> Locator<'a> {
         &mut self,
         request: &LocateRequest<'_>,
     ) -> Result<Vec<LocatedEvent>, Failure> {
-        let target = request.target;
-        let rows = self.read_rows(target).await?;
-        let needs_no_search = matches!(target, Target::Id(_)) && !rows.is_empty();
+        let query = &self.narrow(request.query).await?;
+        let request = &LocateRequest {
+            query,
+            subscriptions: request.subscriptions.clone(),
+            ..*request
+        };
+        let rows = self.read_rows(query).await?;
+        let needs_no_search = !query.by_key && !rows.is_empty();
         let mut topics = self.comparison.router.topic_names().to_vec();
         if !needs_no_search {
             topics = self.possible_topics(&request.subscriptions).await?;
@@ -158,42 +163,59 @@ impl<'a> Locator<'a> {
             records.remove(&record.fingerprint);
         }
         let mut events = events_of_records(records, &of_rows);
-        events.extend(
-            self.letters_without_row(target, [&events, &of_rows])
-                .await?,
-        );
+        events.extend(self.letters_without_row(query, [&events, &of_rows]).await?);
         events.extend(of_rows);
-        if let (Target::Id(id), true) = (target, events.is_empty()) {
-            events.push(LocatedEvent::without_row(id.clone(), RowState::Unknown));
+        if query.by_id && events.is_empty() {
+            events.push(LocatedEvent::without_row(
+                query.text.clone(),
+                RowState::Unknown,
+            ));
         }
         Ok(events)
     }
 
-    async fn read_rows(&mut self, target: &Target) -> Result<Vec<(Row, String)>, Failure> {
-        let mut selections = self.comparison.in_every_table(&match target {
-            Target::Id(_) => Condition::IdIn(target.spellings()),
-            Target::Key(_) => Condition::KeyIn(target.spellings()),
+    /// A search for a key reads whole topics, so a UUID that is a row's id, and no row's key, is
+    /// searched only as an id.
+    async fn narrow(&mut self, query: &EventQuery) -> Result<EventQuery, Failure> {
+        if query.by_id && query.by_key && is_uuid(&query.text) {
+            let id = EventQuery::from(Target::Id(query.text.clone()));
+            let key = EventQuery::from(Target::Key(query.text.clone()));
+            if !self.read_rows(&id).await?.is_empty() && self.read_rows(&key).await?.is_empty() {
+                return Ok(id);
+            }
+        }
+        Ok(query.clone())
+    }
+
+    async fn read_rows(&mut self, query: &EventQuery) -> Result<Vec<(Row, String)>, Failure> {
+        let mut selections = self.comparison.in_every_table(&if query.by_key {
+            Condition::KeyIn(query.spellings())
+        } else {
+            Condition::IdIn(query.spellings())
         });
         // For each table that SQL cannot search, the rows that have the key.
         let mut with_key = HashMap::new();
         for (index, selection) in selections.iter_mut().enumerate() {
-            if matches!(target, Target::Key(_)) && selection.table.columns.key_is_computed {
+            if query.by_key && selection.table.columns.key_is_computed {
                 let search = self
                     .comparison
-                    .find_by_key(selection, |key| target.matches_key(key));
+                    .find_by_key(selection, |key| query.matches_key(key));
                 let found = search.await?;
                 *selection = self.comparison.router.reader.narrow(selection, &found);
                 with_key.insert(index, found);
+            }
+            if query.by_key && query.by_id {
+                selection
+                    .conditions
+                    .push(Condition::IdIn(query.spellings()));
             }
         }
         self.comparison.select(selections);
         let mut rows = Vec::new();
         self.comparison
             .for_each_row(|row, id| {
-                if with_key
-                    .get(&row.table)
-                    .is_none_or(|found| found.contains(&row.id))
-                {
+                let with_key = with_key.get(&row.table);
+                if with_key.is_none_or(|found| found.contains(&row.id)) || query.matches_id(id) {
                     rows.push((row.clone(), id.to_owned()));
                 }
             })
@@ -303,7 +325,7 @@ impl<'a> Locator<'a> {
         let in_doubt = |state: &RowState| matches!(state, RowState::Missing | RowState::Unknown);
         let records = loop {
             let records = self
-                .search(request.target, rows, topics.clone(), from_ms)
+                .search(request.query, rows, topics.clone(), from_ms)
                 .await?;
             let mut absent = Fingerprints::default();
             let expected = rows.iter().filter_map(|(row, _)| row.record());
@@ -328,14 +350,14 @@ impl<'a> Locator<'a> {
 
     async fn search(
         &mut self,
-        target: &Target,
+        query: &EventQuery,
         rows: &[(Row, String)],
         topics: Vec<String>,
         from_ms: Option<i64>,
     ) -> Result<Records, Failure> {
         let of_rows = rows.iter().filter_map(|(row, _)| row.record());
         let expected = of_rows.map(|record| record.fingerprint).collect();
-        let search = RecordSearch::new(&self.comparison.connector, target, expected);
+        let search = RecordSearch::new(&self.comparison.connector, query, expected);
         let search = self
             .comparison
             .topics
@@ -371,19 +393,16 @@ impl<'a> Locator<'a> {
         Ok(states)
     }
 
-    /// The dead-lettered events with the id or key `target`, except for those in `known`.
+    /// The dead-lettered events with the requested id or key, except for those in `known`.
     async fn letters_without_row(
         &self,
-        target: &Target,
+        query: &EventQuery,
         known: [&Vec<LocatedEvent>; 2],
     ) -> Result<Vec<LocatedEvent>, Failure> {
         let mut letters = letters::read(&self.comparison.connector, &[]).await?;
-        letters.retain(|letter| match target {
-            Target::Id(_) => target.matches(&letter.id),
-            Target::Key(_) => letter
-                .aggregate
-                .as_deref()
-                .is_some_and(|key| target.matches_key(key)),
+        letters.retain(|letter| {
+            let key = letter.aggregate.as_deref();
+            query.matches_id(&letter.id) || key.is_some_and(|key| query.matches_key(key))
         });
         // A record with the same sequence id may be another producer's.
         let is_same_event = |event: &LocatedEvent, letter: &LetteredEvent| {

@@ -28,24 +28,58 @@ pub enum Target {
     Key(String),
 }
 
-impl Target {
+/// A text that is looked for among the ids of events, among their keys, or among both.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct EventQuery {
+    pub(crate) text: String,
+    pub(crate) by_id: bool,
+    pub(crate) by_key: bool,
+}
+
+impl From<Target> for EventQuery {
+    fn from(target: Target) -> Self {
+        let by_id = matches!(target, Target::Id(_));
+        let (Target::Id(text) | Target::Key(text)) = target;
+        Self {
+            text,
+            by_id,
+            by_key: !by_id,
+        }
+    }
+}
+
+impl EventQuery {
+    pub(crate) fn id_or_key(text: String) -> Self {
+        Self {
+            text,
+            by_id: true,
+            by_key: true,
+        }
+    }
+
     /// The forms of the requested id or key to search for: the text as given and, for a UUID, as
     /// Postgres prints it.
     pub(super) fn spellings(&self) -> Vec<String> {
-        let (Self::Id(text) | Self::Key(text)) = self;
-        let uuid = Uuid::try_parse(text).ok().map(|uuid| uuid.to_string());
-        std::iter::once(text.clone()).chain(uuid).collect()
+        let uuid = Uuid::try_parse(&self.text)
+            .ok()
+            .map(|uuid| uuid.to_string());
+        std::iter::once(self.text.clone()).chain(uuid).collect()
     }
 
-    pub(super) fn matches(&self, found: &str) -> bool {
-        let (Self::Id(text) | Self::Key(text)) = self;
-        found == text || Uuid::try_parse(text).is_ok_and(|uuid| Uuid::try_parse(found) == Ok(uuid))
+    fn matches(&self, found: &str) -> bool {
+        found == self.text
+            || Uuid::try_parse(&self.text).is_ok_and(|uuid| Uuid::try_parse(found) == Ok(uuid))
+    }
+
+    pub(super) fn matches_id(&self, id: &str) -> bool {
+        self.by_id && self.matches(id)
     }
 
     /// Whether a record's key, as plain text or as JSON, is the one that is looked for.
     pub(super) fn matches_key(&self, key: &[u8]) -> bool {
-        str::from_utf8(key).is_ok_and(|key| self.matches(key))
-            || self.matches(&decode_event_id(key))
+        self.by_key
+            && (str::from_utf8(key).is_ok_and(|key| self.matches(key))
+                || self.matches(&decode_event_id(key)))
     }
 }
 
@@ -86,7 +120,7 @@ pub(super) struct FoundRecord {
 /// Collects the Kafka records with the id or key that `walpost locate` looks for, on the thread
 /// that scans the topics.
 pub(super) struct RecordSearch {
-    target: Target,
+    query: EventQuery,
     /// The fingerprints of the rows that were found, whose records may have another key than the one looked
     /// for.
     expected: HashSet<Fingerprint>,
@@ -98,12 +132,12 @@ pub(super) struct RecordSearch {
 impl RecordSearch {
     pub(super) fn new(
         connector: &SourceConnector,
-        target: &Target,
+        query: &EventQuery,
         expected: HashSet<Fingerprint>,
     ) -> Self {
         let avro = connector.routing.converters.key.avro();
         Self {
-            target: target.clone(),
+            query: query.clone(),
             expected,
             avro_key: avro.map(|options| Reader::new(Side::Key, options)),
             runtime: Handle::current(),
@@ -117,11 +151,9 @@ impl RecordSearch {
         id: &str,
         fingerprint: Fingerprint,
     ) {
-        let is_wanted = match self.target {
-            _ if self.expected.contains(&fingerprint) => true,
-            Target::Id(_) => self.target.matches(id),
-            Target::Key(_) => self.has_key(record),
-        };
+        let is_wanted = self.expected.contains(&fingerprint)
+            || self.query.matches_id(id)
+            || (self.query.by_key && self.has_key(record));
         if let Ok(found) = &mut self.found
             && is_wanted
             && !is_dead_letter(record)
@@ -141,7 +173,7 @@ impl RecordSearch {
 
     fn has_key(&mut self, record: &BorrowedMessage<'_>) -> bool {
         let Some(reader) = &mut self.avro_key else {
-            return record.key().is_some_and(|key| self.target.matches_key(key));
+            return record.key().is_some_and(|key| self.query.matches_key(key));
         };
         if self.found.is_ok()
             && reader.missing(record).is_some()
@@ -150,7 +182,7 @@ impl RecordSearch {
             self.found = Err(failure);
         }
         let decoded = reader.decode(record).ok().flatten();
-        decoded.is_some_and(|key| self.target.matches_key(key.json.as_bytes()))
+        decoded.is_some_and(|key| self.query.matches_key(key.json.as_bytes()))
     }
 }
 

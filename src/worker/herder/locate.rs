@@ -14,7 +14,7 @@ use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::locate::{Located, locate};
 use crate::admin::verify::SlotUse;
 use crate::common::error::Failure;
-use crate::comparison::{Target, may_publish_to};
+use crate::comparison::{EventQuery, may_publish_to};
 use crate::config::Topics;
 use crate::config::internal::{Config, Connector, Definition, SinkConnector, SourceConnector};
 
@@ -46,7 +46,7 @@ pub(super) type Searches = Arc<Mutex<Option<(Search, Instant)>>>;
 
 /// A running event search, which is cancelled when this value is dropped.
 pub(super) struct Search {
-    question: (String, Target),
+    question: (String, EventQuery),
     task: AbortOnDropHandle<Result<EventSearchResult, Refusal>>,
     _cancel: DropGuard,
 }
@@ -58,9 +58,9 @@ impl Herder {
     pub(crate) async fn locate(
         &self,
         name: &str,
-        target: Target,
+        query: EventQuery,
     ) -> Result<Option<EventSearchResult>, Refusal> {
-        let (Target::Id(text) | Target::Key(text)) = &target;
+        let text = &query.text;
         if text.is_empty() || text.len() > MAX_TARGET_BYTES || text.contains('\0') {
             let text = format!("an id or key must have 1 to {MAX_TARGET_BYTES} bytes, and no NUL");
             return Err(Refusal::Invalid(text));
@@ -69,7 +69,7 @@ impl Herder {
             let text = "another search is running; try again in a few seconds";
             return Err(Refusal::Exists(text.to_owned()));
         };
-        let question = (name.to_owned(), target);
+        let question = (name.to_owned(), query);
         let mut search = match unfinished.take() {
             Some((it, since)) if it.question == question && since.elapsed() < REPEAT_WITHIN => it,
             _ => self.start_search(question)?,
@@ -84,8 +84,8 @@ impl Herder {
         }
     }
 
-    fn start_search(&self, question: (String, Target)) -> Result<Search, Refusal> {
-        let (name, target) = question.clone();
+    fn start_search(&self, question: (String, EventQuery)) -> Result<Search, Refusal> {
+        let (name, query) = question.clone();
         let own = self.definition_of(&name)?;
         let others = self.names()?.into_iter().filter(|other| *other != name);
         let others: Vec<_> = others
@@ -94,7 +94,7 @@ impl Herder {
         let cancel = CancellationToken::new();
         let _cancel = cancel.clone().drop_guard();
         let task = tokio::spawn(run_local_on_thread(move || async move {
-            let work = cancel.run_until_cancelled(search(&own, &others, &target));
+            let work = cancel.run_until_cancelled(search(&own, &others, &query));
             let ended = timeout(TIME_LIMIT, work).await.ok().flatten();
             ended.unwrap_or_else(|| {
                 Err(Failure::retriable(format!(
@@ -114,7 +114,7 @@ impl Herder {
 async fn search(
     own: &Definition,
     others: &[Definition],
-    target: &Target,
+    query: &EventQuery,
 ) -> Result<EventSearchResult, Failure> {
     let own = resolved(own).await?;
     let mut configs = Vec::new();
@@ -131,12 +131,12 @@ async fn search(
     }
     let mut config = source_and_sinks(own, configs)?;
     config.connectors.iter_mut().for_each(limit_queries);
-    let events = match locate(&config, target, SlotUse::Never).await {
+    let events = match locate(&config, query, SlotUse::Never).await {
         // A sink's outage must not hide what the source knows.
         Err(failure) if config.connectors.len() > 1 => {
             omissions.push(format!("sinks were not searched: {failure}"));
             config.connectors.truncate(1);
-            locate(&config, target, SlotUse::Never).await?
+            locate(&config, query, SlotUse::Never).await?
         }
         events => events?,
     };

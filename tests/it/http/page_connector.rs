@@ -46,8 +46,7 @@ fn open(browser: &Browser, walpost: &mut Walpost, name: &str) {
     ));
 }
 
-fn search(browser: &Browser, by: &str, text: &str) {
-    browser.click(&format!("#find-by [value={by}]"));
+fn search(browser: &Browser, text: &str) {
     browser.fill("#find-text", text);
     press(browser, "Find");
 }
@@ -100,27 +99,19 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
     browser.wait_text("#activity", "erifi", SOON);
     inspect(&browser, "well");
 
-    search(&browser, "id", &event_id(1));
+    search(&browser, &event_id(1));
     expect_text(
         &browser,
         "#found",
         &["published", &topic, "offset 0", "sink order-view"],
     );
     inspect(&browser, "search-found");
-    search(&browser, "id", "<b>nowhere</b>");
-    expect_text(
-        &browser,
-        "#found",
-        &["<b>nowhere</b>", "unknown", "Check the id"],
-    );
-    search(&browser, "key", "nobody");
-    browser.wait_text(
-        "#found",
-        "No row, record or dead-letter record has this key",
-        SOON,
-    );
+    search(&browser, "nobody");
+    let nothing = "No row, record or dead-letter record has this id or key";
+    let answer = browser.wait_text("#found", nothing, SOON);
+    assert!(!answer.contains("Its record is gone"), "{answer}");
     inspect(&browser, "search-not-found");
-    search(&browser, "key", "planted-key");
+    search(&browser, "planted-key");
     let found = browser.wait_text("#found", &event_id(1), SOON);
 
     // Refreshes leave alone what the viewer has done.
@@ -158,7 +149,7 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
     wait::until("the sink has applied it", SOON, || {
         scene.number("select count(*) from effect") == Some(1)
     });
-    search(&browser, "id", &event_id(1));
+    search(&browser, &event_id(1));
     browser.wait_text("#found", "applied", SOON);
     inspect(&browser, "sink");
     browser.click("nav a");
@@ -351,7 +342,7 @@ fn a_search_runs_alone_ends_in_time_and_leaves_no_query_behind() {
     open(&browser, &mut walpost, "orders");
     let mut migration = scene.connect();
     migration.batch_execute("begin; lock table outbox").unwrap();
-    search(&browser, "id", &event_id(1));
+    search(&browser, &event_id(1));
     let waiting = "select count(*) from pg_stat_activity where datname = current_database()
                    and wait_event_type = 'Lock' and application_name ~ 'locate|snapshot'";
     wait::until("the search waits", SOON, || {

@@ -29,10 +29,19 @@ fn the_events_of_a_key_show_their_types_and_times() {
     let mut walpost = outbox.start();
     let path = format!("/page/connectors/{}/search", outbox.scene.name);
     let (port, json) = (walpost.port(), [("Content-Type", "application/json")]);
-    let answer = wait::value("the search ends", wait::SOON, || {
-        http::send(port, "POST", &path, &json, r#"{"key": "k"}"#).filter(|it| it.status != 202)
-    });
-    let body = answer.body;
+    let ask = |question: &str| {
+        let answer = wait::value("the search ends", wait::SOON, || {
+            http::send(port, "POST", &path, &json, question).filter(|it| it.status != 202)
+        });
+        answer.body
+    };
+    let body = ask(r#"{"key": "k"}"#);
+    assert_eq!(ask(r#"{"text": "k"}"#), body);
+    let nowhere = ask(r#"{"id": "<b>nowhere"}"#);
+    for text in ["nowhere", "unknown", "Check the id"] {
+        assert!(nowhere.contains(text), "{text}: {nowhere}");
+    }
+    assert!(!nowhere.contains("<b>nowhere"), "{nowhere}");
     for text in [
         "· Placed · 2",
         "Paid · 2026-01-01T10:00:00Z",
@@ -41,5 +50,20 @@ fn the_events_of_a_key_show_their_types_and_times() {
         assert!(body.contains(text), "{text}: {body}");
     }
     assert!(!body.contains("<b>Paid"), "{body}");
+
+    // One text is the id of an event and the key of another, with and without their rows.
+    let id = "00000000-0000-0000-0000-000000004711";
+    outbox.scene.sql(&format!(
+        "insert into outbox (id, aggregatetype, aggregateid, type, payload) values
+         ('{id}', 'order', 'other', 'ById', '{{}}'), (default, 'order', '{id}', 'ByKey', '{{}}')"
+    ));
+    outbox.catch_up();
+    for _ in ["with rows", "without rows"] {
+        let both = ask(&format!(r#"{{"text": "{id}"}}"#));
+        for text in ["2 events", "ById", "ByKey"] {
+            assert!(both.contains(text), "{text}: {both}");
+        }
+        outbox.scene.sql("delete from outbox");
+    }
     walpost.stop();
 }

@@ -101,7 +101,7 @@ async function loadLetters() {
 /** The id or key travels in the body, because URLs end up in logs. 202 means that the search continues. */
 async function search(form) {
     if (form.ariaBusy) return;
-    const body = JSON.stringify({ [byId("find-by").value]: byId("find-text").value.trim() });
+    const body = JSON.stringify({ text: byId("find-text").value.trim() });
     form.ariaBusy = "true";
     byId("found").textContent = "Searching the outbox and Kafka …";
     try {

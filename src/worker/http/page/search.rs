@@ -14,7 +14,7 @@ use super::html;
 use super::words::many;
 use crate::admin::advice::advice;
 use crate::admin::locate::Located;
-use crate::comparison::Target;
+use crate::comparison::{EventQuery, Target};
 use crate::config::internal::Config;
 use crate::source::rfc3339;
 use crate::worker::herder::{EventSearchResult, Herder};
@@ -29,6 +29,8 @@ const SHOWN: usize = 50;
 enum Question {
     Id(String),
     Key(String),
+    /// An id or a key.
+    Text(String),
 }
 
 #[derive(Template, Default)]
@@ -61,19 +63,21 @@ pub(super) async fn find(
     PathParams(name): PathParams<String>,
     body: Body,
 ) -> Response {
-    let target = match serde_json::from_slice(&body.0) {
-        Ok(Question::Id(id)) => Target::Id(id),
-        Ok(Question::Key(key)) => Target::Key(key),
+    let query = match serde_json::from_slice(&body.0) {
+        Ok(Question::Id(id)) => Target::Id(id).into(),
+        Ok(Question::Key(key)) => Target::Key(key).into(),
+        Ok(Question::Text(text)) => EventQuery::id_or_key(text),
         // The parser's message would quote the body.
         Err(_) => {
             return error(
                 StatusCode::BAD_REQUEST,
-                "expected one text member, id or key",
+                "expected one string member: text, id or key",
             );
         }
     };
-    match herder.locate(&name, target).await {
-        Ok(Some(found)) => html(&Answer::new(found)),
+    let sought = if query.by_id { "id or key" } else { "key" };
+    match herder.locate(&name, query).await {
+        Ok(Some(found)) => html(&Answer::new(found, sought)),
         Ok(None) => StatusCode::ACCEPTED.into_response(),
         Err(refusal) => html(&Answer {
             error: Some(refusal.to_string()),
@@ -83,13 +87,16 @@ pub(super) async fn find(
 }
 
 impl Answer {
-    fn new(found: EventSearchResult) -> Self {
+    fn new(found: EventSearchResult, sought: &str) -> Self {
         let total = found.events.len();
         let events = found.events.iter().skip(total.saturating_sub(SHOWN));
         Self {
             error: None,
             summary: match total {
-                0 => "No row, record or dead-letter record has this key.".to_owned(),
+                0 => format!(
+                    "No row, record or dead-letter record has this {sought}. Check that its transaction committed; \
+                     cleanup and retention may also have removed the event."
+                ),
                 1 => String::new(),
                 2..=SHOWN => format!("{total} events."),
                 _ => format!(
