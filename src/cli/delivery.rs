@@ -151,6 +151,9 @@ pub(crate) struct Locate {
     /// All events with this key (aggregate id).
     #[arg(long, allow_negative_numbers = true)]
     key: Option<String>,
+    /// Also print the key, headers and value of each record.
+    #[arg(long)]
+    pub(crate) show_values: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
     pub(crate) format: LetterFormat,

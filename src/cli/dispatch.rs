@@ -169,6 +169,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 &loaded.config,
                 &target,
                 format,
+                options.show_values,
             ))?)
         }),
         Command::Resend(options) => with(load(&options.file.request())?, |loaded| {

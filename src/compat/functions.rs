@@ -249,7 +249,7 @@ pub async fn locate(
     target: &Target,
     format: ListFormat,
 ) -> Result<String, Failure> {
-    commands::locate::locate(&config.convert(), target, format).await
+    commands::locate::locate(&config.convert(), target, format, false).await
 }
 
 /// `walpost reconcile`; returns the exit code.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::common::record::Record;
 
 /// `null`, a string, or `{"base64": …}`. Postgres text never contains NUL, so that marks binary too.
-pub(super) fn encode(bytes: Option<&[u8]>) -> Value {
+pub(crate) fn encode(bytes: Option<&[u8]>) -> Value {
     let Some(bytes) = bytes else {
         return Value::Null;
     };
@@ -34,7 +34,7 @@ pub(super) fn record(record: &Record<'_>) -> Value {
 }
 
 /// The result of [`encode`] for people.
-pub(super) fn text(encoded: &Value) -> String {
+pub(crate) fn text(encoded: &Value) -> String {
     match (encoded, encoded["base64"].as_str()) {
         (_, Some(base64)) => format!("(base64) {base64}"),
         (Value::String(text), _) => text.clone(),

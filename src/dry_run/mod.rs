@@ -7,7 +7,7 @@ pub(crate) mod backlog;
 mod causes;
 mod changes;
 mod checks;
-mod display;
+pub(crate) mod display;
 mod driver;
 mod fingerprint;
 mod listing;

@@ -1,17 +1,22 @@
 //! `walpost locate`: its result as text or JSON.
 
 use rdkafka::Message as _;
-use rdkafka::message::OwnedMessage;
+use rdkafka::message::{Headers as _, OwnedMessage};
 use serde_json::{Map, Value, json};
 
 use super::ListFormat;
 use crate::admin::advice::advice;
 use crate::admin::locate::Located;
 use crate::admin::verify::SlotUse;
+use crate::avro::Side;
 use crate::common::error::Failure;
+use crate::common::text::line;
 use crate::comparison::Target;
-use crate::config::internal::Config;
+use crate::config::internal::{Config, Connector};
 use crate::config::printable;
+use crate::dry_run::display;
+use crate::registry::Reader;
+use crate::source::rfc3339;
 
 /// Finds the events of `target` in a source and its sinks, and returns what to print.
 ///
@@ -21,46 +26,152 @@ pub(crate) async fn locate(
     config: &Config,
     target: &Target,
     format: ListFormat,
+    show_values: bool,
 ) -> Result<String, Failure> {
-    let events =
-        crate::admin::locate::locate(config, &target.clone().into(), SlotUse::IfIdle).await?;
-    Ok(match format {
-        ListFormat::Json => events.iter().map(json_line).collect(),
-        _ if events.is_empty() => "no row, record or dead-letter record has this key\n".to_owned(),
-        _ => events
-            .iter()
-            .map(|event| text(config, event))
-            .collect::<Vec<_>>()
-            .join("\n"),
-    })
+    let query = target.clone().into();
+    let events = crate::admin::locate::locate(config, &query, SlotUse::IfIdle).await?;
+    if events.is_empty() && format != ListFormat::Json {
+        return Ok("no row, record or dead-letter record has this key\n".to_owned());
+    }
+    let mut contents = show_values.then(|| Contents::new(config));
+    let mut entries = Vec::new();
+    for located in &events {
+        let mut records = Vec::new();
+        for record in &located.event.records {
+            let content = match &mut contents {
+                Some(contents) => Some(contents.read(record).await?),
+                None => None,
+            };
+            records.push(ShownRecord { record, content });
+        }
+        entries.push(match format {
+            ListFormat::Json => json_line(located, &records),
+            _ => text(config, located, &records),
+        });
+    }
+    let separator = if format == ListFormat::Json { "" } else { "\n" };
+    Ok(entries.join(separator))
 }
 
-fn json_line(Located { event, sinks }: &Located) -> String {
-    let place = |record: &OwnedMessage| json!({"topic": record.topic(), "partition": record.partition(), "offset": record.offset()});
-    let records: Vec<Value> = event.records.iter().map(place).collect();
+struct ShownRecord<'a> {
+    record: &'a OwnedMessage,
+    /// Set only with `--show-values`.
+    content: Option<Content>,
+}
+
+/// A record's data, each part in the form of [`display::encode`].
+struct Content {
+    key: Value,
+    headers: Vec<(String, Value)>,
+    value: Value,
+}
+
+/// Reads the data of records, and turns Avro into JSON.
+struct Contents {
+    avro_key: Option<Reader>,
+    avro_value: Option<Reader>,
+}
+
+impl Contents {
+    fn new(config: &Config) -> Self {
+        let converters = config
+            .connectors
+            .iter()
+            .find_map(|connector| match connector {
+                Connector::Source(source) => Some(&source.routing.converters),
+                _ => None,
+            });
+        let key = converters.and_then(|it| it.key.avro());
+        let value = converters.and_then(|it| it.value.avro());
+        Self {
+            avro_key: key.map(|options| Reader::new(Side::Key, options)),
+            avro_value: value.map(|options| Reader::new(Side::Value, options)),
+        }
+    }
+
+    async fn read(&mut self, record: &OwnedMessage) -> Result<Content, Failure> {
+        let headers = record.headers().into_iter().flat_map(|all| all.iter());
+        let headers = headers.map(|header| (header.key.to_owned(), display::encode(header.value)));
+        let headers = headers.collect();
+        Ok(Content {
+            key: decode(self.avro_key.as_mut(), record, record.key()).await?,
+            headers,
+            value: decode(self.avro_value.as_mut(), record, record.payload()).await?,
+        })
+    }
+}
+
+/// `bytes` are the record's key or value. They are shown as they are unless `avro` can decode them, since
+/// a topic may also have records of an earlier converter.
+async fn decode(
+    avro: Option<&mut Reader>,
+    record: &OwnedMessage,
+    bytes: Option<&[u8]>,
+) -> Result<Value, Failure> {
+    if let Some(reader) = avro {
+        reader.fetch(record).await?;
+        if let Ok(Some(decoded)) = reader.decode(record) {
+            return Ok(decoded.json.into());
+        }
+    }
+    Ok(display::encode(bytes))
+}
+
+fn json_line(Located { event, sinks }: &Located, records: &[ShownRecord<'_>]) -> String {
+    let records: Vec<Value> = records.iter().map(record_json).collect();
     let sinks = sinks
         .iter()
         .map(|(name, state)| (name.clone(), state.label().into()));
     let sinks: Map<String, Value> = sinks.collect();
-    let line =
-        json!({"id": event.id, "state": event.state.label(), "records": records, "sinks": sinks});
-    format!("{line}\n")
+    let object = json!({
+        "id": event.id, "state": event.state.label(), "records": records, "sinks": sinks,
+        "type": event.event_type(), "time": event.time_ms().map(rfc3339),
+    });
+    line(&object.to_string())
 }
 
-fn text(config: &Config, located: &Located) -> String {
+fn record_json(ShownRecord { record, content }: &ShownRecord<'_>) -> Value {
+    let mut object = json!({"topic": record.topic(), "partition": record.partition(), "offset": record.offset()});
+    if let Some(content) = content {
+        let headers = content.headers.iter();
+        object["key"] = content.key.clone();
+        object["headers"] = headers
+            .map(|(name, value)| json!({"name": name, "value": value}))
+            .collect();
+        object["value"] = content.value.clone();
+    }
+    object
+}
+
+fn text(config: &Config, located: &Located, records: &[ShownRecord<'_>]) -> String {
     let Located { event, sinks } = located;
     let (of_source, of_sinks) = advice(config, located);
-    let id = printable(&event.id);
-    let state = event.state.label();
-    let mut text = format!("event {id}\n  source: {state}{of_source}\n");
-    for record in &event.records {
-        let topic = record.topic();
-        let partition = record.partition();
-        let offset = record.offset();
-        text += &format!("  record: topic {topic}, partition {partition}, offset {offset}\n");
+    let mut text = format!("event {}\n", printable(&event.id));
+    if let Some(event_type) = event.event_type() {
+        text += &line(&format!("  type: {event_type}"));
     }
+    if let Some(time_ms) = event.time_ms() {
+        text += &format!("  time: {}\n", rfc3339(time_ms));
+    }
+    text += &format!("  source: {}{of_source}\n", event.state.label());
+    text.extend(records.iter().map(record_text));
     for ((name, state), advice) in sinks.iter().zip(of_sinks) {
         text += &format!("  sink {}: {}{advice}\n", printable(name), state.label());
+    }
+    text
+}
+
+fn record_text(ShownRecord { record, content }: &ShownRecord<'_>) -> String {
+    let topic = record.topic();
+    let partition = record.partition();
+    let offset = record.offset();
+    let mut text = format!("  record: topic {topic}, partition {partition}, offset {offset}\n");
+    if let Some(content) = content {
+        text += &line(&format!("    key: {}", display::text(&content.key)));
+        for (name, value) in &content.headers {
+            text += &line(&format!("    header {name}: {}", display::text(value)));
+        }
+        text += &line(&format!("    value: {}", display::text(&content.value)));
     }
     text
 }

@@ -14,4 +14,19 @@ fn every_row_of_an_unregistered_schema_is_compared() {
     let recovered = outbox.json(&["recover"], 0);
     assert_eq!(recovered["missing"], 3, "{recovered}");
     assert_eq!(outbox.scene.records("order").len(), 6);
+
+    // The key's first record was published before the converter changed.
+    let shown = outbox
+        .run(&["locate", "--key", "k1", "--show-values"])
+        .expect(0);
+    let values = shown
+        .stdout
+        .lines()
+        .filter_map(|line| line.strip_prefix("    value: "));
+    let values: Vec<&str> = values.collect();
+    assert_eq!(values.len(), 2, "{}", shown.stdout);
+    assert!(
+        values[0].starts_with('{') && values[1].starts_with("\"{"),
+        "{values:?}"
+    );
 }

@@ -69,7 +69,15 @@ fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
     let mut of_partition = (records.iter()).filter(|one| one.partition == record.partition);
     let offset = of_partition.position(|one| one.header("id") == Some(&first));
     let place = json!({"topic": outbox.topic(), "partition": record.partition, "offset": offset});
-    let expected = [json!({"id": first, "state": "published", "records": [place], "sinks": {}})];
+    let time = outbox.scene.client().query_one(
+        "select to_char(created_at at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"'), type
+         from outbox where version = 1",
+        &[],
+    );
+    let (time, event_type): (String, String) = time.map(|row| (row.get(0), row.get(1))).unwrap();
+    let expected = [json!({
+        "id": first, "state": "published", "records": [place], "sinks": {}, "type": event_type, "time": time,
+    })];
     assert_eq!(events[..1], expected);
     assert_eq!(
         locate(&outbox, &[], "--id", &first.to_uppercase()),
@@ -82,9 +90,27 @@ fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
     let text = outbox.run(&["locate", "--key", "k1"]).expect(0);
     assert!(!text.text().contains("secret-payload"));
     text.says(&[&first, "--repair", "dlq replay", "Start the connector"]);
+    let value = std::str::from_utf8(record.value.as_deref().unwrap()).unwrap();
+    let plain = outbox.run(&["locate", "--id", &first]).expect(0);
+    assert!(!plain.text().contains(value));
+    plain.says(&[&format!("  type: {event_type}\n  time: {time}\n")]);
+    let shown = ["locate", "--id", &first, "--show-values"];
+    let lines = [
+        format!("    header id: {first}\n"),
+        format!("    value: {value}\n"),
+    ];
+    outbox
+        .run(&shown)
+        .expect(0)
+        .says(&["    key: ", &lines[0], &lines[1]]);
+    assert_eq!(outbox.json(&shown, 0)["records"][0]["value"], value);
 
     outbox.scene.sql("delete from outbox");
-    assert_eq!(locate(&outbox, &[], "--id", &first), expected);
+    let without_row = locate(&outbox, &[], "--id", &first);
+    assert_eq!(without_row.len(), 1);
+    for member in ["id", "state", "records", "sinks"] {
+        assert_eq!(without_row[0][member], expected[0][member]);
+    }
     assert_eq!(
         locate(&outbox, &[], "--id", &poison)[0]["state"],
         "dead_lettered"
@@ -94,7 +120,7 @@ fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
         column(&events, "/state"),
         "published published dead_lettered"
     );
-    let nowhere = json!({"id": "it's", "state": "unknown", "records": [], "sinks": {}});
+    let nowhere = json!({"id": "it's", "state": "unknown", "records": [], "sinks": {}, "type": null, "time": null});
     assert_eq!(locate(&outbox, &[], "--id", "it's"), [nowhere]);
     outbox
         .run(&["locate", "--key", "it's"])

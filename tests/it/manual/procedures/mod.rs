@@ -82,7 +82,7 @@ fn an_event_did_not_arrive() {
     let lost = "select id::text from outbox where version = 9";
     let id: String = outbox.scene.client().query_one(lost, &[]).unwrap().get(0);
     page.replace("0c8fd0f3-51c3-447a-884a-26f0b672abd5", id);
-    page.replace("'4711'", "'k0'");
+    page.replace("--key 4711", "--key k0");
     let _walpost = outbox.start();
     outbox.catch_up();
     page.run(1, &outbox);
