@@ -10,7 +10,7 @@ const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
 fn guarded(scene: &Scene, rule: &str) -> Connector {
     connector(scene)
         .set(STRATEGY, "fail")
-        .set(rule, "public.orders.note,public.orders.never")
+        .set(rule, "public.orders.(note|never)")
 }
 
 #[test]
@@ -43,6 +43,68 @@ fn a_name_that_the_catalog_never_shows_stops_each_start_until_the_rule_has_it() 
         assert!(records.iter().all(|it| !it.value_text().contains("marker")));
         walpost.stop();
     }
+}
+
+#[test]
+fn a_column_that_a_migration_may_have_renamed_stops_until_the_rule_has_it() {
+    let mut scene = scene("ambiguous");
+    scene.sql(
+        "alter table orders drop note, add fax text, add note text;
+         insert into orders values (1, 'a', 'marker')",
+    );
+    let worker = scene.worker();
+    let connector = guarded(&scene, "column.exclude.list");
+    let mut walpost = Walpost::start(&worker, &[&connector]);
+    walpost.wait_streaming();
+    scene.sql(
+        "alter table orders drop fax; alter table orders rename note to old; alter table orders add note text;
+         update orders set note = old; alter table orders drop old; insert into orders values (2, 'marker')",
+    );
+    let advice = ["add public.orders.old to column.exclude.list", ACCEPT_LIST];
+    walpost.expect_exit(2, &advice);
+    Walpost::start(&worker, &[&connector]).expect_exit(2, &advice);
+
+    let extended = connector.set(
+        "column.exclude.list",
+        "public.orders.note,public.orders.old",
+    );
+    let mut walpost = Walpost::start(&worker, &[&extended]);
+    walpost.wait_streaming();
+    let mut tail = tail(&scene, "orders");
+    let records = tail.complete();
+    assert_eq!(summary(records), "r1 u1 c2");
+    assert!(records.iter().all(|it| !it.value_text().contains("marker")));
+    walpost.stop();
+}
+
+#[test]
+fn a_backlog_of_ordinary_migrations_beside_a_hidden_column_passes() {
+    let mut scene = scene("ordinary");
+    scene.sql("alter table orders drop note, add fax text, add city text, add note text");
+    let worker = scene.worker();
+    let connector = guarded(&scene, "column.exclude.list");
+    let mut walpost = Walpost::start(&worker, &[&connector]);
+    walpost.wait_streaming();
+    walpost.stop();
+    let migrations = [
+        "rename city to town",
+        "drop fax",
+        "add zip text",
+        "rename town to place",
+        "rename zip to code",
+        "drop note",
+        "add extra text",
+    ];
+    for (id, migration) in migrations.iter().enumerate() {
+        scene.sql(&format!(
+            "alter table orders {migration}; insert into orders values ({id})"
+        ));
+    }
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    let mut tail = tail(&scene, "orders");
+    assert_eq!(summary(tail.complete()), "c0 c1 c2 c3 c4 c5 c6");
+    walpost.stop();
 }
 
 #[test]

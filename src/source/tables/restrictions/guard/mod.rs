@@ -8,6 +8,7 @@
 //! or removes names only after the stream has passed it.
 
 mod names;
+mod origins;
 mod review;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::names::{GuardedNames, is_current, origins};
+use super::names::{GuardedNames, is_current};
+use super::origins::{Origin, origins, settled};
 use crate::config::ColumnMismatch;
 use crate::config::internal::SourceConnector;
 use crate::source::RouteTable;
@@ -10,6 +11,8 @@ use crate::source::resolved::{ResolvedTable, RuleNames};
 use crate::source::row::Relation;
 use crate::source::tables::restrictions::hiding::{Hiding, TableProbe};
 use crate::source::tables::restrictions::loss::UnhiddenColumn;
+
+const AMBIGUOUS: &str = " (later migrations have left no proof of whether it is that column)";
 
 /// A column that is published although a rule or a transform means to hide it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,10 +110,11 @@ impl<'a> Reviewer<'a> {
         );
         // A table that is no partition has earlier names only if it hid a column, which may just have been dropped.
         let hides = earlier.root.is_none() || self.hiding.iter().any(|it| *it > Hiding::Nothing);
+        let settled = settled(&origins, &self.columns);
         for (at, origin) in origins.iter().enumerate() {
             let (number, name) = &mut review.names.columns[at];
-            *number = number.or(origin.and_then(|it| it.0));
-            if origin.is_none()
+            *number = number.or(settled[at].and_then(|it| it.0));
+            if origin.candidates.is_empty()
                 && hides
                 && self.is_exposed(at, Hiding::Part)
                 && !self.is_included_by_name(at)
@@ -119,8 +123,7 @@ impl<'a> Reviewer<'a> {
                 review.added.extend(table.map(|it| format!("{it}.{name}")));
             }
         }
-        let former = origins.into_iter().map(|it| Some(it?.1.as_str()));
-        review.exposed = self.exposed_since(earlier, &Vec::from_iter(former));
+        review.exposed = self.exposed_by_any(earlier, &origins);
         review
     }
 
@@ -189,24 +192,52 @@ impl<'a> Reviewer<'a> {
     /// Each partition has its own column numbers, and an attached one can have another order.
     fn exposed_beside(&self, sibling: &GuardedNames) -> Vec<ExposedColumn> {
         let is_kept = |name: &&str| sibling.columns.iter().any(|it| it.1 == *name);
-        let former = if self.columns.iter().all(is_kept) {
-            Vec::from_iter(self.columns.iter().copied().map(Some))
-        } else {
-            let origins = origins(&sibling.columns, &self.columns, &[]).into_iter();
-            Vec::from_iter(origins.map(|it| Some(it?.1.as_str())))
-        };
-        self.exposed_since(sibling, &former)
+        if self.columns.iter().all(is_kept) {
+            let former = Vec::from_iter(self.columns.iter().copied().map(Some));
+            return self.exposed_since(sibling, &former);
+        }
+        self.exposed_by_any(sibling, &origins(&sibling.columns, &self.columns, &[]))
+    }
+
+    /// Returns the columns that are hidden less than any of the earlier columns that they can be.
+    fn exposed_by_any(&self, earlier: &GuardedNames, origins: &[Origin<'_>]) -> Vec<ExposedColumn> {
+        let settled = settled(origins, &self.columns).into_iter();
+        let former = Vec::from_iter(settled.map(|it| Some(it?.1.as_str())));
+        let mut exposed = self.exposed_since(earlier, &former);
+        for (at, origin) in origins.iter().enumerate() {
+            let is_lost = |old: &&str| {
+                let mut former = former.clone();
+                former[at] = Some(*old);
+                let hiding = self.hiding_as(earlier, &self.names_since(&former));
+                self.is_exposed(at, hiding[at])
+            };
+            let mut candidates = origin.candidates.iter().map(|it| it.1.as_str());
+            if former[at].is_none()
+                && let Some(old) = candidates.find(is_lost)
+            {
+                let mut column = self.describe(earlier, old, self.columns[at]);
+                if exposed.iter().all(|it| it.path != column.path) {
+                    column.text.push_str(AMBIGUOUS);
+                    exposed.push(column);
+                }
+            }
+        }
+        exposed
     }
 
     /// `former` has the earlier name of each column that is not new.
     fn exposed_since(&self, earlier: &GuardedNames, former: &[Option<&str>]) -> Vec<ExposedColumn> {
-        // A rule for the table's earlier name can match a new column too, but a row cannot have a name twice.
+        self.exposed_against(earlier, &self.names_since(former))
+    }
+
+    /// A rule for the table's earlier name can match a new column too, but a row cannot have a name twice.
+    fn names_since<'n>(&'n self, former: &[Option<&'n str>]) -> Vec<Option<&'n str>> {
         let mut names = Vec::new();
         for (old, name) in former.iter().zip(&self.columns) {
             let is_free = !former.contains(&Some(*name));
             names.push(old.or(is_free.then_some(*name)));
         }
-        self.exposed_against(earlier, &names)
+        names
     }
 
     /// Returns the columns that would be hidden better if they had these `names` in the `other` table.

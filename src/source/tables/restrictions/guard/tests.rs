@@ -36,6 +36,17 @@ fn guard_after(properties: &[(&str, &str)], tables: &str, columns: &str) -> Colu
 
 /// `tables` has the table's name, followed by that of its root if it is a partition.
 fn review(guard: &ColumnGuard, oid: u32, tables: &str, columns: &str) -> Review {
+    review_behind(guard, oid, tables, columns, columns)
+}
+
+/// `catalog` has the columns that the table has by now, and `-` for each dropped one.
+fn review_behind(
+    guard: &ColumnGuard,
+    oid: u32,
+    tables: &str,
+    columns: &str,
+    catalog: &str,
+) -> Review {
     let columns = columns.split(' ').map(|name| Column {
         name: name.to_owned(),
         key: false,
@@ -60,6 +71,8 @@ fn review(guard: &ColumnGuard, oid: u32, tables: &str, columns: &str) -> Review 
     };
     let names = RuleNames::from_names(tables.split(' ').map(|it| format!("s.{it}")).collect());
     let mut table = ResolvedTable::new(&guard.connector, &relation, facts, &names);
+    let numbered = (1..).zip(catalog.split(' ').map(str::to_owned));
+    table.numbered_columns = numbered.filter(|it| it.1 != "-").collect();
     table.root = tables.contains(' ').then_some(9);
     guard.review(oid, &relation, &table).unwrap()
 }
@@ -204,5 +217,26 @@ fn a_backlog_needs_the_rule_of_a_later_name_unless_an_include_list_only_omits_th
         guard.set(1, Some(stored));
         guard.listed_names.insert(1, listed);
         assert_eq!(exposed(&guard, 1, "t", "id ssn"), expected, "{rule:?}");
+    }
+}
+
+#[test]
+fn a_column_that_may_be_a_hidden_one_needs_its_rule_or_the_accept_list() {
+    let accept = ("column.rule.mismatch.accept.list", "s.t.old");
+    for (properties, expected) in [
+        (&[EXCLUDED][..], "s.t.old"),
+        (&[("column.mask.with.3.chars", "s.t.ssn")], "s.t.old"),
+        (&[("column.exclude.list", "s.t.(ssn|old)")], ""),
+        (&[EXCLUDED, accept], ""),
+    ] {
+        let mut guard = guard_after(properties, "t", "id fax ssn");
+        let copying = review_behind(&guard, 1, "t", "id old ssn", "id - - ssn");
+        let paths = Vec::from_iter(copying.exposed.iter().map(|it| it.path.as_str()));
+        assert_eq!(paths.join(" "), expected, "{properties:?}");
+        guard.admit(1, copying);
+        let after = review_behind(&guard, 1, "t", "id ssn", "id - - ssn");
+        assert_eq!(after.exposed, []);
+        let renamed = review_behind(&guard, 1, "t", "id tax", "id - - tax");
+        assert_eq!(renamed.exposed.len(), 1);
     }
 }
