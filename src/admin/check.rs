@@ -19,7 +19,7 @@ use crate::kafka::sample::Samples;
 use crate::kafka::{Inspector, KeyPartitioner};
 use crate::postgres::{Transactional, is_missing_publication};
 use crate::publish::check::{check_dead_letters, check_startup, probe};
-use crate::publish::listing_in;
+use crate::publish::{listing_in, tombstone_warnings};
 use crate::sink;
 
 /// One line of the report.
@@ -68,6 +68,9 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
         && let Ok(inspector) = Inspector::open(&source.delivery.producer)
     {
         checks.warn_if_found(Subject::Kafka, inspector.check_brokers().await);
+    }
+    for text in tombstone_warnings(source) {
+        checks.warn(Subject::Records, text);
     }
     let found = check_startup(worker, source, checks).await;
     let Some((session, source, facts)) = found.filter(|_| !checks.has_failed(Subject::Postgres))

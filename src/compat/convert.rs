@@ -13,8 +13,8 @@ use super::types::{
 };
 use crate::config::internal::NoticeKind;
 use crate::config::{
-    ChangeEvents, ColumnMismatch, ComputedColumn, FieldAction, FieldTransform, Place, Placement,
-    RecoveryOptions, Requirements, TlsVersion, internal,
+    ChangeEvents, ColumnMismatch, ComputedColumn, FieldAction, FieldTransform, NamedEntries, Place,
+    Placement, RecoveryOptions, Requirements, TlsVersion, internal,
 };
 use crate::worker::fleet::ConnectorAssignment;
 
@@ -171,6 +171,7 @@ convert_struct! { SourceConnector:
         waits_for_table: bool = false,
         expects_existing_slot: bool = false,
         column_mismatch: ColumnMismatch = ColumnMismatch::default(),
+        named: NamedEntries = NamedEntries::default(),
         file_arguments: String = "FILE".to_owned(),
         change_events: Option<ChangeEvents> = None
 }

@@ -109,6 +109,7 @@ pub(super) fn read(
         streaming: own.flag("slot.streaming"),
         waits_for_table: worker_settings.view("", &WORKER).flag("table.wait.enabled"),
         expects_existing_slot: own.configured("snapshot.existing.slot").is_some(),
+        named: super::named::read(settings, change_events.as_ref()),
         change_events,
         column_mismatch: super::ColumnMismatch::read(settings),
         file_arguments: "FILE".to_owned(),

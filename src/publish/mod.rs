@@ -38,6 +38,7 @@ mod table_findings;
 mod table_wait;
 mod timeline;
 mod timer;
+mod tombstones;
 mod wal_check;
 
 pub(crate) use attempt::producer_options;
@@ -47,3 +48,4 @@ pub(crate) use recovery::Recovered;
 pub(crate) use startup::combine_failures;
 pub(crate) use supervisor::{about, recover, run};
 pub(crate) use table_wait::register_table_wait;
+pub(crate) use tombstones::tombstone_warnings;

@@ -90,6 +90,9 @@ impl TableLog {
         for text in &findings.shared_topics {
             self.warn_once(LogCode::TablesShareTopic, text);
         }
+        for text in &findings.unskipped {
+            self.warn_once(LogCode::ReplicaIdentityNotFull, text);
+        }
         let kind = if connector.column_mismatch.fails {
             ConcernKind::GuardedColumn
         } else {

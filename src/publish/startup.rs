@@ -13,7 +13,7 @@ use super::incremental::upgrade_listing;
 use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
-use super::table_findings::verify_keys;
+use super::table_findings::verify_first_start;
 use super::table_wait;
 use super::wal_check;
 use crate::common::control::SlotPermit;
@@ -21,8 +21,8 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::HorizonSampler;
-use crate::config::OffsetStorage;
 use crate::config::internal::SourceConnector;
+use crate::config::{NamedEntry, OffsetStorage};
 use crate::observability::{Awaited, ConcernKind};
 use crate::offset::{
     Decision, Doubt, DriftCause, Horizon, Mode, OffsetStore, OwnTables, Policy, SlotFacts,
@@ -32,6 +32,7 @@ use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, probe_transport_at_start};
 use crate::source::{
     Catalog, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock, SlotState,
+    unmatched_entries,
 };
 use crate::start::slot_owner::OwnerWarning;
 use crate::start::{
@@ -176,6 +177,12 @@ pub(super) async fn prepare(
     let telemetry = &context.telemetry;
     let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
     slot_wait.stop_waiting();
+    if !learned.has_streamed {
+        let is_wanted = |entry: &NamedEntry| !(entry.may_be_old && learned.has_loaded_offset);
+        for text in unmatched_entries(&session, &following, is_wanted).await? {
+            context.table_log.warn_once(LogCode::NameUnmatched, &text);
+        }
+    }
     observed.owner_warnings.iter().for_each(OwnerWarning::log);
     if let Some(from) = &observed.inheritance.predecessor {
         if observed.inheritance.is_from_other_host() {
@@ -258,7 +265,7 @@ async fn preflight_and_open_store(
         let mut preflight = ownership::preflight(session, &context.worker, connector).await;
         // With a slot, an exit would delay the other tables, so such rows are poison instead.
         if preflight.as_ref().is_ok_and(|it| it.slot.is_none()) {
-            preflight = verify_keys(session, connector).await.and(preflight);
+            preflight = verify_first_start(session, connector).await.and(preflight);
         }
         if let Err(failures) = &mut preflight
             && let Some(failure) = Box::pin(switch_to_missing_publication(context, session)).await

@@ -1,14 +1,23 @@
 //! What is wrong with the records of the selected tables, as far as the catalog shows it.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
-use crate::records::{exposed_columns, incomplete_key, shared_topics};
+use crate::records::{
+    exposed_columns, incomplete_key, publishes_changes, shared_topics, verify_hidden,
+};
+use crate::source::catalog::Table;
 use crate::source::tables::ExposedColumn;
-use crate::source::{RuleNames, SelectedTables};
+use crate::source::{
+    Catalog, RuleNames, SelectedTables, UnqualifiedRules, full_identity_conflict,
+    instead_of_full_identity, with_planned_identities,
+};
+
+/// How many tables a warning names.
+const NAMED_TABLES: usize = 10;
 
 #[derive(Default)]
 pub(crate) struct TableFindings {
@@ -18,6 +27,10 @@ pub(crate) struct TableFindings {
     pub(crate) exposed_columns: Vec<ExposedColumn>,
     /// The warnings for tables whose change events share a topic by accident.
     pub(crate) shared_topics: Vec<String>,
+    /// The warnings for tables on which `skip.messages.without.change` has no effect.
+    pub(crate) unskipped: Vec<String>,
+    /// A rule exposes a column because it lacks the schema.
+    has_unqualified_rule: bool,
 }
 
 impl TableFindings {
@@ -32,6 +45,7 @@ impl TableFindings {
         }
         let selected = SelectedTables::read(session, connector).await?;
         let mut names = Vec::new();
+        let mut unqualified = UnqualifiedRules::default();
         for table in &selected.tables {
             let senders = selected.senders(table);
             // Partitions have the key of their root, and usually the same rules.
@@ -42,11 +56,15 @@ impl TableFindings {
                 if seen.insert(Vec::from_iter(
                     columns.map(|it| rule_names.rule(rules, &it.name)),
                 )) {
-                    let (relation, resolved) = selected.resolve(table, sender)?;
+                    let (relation, mut resolved) = selected.resolve(table, sender)?;
+                    let found = unqualified.find(session, connector, &relation, &resolved);
+                    resolved.unqualified_rules = found.await?;
                     let key =
                         (seen.len() == 1).then(|| incomplete_key(connector, &relation, &resolved));
                     findings.incomplete_keys.extend(key.flatten());
                     let exposed = exposed_columns(connector, &relation, &resolved);
+                    findings.has_unqualified_rule |=
+                        !exposed.is_empty() && !resolved.unqualified_rules.is_empty();
                     findings.exposed_columns.extend(exposed);
                 }
             }
@@ -60,24 +78,72 @@ impl TableFindings {
         if connector.change_events.is_some() {
             findings.shared_topics = shared_topics(connector, names.into_iter());
         }
+        findings.unskipped = unskipped(session, connector).await?;
         Ok(findings)
     }
 }
 
-/// A failure for each table with an incomplete key, or the one of a query.
-pub(super) async fn verify_keys(
+/// Only a full replica identity gives an update the old values, from which it could differ.
+async fn unskipped(session: &Session, connector: &SourceConnector) -> Result<Vec<String>, Failure> {
+    let options = connector.change_events.as_ref();
+    if !options.is_some_and(|it| it.skips_unchanged) || !connector.routing.update_events {
+        return Ok(Vec::new());
+    }
+    let catalog = Catalog::new(session);
+    let own = catalog.publication_of(connector).await?;
+    let publications = catalog.publications(None).await?;
+    let mut by_conflict = BTreeMap::<_, Vec<String>>::new();
+    for table in with_planned_identities(session, connector).await? {
+        let mut senders = table.selected_senders(&connector.tables, own.via_root);
+        senders.retain(|it| publishes_changes(connector, &it.name.0, &it.name.1));
+        let parts = senders.iter().flat_map(|it| it.published_as(false));
+        let lacking = Vec::from_iter(parts.filter(|it| it.identity != 'f').map(Table::label));
+        if !lacking.is_empty() {
+            let conflict = full_identity_conflict(&table, &own, &publications);
+            by_conflict.entry(conflict).or_default().extend(lacking);
+        }
+    }
+    let warning = |(conflict, mut tables): (Option<&str>, Vec<String>)| {
+        if tables.len() > NAMED_TABLES {
+            let more = tables.split_off(NAMED_TABLES).len();
+            tables.push(format!("and {more} more"));
+        }
+        let remedy = conflict.map_or_else(
+            || {
+                "set REPLICA IDENTITY FULL, which writes more WAL, or remove the property"
+                    .to_owned()
+            },
+            instead_of_full_identity,
+        );
+        format!(
+            "skip.messages.without.change skips no update of {}, because only a full replica identity has \
+             the old values; {remedy}",
+            tables.join(", ")
+        )
+    };
+    Ok(by_conflict.into_iter().map(warning).collect())
+}
+
+/// For a start without a slot: a failure for each table with an incomplete key and for rules without their schema, or
+/// the one of a query.
+pub(super) async fn verify_first_start(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<(), Vec<Failure>> {
-    if connector.change_events.is_none() {
+    if connector.change_events.is_none() && !connector.column_mismatch.fails {
         return Ok(());
     }
     let findings = TableFindings::read(session, connector).await;
-    match findings.map_err(|failure| vec![failure])?.incomplete_keys {
-        problems if problems.is_empty() => Ok(()),
-        problems => Err(problems
-            .into_iter()
-            .map(|text| Failure::config(text).coded(LogCode::KeyIncomplete))
-            .collect()),
+    let findings = findings.map_err(|failure| vec![failure])?;
+    let keys = findings.incomplete_keys.into_iter();
+    let mut failures =
+        Vec::from_iter(keys.map(|text| Failure::config(text).coded(LogCode::KeyIncomplete)));
+    if findings.has_unqualified_rule {
+        failures.extend(verify_hidden(connector, &findings.exposed_columns).err());
+    }
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(failures)
     }
 }

@@ -25,14 +25,18 @@ pub(crate) fn exposed_columns(
 ) -> Vec<ExposedColumn> {
     let ResolvedTable { facts, rules, .. } = resolved;
     let is_hidden = |rule: &ColumnRule| rule.hidden_as.is_some() || rule.truncate.is_some();
-    let mut exposed = Vec::new();
-    if !rules.iter().any(is_hidden) {
-        return exposed;
+    if !rules.iter().any(is_hidden) && resolved.unqualified_rules.is_empty() {
+        return Vec::new();
     }
     let routing = route_table(connector, &relation.schema, &relation.table);
     if matches!(routing, TableRouting::Filtered | TableRouting::Unrouted(_)) {
-        return exposed;
+        return Vec::new();
     }
+    let unqualified = resolved.unqualified_rules.iter();
+    let mut exposed = Vec::from_iter(unqualified.map(|rule| ExposedColumn {
+        path: rule.path.clone(),
+        text: rule.text(),
+    }));
     // The key of an outbox event is a column of the value, to which the rules apply.
     let options = connector.change_events.as_ref();
     let options = options.filter(|_| matches!(routing, TableRouting::ChangeEvents(_)));

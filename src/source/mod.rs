@@ -20,6 +20,7 @@ mod holder;
 pub(crate) mod incremental;
 mod lock;
 mod messages;
+mod named;
 mod outbox_rows;
 mod outboxes;
 mod ownership;
@@ -62,6 +63,7 @@ pub(crate) use coverage::Coverage;
 pub(crate) use existing_rows::may_have_rows;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub use lock::SetupLock;
+pub(crate) use named::{UnqualifiedRules, include_list_warning, unmatched_entries};
 pub(crate) use outbox_rows::{
     BlockRange, CleanupSigns, ComparedTable, Condition, FoundRow, KeyNumbers, OutboxReader,
     RowColumns, RowDetails, RowEvent, RowFilters, RowId, RowPlace, Selection, TableActivity,

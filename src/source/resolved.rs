@@ -6,6 +6,7 @@
 //! has passed those changes.
 
 use super::catalog::{Catalog, Description, Hints, Publication, Table, TableName, text_type};
+use super::named::{UnqualifiedRule, UnqualifiedRules};
 use super::row::{PgTypeKind, Relation, TableFacts};
 use super::stream_facts::StreamFacts;
 use crate::common::error::Failure;
@@ -33,6 +34,8 @@ pub(crate) struct ResolvedTable {
     pub(crate) root: Option<u32>,
     /// The table or its key is gone, and neither the WAL nor another table says what the key was.
     pub(crate) is_key_unknown: bool,
+    /// The rules that miss one of its columns for lack of the schema. Finding them needs a session.
+    pub(crate) unqualified_rules: Vec<UnqualifiedRule>,
 }
 
 /// A generated column that the relation lacks.
@@ -127,7 +130,9 @@ impl ResolvedTable {
             None => Self::for_snapshot(connector, relation, description, &names),
         };
         table.root = topmost;
-        Ok(table)
+        table
+            .with_unqualified_rules(session, connector, relation)
+            .await
     }
 
     /// For the relation of a snapshot, whose `names` are known.
@@ -141,7 +146,21 @@ impl ResolvedTable {
         let hints = Hints::default();
         let catalog = Catalog::new(session);
         let description = catalog.description(relation, options, &hints).await?;
-        Ok(Self::for_snapshot(connector, relation, description, names))
+        let table = Self::for_snapshot(connector, relation, description, names);
+        table
+            .with_unqualified_rules(session, connector, relation)
+            .await
+    }
+
+    async fn with_unqualified_rules(
+        mut self,
+        session: &Session,
+        connector: &SourceConnector,
+        relation: &Relation,
+    ) -> Result<Self, Failure> {
+        let mut rules = UnqualifiedRules::default();
+        self.unqualified_rules = rules.find(session, connector, relation, &self).await?;
+        Ok(self)
     }
 
     pub(crate) fn new(
@@ -159,6 +178,7 @@ impl ResolvedTable {
             rule_names: names.names.clone(),
             root: None,
             is_key_unknown: false,
+            unqualified_rules: Vec::new(),
         }
     }
 

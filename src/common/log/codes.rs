@@ -220,6 +220,10 @@ log_codes! {
     RowsChangedWithoutEvents = "rows_changed_without_events", "alerts.md#walposttopicsmaydiffer";
     /// Outbox rows may have been deleted before their table was published.
     RowsDeletedBeforePublication = "rows_deleted_before_publication", "outbox.md#a-table-that-is-created-later";
+    /// An entry of a property matches no schema, table or column.
+    NameUnmatched = "name_unmatched", "check.md#names-without-a-match";
+    /// `skip.messages.without.change` has no effect on a table.
+    ReplicaIdentityNotFull = "replica_identity_not_full", "change-events-tables.md#replica-identity";
     /// A column that the configuration names is absent or unusable.
     ColumnMissing = "column_missing", "table-changes.md#rename-or-drop-a-column";
     /// A column is left out of the records, because of its type or because it is generated.
@@ -262,6 +266,8 @@ log_codes! {
     ToastValueOmitted = "toast_value_omitted", "change-events-records.md#unchanged-toast-values";
     /// JSON expansion has dropped or altered a value.
     JsonExpansionLossy = "json_expansion_lossy", "routing.md#json-expansion";
+    /// An event lacks the member that its payload is computed from, and becomes a tombstone.
+    PayloadMemberMissing = "payload_member_missing", "computed-columns.md#nulls-and-poison-events";
     /// A member of the headers column is dropped, because the header exists already.
     HeaderConflict = "header_conflict", "routing.md#headers-from-a-json-column";
     /// Kafka has deleted pending dead-letter records.

@@ -10,6 +10,7 @@ mod consumer;
 mod framework;
 mod kafka;
 mod librdkafka;
+pub(super) mod naming;
 mod own;
 mod reconcile;
 mod reference;

@@ -7,7 +7,7 @@ use super::{
     ColumnRules, Converters, Database, Delivery, ErrorPolicy, Host, NameFilter, RecordTime,
     Renamed, TableFilter, Transform, TransformKind, ValueOptions,
 };
-use crate::config::{ChangeEvents, ColumnMismatch, RecoveryOptions, SnapshotMethod};
+use crate::config::{ChangeEvents, ColumnMismatch, NamedEntries, RecoveryOptions, SnapshotMethod};
 
 /// From one slot of one database to Kafka.
 #[derive(Debug, Clone)]
@@ -62,6 +62,8 @@ pub(crate) struct SourceConnector {
     pub(crate) change_events: Option<ChangeEvents>,
     /// `column.rule.mismatch.*`.
     pub(crate) column_mismatch: ColumnMismatch,
+    /// The schemas, tables and columns that its properties name.
+    pub(crate) named: NamedEntries,
 }
 
 /// Where settings came from that matter when walpost takes over from Debezium.

@@ -48,6 +48,8 @@ pub(crate) enum ConcernKind {
     DeletedBeforePublication,
     /// The offset store no longer has the offset that the running connector has read or stored.
     LostOffset,
+    /// An event has become a tombstone, because it lacks the member that its payload is computed from.
+    UnintendedTombstone,
 }
 
 impl ConcernKind {
@@ -79,6 +81,7 @@ impl ConcernKind {
             Self::AwaitedTable => LogCode::TableMissing,
             Self::DeletedBeforePublication => LogCode::RowsDeletedBeforePublication,
             Self::LostOffset => LogCode::OffsetLost,
+            Self::UnintendedTombstone => LogCode::PayloadMemberMissing,
         }
     }
 }

@@ -24,7 +24,8 @@ use crate::records::{route_table, verify_hidden};
 use crate::source::{
     Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot,
-    check_snapshot_and_partitions, find_table_wait, follow_outboxes,
+    check_snapshot_and_partitions, find_table_wait, follow_outboxes, include_list_warning,
+    unmatched_entries,
 };
 use crate::start::{Gatherer, Purpose, Request, Start, StartupFacts, Step, plan_with_probes};
 use broker::{check_transaction_timeout, topic_creation_warning};
@@ -243,6 +244,22 @@ fn check_hidden_columns(
     }
 }
 
+async fn check_names(session: &Session, connector: &SourceConnector, checks: &mut Checks) {
+    match unmatched_entries(session, connector, |_| true).await {
+        Ok(warnings) => {
+            for text in warnings {
+                checks.warn(Subject::DatabaseObjects, text);
+            }
+        }
+        Err(failure) => checks.add(
+            Subject::DatabaseObjects,
+            Outcome::NotChecked(failure.to_string()),
+        ),
+    }
+    let warning = include_list_warning(session, connector).await;
+    checks.warn_if_found(Subject::Records, warning);
+}
+
 /// Checks the tables, the publication, and walpost's own topics.
 async fn check_objects(
     worker: &Worker,
@@ -255,6 +272,7 @@ async fn check_objects(
     for outcome in Preflight::outcomes(session, connector, route_table, earlier).await {
         checks.add(Subject::DatabaseObjects, outcome);
     }
+    check_names(session, connector, checks).await;
     match TableFindings::read(session, connector).await {
         Ok(findings) => {
             for text in &findings.incomplete_keys {
@@ -262,6 +280,9 @@ async fn check_objects(
                 checks.add(Subject::DatabaseObjects, Outcome::Failed(failure));
             }
             check_hidden_columns(connector, &findings, checks);
+            for text in findings.unskipped {
+                checks.warn(Subject::Records, text);
+            }
             for text in findings.shared_topics {
                 checks.warn(Subject::Topics, text);
             }

@@ -35,6 +35,7 @@ use super::observers::EventObserver;
 use super::progress::BatchCommits;
 use super::publication::TableLog;
 use super::timer::Timer;
+use super::tombstones::TombstoneReporter;
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record, wall_clock_ms};
@@ -114,6 +115,7 @@ pub(super) struct Pipeline {
     ownership: Ownership,
     table_log: TableLog,
     drop_reporter: DropReporter,
+    tombstones: TombstoneReporter,
     poison: PoisonHandler,
     pub(super) hidden: HiddenColumns,
     held: Option<HeldRecord>,
@@ -169,6 +171,7 @@ impl Pipeline {
             ownership: context.ownership.clone(),
             table_log: context.table_log.clone(),
             drop_reporter: DropReporter::new(context),
+            tombstones: TombstoneReporter::new(context),
             poison: PoisonHandler::new(context, &learned.plan),
             hidden: HiddenColumns::new(context),
             held: None,
@@ -309,6 +312,7 @@ impl Pipeline {
                 Err(Failure::poison(reason.clone()))
             };
         }
+        self.tombstones.on_record(item, &record);
         self.sender.renew_if_late(&mut record, origin, now);
         let topic = pending
             .is_none()

@@ -15,6 +15,7 @@ use super::catalog::{Catalog, Publication, Table};
 use super::change_events::publication::members;
 use super::coverage::{Coverage, PublicationChange};
 use super::messages::check_messages;
+use super::named::unmatched_entries;
 use super::outboxes::OutboxTable;
 use super::publication::{may_be_empty, wait_advice};
 use super::replication::{Foreign, Replication};
@@ -26,8 +27,8 @@ use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::losses::{OF_DROPPED_SLOT, OF_NO_SNAPSHOT};
-use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
+use crate::config::{NamedEntry, SnapshotMode};
 use crate::postgres::{ServerIdentity, Session, number};
 pub(crate) use columns::{RouteTable, TableRouter, TableRouting};
 
@@ -574,8 +575,21 @@ impl<'a> Check<'a> {
             format!("these look like an outbox: {}", found.join(", "))
         };
         let database = &self.connector.database.dbname;
-        let unmatched =
+        let mut unmatched =
             format!("no table of database {database:?} matches table.include.list; {hint}");
+        // Such a start ends before it warns of any entry.
+        if !needless && !self.has_backlog && !self.connector.waits_for_table {
+            let selects = |entry: &NamedEntry| {
+                matches!(
+                    &*entry.property,
+                    "schema.include.list" | "table.include.list"
+                )
+            };
+            let entries = unmatched_entries(self.session, self.connector, selects).await?;
+            for text in entries.iter().take(20) {
+                unmatched.push_str(&format!("; {text}"));
+            }
+        }
         let text = unpublishable.unwrap_or_else(|| {
             if self.connector.change_events.is_some() && may_be_empty(self.connector) {
                 format!("database {database:?} has no selected table yet")

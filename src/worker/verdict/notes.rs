@@ -223,6 +223,11 @@ fn concern(concern: &Concern) -> ProblemNote {
             "If Kafka has lost records too, start once with snapshot.mode=always to publish the remaining \
              rows again. Otherwise clear this with “walpost verify --dismiss”.",
         ),
+        ConcernKind::UnintendedTombstone => (
+            "An event was published as a tombstone",
+            "Correct the template or the application, and publish such events again. A restart of the \
+             connector clears this.",
+        ),
         ConcernKind::UnknownTable => (
             "Changes of an unknown table were skipped",
             "If it was a partition, its changes are missing. A restart of the connector clears this.",

@@ -211,7 +211,8 @@ fn its_consumer_receives_every_message_unchanged_across_a_cut_over_from_the_forw
     skip_snapshot(&file(&scene));
     writer.service.signal(Signal::CONT);
 
-    let mut walpost = start(&scene);
+    // Watermill writes null for the payload of an empty message.
+    let mut walpost = start(&scene).allowing_codes(&["payload_member_missing"]);
     writer.wait_for_more();
     receiver.wait_for_message(writer.messages().last().unwrap(), Sender::Forwarder);
     forwarder.stop();

@@ -231,6 +231,8 @@ fn a_repair_without_an_offset_is_rejected_while_a_rule_matches_nothing() {
         .set("table.include.list", "public.users,public.people")
         .set("column.exclude.list", "public.users.secret");
     scene.sql("create table users (id int primary key, secret text); insert into users values (1, 'hidden')");
+    let start =
+        |worker: &Worker, file: &Connector| start(worker, file).allowing_codes(&["name_unmatched"]);
     stop(&mut scene, start(&worker, &file));
     scene.sql("alter table users rename to people");
     run_files(&["offsets", "reset"], &worker, &[&file]).expect(0);

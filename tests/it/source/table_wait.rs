@@ -108,7 +108,7 @@ fn migrations_may_build_the_tables_in_steps() {
     let pauses = Pauses::new();
     let busy = pauses.at("table_wait_lock_busy");
     let mut walpost = pauses.start(&worker, &[&connector]);
-    walpost.allow_codes(&["table_missing", "table_used_during_wait"]);
+    walpost.allow_codes(&["table_missing", "table_used_during_wait", "name_unmatched"]);
     busy.release();
     scene.sql(&format!("select pg_advisory_unlock{lock}"));
     wait_verdict(&mut walpost, "attention", "no usable replica identity");
@@ -338,7 +338,8 @@ fn a_restart_delivers_the_backlog_of_a_dropped_table_and_waits_for_the_new_one()
         .expect(0)
         .says(&["would wait for a table"]);
 
-    let mut walpost = start(&worker, &connector).allowing_codes(&["table_published_late"]);
+    let mut walpost =
+        start(&worker, &connector).allowing_codes(&["table_published_late", "name_unmatched"]);
     wait_verdict(&mut walpost, "attention", "the slot is kept");
     assert_eq!(numbers(tail.at_least(1)), [1]);
     let status = walpost.get(&format!("/connectors/{}/status", scene.name));

@@ -93,7 +93,8 @@ fn an_outbox_without_a_table_is_emitted_into_the_log() {
             "transforms.decode.type",
             "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent",
         );
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing_codes(&["name_unmatched"]);
     walpost.wait_ready();
     scene.sql("begin; select walpost_emit('order', '1', 'T', '{\"n\": 1}'); rollback");
     scene.sql("select walpost_emit('order', '2', 'T', '{\"n\": 2}')");

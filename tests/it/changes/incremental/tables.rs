@@ -140,7 +140,7 @@ fn a_late_or_newly_selected_table_is_read_once_and_a_table_that_was_always_strea
     ));
     let first = (connector(&scene).without("publication.autocreate.mode"))
         .set("table.include.list", "public.orders,public.new.*");
-    let mut walpost = start(&scene, &first);
+    let mut walpost = start(&scene, &first).allowing_codes(&["name_unmatched"]);
     scene.sql(
         "create table new (id int primary key); insert into new values (1);
          create table old_name (id int primary key); insert into old_name values (1)",

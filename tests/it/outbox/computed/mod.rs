@@ -96,3 +96,44 @@ fn a_start_rejects_the_columns_that_a_template_cannot_read() {
             "rename the computed column",
         ]);
 }
+
+#[test]
+fn a_payload_without_its_member_is_a_tombstone_that_asks_for_attention_unless_it_is_meant() {
+    const MEANT: &str = "route.tombstone.on.empty.payload";
+    for is_meant in [false, true] {
+        let mut scene = Scene::bare("tombstone", Postgres::shared(), Kafka::shared());
+        scene.sql(
+            "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload jsonb)",
+        );
+        let worker = scene.worker();
+        let connector = scene
+            .connector()
+            .router("computed.json.v", "${payload.data}")
+            .router(PAYLOAD, "v")
+            .router(MEANT, &is_meant.to_string());
+        let checked = run_files(&["check"], &worker, &[&connector]).expect(0);
+        assert_eq!(checked.warnings().contains(MEANT), !is_meant);
+
+        let mut walpost = Walpost::start(&worker, &[&connector]);
+        walpost.wait_streaming();
+        scene.sql(
+            r#"insert into outbox values (1, 'order', 'k', '{"data":1}'), (2, 'order', 'k', '{}'),
+               (3, 'order', 'k', '{}')"#,
+        );
+        let mut tail = scene.tail("order");
+        let values = Vec::from_iter(tail.exactly(3).iter().map(|it| it.value.as_deref()));
+        assert_eq!(values, [Some(&b"1"[..]), None, None]);
+        let status = walpost.get("/status").body;
+        assert_eq!(
+            status.contains("published as a tombstone"),
+            !is_meant,
+            "{status}"
+        );
+        if !is_meant {
+            walpost.allow_codes(&["payload_member_missing"]);
+            walpost.wait_complaint(&["event 2 of public.outbox", MEANT]);
+            assert_eq!(walpost.complaints().len(), 1);
+        }
+        walpost.stop();
+    }
+}
