@@ -15,6 +15,7 @@ pub(crate) mod load;
 pub(crate) mod locate;
 pub(crate) mod named_keys;
 mod newer_records;
+mod offset_change;
 pub(crate) mod offsets;
 pub(crate) mod recover;
 pub(crate) mod resend;

@@ -5,21 +5,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tracing::info;
 
-use super::skipped::SkipCheck;
+use super::offset_change::OffsetChange;
 use crate::common::error::Failure;
-use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::{Connector, SourceConnector};
-use crate::offset::{
-    Doubt, DriftCause, Mode, OffsetStore, OtherOffset, Ownership, SnapshotState, StoredOffset,
-};
+use crate::offset::{Mode, OffsetStore, OtherOffset, SnapshotState, StoredOffset};
 use crate::postgres::{ServerIdentity, Session};
-use crate::producer::{BatchSize, Producer};
-use crate::publish::producer_options;
 use crate::sink;
-use crate::source::{ReplicationSlot, Server, SlotState, may_have_rows};
-use crate::start::{Inheritance, identity, slot_owner};
+use crate::source::{ReplicationSlot, Server, SlotState};
 
 const KAFKA_TOPIC: &str = "kafka_topic";
 const KAFKA_PARTITION: &str = "kafka_partition";
@@ -115,10 +109,9 @@ async fn alter_source(
             // `put` rejects an invalid offset.
             let snapshot =
                 StoredOffset::decode(&offset).map_or(SnapshotState::None, |it| it.snapshot);
-            let (mut store, check, _) = store_to_overwrite(worker, source, snapshot).await?;
-            store.put(offset).await?;
-            check.warn(source, &mut store).await;
-            Ok(())
+            let (mut change, _) = OffsetChange::begin_overwrite(worker, source, snapshot).await?;
+            change.store.put(offset).await?;
+            change.finish(source).await
         }
         Some(None) => reset_source(worker, source, false).await,
         None => Ok(()),
@@ -139,10 +132,9 @@ async fn reset_source(
     source: &SourceConnector,
     all_prefixes: bool,
 ) -> Result<(), Failure> {
-    let (mut store, check) = free_store(worker, source, "reset").await?;
-    reset_store(worker, source, &mut store, all_prefixes).await?;
-    check.warn(source, &mut store).await;
-    Ok(())
+    let mut change = OffsetChange::begin(worker, source, "reset").await?;
+    reset_store(worker, source, &mut change.store, all_prefixes).await?;
+    change.finish(source).await
 }
 
 pub(crate) async fn source_progress(
@@ -167,11 +159,12 @@ pub(crate) async fn set_lsn(
     source: &SourceConnector,
     lsn: Lsn,
 ) -> Result<StoredLsn, Failure> {
-    let (mut store, check, previous) =
-        store_to_overwrite(worker, source, SnapshotState::None).await?;
-    store.set(lsn).await?;
-    check.warn(source, &mut store).await;
-    Ok(StoredLsn::new(&store, previous))
+    let (mut change, previous) =
+        OffsetChange::begin_overwrite(worker, source, SnapshotState::None).await?;
+    change.store.set(lsn).await?;
+    let previous = StoredLsn::new(&change.store, previous);
+    change.finish(source).await?;
+    Ok(previous)
 }
 
 /// Deletes the stored LSN and returns it.
@@ -179,11 +172,12 @@ pub(crate) async fn delete_lsn(
     worker: &Worker,
     source: &SourceConnector,
 ) -> Result<StoredLsn, Failure> {
-    let (mut store, check) = free_store(worker, source, "reset").await?;
-    let previous = store.load_even_if_invalid().await?;
-    reset_store(worker, source, &mut store, false).await?;
-    check.warn(source, &mut store).await;
-    Ok(StoredLsn::new(&store, previous))
+    let mut change = OffsetChange::begin(worker, source, "reset").await?;
+    let previous = change.store.load_even_if_invalid().await?;
+    reset_store(worker, source, &mut change.store, false).await?;
+    let previous = StoredLsn::new(&change.store, previous);
+    change.finish(source).await?;
+    Ok(previous)
 }
 
 /// Takes the slot from its retired owner `from`, by deleting every other offset that names the slot. Those of
@@ -193,7 +187,9 @@ pub(crate) async fn adopt_slot(
     source: &SourceConnector,
     from: &str,
 ) -> Result<Vec<String>, Failure> {
-    let (mut store, _) = free_store(worker, source, "adopt").await?;
+    let OffsetChange {
+        mut store, lock, ..
+    } = OffsetChange::begin(worker, source, "adopt").await?;
     store.load_others().await?;
     let mut owners = store.others_of_slot();
     // A connector of another host may be running on a copy of this server.
@@ -212,6 +208,7 @@ pub(crate) async fn adopt_slot(
         delete_other(worker, source, owner).await?;
         names.push(owner.connector.clone());
     }
+    lock.release().await?;
     Ok(names)
 }
 
@@ -248,71 +245,6 @@ async fn delete_other(
 
 pub(crate) fn no_offsets(connector: &Connector) -> Failure {
     Failure::config(format!("{} has no offsets", connector.name()))
-}
-
-/// A new offset must keep the table oids of the one it replaces. It does not show that Kafka has the
-/// existing rows, so a snapshot that was owed becomes a doubt.
-async fn store_to_overwrite(
-    worker: &Worker,
-    source: &SourceConnector,
-    new_state: SnapshotState,
-) -> Result<(OffsetStore, SkipCheck, Option<StoredOffset>), Failure> {
-    let (mut store, check) = free_store(worker, source, "set").await?;
-    let mut previous = store.load_even_if_invalid().await?;
-    store.verify_loaded_mode()?;
-    let mut inheritance = Inheritance::default();
-    // Once the connector has an offset, no start looks for the slot's owner.
-    if previous.is_none() && !store.others_of_slot().is_empty() {
-        let session = Session::open(&source.database, "offsets").await?;
-        slot_owner::read_and_verify(worker, source, &session).await?;
-        let server = Server::new(&session).identify(&source.database).await?;
-        let slot = ReplicationSlot::of(&session, source).state().await?;
-        let slot = slot.as_ref();
-        inheritance =
-            Inheritance::load(&session, source, &mut store, &mut previous, slot, &server).await?;
-    }
-    store.recall(Ownership::default(), previous.as_ref());
-    let doubt = match (previous.as_ref().map(|it| it.snapshot), new_state) {
-        // The new offset still owes the snapshot.
-        (_, SnapshotState::Unfinished) => None,
-        (Some(SnapshotState::Unfinished), _) => Some(Doubt::OffsetSet),
-        _ => inheritance.doubt_if_replaced(source),
-    };
-    if let Some(doubt) = doubt {
-        let session = Session::open(&source.database, "offsets").await?;
-        if Box::pin(may_have_rows(&session, source)).await? {
-            store.drift().raise(DriftCause::Doubt(doubt));
-        }
-    }
-    Ok((store, check, previous))
-}
-
-/// The store of a connector that is not running: a running one would overwrite the change.
-async fn free_store(
-    worker: &Worker,
-    connector: &SourceConnector,
-    verb: &str,
-) -> Result<(OffsetStore, SkipCheck), Failure> {
-    let session = Session::open(&connector.database, "offsets").await?;
-    let server = Server::new(&session).identify(&connector.database).await?;
-    let slot = ReplicationSlot::of(&session, connector).state().await?;
-    if let Some(pid) = slot.as_ref().and_then(|slot| slot.active_pid) {
-        return Err(Failure::config(format!(
-            "{verb} the stored offset of {:?}: slot {:?} is in use by server process {pid}; \
-             stop the connector first",
-            connector.name, connector.slot.name
-        ))
-        .coded(LogCode::SlotInUse));
-    }
-    let mut store = OffsetStore::open_or_create(worker, connector).await?;
-    store.identify(identity(connector, &server));
-    if connector.delivery.exactly_once.is_some() {
-        // A frozen process could otherwise commit an older offset afterwards.
-        let options = producer_options(worker, connector, BatchSize::default());
-        Producer::open(&options)?.fence().await?;
-    }
-    let check = SkipCheck::before(&session, connector, &mut store, slot, server).await;
-    Ok((store, check))
 }
 
 impl StoredLsn {

@@ -1,0 +1,133 @@
+//! An operator's change of a source's offset, during which the connector must not run or start.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::skipped::SkipCheck;
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::config::Worker;
+use crate::config::internal::SourceConnector;
+use crate::offset::{Doubt, DriftCause, OffsetStore, Ownership, SnapshotState, StoredOffset};
+use crate::postgres::Session;
+use crate::producer::{BatchSize, Producer};
+use crate::publish::producer_options;
+use crate::source::{ReplicationSlot, Server, SetupLock, SlotState, may_have_rows};
+use crate::start::{Inheritance, identity, slot_owner};
+
+/// The session of a connector that has just stopped may keep the setup lock for a moment.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The store of a connector that is not running: a running one would overwrite the change.
+pub(super) struct OffsetChange {
+    pub(super) store: OffsetStore,
+    /// A start, a recovery and other changes wait for this lock.
+    pub(super) lock: SetupLock,
+    check: SkipCheck,
+}
+
+impl OffsetChange {
+    /// `verb` names the change in errors.
+    pub(super) async fn begin(
+        worker: &Worker,
+        connector: &SourceConnector,
+        verb: &str,
+    ) -> Result<Self, Failure> {
+        let session = Session::open(&connector.database, "offsets").await?;
+        let (lock, slot) = lock_free_slot(&session, connector, verb).await?;
+        let server = Server::new(&session).identify(&connector.database).await?;
+        let mut store = OffsetStore::open_or_create(worker, connector).await?;
+        store.identify(identity(connector, &server));
+        if connector.delivery.exactly_once.is_some() {
+            // A frozen process could otherwise commit an older offset afterwards.
+            let options = producer_options(worker, connector, BatchSize::default());
+            Producer::open(&options)?.fence().await?;
+        }
+        let check = SkipCheck::before(&session, connector, &mut store, slot, server).await;
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("offset_change_locked").await;
+        lock.check().await?;
+        Ok(Self { store, lock, check })
+    }
+
+    /// Also returns the previous offset.
+    ///
+    /// A new offset must keep the table oids of the one it replaces. It does not show that Kafka has the
+    /// existing rows, so a snapshot that was owed becomes a doubt.
+    pub(super) async fn begin_overwrite(
+        worker: &Worker,
+        source: &SourceConnector,
+        new_state: SnapshotState,
+    ) -> Result<(Self, Option<StoredOffset>), Failure> {
+        let mut change = Self::begin(worker, source, "set").await?;
+        let store = &mut change.store;
+        let mut previous = store.load_even_if_invalid().await?;
+        store.verify_loaded_mode()?;
+        let mut inheritance = Inheritance::default();
+        // Once the connector has an offset, no start looks for the slot's owner.
+        if previous.is_none() && !store.others_of_slot().is_empty() {
+            let session = Session::open(&source.database, "offsets").await?;
+            slot_owner::read_and_verify(worker, source, &session).await?;
+            let server = Server::new(&session).identify(&source.database).await?;
+            let slot = ReplicationSlot::of(&session, source).state().await?;
+            let slot = slot.as_ref();
+            inheritance =
+                Inheritance::load(&session, source, store, &mut previous, slot, &server).await?;
+        }
+        store.recall(Ownership::default(), previous.as_ref());
+        let doubt = match (previous.as_ref().map(|it| it.snapshot), new_state) {
+            // The new offset still owes the snapshot.
+            (_, SnapshotState::Unfinished) => None,
+            (Some(SnapshotState::Unfinished), _) => Some(Doubt::OffsetSet),
+            _ => inheritance.doubt_if_replaced(source),
+        };
+        if let Some(doubt) = doubt {
+            let session = Session::open(&source.database, "offsets").await?;
+            if Box::pin(may_have_rows(&session, source)).await? {
+                store.drift().raise(DriftCause::Doubt(doubt));
+            }
+        }
+        Ok((change, previous))
+    }
+
+    /// Warns if the change skips events, and lets the connector start. Fails if the lock was lost,
+    /// because a start may then have read the previous offset.
+    pub(super) async fn finish(mut self, source: &SourceConnector) -> Result<(), Failure> {
+        self.check.warn(source, &mut self.store).await;
+        self.lock.release().await
+    }
+}
+
+/// Takes the setup lock, and returns the state of the slot under it. The slot is inactive during a
+/// snapshot or a recovery, so only the lock shows those.
+async fn lock_free_slot(
+    session: &Session,
+    connector: &SourceConnector,
+    verb: &str,
+) -> Result<(SetupLock, Option<SlotState>), Failure> {
+    let name = &connector.slot.name;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    let obstacle = loop {
+        let lock = SetupLock::try_acquire(session, name).await?;
+        let slot = ReplicationSlot::of(session, connector).state().await?;
+        if let Some(pid) = slot.as_ref().and_then(|slot| slot.active_pid) {
+            break format!("is in use by server process {pid}; stop the connector first");
+        }
+        if let Some(lock) = lock {
+            return Ok((lock, slot));
+        }
+        if Instant::now() >= deadline {
+            break "is in use by a start, a snapshot, a recovery or another command, which holds its \
+                   setup lock; stop the connector first, or wait for the command"
+                .to_owned();
+        }
+        sleep(LOCK_POLL_INTERVAL).await;
+    };
+    Err(Failure::config(format!(
+        "{verb} the stored offset of {:?}: slot {name:?} {obstacle}",
+        connector.name
+    ))
+    .coded(LogCode::SlotInUse))
+}
