@@ -121,7 +121,12 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
 
 fn backlog_outcome(backlog: &Backlog, source: &SourceConnector) -> Outcome {
     let events = backlog.events;
+    if let Some(stop) = &backlog.stop {
+        let text = format!("the connector would stop at an event: {stop}");
+        return Outcome::Failed(Failure::new(stop.class(), text).coded_like(stop));
+    }
     match backlog.describe_poison(source) {
+        Some(text) if !source.errors.tolerate => Outcome::Failed(Failure::poison(text)),
         Some(text) if source.errors.letters_in_use().is_some() => {
             match &backlog.dead_letter_warning {
                 Some(warning) => Outcome::Warning(format!("{text}, but {warning}")),

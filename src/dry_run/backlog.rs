@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::rows::Rows;
 use super::{Prediction, Router, poison_reason};
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::Record;
 use crate::config::Worker;
@@ -50,6 +51,8 @@ pub(crate) struct Backlog {
     poison_bytes: usize,
     /// Why the dead-letter topic may reject a poison event.
     pub(crate) dead_letter_warning: Option<String>,
+    /// What would stop the connector at an event, whatever `errors.tolerance` is.
+    pub(crate) stop: Option<Failure>,
     pub(crate) topics: BTreeSet<String>,
     /// Those of the wanted ids that the connector would reach.
     pub(crate) reached: BTreeSet<String>,
@@ -123,9 +126,17 @@ impl Backlog {
             }
         };
         let read = tokio::time::timeout(TIME_LIMIT, reading).await;
-        read.unwrap_or(Ok(()))?;
+        match read.unwrap_or(Ok(())) {
+            // Postgres cannot send the event, so no tolerance gets past it.
+            Err(failure)
+                if failure.class() == Class::Poison || failure.code() == LogCode::RowUnreadable =>
+            {
+                scan.found.stop = Some(failure);
+            }
+            other => other?,
+        }
         if let (Some(letters), Some(_)) = (connector.errors.letters_in_use(), &scan.found.poison) {
-            scan.found.dead_letter_warning = scan.dead_letter_warning(&letters.topic).await;
+            scan.check_dead_letter_size(&letters.topic).await;
         }
         Ok(scan.found)
     }
@@ -236,7 +247,6 @@ impl Scan {
             match stream.next_with_details() {
                 Ok(Some((event, details))) => self.route(event, &details).await?,
                 Ok(None) => stream.fill(Duration::from_millis(100)).await?,
-                // Postgres cannot send the event, so no tolerance gets past it.
                 Err(failure) if failure.class() == Class::Poison && !self.tolerates => {
                     self.add_poison(failure.event().map(str::to_owned), failure.to_string());
                 }
@@ -249,7 +259,7 @@ impl Scan {
     }
 
     fn has_stopped(&self) -> bool {
-        self.found.poison.is_some() && !self.tolerates
+        self.found.stop.is_some() || (self.found.poison.is_some() && !self.tolerates)
     }
 
     fn add_poison(&mut self, id: Option<String>, reason: String) {
@@ -258,7 +268,15 @@ impl Scan {
 
     async fn route(&mut self, event: Event<'_>, details: &Details<'_>) -> Result<(), Failure> {
         let bytes = size(&event);
-        for prediction in self.router.route(event, details).await? {
+        let predictions = match self.router.route(event, details).await {
+            Ok(predictions) => predictions,
+            Err(failure) if failure.class() == Class::Config => {
+                self.found.stop.get_or_insert(failure);
+                return Ok(());
+            }
+            Err(failure) => return Err(failure),
+        };
+        for prediction in predictions {
             let (id, poison) = match prediction {
                 Prediction::Publish(mut record, origin, _) => {
                     // The connector renews a commit time that is too old for the topic.
@@ -297,18 +315,29 @@ impl Scan {
     }
 
     /// A topic that walpost creates has room for large records; one that was created by hand may not.
-    async fn dead_letter_warning(&mut self, topic: &str) -> Option<String> {
+    async fn check_dead_letter_size(&mut self, topic: &str) {
+        let Some(limit) = self.size_limit(topic).await else {
+            return;
+        };
+        let bytes = self.found.poison_bytes;
+        let sizes = format!("max.message.bytes={limit}, and a poison event has {bytes} bytes");
+        if bytes > limit && !self.limits.compresses() {
+            self.found.stop.get_or_insert(Failure::poison(format!(
+                "the dead-letter topic {topic:?} has {sizes}; raise max.message.bytes"
+            )));
+        } else if 2 * bytes + 2048 > limit {
+            // A dead-letter record escapes the row, and adds the cause.
+            self.found.dead_letter_warning = Some(format!(
+                "that topic has {sizes}; the connector stops if its dead-letter record does not fit, so \
+                 raise max.message.bytes"
+            ));
+        }
+    }
+
+    async fn size_limit(&mut self, topic: &str) -> Option<usize> {
         self.leaders.get(topic)?;
         let settings = self.inspector.topic_settings(topic).await.ok()?;
-        let limit = settings.max_message_bytes?;
-        let bytes = self.found.poison_bytes;
-        // A dead-letter record escapes the row, and adds the cause.
-        (2 * bytes + 2048 > limit).then(|| {
-            format!(
-                "that topic has max.message.bytes={limit}, and a poison event has {bytes} bytes; the \
-                 connector stops if its dead-letter record does not fit, so raise max.message.bytes"
-            )
-        })
+        settings.max_message_bytes
     }
 
     /// Why the producer or the broker would reject the record.

@@ -35,6 +35,11 @@ impl RecordLimits {
         self.rules.assume_limit(topic, bytes);
     }
 
+    /// Whether a record may be smaller in Kafka than it is here.
+    pub(crate) fn compresses(&self) -> bool {
+        self.rules.compresses
+    }
+
     /// Why the record would be rejected, if that is certain. `partitions` is its topic's count.
     pub(crate) fn rejection(
         &self,

@@ -28,7 +28,7 @@ pub(super) struct Rules {
     /// `socket.request.max.bytes`: `None` before the lookup, `Some(None)` if it could not be read.
     request_bytes: Option<Option<usize>>,
     /// Brokers check sizes after compression, so the uncompressed size proves nothing.
-    compresses: bool,
+    pub(super) compresses: bool,
     checks_all_topics: bool,
 }
 

@@ -98,11 +98,15 @@ fn check_finds_a_poison_change_event_in_the_snapshot_and_in_the_slot() {
          insert into orders values (1, 'small')",
     );
     let connector = connector(&scene).set("table.include.list", "public.orders,public.zones");
-    let check = |scene: &Scene| run_files(&["check"], &scene.worker(), &[&connector]).expect(0);
-    check(&scene).says(&["2 to deliver, none is poison"]);
+    let check = |scene: &Scene| run_files(&["check"], &scene.worker(), &[&connector]);
+    check(&scene)
+        .expect(0)
+        .says(&["2 to deliver, none is poison"]);
     create_slot(&mut scene, "orders, zones");
     scene.sql("update orders set note = repeat('x', 9000); delete from orders");
-    let found = check(&scene).warns(&["a change event is poison", "max.message.bytes"]);
+    let found = check(&scene)
+        .expect(4)
+        .says(&["a change event is poison", "max.message.bytes"]);
     assert!(!found.stdout.contains("deadletterqueue"), "{found:?}");
 }
 

@@ -22,6 +22,17 @@ fn warns(outbox: &Outbox, subject: &str, texts: &[&str]) {
     assert!(!found.contains("secret"), "{found}");
 }
 
+/// `run` would stop at a poison event.
+#[track_caller]
+fn fails(outbox: &Outbox, texts: &[&str]) {
+    let report = outbox.run(&["check"]).expect(4).stdout;
+    let start = format!("FAIL {}: events: ", outbox.connector.name);
+    let found = report.lines().find(|line| line.starts_with(&start));
+    let found = found.unwrap_or_else(|| panic!("{report}"));
+    assert!(texts.iter().all(|it| found.contains(it)), "{found:?}");
+    assert!(!found.contains("secret"), "{found}");
+}
+
 #[track_caller]
 fn is_silent(outbox: &Outbox, subject: &str) {
     assert_eq!(warnings(outbox.run(&["check"]), subject), "");
@@ -57,10 +68,10 @@ fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
             .scene
             .sql("alter table outbox drop constraint outbox_aggregatetype_check");
         insert(&mut outbox, 1, "no topic", 0);
-        warns(&outbox, "events", &[&id(1), "delete the row"]);
+        fails(&outbox, &[&id(1), "delete the row"]);
         outbox.scene.sql("delete from outbox");
         insert(&mut outbox, 1, "new", 2_000_000);
-        warns(&outbox, "events", &[&id(1), "max.message.bytes"]);
+        fails(&outbox, &[&id(1), "max.message.bytes"]);
         let created = (outbox.connector.clone())
             .set("topic.creation.default.partitions", "1")
             .set("topic.creation.default.replication.factor", "1")
@@ -82,9 +93,8 @@ fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
             .scene
             .sql(&format!("delete from outbox where id = '{}'", id(3)));
         let confirmed = outbox.scene.confirmed();
-        warns(
+        fails(
             &outbox,
-            "events",
             &[&id(3), "max.message.bytes", "errors.tolerance=all"],
         );
         for n in [3, 4] {
@@ -97,7 +107,7 @@ fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
         kafka.set_topic(&topic, &[("max.message.bytes", "100000")]);
         is_silent(&outbox, "events");
         insert(&mut outbox, 5, "no topic", 0);
-        warns(&outbox, "events", &[&id(5), "stops there"]);
+        fails(&outbox, &[&id(5), "stops there"]);
         outbox = outbox.set("errors.tolerance", "all");
         warns(&outbox, "events", &[&id(5), "will skip it"]);
         let letters = outbox.scene.topic("dead");

@@ -442,7 +442,7 @@ fn a_letter_too_large_for_its_own_topic_stops() {
 }
 
 #[test]
-fn check_warns_if_a_poison_event_may_not_fit_into_the_dead_letter_topic() {
+fn check_fails_or_warns_if_a_poison_event_may_not_fit_into_the_dead_letter_topic() {
     let mut scene = Scene::new("letters");
     for topic in [scene.topic("order"), topic(&scene)] {
         let settings = [("max.message.bytes", "100000"), ("retention.ms", "-1")];
@@ -450,13 +450,17 @@ fn check_warns_if_a_poison_event_may_not_fit_into_the_dead_letter_topic() {
     }
     scene.sql(&large(20_000));
     let (worker, connector) = (scene.worker(), tolerant(&scene));
-    let check = || crate::support::command::run_files(&["check"], &worker, &[&connector]).expect(0);
-    check().warns(&[
+    let check = || crate::support::command::run_files(&["check"], &worker, &[&connector]);
+    check()
+        .expect(4)
+        .says(&["would stop", "max.message.bytes=100000,"]);
+    (scene.kafka).set_topic(&topic(&scene), &[("max.message.bytes", "1000000")]);
+    check().expect(0).warns(&[
         "will go to topic",
-        "but that topic has max.message.bytes=100000",
+        "but that topic has max.message.bytes=1000000",
     ]);
     (scene.kafka).set_topic(&topic(&scene), &[("max.message.bytes", "104857600")]);
-    let passed = check().says(&["will go to topic"]);
+    let passed = check().expect(0).says(&["will go to topic"]);
     assert!(
         !passed.warnings().contains("will go to topic"),
         "{passed:?}"

@@ -1,6 +1,6 @@
 //! Rows that the server refuses to send.
 
-use crate::support::command::run;
+use crate::support::command::{run, run_files};
 use crate::support::connector::write_files;
 use crate::support::scene::OUTBOX;
 use crate::support::{Kafka, Postgres, Scene};
@@ -27,6 +27,9 @@ fn what_the_server_cannot_send_is_named_with_the_command_that_goes_on() {
         ));
     }
     walpost.expect_exit(2, &["public.outbox", "invalid UTF-8"]);
+    run_files(&["check"], &scene.worker(), &[&scene.connector()])
+        .expect(2)
+        .says(&["events: the connector would stop", "invalid UTF-8"]);
     let complaints = walpost.complaints().join("\n");
     let (_, command) = complaints.split_once("walpost offsets set FILE ").unwrap();
     let files = write_files(&scene.worker(), &[&scene.connector()]);
