@@ -64,6 +64,14 @@ pub(super) fn request_to(
     request.body(json).map_err(invalid)
 }
 
+fn unreachable(failure: Failure) -> Failure {
+    let text = format!(
+        "reach a running walpost: {failure}; if the process has exited, its log has the cause, and \
+         \"walpost check FILE\" tests whether the connector can start"
+    );
+    Failure::new(failure.class(), text).coded_like(&failure)
+}
+
 async fn fetch(url: &str) -> Result<Value, Failure> {
     let client = HttpClient::new(HttpOptions {
         timeout: Duration::from_secs(10),
@@ -71,7 +79,7 @@ async fn fetch(url: &str) -> Result<Value, Failure> {
         ..HttpOptions::default()
     })?;
     let response = client.send(request(url)?).await;
-    let response = response.map_err(|failure| failure.within("reach a running walpost"))?;
+    let response = response.map_err(unreachable)?;
     let mut body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     match (response.status(), body.get_mut("verdict")) {
         (StatusCode::OK, Some(verdict)) if verdict["level"].is_string() => Ok(verdict.take()),

@@ -12,7 +12,7 @@ use crate::sql::file;
 use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::{PAYLOAD_MARKER, no_secret};
 use crate::support::kafka::{Kafka, Options};
-use crate::support::{Browser, Connector, Postgres, Scene, Walpost, http, postgres, wait};
+use crate::support::{Browser, Connector, Postgres, Scene, Walpost, http, ports, postgres, wait};
 
 const BROWSER: &[(&str, &str)] = &[("Accept", "text/html,application/xhtml+xml,*/*;q=0.8")];
 
@@ -89,6 +89,47 @@ fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
     load.finish();
     scene.kafka.start_node(0);
     browser.wait_text("h1", "All is well", wait::SOON);
+}
+
+#[test]
+fn an_unreachable_process_leaves_no_verdict_on_its_pages() {
+    let browser = Browser::start();
+    let scene = Scene::new("page");
+    let root = format!("http://127.0.0.1:{}", ports::free());
+    let worker = scene.worker().set("listeners", &root);
+    let start = || Walpost::start(&worker, &[&scene.connector()]);
+    let mut walpost = start();
+    for path in [String::new(), format!("page/connectors/{}", scene.name)] {
+        walpost.wait_streaming();
+        browser.open(&format!("{root}/{path}"));
+        browser.wait_text("body", "All is well", wait::SOON);
+        walpost.stop();
+        let text = browser.wait_text("body", "walpost is unreachable", wait::SOON);
+        assert!(
+            text.contains("its log") && text.contains("walpost check"),
+            "{text}"
+        );
+        assert!(
+            !text.contains("All is well") && !text.contains("streaming"),
+            "{text}"
+        );
+        assert_eq!(
+            browser.run("return document.title"),
+            "Unreachable – walpost"
+        );
+        if let Some(directory) = std::env::var_os("SCREENSHOTS") {
+            let picture = Path::new(&directory).join("unreachable.png");
+            std::fs::write(picture, browser.picture()).unwrap();
+        }
+
+        walpost = start();
+        let text = browser.wait_text("body", "All is well", wait::SOON);
+        assert!(!text.contains("unreachable"), "{text}");
+        assert_ne!(
+            browser.run("return document.title"),
+            "Unreachable – walpost"
+        );
+    }
 }
 
 /// What a fleet looks like on a night of that sort.

@@ -104,9 +104,11 @@ fn a_standby_says_so_and_forgets_the_lag_that_it_had_while_active() {
 #[test]
 fn status_needs_a_running_walpost_and_its_credentials() {
     let closed = format!("http://127.0.0.1:{}", ports::free());
-    run(&["status", &closed])
-        .expect(5)
-        .says(&["reach a running walpost"]);
+    run(&["status", &closed]).expect(5).says(&[
+        "reach a running walpost",
+        "its log",
+        "walpost check",
+    ]);
 
     for (response, code, text) in [("200 OK", 2, "has no verdict"), ("502 No", 5, "HTTP 502")] {
         let other = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -67,14 +67,25 @@ async function refresh() {
         const fresh = await part(await request(main.dataset.live));
         const title = fresh.querySelector("title")?.textContent;
         patch(main, fresh.querySelector("main") ?? fresh);
-        document.title = title ?? `${document.querySelector("h1").textContent} – walpost`;
+        document.title = title ?? `${main.querySelector("h1").textContent} – walpost`;
         loadLetters();
     } catch {
         old = true;
-        byId("old-time").textContent = byId("time")?.textContent ?? "unknown";
     }
-    byId("old").hidden = !old;
-    document.body.classList.toggle("old", old);
+    showUnreachable(old);
+}
+
+/** An old verdict may be wrong by now, so the notice replaces the content and the title. */
+function showUnreachable(isUnreachable) {
+    const notice = byId("old");
+    if (!isUnreachable) notice.replaceChildren();
+    else if (notice.hidden) {
+        notice.replaceChildren(byId("unreachable").content.cloneNode(true));
+        byId("old-time").textContent = byId("time")?.textContent ?? "unknown";
+        document.title = "Unreachable – walpost";
+    }
+    notice.hidden = !isUnreachable;
+    main.hidden = isUnreachable;
 }
 
 async function live() {
