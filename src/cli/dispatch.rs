@@ -34,7 +34,7 @@ const FORCED_LOG_FLUSH: Duration = Duration::from_millis(100);
 pub fn main() -> ! {
     let cli = Cli::parse();
     let logging = init_logging(cli.logging.level(), cli.logging.log_format);
-    let is_run = matches!(cli.command, Command::Run(_));
+    let is_run = matches!(cli.command, Command::Run { .. });
     let ended = logging.and_then(|()| dispatch(cli));
     let code = ended.unwrap_or_else(|failure| {
         let line = format!("error: {failure}");
@@ -50,7 +50,7 @@ pub fn main() -> ! {
 }
 
 fn dispatch(cli: Cli) -> Result<u8, Failure> {
-    if !matches!(cli.command, Command::Run(_) | Command::Shadow(_)) {
+    if !matches!(cli.command, Command::Run { .. } | Command::Shadow(_)) {
         crate::kafka::fail_fast_if_unreachable();
     }
     match cli.command {
@@ -67,7 +67,10 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             let summaries: String = loaded.config.connectors.iter().map(summary).collect();
             answer(&redact(&summaries))
         }),
-        Command::Run(files) => block_on(async {
+        Command::Run {
+            keep_running,
+            files,
+        } => block_on(async {
             // Before anything else, so that a stop during start-up is a clean one too.
             let stop = CancellationToken::new();
             stop_on_signals(&stop)?;
@@ -93,7 +96,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 notice.log();
             }
             traces::start();
-            let ended = worker::serve(loaded.config, stop).await;
+            let ended = worker::serve(loaded.config, keep_running, stop).await;
             traces::finish();
             ended
         }),

@@ -154,7 +154,17 @@ pub(crate) enum Command {
     /// Without connector files it runs in cluster mode: it replaces Kafka Connect's distributed workers,
     /// runs the connectors in their config topic, and keeps running when they fail.
     #[command(after_help = EXIT_CODES)]
-    Run(Files),
+    Run {
+        /// Keep the process running after a gap or a poison event has stopped its last connector.
+        ///
+        /// The process stays live and unready, and serves the status, the web UI and the metrics. The
+        /// connector stays failed until you restart it or the process. At shutdown, the exit code is that of
+        /// the failure. The option has no effect in cluster mode.
+        #[arg(long)]
+        keep_running: bool,
+        #[command(flatten)]
+        files: Files,
+    },
     /// Check the configuration against Postgres and Kafka, without changing anything.
     ///
     /// Checks the slot, publication, tables, permissions and stored offset. Reports what `run` would do,

@@ -66,7 +66,7 @@ pub async fn fetch(definition: &Definition) -> Result<(), Failure> {
 
 /// Runs the connectors until `stop` is cancelled or none is left, and returns the exit code.
 pub async fn run_worker(config: Config, stop: CancellationToken) -> Result<u8, Failure> {
-    worker::serve(config.convert(), stop).await
+    worker::serve(config.convert(), false, stop).await
 }
 
 /// Runs the connectors of a Connect cluster on `fleet` until `stop` is cancelled.

@@ -45,6 +45,7 @@ pub(crate) use attempt::producer_options;
 pub(crate) use counters::announce_change_events;
 pub(crate) use incremental::{FinishedSnapshots, known_in, listing_in, queued_tables};
 pub(crate) use recovery::Recovered;
+pub(crate) use slot_monitor::monitor_failed_source;
 pub(crate) use startup::combine_failures;
 pub(crate) use supervisor::{about, recover, run};
 pub(crate) use table_wait::register_table_wait;

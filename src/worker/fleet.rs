@@ -8,12 +8,12 @@ use std::thread;
 
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, Span, error_span};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::{Instrument, Span, error_span, info};
 
 use crate::admin::dlq::Monitor;
 use crate::common::control::{Control, SlotPermits};
-use crate::common::error::Failure;
+use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error};
 pub use crate::common::state::RunState;
 pub use crate::compat::types::Assignment;
@@ -60,6 +60,7 @@ pub struct Fleet {
     /// connector.
     runtime: Handle,
     slot_permits: SlotPermits,
+    keeps_running: bool,
 }
 
 /// The fleet's handle for reading a connector's run state and sending commands to its supervisor.
@@ -82,6 +83,19 @@ impl Fleet {
             stop,
             runtime: Handle::current(),
             slot_permits: SlotPermits::default(),
+            keeps_running: false,
+        }
+    }
+
+    /// Sets whether a connector that a gap or a poison event has stopped keeps the process alive, and
+    /// whether the slots of failed sources are measured. Call it before adding a connector.
+    ///
+    /// Such a connector outweighs another that fails differently. After an exit, a service manager
+    /// would start both again, and that retry could pass a restore or repeat a snapshot.
+    pub(crate) fn keep_running(self, keeps_running: bool) -> Self {
+        Self {
+            keeps_running,
+            ..self
         }
     }
 
@@ -215,7 +229,7 @@ impl Fleet {
                 .collect();
             if states
                 .iter()
-                .all(|state| state.allows_exit(is_shutting_down))
+                .all(|state| state.allows_exit(is_shutting_down, self.keeps_running))
             {
                 return states
                     .iter()
@@ -253,11 +267,14 @@ impl Fleet {
 
 impl RunState {
     /// Whether a connector in this state lets the process exit. A stopped connector does so only
-    /// during shutdown.
-    fn allows_exit(&self, is_shutting_down: bool) -> bool {
+    /// during shutdown, as does one that awaits an operator if the process `keeps_running`.
+    fn allows_exit(&self, is_shutting_down: bool, keeps_running: bool) -> bool {
         match self {
             RunState::Running | RunState::Paused => false,
             RunState::Stopped => is_shutting_down,
+            RunState::Failed { class, .. } if keeps_running && awaits_operator(*class) => {
+                is_shutting_down
+            }
             RunState::Failed { .. } | RunState::Finished => true,
         }
     }
@@ -268,6 +285,11 @@ impl RunState {
             _ => 0,
         }
     }
+}
+
+/// Whether only an operator may restart a connector after a failure of this class.
+fn awaits_operator(class: Class) -> bool {
+    matches!(class, Class::Gap | Class::Poison)
 }
 
 /// Owns one connector's thread: executes lifecycle commands in order, and records how the thread
@@ -281,6 +303,9 @@ struct Supervisor {
     finished_snapshots: FinishedSnapshots,
     /// Counts pending dead-letter records, also while the connector is stopped or has failed.
     dlq_monitor: Option<Monitor>,
+    /// Measures the slot of a failed source until its next start.
+    slot_monitor: Option<DropGuard>,
+    keeps_running: bool,
     /// Cancelled when the process shuts down.
     stop: CancellationToken,
     paused: watch::Sender<bool>,
@@ -301,6 +326,8 @@ impl Supervisor {
         let telemetry = assignment.report_to(&fleet.observability);
         let mut supervisor = Self {
             dlq_monitor: assignment.monitor_dlq(&telemetry),
+            slot_monitor: None,
+            keeps_running: fleet.keeps_running,
             telemetry,
             requests: SourceRequests::default(),
             finished_snapshots: FinishedSnapshots::default(),
@@ -333,6 +360,9 @@ impl Supervisor {
                 }
                 outcome = ended(&mut self.thread) => {
                     self.thread = None;
+                    if let Err(failure) = &outcome {
+                        self.on_failure(failure.class());
+                    }
                     self.set_state(match outcome {
                         Ok(()) => RunState::Finished,
                         Err(failure) => RunState::Failed {
@@ -388,7 +418,33 @@ impl Supervisor {
         }
     }
 
+    fn on_failure(&mut self, class: Class) {
+        if !self.keeps_running || self.stop.is_cancelled() {
+            return;
+        }
+        let assignment = &self.assignment;
+        let _span = assignment.span().entered();
+        if awaits_operator(class) {
+            info!(
+                "the process keeps running (--keep-running); the connector stays failed until you \
+                 restart it or the process"
+            );
+        }
+        if let Connector::Source(source) = &assignment.connector {
+            let monitor = publish::monitor_failed_source(
+                &assignment.worker,
+                source,
+                &assignment.definition,
+                &self.telemetry,
+            );
+            self.slot_monitor = monitor
+                .inspect_err(|failure| error!(failure.code(), "{failure}"))
+                .ok();
+        }
+    }
+
     fn start(&mut self) {
+        self.slot_monitor = None;
         // The slot may have been dropped since the last run.
         self.telemetry.set_capturing(false);
         let stop = self.stop.child_token();
@@ -550,5 +606,23 @@ impl ConnectorAssignment {
         // longer needed.
         runtime.shutdown_background();
         outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_gap_or_a_poison_event_keeps_the_process_running_and_only_on_request() {
+        for class in Class::ALL {
+            let error = String::new();
+            let failed = RunState::Failed { class, error };
+            let stays = [3, 4].contains(&failed.exit_code());
+            assert_eq!(failed.allows_exit(false, true), !stays, "{class:?}");
+            assert!(failed.allows_exit(true, true), "{class:?}");
+            assert!(failed.allows_exit(false, false), "{class:?}");
+        }
+        assert!(RunState::Finished.allows_exit(false, true));
     }
 }

@@ -23,7 +23,8 @@ use herder::Herder;
 use http::Listeners;
 
 /// Runs the connectors of `config` until `stop` is cancelled or all have ended. If `config` has no
-/// connectors, runs those of its Connect cluster until `stop` is cancelled.
+/// connectors, runs those of its Connect cluster until `stop` is cancelled. For `keep_running`, see
+/// [`Fleet::keep_running`].
 ///
 /// Returns the process exit code: 0 after clean stops, otherwise that of the first connector (in
 /// the order given) that stopped on an error.
@@ -31,7 +32,11 @@ use http::Listeners;
 /// # Errors
 /// A listener cannot be opened, two connectors have the same name, or the cluster's topics are
 /// unusable.
-pub(crate) async fn serve(config: Config, stop: CancellationToken) -> Result<u8, Failure> {
+pub(crate) async fn serve(
+    config: Config,
+    keep_running: bool,
+    stop: CancellationToken,
+) -> Result<u8, Failure> {
     let listeners = Listeners::open(&config.worker).await?;
     let worker_id = listeners.worker_id().to_owned();
     let fleet = Fleet::new(stop.clone());
@@ -46,6 +51,7 @@ pub(crate) async fn serve(config: Config, stop: CancellationToken) -> Result<u8,
         cluster::serve(config, fleet, worker_id, opened, stop).await?;
         0
     } else {
+        let fleet = fleet.keep_running(keep_running);
         let herder = Herder::for_files(fleet.clone(), &worker_id, config)?;
         listeners.serve(herder, serving.clone()).await?;
         systemd::attend(fleet.observability().clone(), stop);

@@ -5,6 +5,7 @@
 //! WAL accumulates between attempts. The monitor shares the catalog session while streaming, and
 //! has its own during setup, which can block on locks.
 
+mod after_failure;
 mod retained_wal;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,6 +25,7 @@ use crate::offset::{Mode, NextStep};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
 use crate::source::{ReplicationSlot, SYNCHRONOUS_STANDBY, Server, ServerSample, SlotState};
+pub(crate) use after_failure::monitor_failed_source;
 use retained_wal::{Assessment, RetainedWal};
 
 /// How long a walsender may take to release the slot after we disconnect.

@@ -281,7 +281,11 @@ fn progress(figures: &ConnectorStatus) -> String {
         None => figures.source.delivered_lag().seconds.map(duration),
     };
     let lag = lag.as_deref().unwrap_or("unknown");
-    let stream = format!("{} events/s, lag {lag}", rate(figures.events_per_second));
+    let mut stream = format!("{} events/s, lag {lag}", rate(figures.events_per_second));
+    let slot = figures.source.slot.as_ref();
+    if let ("stopped", Some(retained)) = (&*figures.state, slot.and_then(|it| it.retained_bytes)) {
+        stream += &format!(", retained WAL {}", words::bytes(retained));
+    }
     match InitialSnapshot::of(figures) {
         Some(it) => format!("{stream}; snapshot: {} {}", it.rows(), it.detail()),
         None => stream,

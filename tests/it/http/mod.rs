@@ -1,6 +1,7 @@
 //! Probes, the REST API and the web UI.
 
 mod clients;
+mod keep_running;
 mod missing;
 mod page;
 mod page_connector;
