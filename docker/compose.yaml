@@ -83,6 +83,8 @@ services:
       context: ..
       dockerfile: docker/Dockerfile
     image: walpost
+    # After a gap or a poison event, the web UI shows the cause and has a button to restart the connector.
+    command: [run, --keep-running, /etc/walpost/connector.json]
     # Neither condition is needed for correctness, they keep the first log quiet: walpost waits for
     # both servers by itself.
     depends_on:

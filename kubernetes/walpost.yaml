@@ -73,7 +73,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: walpost
       app.kubernetes.io/instance: walpost
-  # A new pod is ready as a standby before an old one stops.
+  # A new pod is ready as a standby before an old one stops. Unready old pods are replaced first.
   strategy:
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:
@@ -118,6 +118,7 @@ spec:
         - name: walpost
           args:
             - run
+            - --keep-running
             - -w
             - /etc/walpost/worker.properties
             - /etc/walpost/shop.json

@@ -11,7 +11,7 @@ spec:
   selector:
     matchLabels:
       {{- include "walpost.selector" . | nindent 6 }}
-  # A new pod is ready as a standby before an old one stops.
+  # A new pod is ready as a standby before an old one stops. Unready old pods are replaced first.
   strategy:
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:
@@ -49,6 +49,9 @@ spec:
         - name: walpost
           args:
             - run
+            {{- if .Values.connectors }}
+            - --keep-running
+            {{- end }}
             {{- with .Values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -93,7 +93,7 @@ fn a_database_without_an_outbox_gets_one_when_told_to() {
     init(&scene, &[]).expect(2).says(&["--install"]);
     assert_eq!(scene.number(tables), Some(0), "nobody said yes");
     init(&scene, &["--install"]).expect(0).says(&[
-        "walpost run",
+        "walpost run --keep-running",
         "walpost check",
         "offset.gap.strategy=recover assumes",
     ]);

@@ -204,6 +204,10 @@ fn the_compose_file_is_valid_and_mounts_files_that_exist() {
         assert_eq!(published[0]["host_ip"], "127.0.0.1", "{service}");
         assert_eq!(published[0]["published"], port, "{service}");
     }
+    assert_eq!(
+        project["services"]["walpost"]["command"][1],
+        "--keep-running"
+    );
     let services = project["services"].as_object().unwrap().values();
     let volumes = services.filter_map(|service| service["volumes"].as_array());
     let mounted: Vec<&str> = volumes

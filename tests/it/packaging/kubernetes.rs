@@ -132,7 +132,8 @@ fn with_files(manifests: &[Value], command: &str) -> Finished {
         .iter()
         .map(|word| word.replace("/etc/walpost", place));
     let mut arguments: Vec<String> = arguments.collect();
-    command.clone_into(&mut arguments[0]);
+    let run_words = arguments.splice(..2, [command.to_owned()]);
+    assert_eq!(Vec::from_iter(run_words), ["run", "--keep-running"]);
     run(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
 }
 

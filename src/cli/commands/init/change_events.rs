@@ -131,7 +131,7 @@ pub(crate) async fn init_change_events(
     answer(&format!(
         "wrote {file} for the change events of {}\nthe topics are {name}.SCHEMA.TABLE, and the first \
          start publishes all existing rows\n{method}{transport}{MIGRATIONS}\n{RETENTION}\n{CONSUMERS}\n{advice}\nNext:\n{preview}  {program} check \
-         {files}\n  {program} run {files}\n",
+         {files}\n  {program} run --keep-running {files}\n",
         labels(&members, &schemas).join(", ")
     ))?;
     Ok(code)

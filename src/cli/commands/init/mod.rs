@@ -421,7 +421,7 @@ fn next(
     if request.sample {
         return format!(
             "wrote {folder}: an outbox, a read model that follows it, and an order to place\n{assumption}\n{verification}\n\n\
-             Start both directions:\n  {program} run {worker}{file} {sink}\n\n\
+             Start both directions:\n  {program} run --keep-running {worker}{file} {sink}\n\n\
              and in another terminal:\n  sh {script}\n",
             folder = shown(place.connector.parent().unwrap_or(Path::new("."))),
             sink = shown(&place.beside(sample::SINK)),
@@ -439,7 +439,7 @@ fn next(
         None => ("", ""),
     };
     format!(
-        "wrote {file} for {}\n{assumption}\n{verification}\n\nNext:\n  {program} check {worker}{file}\n{before}  {program} run {worker}{file}\n{after}",
+        "wrote {file} for {}\n{assumption}\n{verification}\n\nNext:\n  {program} check {worker}{file}\n{before}  {program} run --keep-running {worker}{file}\n{after}",
         table.label()
     )
 }
