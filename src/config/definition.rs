@@ -150,6 +150,21 @@ impl Definition {
         unwritten: Option<Written>,
         findings: &mut Findings,
     ) -> Result<Self, Vec<Problem>> {
+        let definition = Self::read_what_is_valid(request, unwritten, findings);
+        if findings.problems.is_empty() {
+            Ok(definition)
+        } else {
+            // Half a file would only raise problems that are not there.
+            Err(std::mem::take(findings).into_problems())
+        }
+    }
+
+    /// As [`Definition::read`], but leaves the problems in `findings`.
+    pub(super) fn read_what_is_valid(
+        request: &LoadRequest,
+        unwritten: Option<Written>,
+        findings: &mut Findings,
+    ) -> Self {
         let variables = environment::worker_pairs(&request.environment);
         let mut worker = vec![(ENVIRONMENT.to_owned(), variables)];
         worker.extend(request.worker_file.as_ref().map(|path| {
@@ -189,12 +204,7 @@ impl Definition {
         if definition.clustered {
             worker.insert(0, as_connect(worker));
         }
-        if findings.problems.is_empty() {
-            Ok(definition)
-        } else {
-            // Half a file would only raise problems that are not there.
-            Err(std::mem::take(findings).into_problems())
-        }
+        definition
     }
 
     /// One of its connectors by itself. What the files of the others say of the worker holds for it
@@ -460,19 +470,20 @@ fn as_connect(worker: &[Written]) -> Written {
 }
 
 fn require_cluster(worker: &[Settings], findings: &mut Findings) {
-    for name in CLUSTER {
+    let is_missing = |name: &&str| {
         let mut given = worker.iter().filter_map(|layer| layer.get(name));
-        if given
+        given
             .next_back()
             .is_none_or(|value| value.trim().is_empty())
-        {
-            findings.problem(
-                "worker",
-                name,
-                "is required where no connector file is named: connectors then come from the topics \
-                 of a Connect cluster",
-            );
-        }
+    };
+    let missing = Vec::from_iter(CLUSTER.into_iter().filter(is_missing));
+    if !missing.is_empty() {
+        let text = format!(
+            "no connector file is named; \"walpost init\" writes one. For cluster mode, set {} in the \
+             worker file",
+            missing.join(", ")
+        );
+        findings.problem_of_file("command line", text);
     }
 }
 

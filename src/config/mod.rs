@@ -5,6 +5,7 @@
 //!
 //! The unresolved `Definition` is kept, so that `credentials` can fetch remote values again.
 
+mod address;
 mod assemble;
 mod change_events;
 mod check;
@@ -88,6 +89,7 @@ pub use crate::compat::types::{
     Config, Connector, Database, Definition, Loaded, Notice, ReadModel, Reconciliation, Router,
     Routing, SinkConnector, SourceConnector, Transform, TransformKind,
 };
+pub(crate) use address::ProcessAddress;
 pub(crate) use change_events::{ChangeEvents, MigrationStrategy, SnapshotMethod};
 pub(crate) use column_mismatch::ColumnMismatch;
 pub(crate) use computed::{ComputedColumn, ComputedKind};

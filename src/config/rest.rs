@@ -11,7 +11,7 @@ use super::validated::{ClientAuth, Login, Pem, ServerTls};
 use super::{files, value};
 use crate::common::keystore::{KEY_SOURCES, TRUST_SOURCES, conflict};
 
-const BASIC_AUTH: &str = "BasicAuthSecurityRestExtension";
+pub(super) const BASIC_AUTH: &str = "BasicAuthSecurityRestExtension";
 
 /// The endpoints that a worker can disable.
 #[derive(Debug, Clone, Copy)]

@@ -85,7 +85,7 @@ fn storage(settings: &Settings, stem: &str) -> StorageTopic {
 }
 
 /// `listeners`, or its old form `rest.host.name` and `rest.port`.
-fn listeners(settings: &Settings) -> Vec<Listener> {
+pub(super) fn listeners(settings: &Settings) -> Vec<Listener> {
     let view = settings.view("", &WORKER);
     let old = ["rest.host.name", "rest.port"]
         .iter()
