@@ -3,6 +3,7 @@
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;
+use crate::common::log::note;
 use crate::comparison::{Comparison, EventQuery, LocateRequest, LocatedEvent, Locator, RowState};
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
@@ -80,7 +81,7 @@ async fn find_poison(
     }
     let backlog = match Backlog::read(worker, connector, facts, ids).await {
         Ok(backlog) => backlog,
-        Err(error) => return tracing::info!(%error, "cannot look for a poison event"),
+        Err(error) => return note!(%error, "cannot look for a poison event"),
     };
     let poison = backlog.poison.as_ref().and_then(|it| it.id.as_ref());
     for event in events {

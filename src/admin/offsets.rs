@@ -3,10 +3,10 @@
 use rdkafka::Offset;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use tracing::info;
 
 use super::offset_change::OffsetChange;
 use crate::common::error::Failure;
+use crate::common::log::note;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::{Connector, SourceConnector};
@@ -221,7 +221,7 @@ async fn reset_store(
     // They go first, because only the connector's offset shows that they are superseded.
     for superseded in store.superseded_snapshots().await? {
         delete_other(worker, source, superseded).await?;
-        info!(
+        note!(
             name = superseded.connector,
             "also deleted the offset of an earlier name, whose unfinished snapshot would have been repeated"
         );

@@ -5,12 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use tracing::info;
-
 use super::newer_records::{Conflicts, NewerRecords};
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot, repair};
 use crate::common::error::Failure;
+use crate::common::log::note;
 use crate::comparison::{Comparison, Refusal, id_header, plan_resend};
 use crate::config::Worker;
 use crate::config::internal::{Config, SourceConnector};
@@ -90,7 +89,7 @@ async fn still_pending(
                 ids.retain(|id| backlog.reached.contains(id));
             }
         }
-        Err(error) => info!(%error, "cannot look for the events in the slot"),
+        Err(error) => note!(%error, "cannot look for the events in the slot"),
     }
     Ok(ids)
 }

@@ -4,13 +4,11 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use tracing::info;
-
 use super::findings::{Conclusion, Findings};
 use super::newer_records::{Conflicts, NewerRecords};
 use super::recover::connect;
 use crate::common::error::{Class, Failure};
-use crate::common::log::{LogCode, error};
+use crate::common::log::{LogCode, error, progress};
 use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::common::xid::{FullXid, XidTime};
@@ -165,7 +163,8 @@ pub(super) async fn await_snapshot(
         let slot = ReplicationSlot::of(session, connector).state().await?;
         Ok(slot.and_then(|slot| slot.active_pid.and(slot.confirmed)))
     };
-    let progress = log_progress(|seconds| info!(seconds, "waiting for the connector to catch up"));
+    let progress =
+        log_progress(|seconds| progress!(seconds, "waiting for the connector to catch up"));
     wait_for_connector(end, confirmed).await?;
     drop(progress);
     let purpose = Purpose::VerifyOutbox {
@@ -224,7 +223,7 @@ pub(super) async fn repair(
     let repaired = Arc::new(AtomicU64::new(0));
     let _progress = log_progress({
         let sent = Arc::clone(&repaired);
-        move |seconds| info!(events = sent.load(Relaxed), seconds, "repair in progress")
+        move |seconds| progress!(events = sent.load(Relaxed), seconds, "repair in progress")
     });
     while rows.ask().await? {
         let item = match rows.next_event()? {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tracing::{Instrument as _, info};
+use tracing::Instrument as _;
+
+use crate::common::log::progress;
 
 /// A run that is shorter than this logs no progress.
 const FIRST_LINE_AFTER: Duration = Duration::from_secs(2);
@@ -32,6 +34,6 @@ pub(crate) fn log_reading(rows: Arc<AtomicU64>, records: Arc<AtomicU64>) -> Drop
     log_progress(move |seconds| {
         let rows_read = rows.load(Relaxed);
         let records_read = records.load(Relaxed);
-        info!(rows_read, records_read, seconds, "comparison in progress");
+        progress!(rows_read, records_read, seconds, "comparison in progress");
     })
 }

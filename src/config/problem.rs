@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{LogCode, note, warn};
 
 /// One reason to refuse the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +48,14 @@ impl Notice {
         match self.kind {
             NoticeKind::Warning => warn!(LogCode::ConfigWarning, "{self}"),
             NoticeKind::Info | NoticeKind::Deferred => tracing::info!("{self}"),
+        }
+    }
+
+    /// As [`Notice::log`], for a command whose subject is the configuration: it prints every notice.
+    pub(crate) fn log_as_note(&self) {
+        match self.kind {
+            NoticeKind::Warning => self.log(),
+            NoticeKind::Info | NoticeKind::Deferred => note!("{self}"),
         }
     }
 }

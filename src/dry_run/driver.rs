@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tracing::info;
 
 use super::Router;
 use super::checks::RecordChecks;
@@ -15,6 +14,7 @@ use super::report::Report;
 use super::shadow::ShadowRequest;
 use super::topics::Topics;
 use crate::common::error::Failure;
+use crate::common::log::progress;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
@@ -317,7 +317,7 @@ impl<'a, M: Mode> Driver<'a, M> {
         if self.logged.elapsed() >= PROGRESS_INTERVAL {
             self.logged = self.ticked;
             let report = self.mode.report();
-            info!(
+            progress!(
                 events = self.run.events,
                 identical = report.identical,
                 different = report.different,

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tracing::info;
 
+use crate::common::log::note;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
@@ -27,6 +27,6 @@ pub(super) async fn stored_listing(
     if let Ok(Ok((_, listing))) = timeout(TIMEOUT, Box::pin(recalled)).await {
         return listing;
     }
-    info!("the connector's offset cannot be read, so tables that it withholds are not recognized");
+    note!("the connector's offset cannot be read, so tables that it withholds are not recognized");
     LastListing::default()
 }

@@ -4,8 +4,6 @@
 
 use std::time::{Duration, Instant};
 
-use tracing::info;
-
 use super::causes::Cause;
 use super::driver::{BURST, Compared, Driver, Mode, Run};
 use super::omitted::OmittedTables;
@@ -14,6 +12,7 @@ use super::report::Report;
 use super::topics::Topics;
 use super::{Prediction, live, setup};
 use crate::common::error::Failure;
+use crate::common::log::progress;
 use crate::common::lsn::Lsn;
 use crate::records::route_table;
 use crate::source::row::{Details, Event};
@@ -46,7 +45,7 @@ async fn compare_window(driver: &mut Driver<'_, OutboxEvents>) -> Result<(), Fai
     driver.open_slot().await?;
     driver.read_window().await?;
     driver.stream = None;
-    info!(
+    progress!(
         waiting = driver.mode.waiting_events(),
         "the window has ended and the slot is released"
     );
@@ -60,7 +59,7 @@ async fn finish_interrupted(driver: &mut Driver<'_, OutboxEvents>) -> Result<(),
 }
 
 async fn finish(driver: &mut Driver<'_, OutboxEvents>) -> Result<(), Failure> {
-    info!("reading the remaining records");
+    progress!("reading the remaining records");
     if driver.run.position.is_some() || driver.run.awaits_commit {
         driver.wait_for_all_topics().await?;
     }

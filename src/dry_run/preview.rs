@@ -9,7 +9,7 @@ use super::listing::stored_listing;
 use super::rows::Rows;
 use super::{Prediction, Router, poison_reason};
 use crate::common::error::Failure;
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{LogCode, note, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::text::line;
 use crate::config::internal::{Config, SourceConnector};
@@ -95,7 +95,7 @@ async fn read_tables(
         }
     }
     if reader.progress().rows == 0 {
-        tracing::info!("there are no rows; if they are deleted at once, use --follow");
+        note!("there are no rows; if they are deleted at once, use --follow");
     }
     reader.close().await;
     Ok(())

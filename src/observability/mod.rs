@@ -19,6 +19,7 @@ mod status;
 mod telemetry;
 
 pub(crate) use logs::codes::log_fatal;
+pub(crate) use logs::console::{has_log_filter, init_console};
 pub use logs::format::LogFormat;
 pub use logs::loggers::{Logger, loggers, set_logger};
 #[doc(hidden)] // public for the binary

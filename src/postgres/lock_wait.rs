@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tokio_postgres::SimpleQueryRow;
-use tracing::{debug, info};
+use tracing::debug;
 
 use super::{Session, array, is_refusal, literal, sqlstate};
 use crate::common::error::Failure;
+use crate::common::log::progress;
 
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -107,7 +108,7 @@ impl LockWait {
         let pause = (self.began.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE);
         if pause == MAX_PAUSE && !self.has_logged {
             self.has_logged = true;
-            info!(
+            progress!(
                 "waiting for a table that another session has locked, for example in a migration"
             );
         }

@@ -15,14 +15,12 @@
 
 use std::collections::BTreeMap;
 
-use tracing::info;
-
 use super::attempt::{Attempt, Started};
 use super::dead_letters::ReadFrom;
 use super::startup::Prepared;
 use super::{publication, snapshot, wal_check};
 use crate::common::error::{Class, Failure};
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::LateTables;
 use crate::comparison::recovery::{GapSearch, WalHistory};
@@ -55,9 +53,10 @@ impl<'c> Attempt<'c> {
         mut recovery: Recovery,
     ) -> Result<Started<'c>, Failure> {
         let context = &*self.context;
-        info!(
+        progress!(
             cause = recovery.cause.label(),
-            "{}; comparing the outbox with Kafka", recovery.reason
+            "{}; comparing the outbox with Kafka",
+            recovery.reason
         );
         let (created, exporter) = self.export_snapshot(&mut ready, &mut recovery).await?;
         let consistent_point = created.consistent_point;

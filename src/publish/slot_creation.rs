@@ -5,11 +5,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use tracing::info;
 
 use super::context::Context;
 use crate::common::error::Failure;
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{LogCode, progress, warn};
 use crate::observability::Trouble;
 use crate::postgres::Session;
 use crate::source::{CreatedSlot, ReplicationSlot};
@@ -52,7 +51,7 @@ pub(super) async fn wait_and_log_blockers(
             Some((known, at)) if *known == pids && Instant::now() < *at + WARN_INTERVAL => {}
             _ => {
                 if began.elapsed() < WARN_INTERVAL {
-                    info!("{text}");
+                    progress!("{text}");
                 } else {
                     warn!(LogCode::SlotCreationBlocked, "{text}");
                 }

@@ -16,7 +16,7 @@ use super::pipeline::{EventSource, OffsetProgress};
 use super::startup::Prepared;
 use crate::common::error::Failure;
 use crate::common::foreign::release_free_memory;
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::ResumePoint;
 use crate::config::internal::SourceConnector;
 use crate::mark::checked_tables;
@@ -374,7 +374,7 @@ impl<'c> ProgressReporter<'c> {
         let view = self.update_metrics(progress);
         if self.last_logged.elapsed() >= LOG_INTERVAL {
             self.last_logged = Instant::now();
-            info!(
+            progress!(
                 rows = view.rows,
                 estimated_rows = view.estimated_rows,
                 rows_per_second = view.rows_per_second as u64,

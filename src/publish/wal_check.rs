@@ -4,11 +4,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tracing::{debug, info};
+use tracing::debug;
 
 use super::startup::Prepared;
 use crate::common::error::Failure;
-use crate::common::log::{LogCode, OngoingError};
+use crate::common::log::{LogCode, OngoingError, progress};
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, Trouble};
@@ -44,7 +44,7 @@ pub(super) async fn before_replay(
     if let Some(replication) = idle.take() {
         replication.close().await;
     }
-    info!(slot, "comparing the stored offset with the server's WAL");
+    progress!(slot, "comparing the stored offset with the server's WAL");
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use super::database::BEGINNING;
 use super::finding::{KeyFinding, RunTotals, json};
 use super::verdict::FindingClass;
 use crate::common::error::Failure;
-use crate::common::log::LogCode;
+use crate::common::log::{LogCode, note};
 use crate::config::internal::Reconciliation;
 use crate::config::{Parameter, SqlType, Statement};
 use crate::postgres::{Session, WRITE, literal};
@@ -121,7 +121,7 @@ impl RunReport {
         self.totals.unknown = unknown;
         self.totals.keys = keys;
         if !self.has_table {
-            tracing::info!(
+            note!(
                 "no report is kept: there is no table reconcile_report; the output of \
                  \"walpost sql reconcile\" creates it"
             );

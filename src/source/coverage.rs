@@ -11,9 +11,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tracing::info;
-
 use crate::common::error::Failure;
+use crate::common::log::note;
 use crate::postgres::{LockWait, Session, is_refusal, sqlstate};
 
 /// How long a locked table may delay the events of the others.
@@ -149,7 +148,7 @@ impl Coverage {
             match result {
                 Ok(()) => {
                     if let Some(statement) = safeguard {
-                        info!(
+                        note!(
                             statement,
                             "kept updates and deletes working on a table without a replica identity"
                         );
@@ -158,7 +157,7 @@ impl Coverage {
                         Some(table) if self.slot_exists => {
                             self.added_late.push(table.label.clone())
                         }
-                        _ => info!(statement, "updated the publication"),
+                        _ => note!(statement, "updated the publication"),
                     }
                     done.push(statement.clone());
                 }

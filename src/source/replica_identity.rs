@@ -5,13 +5,12 @@
 //! Only code that asks this module may advise `REPLICA IDENTITY FULL`. `records` cannot, so the pipeline logs
 //! that advice beside the error of `records`.
 
-use tracing::info;
-
 use super::catalog::{Catalog, Key, Publication, Table};
 use super::change_events::publication::needs_identity;
 use super::coverage::lock_wait;
 use super::slot::ReplicationSlot;
 use crate::common::error::Failure;
+use crate::common::log::note;
 use crate::config::ReplicaIdentity;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, identifier, is_refusal};
@@ -400,7 +399,7 @@ pub(crate) async fn set_identities(
             .run_exclusive(session, &attempt, &statement, &table)
             .await
         {
-            Ok(()) => info!(statement, "changed a replica identity"),
+            Ok(()) => note!(statement, "changed a replica identity"),
             Err(failure) if slot.is_some() && is_refusal(&failure) => {
                 problems.push(failure.to_string());
             }

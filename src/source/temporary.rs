@@ -13,7 +13,7 @@ use super::{
     Server, Source, StartOptions, publication_problems,
 };
 use crate::common::error::Failure;
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::Slot;
 use crate::config::internal::SourceConnector;
@@ -102,7 +102,7 @@ impl TemporaryStream {
         let mut source = replication.start(options).await?;
         source.set_routing(connector.clone().into(), routing);
         source.provide_transaction_metadata(connector.routing.transaction_topic.is_some());
-        tracing::info!(slot = slot.name, lsn = %read.lsn(), "reading new events from a temporary slot");
+        progress!(slot = slot.name, lsn = %read.lsn(), "reading new events from a temporary slot");
         let has_statistics = session.version().await? / 10_000 >= SLOT_STATISTICS_SINCE;
         let spill_watch = has_statistics.then(|| SpillWatch {
             session: session.clone(),
@@ -267,7 +267,7 @@ async fn create(
             .creation_waits_for()
             .await?
         {
-            tracing::info!("creating the temporary slot: waiting for the end of {holder}");
+            progress!("creating the temporary slot: waiting for the end of {holder}");
         }
     }
 }

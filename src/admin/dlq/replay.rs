@@ -16,6 +16,7 @@ use super::repeats::Repeats;
 use super::source::{Auditor, Source, each};
 use super::{Entry, Selection, Settled, letters, none};
 use crate::common::error::Failure;
+use crate::common::log::note;
 use crate::common::record::{Now, wall_clock_ms};
 use crate::config::internal::SourceConnector;
 use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
@@ -226,7 +227,7 @@ impl<'c> Replay<'c> {
         {
             Err(poison) => return Ok(Some(poison.into())),
             Ok(Outcome::Dropped(_)) => {
-                tracing::info!(
+                note!(
                     "{}: the configuration publishes nothing for it",
                     letter.describe()
                 );

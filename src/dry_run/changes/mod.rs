@@ -14,8 +14,6 @@ mod unpaired;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tracing::info;
-
 use super::causes::{self, Cause};
 use super::driver::{BURST, Compared, Driver, Mode, Run};
 use super::listing::stored_listing;
@@ -24,6 +22,7 @@ use super::report::{Report, sample};
 use super::topics::Topics;
 use super::{Prediction, live, setup};
 use crate::common::error::Failure;
+use crate::common::log::progress;
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_us;
 use crate::records::{Item, fixed_change_topic, message_topic, raw_topic, route_table};
@@ -57,7 +56,7 @@ async fn compare_window(driver: &mut Driver<'_, ChangeEvents>) -> Result<(), Fai
     };
     opened?;
     driver.read_window().await?;
-    info!(
+    progress!(
         waiting = driver.mode.waiting_events(),
         "the window has ended"
     );
@@ -78,7 +77,7 @@ async fn compare_window(driver: &mut Driver<'_, ChangeEvents>) -> Result<(), Fai
 
 /// Reads what is in Kafka by now, and the changes of all those records.
 async fn read_to_the_end(driver: &mut Driver<'_, ChangeEvents>) -> Result<(), Failure> {
-    info!("reading the remaining records");
+    progress!("reading the remaining records");
     driver.wait_for_all_topics().await?;
     driver.run.topics.close_window()?;
     driver.mode.compare_tables(&mut driver.run).await?;

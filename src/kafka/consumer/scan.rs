@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Consumer, ignore_if_retried};
 use crate::common::error::Failure;
 use crate::common::foreign::with_utf8_header_names;
-use crate::common::log::LogCode;
+use crate::common::log::{LogCode, progress};
 use crate::kafka::{
     Inspector, Offsets, Settings, TopicPartition, failed, partition_list, rebootstrap_if_lost,
 };
@@ -179,7 +179,7 @@ fn wait_for_open_transactions(
             return Err(Failure::retriable(waiting).coded(LogCode::KafkaTransactionOpen));
         }
         if began.elapsed() > LOG_OPEN_TRANSACTION_AFTER && !std::mem::replace(&mut logged, true) {
-            tracing::info!("{waiting}; waiting for it to end");
+            progress!("{waiting}; waiting for it to end");
         }
         std::thread::sleep(POLL_TIMEOUT);
     }

@@ -26,7 +26,7 @@ use crate::common::text::escape_line;
 
 /// The environment variable for a log filter in the syntax of `tracing`. It overrides
 /// `--log-level`.
-const FILTER_VARIABLE: &str = "WALPOST_LOG";
+pub(super) const FILTER_VARIABLE: &str = "WALPOST_LOG";
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
@@ -106,7 +106,7 @@ where
 
 /// Escapes control characters in the message and the fields, so that a name can neither forge a log
 /// line nor control a terminal.
-struct EscapedFields;
+pub(super) struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {
     fn format_fields<R: RecordFields>(
@@ -151,7 +151,7 @@ fn filter(level: Option<&str>, variable: Option<&str>) -> Result<EnvFilter, Fail
 
 /// Whether a log event may be written, whatever the filter. The Postgres client's lines below
 /// `warn` may not, because its statement parameters and server notices can contain row data.
-fn may_be_shown(metadata: &Metadata<'_>) -> bool {
+pub(super) fn may_be_shown(metadata: &Metadata<'_>) -> bool {
     // It logs URLs and responses of credential endpoints; its errors reach us as values.
     if metadata.target().starts_with("reqsign") {
         return false;

@@ -131,7 +131,7 @@ async fn check_entry(definition: Definition, target: Target) -> Vec<Checks> {
         }
     };
     for notice in &loaded.notices {
-        notice.log();
+        notice.log_as_note();
     }
     let would = match target {
         Target::Running => "would run",
