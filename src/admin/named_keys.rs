@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::common::error::Failure;
@@ -46,7 +46,7 @@ pub(crate) struct FoundKeys {
 }
 
 /// How many keys get neither a row nor a delete.
-#[derive(Clone, Copy, Default, PartialEq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OmittedKeys {
     /// They belong to a partition that the request does not name, or that the connector does not publish.
     pub(crate) of_other_partitions: u64,
@@ -55,6 +55,10 @@ pub(crate) struct OmittedKeys {
 }
 
 impl OmittedKeys {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
     pub(crate) fn notes(self) -> Vec<String> {
         let mut notes = Vec::new();
         if self.of_other_partitions > 0 {

@@ -41,6 +41,7 @@ pub(crate) use answers::{InstanceStatus, TaskStatus};
 pub(crate) use brokers::KafkaOutage;
 pub use letters::{LetterAction, WaitingLetters};
 pub(crate) use locate::EventSearchResult;
+pub(crate) use old_keys::DeletedOldKeys;
 
 // The names under which these types were released.
 pub use answers::{InstanceStatus as Standing, TaskStatus as TaskStanding};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tracing::info;
 
@@ -28,11 +28,11 @@ pub(super) struct Deletion {
     result: OnceLock<Result<DeletedOldKeys, Refusal>>,
 }
 
-#[derive(Clone, Serialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct DeletedOldKeys {
-    deletes: u64,
+    pub(crate) deletes: u64,
     /// The tables that are snapshotted again after the tombstones have been published.
-    tables: Vec<String>,
+    pub(crate) tables: Vec<String>,
 }
 
 impl Herder {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::HeaderValue;
+use percent_encoding::percent_decode_str;
 use tokio::task::JoinSet;
 
 use super::peers::{PeerError, Peers};
@@ -17,6 +18,21 @@ pub(super) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
     Ok(names
         .filter_map(|name| herder.status_or_starting(&name).ok())
         .collect())
+}
+
+/// Keeps the connectors that the `connector` parameters of `query` name. If there is no such parameter,
+/// or one names an unknown connector, keeps all, so that the client sees what runs here instead.
+pub(super) fn selected(mut statuses: Vec<Status>, query: &str) -> Vec<Status> {
+    let values = query
+        .split('&')
+        .filter_map(|it| it.strip_prefix("connector="));
+    let names = BTreeSet::from_iter(values.map(|it| percent_decode_str(it).decode_utf8_lossy()));
+    let is_selected = |status: &Status| names.contains(status.name.as_str());
+    let found = statuses.iter().filter(|it| is_selected(it)).count();
+    if found > 0 && found == names.len() {
+        statuses.retain(is_selected);
+    }
+    statuses
 }
 
 /// Pairs each of `statuses` with the connector's statistics, which are fetched from the worker that

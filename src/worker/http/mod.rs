@@ -12,6 +12,7 @@ mod missing;
 mod page;
 mod peers;
 mod probe;
+pub(crate) mod snapshot_bodies;
 mod snapshots;
 mod startup;
 mod tls;
@@ -119,6 +120,7 @@ async fn status(
         // The request comes from another worker, so querying the other workers would recurse.
         _ if has("scope=worker") => None,
         Ok(statuses) => {
+            let statuses = gather::selected(statuses, query.as_deref().unwrap_or_default());
             // Pollers must not cost a Kafka connection, or wait for one.
             let outage = if has("probe=kafka") {
                 probe_kafka(&herder).await

@@ -6,14 +6,16 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use serde::Deserialize;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
 use super::connect::{Answer, Body, PathParams, Query, encoded};
 use super::gather::see;
 use super::letters::requester;
 use super::peers::Peers;
+use super::snapshot_bodies::{
+    Clearance, Cleared, InvalidKey, KeyLookup, Listing, OldKeysRequest, Receipt, RemainingMarks,
+    Selection,
+};
 use super::users::AuthenticatedUser;
 use crate::admin::named_keys::{KeyOptions, Lookup, OmittedKeys};
 use crate::config::SnapshotRequest;
@@ -38,18 +40,7 @@ pub(super) fn routes() -> Router<Herder> {
         .route("/connectors/{name}/drift/old-keys", post(old_keys))
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Selection {
-    tables: Vec<String>,
-    condition: Option<String>,
-    keys: Option<Vec<Box<RawValue>>>,
-    max_deletes: Option<u64>,
-    dry_run: bool,
-    pin_to_partition: bool,
-}
-
-impl Selection {
+impl Selection<Box<RawValue>> {
     fn fault(&self, is_stop: bool) -> Option<&'static str> {
         match &self.keys {
             None if self.dry_run || self.max_deletes.is_some() => {
@@ -72,7 +63,7 @@ async fn list(
     Extension(peers): Extension<Peers>,
     PathParams(name): PathParams<String>,
     headers: HeaderMap,
-) -> Answer<Value> {
+) -> Answer<Listing> {
     let login = headers.get(header::AUTHORIZATION).cloned();
     let mut seen = see(
         &herder,
@@ -92,13 +83,13 @@ async fn list(
     let may_lack_rows = !figures.source.loss_causes.is_empty()
         || has_withheld_table
         || marked.iter().any(MarkedTable::may_lack_records);
-    Ok(Json(json!({
-        "snapshots": figures.change_events.incremental_snapshots,
-        "initial_load": figures.change_events.initial_load,
-        "connector_state": figures.state,
-        "may_lack_rows": may_lack_rows,
-        "is_listing_tables": figures.change_events.is_listing_tables,
-    })))
+    Ok(Json(Listing {
+        snapshots: figures.change_events.incremental_snapshots,
+        initial_load: figures.change_events.initial_load,
+        connector_state: Some(figures.state),
+        may_lack_rows,
+        is_listing_tables: figures.change_events.is_listing_tables,
+    }))
 }
 
 async fn change<const IS_STOP: bool>(
@@ -109,7 +100,7 @@ async fn change<const IS_STOP: bool>(
     user: Option<Extension<AuthenticatedUser>>,
     body: Body,
 ) -> Result<Response, Refusal> {
-    let selection = match body.0.trim_ascii() {
+    let selection: Selection<Box<RawValue>> = match body.0.trim_ascii() {
         b"" => Selection::default(),
         json => serde_json::from_slice(json).map_err(|_| {
             let text = r#"the body must be {"tables": ["schema.table", …]}, optionally with a "condition" or "keys""#;
@@ -150,9 +141,13 @@ async fn change<const IS_STOP: bool>(
         let absent = found.absent;
         omitted = found.omitted;
         if selection.dry_run {
-            let answer =
-                json!({ "tables": [found.table], "key_columns": found.columns, "absent": absent });
-            return Ok(Json(with_omitted(answer, omitted)).into_response());
+            let answer = KeyLookup {
+                tables: [found.table],
+                key_columns: found.columns,
+                absent,
+                omitted,
+            };
+            return Ok(Json(answer).into_response());
         } else if absent > max_deletes {
             return Err(Refusal::Invalid(format!(
                 "{absent} of the keys have no row, and max_deletes allows {max_deletes}"
@@ -175,22 +170,13 @@ async fn change<const IS_STOP: bool>(
     } else {
         StatusCode::ACCEPTED
     };
-    let answer = json!({ "message": message, "tables": tables, "refused": refused });
-    Ok((code, Json(with_omitted(answer, omitted))).into_response())
-}
-
-fn with_omitted(mut answer: Value, omitted: OmittedKeys) -> Value {
-    if omitted != OmittedKeys::default() {
-        answer["omitted"] = json!(omitted);
-    }
-    answer
-}
-
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Clearance {
-    id: Option<String>,
-    tables: Option<Vec<String>>,
+    let answer = Receipt {
+        message,
+        tables,
+        refused,
+        omitted,
+    };
+    Ok((code, Json(answer)).into_response())
 }
 
 async fn clear_drift(
@@ -225,11 +211,16 @@ async fn clear_drift(
             "the status no longer reports {} as outdated",
             tables.join(", ")
         );
-        return Ok(Json(json!({ "message": message, "tables": tables })).into_response());
+        let tables = Some(tables);
+        return Ok(Json(Cleared { message, tables }).into_response());
     }
     herder.clear_drift(&name, id, requester(user)).await?;
-    let message = "the status no longer warns that changes may be missing";
-    Ok(Json(json!({ "message": message })).into_response())
+    let message = "the status no longer warns that changes may be missing".to_owned();
+    Ok(Json(Cleared {
+        message,
+        tables: None,
+    })
+    .into_response())
 }
 
 async fn comparison(
@@ -252,22 +243,10 @@ async fn comparison(
     if let Some(response) = forwarding.await? {
         return Ok(response);
     }
-    let marked = herder
+    let marked_tables = herder
         .apply_comparison(&name, result, requester(user))
         .await?;
-    Ok(Json(json!({ "marked_tables": marked })).into_response())
-}
-
-#[derive(Deserialize)]
-#[serde(untagged, deny_unknown_fields)]
-enum OldKeysRequest {
-    Start {
-        table: String,
-        max_deletes: Option<u64>,
-    },
-    Poll {
-        id: String,
-    },
+    Ok(Json(RemainingMarks { marked_tables }).into_response())
 }
 
 async fn old_keys(
@@ -302,7 +281,7 @@ async fn old_keys(
             None => id,
         },
     };
-    Ok((StatusCode::ACCEPTED, Json(json!({ "id": id }))).into_response())
+    Ok((StatusCode::ACCEPTED, Json(OldKeysRequest::Poll { id })).into_response())
 }
 
 /// Forwards a request to the worker that runs connector `name`, and returns the response. Returns
@@ -335,13 +314,13 @@ fn invalid(cause: &str) -> Refusal {
     Refusal::Invalid(format!("invalid request: {cause}"))
 }
 
-/// Builds the HTTP 400 response for an invalid key in a snapshot request. The key is identified by
-/// its `index`, because messages never contain keys.
 fn invalid_key(index: usize, cause: &str) -> Response {
     let code = StatusCode::BAD_REQUEST;
-    let message = format!("the key at index {index} {cause}");
-    let answer = json!({
-        "error_code": code.as_u16(), "message": message, "key_index": index, "cause": cause,
-    });
+    let answer = InvalidKey {
+        error_code: code.as_u16(),
+        message: format!("the key at index {index} {cause}"),
+        key_index: index,
+        cause: cause.to_owned(),
+    };
     (code, Json(answer)).into_response()
 }
