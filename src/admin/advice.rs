@@ -45,7 +45,7 @@ pub(crate) fn advice(config: &Config, located: &Located) -> (String, Vec<String>
 
 /// Completes the commands that `advice` has in braces, where `ID` stands for the event.
 fn with_commands(advice: &str, config: &Config, connector: &Connector, id: &str) -> String {
-    let event = format!("--event={id}");
+    let event = format!("--id={id}");
     let parts = advice.split(['{', '}']).enumerate().map(|(index, part)| {
         if index % 2 == 0 {
             return part.to_owned();

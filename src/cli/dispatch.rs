@@ -2,25 +2,27 @@
 //! everything else to standard error.
 
 use std::future::Future;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use clap::Parser;
+use clap::FromArgMatches;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::delivery::Verify;
-use super::{Cli, Command, Dlq, Offsets, ReferenceFormat, manual};
+use super::report::{self, Report};
+use super::{Cli, Command, Dlq, LetterFormat, Offsets, ReferenceFormat, help, manual};
 use crate::admin;
 use crate::cli::commands;
 use crate::common::error::{Class, Failure};
 use crate::common::foreign;
-use crate::common::redact::redact;
 use crate::common::text::escape_controls;
-use crate::config::internal::{Config, Connector, Loaded};
+use crate::config::internal::{Config, Connector, Loaded, Notice};
 use crate::config::{LoadRequest, Problem, properties};
 use crate::dry_run;
-use crate::observability::{flush_log, init_logging, log_fatal, queue_logs, write_log};
+use crate::observability::{
+    flush_log, has_log_filter, init_console, init_logging, log_fatal, queue_logs, write_log,
+};
 use crate::outbound::traces;
 use crate::worker;
 use crate::worker::cluster;
@@ -32,8 +34,10 @@ const FORCED_LOG_FLUSH: Duration = Duration::from_millis(100);
 
 /// Runs the command that the process's arguments name, and exits.
 pub fn main() -> ! {
-    let cli = Cli::parse();
-    let logging = init_logging(cli.logging.level(), cli.logging.log_format);
+    let matches = help::grouped_command().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let logging = start_logging(&cli);
+    let reports_json = report_format(&cli.command) == Some(LetterFormat::Json);
     let is_run = matches!(cli.command, Command::Run { .. });
     let ended = logging.and_then(|()| dispatch(cli));
     let code = ended.unwrap_or_else(|failure| {
@@ -43,10 +47,42 @@ pub fn main() -> ! {
         } else {
             tell(&line);
         }
+        if reports_json {
+            // The failure itself has been told.
+            drop(answer(&report::json_of_failure(&failure)));
+        }
         failure.class().exit_code()
     });
     flush_log(LOG_FLUSH);
     foreign::exit(code)
+}
+
+/// `run` always logs, and the other commands if an option or the environment asks for it.
+fn start_logging(cli: &Cli) -> Result<(), Failure> {
+    let Cli { logging, command } = cli;
+    let is_asked = logging.log_level.is_some() || logging.log_format.is_some() || has_log_filter();
+    if is_asked || matches!(command, Command::Run { .. }) {
+        return init_logging(logging.level(), logging.log_format.unwrap_or_default());
+    }
+    // A script needs to know from when on these see its events.
+    let follows_events = match command {
+        Command::Shadow(_) => true,
+        Command::Preview(options) => options.request().follow,
+        _ => false,
+    };
+    init_console(follows_events || io::stderr().is_terminal())
+}
+
+/// The format of a command whose result is a [`Report`].
+fn report_format(command: &Command) -> Option<LetterFormat> {
+    match command {
+        Command::Validate(options) | Command::Check(options) => Some(options.format),
+        Command::Snapshot(options) => Some(options.format),
+        Command::Offsets {
+            action: Offsets::Show { format, .. },
+        } => Some(*format),
+        _ => None,
+    }
 }
 
 fn dispatch(cli: Cli) -> Result<u8, Failure> {
@@ -63,10 +99,13 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         }
         Command::Sql { name } => answer(commands::sql::file(name.as_deref())?).map(|()| 0),
         Command::Init(told) => block_on(told.run(answer)),
-        Command::Validate(files) => with(admin::validate(&files.request()), |loaded| {
-            let summaries: String = loaded.config.connectors.iter().map(summary).collect();
-            answer(&redact(&summaries))
-        }),
+        Command::Validate(options) => {
+            let loaded = admin::validate(&options.files.request());
+            report_on(loaded, options.format, |loaded| {
+                loaded.notices.iter().for_each(Notice::log_as_note);
+                Ok(commands::validate::report(loaded))
+            })
+        }
         Command::Run {
             keep_running,
             files,
@@ -100,27 +139,29 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             traces::finish();
             ended
         }),
-        Command::Check(files) => with(load(&files.request())?, |loaded| {
-            let (text, code) = crate::common::check_result::render(&block_on(async {
-                Ok(if loaded.config.connectors.is_empty() {
-                    cluster::survey::check_cluster(&loaded.config).await
-                } else {
-                    admin::check::check_connectors(&loaded.config).await
-                })
-            })?);
-            answer(&text).map(|()| code)
-        }),
-        Command::Status { url, format } => {
-            let (text, code) = block_on(commands::status::status(url.as_deref(), format.into()))?;
+        Command::Check(options) => {
+            report_on(load(&options.files.request())?, options.format, |loaded| {
+                loaded.notices.iter().for_each(Notice::log_as_note);
+                block_on(async { Ok(commands::checks::check(loaded).await) })
+            })
+        }
+        Command::Status {
+            connectors,
+            listener,
+            format,
+        } => {
+            let process = commands::process::for_status(&connectors, &listener)?;
+            let (text, code) = block_on(commands::status::status(&process, format.into()))?;
             answer(&text).map(|()| code)
         }
         Command::Snapshot(options) => {
-            let (text, code) = block_on(commands::snapshot::snapshot(&options))?;
-            answer(&text).map(|()| code)
+            let report = block_on(commands::snapshot::snapshot(&options))?;
+            print_report(report, options.format)
         }
         Command::Offsets { action } => match action {
-            Offsets::Show(file) => with(load(&file.request())?, |loaded| {
-                answer(&block_on(commands::offsets::show_offset(&loaded.config))?)
+            Offsets::Show { file, format } => report_on(load(&file.request())?, format, |loaded| {
+                loaded.notices.iter().for_each(Notice::log);
+                block_on(commands::offsets::show_offset(&loaded.config))
             }),
             Offsets::Set { file, offsets } => with(load(&file.request())?, |loaded| {
                 answer(&block_on(commands::offsets::set_offsets(
@@ -401,13 +442,38 @@ fn with<T: Into<Ended>>(
             }
             go_on(loaded).map(|ended| ended.into().0)
         }
+        Err(problems) => Ok(reject(&problems)),
+    }
+}
+
+/// Prints the report on a valid configuration, or else its problems.
+fn report_on(
+    loaded: Result<Loaded, Vec<Problem>>,
+    format: LetterFormat,
+    make_report: impl FnOnce(&Loaded) -> Result<Report, Failure>,
+) -> Result<u8, Failure> {
+    match loaded {
+        Ok(loaded) => print_report(make_report(&loaded)?, format),
         Err(problems) => {
-            for problem in &problems {
-                tell(&format!("error: {problem}"));
+            if format == LetterFormat::Json {
+                answer(&report::json_of_problems(&problems))?;
             }
-            Ok(Class::Config.exit_code())
+            Ok(reject(&problems))
         }
     }
+}
+
+fn print_report(report: Report, format: LetterFormat) -> Result<u8, Failure> {
+    let code = report.code;
+    answer(&report.render(format)).map(|()| code)
+}
+
+/// Prints the problems of a configuration, and returns the exit code.
+fn reject(problems: &[Problem]) -> u8 {
+    for problem in problems {
+        tell(&format!("error: {problem}"));
+    }
+    Class::Config.exit_code()
 }
 
 /// How a command ended that got as far as being carried out.
@@ -423,39 +489,6 @@ impl From<u8> for Ended {
     fn from(code: u8) -> Self {
         Ended(code)
     }
-}
-
-fn summary(connector: &Connector) -> String {
-    let (database, rest) = match connector {
-        Connector::Source(source) => {
-            let slot = &source.slot.name;
-            let publication = &source.publication.name;
-            let rest = format!("slot {slot:?}, publication {publication:?}");
-            (&source.database, rest)
-        }
-        Connector::Sink(sink) => (&sink.database, format!("group {:?}", sink.group())),
-        Connector::Reconciliation(reconciliation) => {
-            let sides = [
-                Some("business rows"),
-                reconciliation.log.as_ref().map(|_| "events"),
-                reconciliation.read.as_ref().map(|_| "read model"),
-            ];
-            let sides: Vec<&str> = sides.into_iter().flatten().collect();
-            (
-                &reconciliation.database,
-                format!("compares {}", sides.join(", ")),
-            )
-        }
-    };
-    let hosts = database.hosts.iter();
-    let hosts: Vec<String> = hosts.map(ToString::to_string).collect();
-    format!(
-        "{}: valid: connector {:?}, database {:?} at {}, {rest}\n",
-        connector.origin(),
-        connector.name(),
-        database.dbname,
-        hosts.join(","),
-    )
 }
 
 /// Writes a result. A reader that has gone away wants no more of it.

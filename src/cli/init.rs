@@ -10,30 +10,37 @@ use clap::{ArgGroup, Args};
 
 pub(crate) const AFTER_HELP: &str = "\
 Examples:
-  walpost init
-  walpost init --url postgresql://postgres@localhost/shop --bootstrap-servers localhost:9092 --install
-  walpost init --install --cleanup 7d
+  walpost init --url postgresql://postgres@db/shop --bootstrap-servers kafka:9092 --install
   walpost init --table public.outbox --topic orders --sent-value SENT
   walpost init --topic orders --computed 'json.value={\"eventId\":${id},\"data\":${payload}}'
   walpost init --change-events --table public.orders --table public.customers --install
-  walpost init --change-events --schema public --install
-  walpost init --sample --yes --url postgresql://postgres@localhost/shop
   walpost init --print-sql | psql shop
 
 Exit codes:
   0  the file is written and passes `check`, except that Kafka may be unreachable
-  2  a required option is missing, the records differ from the old relay's, or a reported step remains to be done
+  2  an option is missing, the records differ from the old relay's, or a reported step remains
   3  the file is written, but an earlier offset of its connector has a gap
   5  the database is unreachable";
 
 /// Every prompt has an option. Without a terminal, missing options are reported instead.
+// With a second paragraph in any option, clap would print three lines for each.
 #[derive(Debug, Clone, Args)]
 #[command(group(ArgGroup::new("selection").args(["table", "schema"]).multiple(true)))]
 pub(crate) struct Init {
-    /// Database URL in libpq or JDBC format: `postgresql://user:password@host:port/database`.
-    ///
-    /// Defaults to PGHOST, PGPORT, PGUSER and PGDATABASE. As in psql, PGSSLMODE, PGSSLROOTCERT,
-    /// PGCHANNELBINDING and PGREQUIREAUTH also apply to a libpq URL that does not override them.
+    /// Output file, by default named after the database; a directory with --sample.
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Do not prompt: accept the defaults and create missing objects.
+    #[arg(short, long)]
+    yes: bool,
+    /// Overwrite existing files.
+    #[arg(long)]
+    force: bool,
+    /// Generate a complete example: an outbox, a read model and a script.
+    #[arg(long)]
+    sample: bool,
+    /// libpq or JDBC URL [default: PGHOST, PGPORT, PGUSER and PGDATABASE]. As in psql, PGSSLMODE,
+    /// PGSSLROOTCERT, PGCHANNELBINDING and PGREQUIREAUTH also apply to a libpq URL that lacks them.
     #[arg(long, value_name = "URL", help_heading = "Database")]
     url: Option<String>,
     /// Database host, or Unix socket directory.
@@ -48,54 +55,40 @@ pub(crate) struct Init {
     /// Database name.
     #[arg(long, value_name = "DATABASE", help_heading = "Database")]
     dbname: Option<String>,
-    /// Environment variable with the password, now and at run time. Defaults to PGPASSWORD.
-    ///
-    /// A password from any other source is saved in a separate file that only you can read.
+    /// Variable with the password, now and at run time [default: PGPASSWORD]. Any other password is saved
+    /// in a file that only you can read.
     #[arg(long, value_name = "VARIABLE", help_heading = "Database")]
     password_env: Option<String>,
-    /// Outbox table, as `schema.table`, if there are several candidates. Repeat it with --change-events.
-    #[arg(long, value_name = "TABLE", help_heading = "Database")]
-    table: Vec<String>,
-    /// With --change-events, select the present and future tables of this schema. Repeatable.
-    #[arg(long, value_name = "NAME", help_heading = "Database")]
-    schema: Vec<String>,
-    /// Publish the inserts, updates and deletes of each --table and --schema, instead of an outbox.
-    #[arg(long, requires = "selection", help_heading = "Database")]
-    #[arg(conflicts_with_all = ["sample", "RelayOptions", "CutOverOptions"])]
-    change_events: bool,
-    /// Replication slot to take over or create.
-    #[arg(long, value_name = "SLOT", help_heading = "Database")]
-    slot: Option<String>,
-    /// Create missing objects: outbox table, publication and a least-privilege role.
-    #[arg(long, help_heading = "Database")]
-    install: bool,
-    /// Also install cleanup.sql, and print how to schedule the deletion of rows older than AGE, such as `7d`.
-    ///
-    /// For walpost's own outbox table. Inserts into an existing table wait while an index is built.
-    #[arg(long, value_name = "AGE", value_parser = Retention::parse)]
-    #[arg(conflicts_with = "change_events", help_heading = "Database")]
-    cleanup: Option<Retention>,
-    /// Print the SQL that --install would run, and exit.
-    #[arg(long, help_heading = "Database")]
-    print_sql: bool,
     /// Kafka bootstrap servers.
     #[arg(long, value_name = "HOST:PORT,…", help_heading = "Kafka")]
     bootstrap_servers: Option<String>,
-    /// Worker file with the Kafka connection settings, as for `run`.
+    /// Worker file with the connection settings, as for `run`.
     #[arg(short, long, value_name = "WORKER.properties", help_heading = "Kafka")]
     worker: Option<PathBuf>,
-    /// Output file, by default named after the database; a directory with --sample.
-    #[arg(short, long, value_name = "FILE")]
-    output: Option<PathBuf>,
-    /// Generate a complete example: an outbox, a read model and a script that exercises both.
-    #[arg(long)]
-    sample: bool,
-    /// Do not prompt: accept the defaults and create missing objects.
-    #[arg(short, long)]
-    yes: bool,
-    /// Overwrite existing files.
-    #[arg(long)]
-    force: bool,
+    /// The outbox, as `schema.table`. Repeatable with --change-events.
+    #[arg(long, value_name = "TABLE", help_heading = "Tables")]
+    table: Vec<String>,
+    /// Publish the changes of each --table and --schema, instead of an outbox.
+    #[arg(long, requires = "selection", help_heading = "Tables")]
+    #[arg(conflicts_with_all = ["sample", "RelayOptions", "CutOverOptions"])]
+    change_events: bool,
+    /// With --change-events, all present and future tables in it. Repeatable.
+    #[arg(long, value_name = "NAME", help_heading = "Tables")]
+    schema: Vec<String>,
+    /// Create what is missing: outbox, publication and a least-privilege role.
+    #[arg(long, help_heading = "Database objects")]
+    install: bool,
+    /// Print the SQL that --install would run, and exit.
+    #[arg(long, help_heading = "Database objects")]
+    print_sql: bool,
+    /// Replication slot to take over or create.
+    #[arg(long, value_name = "SLOT", help_heading = "Database objects")]
+    slot: Option<String>,
+    /// Install cleanup.sql for rows of walpost's own outbox older than AGE, such as `7d`, and print how to
+    /// schedule it. Inserts wait while its index is built.
+    #[arg(long, value_name = "AGE", value_parser = Retention::parse)]
+    #[arg(conflicts_with = "change_events", help_heading = "Database objects")]
+    cleanup: Option<Retention>,
     #[command(flatten)]
     relay: RelayOptions,
     #[command(flatten)]

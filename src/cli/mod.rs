@@ -5,8 +5,10 @@ pub mod commands;
 mod delivery;
 mod dispatch;
 mod dry_run;
+mod help;
 mod init;
 mod manual;
+mod report;
 mod snapshot;
 
 use std::path::PathBuf;
@@ -31,7 +33,8 @@ Exit codes:
   2  configuration: an invalid property, or a missing permission or object
   3  gap: rows may already be missing; the message describes the recovery
   4  poison: an event cannot be published or applied
-  5  unavailable: `run` exceeded errors.max.retries or errors.retry.timeout, or another command cannot connect";
+  5  unavailable: `run` exceeded errors.max.retries or errors.retry.timeout,
+     or another command cannot connect";
 
 const RECONCILE_CODES: &str = "\
 Exit codes:
@@ -44,7 +47,7 @@ Exit codes:
 const STATUS_CODES: &str = "\
 Exit codes:
   0  all is well
-  2  the URL or the credentials are wrong
+  2  the file, the URL or the credentials are wrong, or that walpost does not run the connector
   3  a connector has failed, is stalled, waiting or paused, or needs attention
   5  walpost is unreachable";
 
@@ -57,7 +60,7 @@ Examples:
   walpost preview orders.json                     print the records of ten rows
   walpost shadow --for 10m orders.json            compare with the live connector
   walpost run -w worker.properties orders.json    run it
-  walpost status                                  show whether it needs attention
+  walpost status orders.json                      show whether it needs attention
   walpost offsets show orders.json                show the stored offset
   walpost verify orders.json                      check that recent rows are in Kafka
   walpost dlq list orders.json                    list dead-letter records
@@ -97,15 +100,24 @@ fn long_version() -> &'static str {
 /// How to log. Logs go to standard error.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Logging {
-    /// Minimum log level.
-    ///
-    /// WALPOST_LOG takes a per-module filter, such as `info,walpost::source=debug`,
-    /// and overrides this option.
-    #[arg(long, global = true, value_name = "LEVEL")]
+    /// Log from this level on: error, warn, info, debug or trace. WALPOST_LOG overrides it.
+    #[arg(
+        long,
+        global = true,
+        value_name = "LEVEL",
+        help_heading = "Logging",
+        hide_possible_values = true
+    )]
     pub(crate) log_level: Option<Level>,
-    /// Log format.
-    #[arg(long, global = true, value_name = "FORMAT", default_value = "text")]
-    pub(crate) log_format: LogFormat,
+    /// Log as text or json. Only `run` logs without one of these options.
+    #[arg(
+        long,
+        global = true,
+        value_name = "FORMAT",
+        help_heading = "Logging",
+        hide_possible_values = true
+    )]
+    pub(crate) log_format: Option<LogFormat>,
 }
 
 /// A log level.
@@ -140,9 +152,6 @@ impl Logging {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Inspect a database and generate a connector file.
-    ///
-    /// Detects the outbox table, its columns, and any existing slot and publication. Lists the missing
-    /// objects and offers to create them. With `--change-events`, the file is for ordinary tables instead.
     #[command(after_help = init::AFTER_HELP)]
     Init(Box<Init>),
     /// Run connectors until stopped.
@@ -170,13 +179,16 @@ pub(crate) enum Command {
     /// Checks the slot, publication, tables, permissions and stored offset. Reports what `run` would do,
     /// and a remedy for each problem.
     #[command(after_help = EXIT_CODES)]
-    Check(Files),
-    /// Show whether a running walpost needs attention, with a line for each connector.
+    Check(FilesAndFormat),
+    /// Show whether running connectors need attention.
     #[command(after_help = STATUS_CODES)]
     Status {
-        /// Its listener [default: `WALPOST_URL`, or http://localhost:8083]. With authentication, use
-        /// http://user:password@host:8083.
-        url: Option<String>,
+        /// Connector files, whose listener is asked about their connectors. With -w or --url, a connector's
+        /// name also works. Without any, all connectors are shown.
+        #[arg(value_name = "CONNECTOR")]
+        connectors: Vec<String>,
+        #[command(flatten)]
+        listener: ListenerOptions,
         /// Output format.
         #[arg(long, default_value = "text")]
         format: LetterFormat,
@@ -190,20 +202,22 @@ pub(crate) enum Command {
     ///
     /// Reports all problems at once. Placeholders are resolved, so the files and variables that they
     /// name must exist.
-    #[command(after_help = EXIT_CODES)]
-    Validate(Files),
+    #[command(after_help = help::VALIDATE_CODES)]
+    Validate(FilesAndFormat),
     /// Print the records that rows would become.
     ///
     /// Reads the table only: it needs no Kafka, slot or replication privilege, and changes nothing.
+    #[command(after_help = help::READ_CODES)]
     Preview(dry_run::Preview),
-    /// Compare the records that walpost would produce with those of the live connector.
+    /// Compare walpost's records with those of the live connector.
     ///
     /// Reads new events from a temporary slot and the live connector's records from Kafka, pairs them by
-    /// event ID, or by key for change events, and names the property that removes each difference. Changes
+    /// event id, or by key for change events, and names the property that removes each difference. Changes
     /// nothing. Ctrl-C prints the report.
     #[command(after_help = dry_run::SHADOW_CODES)]
     Shadow(dry_run::Shadow),
     /// Show, set or reset a connector's offsets.
+    #[command(after_help = help::OFFSETS_CODES)]
     Offsets {
         #[command(subcommand)]
         action: Offsets,
@@ -235,6 +249,7 @@ pub(crate) enum Command {
     /// List, show, replay or discard records in the dead-letter queue.
     ///
     /// Works while the connector runs.
+    #[command(after_help = help::DLQ_CODES)]
     Dlq {
         #[command(subcommand)]
         action: Dlq,
@@ -258,6 +273,7 @@ pub(crate) enum Command {
         files: Vec<PathBuf>,
     },
     /// Print the configuration reference.
+    #[command(after_help = help::PRINT_CODES)]
     Config {
         /// Output format.
         #[arg(long, default_value = "md")]
@@ -266,13 +282,13 @@ pub(crate) enum Command {
     /// Print one of walpost's SQL files, such as outbox, inbox or cleanup.
     ///
     /// The file's header says what it requires, and which role must run it.
-    #[command(after_help = "Example:\n  walpost sql inbox | psql reports")]
+    #[command(after_help = help::with_example("walpost sql inbox | psql reports", help::PRINT_CODES))]
     Sql {
         /// The file's name, with or without `.sql`. Without it, the error lists the names.
         name: Option<String>,
     },
     /// Print a shell completion script.
-    #[command(after_help = COMPLETIONS)]
+    #[command(after_help = format!("{COMPLETIONS}\n\n{}", help::PRINT_CODES))]
     Completions {
         /// The shell.
         shell: Shell,
@@ -309,6 +325,28 @@ pub(crate) struct Files {
     pub(crate) connectors: Vec<PathBuf>,
 }
 
+/// Which files to read, and how to print the result.
+#[derive(Debug, Args)]
+pub(crate) struct FilesAndFormat {
+    #[command(flatten)]
+    pub(crate) files: Files,
+    /// Output format.
+    #[arg(long, default_value = "text")]
+    pub(crate) format: LetterFormat,
+}
+
+/// How to find a running walpost.
+#[derive(Debug, Args)]
+pub(crate) struct ListenerOptions {
+    /// Worker file, as for `run`.
+    #[arg(short, long, value_name = "WORKER.properties")]
+    pub(crate) worker: Option<PathBuf>,
+    /// The listener of the running walpost [default: `WALPOST_URL`, `listeners` of the files, or
+    /// http://localhost:8083]. With authentication, use http://user:password@host:8083.
+    #[arg(long)]
+    pub(crate) url: Option<String>,
+}
+
 /// The files of one connector.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct OneFile {
@@ -324,16 +362,23 @@ pub(crate) struct OneFile {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Offsets {
     /// Show the stored offset, the slot's LSN and the server's LSN.
-    Show(OneFile),
+    #[command(after_help = help::OFFSETS_CODES)]
+    Show {
+        #[command(flatten)]
+        file: OneFile,
+        /// Output format.
+        #[arg(long, default_value = "text")]
+        format: LetterFormat,
+    },
     /// Set the offset from which the next run resumes. Stop the connector first.
     ///
     /// Events before it are skipped. A source's slot cannot be rewound: by default, an LSN before its
     /// confirmed LSN stops the next run with exit code 3. A sink keeps its inbox, so a rewind applies
     /// nothing twice.
-    #[command(
-        after_help = "Examples:\n  walpost offsets set orders.json 16/B374D848\n  \
-        walpost offsets set order-view.json outbox.event.order:0=42"
-    )]
+    #[command(after_help = help::with_example(
+        "walpost offsets set orders.json 16/B374D848\n  walpost offsets set order-view.json outbox.event.order:0=42",
+        help::OFFSETS_CODES,
+    ))]
     Set {
         #[command(flatten)]
         file: OneFile,
@@ -347,6 +392,7 @@ pub(crate) enum Offsets {
     /// A source resumes from its slot, if there is one. Events that the slot lacks are then no longer
     /// reported as a gap, and can be lost. For a sink this also deletes its inbox rows, so
     /// every event still in the topics is applied again.
+    #[command(after_help = help::OFFSETS_CODES)]
     Reset {
         #[command(flatten)]
         file: OneFile,
@@ -359,7 +405,7 @@ pub(crate) enum Offsets {
     /// A sink gets the offsets and inbox rows of its old name. For a source, this deletes the offsets of
     /// all other connectors that name its slot. Their undelivered events are lost, unless this source
     /// publishes them.
-    #[command(after_help = "Example:\n  walpost offsets adopt order-view.json --from orders")]
+    #[command(after_help = help::with_example("walpost offsets adopt order-view.json --from orders", help::OFFSETS_CODES))]
     Adopt {
         #[command(flatten)]
         file: OneFile,
@@ -373,6 +419,7 @@ pub(crate) enum Offsets {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Dlq {
     /// List dead-letter records with time, origin, error and state, without payloads.
+    #[command(after_help = help::READ_CODES)]
     List {
         #[command(flatten)]
         file: OneFile,
@@ -386,6 +433,7 @@ pub(crate) enum Dlq {
         format: LetterFormat,
     },
     /// Show dead-letter records in full, including payloads.
+    #[command(after_help = help::DLQ_CODES)]
     Show {
         #[command(flatten)]
         file: OneFile,
@@ -394,9 +442,9 @@ pub(crate) enum Dlq {
     },
     /// Replay dead-letter records in order, using the current configuration.
     ///
-    /// A blocked aggregate is released once it has no pending records. In a sink with neither
+    /// A blocked key is released once it has no pending records. In a sink with neither
     /// errors.deadletterqueue.order=aggregate nor apply.versions, a replay can overwrite newer state.
-    #[command(after_help = "Example:\n  walpost dlq replay orders.json --aggregate 4711")]
+    #[command(after_help = help::with_example("walpost dlq replay orders.json --key 4711", help::DLQ_CODES))]
     Replay {
         #[command(flatten)]
         file: OneFile,
@@ -408,10 +456,11 @@ pub(crate) enum Dlq {
     },
     /// Discard dead-letter records, so that they are never published.
     ///
-    /// A blocked aggregate is released once it has no pending records.
-    #[command(
-        after_help = "Example:\n  walpost dlq discard orders.json --event 0192f0c1-0000-7000-8000-000000000000"
-    )]
+    /// A blocked key is released once it has no pending records.
+    #[command(after_help = help::with_example(
+        "walpost dlq discard orders.json --id 0192f0c1-0000-7000-8000-000000000000",
+        help::DLQ_CODES,
+    ))]
     Discard {
         #[command(flatten)]
         file: OneFile,
@@ -424,17 +473,17 @@ pub(crate) enum Dlq {
 }
 
 /// The options of [`Which`].
-const CONDITIONS: [&str; 4] = ["event", "aggregate", "since", "until"];
+const CONDITIONS: [&str; 4] = ["id", "key", "since", "until"];
 
 /// Which dead letters; with several conditions, those that meet all of them.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Which {
-    /// Filter by event ID; repeatable.
-    #[arg(long, value_name = "ID")]
-    event: Vec<String>,
-    /// Filter by aggregate ID; repeatable.
-    #[arg(long, value_name = "ID")]
-    aggregate: Vec<String>,
+    /// The event with this id. Repeat it for more.
+    #[arg(long, alias = "event", allow_negative_numbers = true)]
+    id: Vec<String>,
+    /// All events with this key (aggregate id). Repeat it for more.
+    #[arg(long, alias = "aggregate", allow_negative_numbers = true)]
+    key: Vec<String>,
     /// Only records that failed at or after this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     since: Option<i64>,
@@ -446,8 +495,8 @@ pub(crate) struct Which {
 impl From<Which> for LetterFilter {
     fn from(which: Which) -> Self {
         Self {
-            events: which.event,
-            aggregates: which.aggregate,
+            events: which.id,
+            aggregates: which.key,
             since_ms: which.since,
             until_ms: which.until,
         }
@@ -639,6 +688,8 @@ mod tests {
             "walpost dlq show a.json --event 1 --event 2",
             "walpost dlq replay a.json --aggregate 7 --until 2026-01-31T12:00:00Z",
             "walpost dlq discard a.json --all",
+            "walpost dlq discard a.json --id -1 --key 7",
+            "walpost status -w w.properties a.json b.json --url db:8083",
             "walpost reconcile -w w.properties a.json b.json --since 2h --format json",
             "walpost reconcile --all --repair log --repair read a.json",
             "walpost config --format json",

@@ -4,19 +4,20 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::{LetterFormat, ListenerOptions};
 use crate::config::key_list::DEFAULT_MAX_DELETES;
 
 pub(super) const CODES: &str = "\
 Exit codes:
   0  the request is stored; with --wait or --keys, the snapshots are complete
-  2  the request, the keys, the URL or the credentials are wrong
+  2  the file, the request, the keys, the URL or the credentials are wrong
   3  some tables were refused; with --wait or --keys, a snapshot has failed or was stopped;
      more keys have no row than --max-deletes allows, or a key has no partition
   5  walpost is unreachable, or does not stream the connector";
 
 #[derive(Debug, Args)]
 pub(crate) struct Snapshot {
-    /// The name of the connector.
+    /// Connector file, whose listener is asked, or connector name.
     pub(super) connector: String,
     /// A regular expression for schema.table. Repeat it for more. Without it, the snapshots are listed.
     #[arg(long = "table", value_name = "TABLE")]
@@ -36,8 +37,9 @@ pub(crate) struct Snapshot {
     /// Stop the snapshots of these tables, or without --table of all.
     #[arg(long, conflicts_with_all = ["wait", "condition"])]
     pub(super) stop: bool,
-    /// The listener of a running walpost [default: `WALPOST_URL`, or http://localhost:8083].
-    /// With authentication, use http://user:password@host:8083.
-    #[arg(long)]
-    pub(super) url: Option<String>,
+    #[command(flatten)]
+    pub(super) listener: ListenerOptions,
+    /// Output format.
+    #[arg(long, default_value = "text")]
+    pub(super) format: LetterFormat,
 }

@@ -104,6 +104,24 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
+    /// The word that begins its line.
+    pub(crate) fn mark(&self) -> &'static str {
+        match self {
+            Self::Passed(_) | Self::WouldCreateSlot { .. } => "ok",
+            Self::NotChecked(_) => "SKIP",
+            Self::Warning(_) => "WARN",
+            Self::Failed(_) => "FAIL",
+        }
+    }
+
+    /// Its text, for a reader who also sees the mark.
+    pub(crate) fn message(&self) -> String {
+        match self {
+            Self::Warning(warning) => warning.clone(),
+            other => other.to_string(),
+        }
+    }
+
     pub(crate) fn failure(&self) -> Option<&Failure> {
         match self {
             Self::Failed(failure) => Some(failure),
@@ -218,20 +236,12 @@ pub(crate) fn render(report: &[Checks]) -> (String, u8) {
     let mut code = None;
     for Checks { connector, results } in report {
         for (subject, outcome) in results {
-            let mark = match outcome {
-                Outcome::Passed(_) | Outcome::WouldCreateSlot { .. } => "ok",
-                Outcome::NotChecked(_) => "SKIP",
-                Outcome::Warning(_) => "WARN",
-                Outcome::Failed(failure) => {
-                    code.get_or_insert(failure.class().exit_code());
-                    "FAIL"
-                }
-            };
+            if let Some(failure) = outcome.failure() {
+                code.get_or_insert(failure.class().exit_code());
+            }
+            let mark = outcome.mark();
             let subject = subject.label();
-            let outcome: &dyn fmt::Display = match outcome {
-                Outcome::Warning(warning) => warning,
-                other => other,
-            };
+            let outcome = outcome.message();
             // An escaped secret would not be recognized.
             text += &line(&redact(&format!(
                 "{mark:<5}{connector}: {subject}: {outcome}"

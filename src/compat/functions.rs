@@ -194,7 +194,8 @@ pub async fn discard_letters(
 
 /// `walpost offsets show`.
 pub async fn show_offset(config: &Config) -> Result<String, Failure> {
-    commands::offsets::show_offset(&config.convert()).await
+    let report = commands::offsets::show_offset(&config.convert()).await?;
+    Ok(report.text)
 }
 
 /// `walpost offsets set` for a source.

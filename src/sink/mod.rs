@@ -85,7 +85,6 @@ pub(crate) use mismatch::check_records;
 use offset_client::SharedOffsetClient;
 pub(crate) use offsets::{
     NewOffset, PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets,
-    show as show_offsets,
 };
 #[cfg(feature = "fuzzing")]
 pub use position::check_commit_metadata;

@@ -54,29 +54,6 @@ impl PartitionLag {
     }
 }
 
-/// Formats each partition's stored offset, end offset and lag.
-///
-/// # Errors
-/// Kafka cannot be reached.
-pub(crate) async fn show(sink: &SinkConnector) -> Result<String, Failure> {
-    let mut text = format!("connector {}, group {}\n", sink.name, sink.group());
-    for at in partition_lags(sink).await? {
-        let stored = at
-            .next
-            .map_or_else(|| "none".to_owned(), |next| next.to_string());
-        let topic = &at.topic;
-        let partition = at.partition;
-        let end = at.end;
-        let lag = at.lag();
-        // Writing to a String cannot fail.
-        let _ = writeln!(
-            text,
-            "{topic} {partition}: stored {stored}, end {end}, lag {lag}"
-        );
-    }
-    Ok(text)
-}
-
 /// The offset at which the sink resumes in each existing partition, with the partition's log
 /// offsets.
 pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<PartitionLag>, Failure> {

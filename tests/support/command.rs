@@ -58,6 +58,12 @@ impl Finished {
         self
     }
 
+    /// Standard output, which must be one JSON value.
+    #[track_caller]
+    pub(crate) fn json(&self) -> serde_json::Value {
+        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:#?}"))
+    }
+
     /// The warnings of `walpost check`.
     pub(crate) fn warnings(&self) -> String {
         let lines = self.stdout.lines().filter(|it| it.starts_with("WARN "));
@@ -154,6 +160,14 @@ pub(crate) fn show_files(words: &[&str], worker: &Worker, connectors: &[&Connect
 fn with_files<'a>(words: &[&'a str], files: &'a [String]) -> Vec<&'a str> {
     let files = files.iter().map(String::as_str);
     words.iter().copied().chain(files).collect()
+}
+
+/// The commands that a help text lists between its usage and its options.
+pub(crate) fn listed_commands(help: &str) -> Vec<&str> {
+    let lines = help.lines().skip_while(|line| !line.starts_with("Usage:"));
+    let lines = lines.take_while(|line| !["Arguments:", "Options:"].contains(line));
+    let words = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    words.filter(|word| !["", "help"].contains(word)).collect()
 }
 
 /// Panics if `text` repeats something planted.

@@ -237,7 +237,7 @@ impl fmt::Display for Settled {
                     let left = letters(*blocked);
                     write!(
                         f,
-                        "\nleft {left} blocked by earlier records of the same aggregate"
+                        "\nleft {left} blocked by earlier records of the same key"
                     )?;
                 }
                 notes.iter().try_for_each(|note| write!(f, "\n{note}"))
@@ -249,8 +249,8 @@ impl fmt::Display for Settled {
 /// A replay has selected only records that must wait for earlier ones.
 fn all_blocked(count: usize) -> Failure {
     Failure::config(format!(
-        "{} behind an earlier one of the same aggregate: replay the aggregate with \
-         --aggregate, or discard the earlier record",
+        "{} behind an earlier one of the same key: replay them all with --key, \
+         or discard the earlier record",
         match count {
             1 => "the dead-letter record is blocked".to_owned(),
             count => format!("{count} dead-letter records are blocked"),

@@ -5,12 +5,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
-use tracing::info;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
-use super::status::{request_to, text};
+use super::status::request_to;
 use crate::common::error::Failure;
+use crate::common::log::note;
+use crate::common::text::escape_line;
+use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::outbound::http_client::{HttpClient, HttpOptions};
+use crate::worker::http::snapshot_bodies::{Listing, OldKeysRequest, Selection};
+
+/// A request for snapshots. A key is the text of each of its columns.
+pub(super) type TableSelection = Selection<Vec<String>>;
 
 /// Between two looks at the snapshots. A few named keys take less than the longest one.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -26,14 +33,17 @@ pub(super) struct WaitLog {
 }
 
 impl WaitLog {
-    pub(super) fn report(&mut self, snapshots: &[Value]) {
-        let Some(waiting) = snapshots.iter().find(|it| it["state"] == "waiting") else {
+    pub(super) fn report(&mut self, snapshots: &[TableSnapshot]) {
+        let Some(waiting) = snapshots
+            .iter()
+            .find(|it| it.state == SnapshotPhase::Waiting)
+        else {
             return;
         };
-        let [table, cause] = ["table", "cause"].map(|member| text(waiting, member));
-        let line = format!("the snapshot of {table} is waiting: {cause}");
+        let cause = waiting.cause.as_deref().unwrap_or_default();
+        let line = format!("the snapshot of {} is waiting: {cause}", waiting.table);
         if line != self.last {
-            info!("{line}");
+            note!("{line}");
             self.last = line;
         }
     }
@@ -43,6 +53,8 @@ pub(super) struct ConnectorApi {
     /// It may have a password.
     url: String,
     connector: String,
+    /// What to check if no process responds at `url`, or if it lacks the connector.
+    hint: Option<String>,
 }
 
 impl ConnectorApi {
@@ -50,42 +62,41 @@ impl ConnectorApi {
         Self {
             url: url.to_owned(),
             connector: connector.to_owned(),
+            hint: None,
         }
     }
 
-    /// The whole response to `GET …/snapshots`.
-    pub(super) async fn snapshot_listing(&self) -> Result<Value, Failure> {
+    pub(super) fn with_hint(self, hint: Option<String>) -> Self {
+        Self { hint, ..self }
+    }
+
+    pub(super) fn connector(&self) -> &str {
+        &self.connector
+    }
+
+    pub(super) async fn snapshot_listing(&self) -> Result<Listing, Failure> {
         let answer = self.send(Method::GET, "snapshots", Bytes::new()).await?;
         answer.into_body()
     }
 
-    pub(super) async fn snapshots(&self) -> Result<Vec<Value>, Failure> {
-        let listing = self.snapshot_listing().await?;
-        let snapshots = listing["snapshots"].as_array().cloned();
-        Ok(snapshots.unwrap_or_default())
-    }
-
     /// Returns the snapshots of `tables` once all have ended.
-    pub(super) async fn wait_for_snapshots(&self, tables: &[Value]) -> Result<Vec<Value>, Failure> {
-        let has_ended = |it: &Value| {
-            matches!(
-                it["state"].as_str(),
-                Some("completed" | "stopped" | "failed")
-            )
-        };
+    pub(super) async fn wait_for_snapshots(
+        &self,
+        tables: &[String],
+    ) -> Result<Vec<TableSnapshot>, Failure> {
         let mut interval = FIRST_POLL_INTERVAL;
         let mut log = WaitLog::default();
         loop {
-            let mut snapshots = self.snapshots().await?;
+            let mut snapshots = self.snapshot_listing().await?.snapshots;
             // Another table may hold up the queue.
             log.report(&snapshots);
-            snapshots.retain(|it| tables.contains(&it["table"]));
+            snapshots.retain(|it| tables.contains(&it.table));
             if snapshots.len() < tables.len() {
                 return Err(Failure::retriable(
                     "this process no longer reports the snapshot; it continues wherever the connector streams",
                 ));
             }
-            if snapshots.iter().all(has_ended) {
+            if snapshots.iter().all(|it| it.state.has_ended()) {
                 return Ok(snapshots);
             }
             tokio::time::sleep(interval).await;
@@ -94,20 +105,24 @@ impl ConnectorApi {
     }
 
     /// Returns once the connector has taken all tombstones, or has refused.
-    pub(super) async fn delete_old_keys(&self, request: &Value) -> Result<Answer, Failure> {
+    pub(super) async fn delete_old_keys(
+        &self,
+        request: &OldKeysRequest,
+    ) -> Result<Answer, Failure> {
         let mut answer = self.post("drift/old-keys", request).await?;
         while answer.status == StatusCode::ACCEPTED {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let poll = json!({ "id": answer.body["id"] });
+            let poll: OldKeysRequest = answer.into_body()?;
             answer = self.post("drift/old-keys", &poll).await?;
         }
         Ok(answer)
     }
 
     /// `route` is relative to the connector's.
-    pub(super) async fn post(&self, route: &str, body: &Value) -> Result<Answer, Failure> {
-        self.send(Method::POST, route, body.to_string().into())
-            .await
+    pub(super) async fn post(&self, route: &str, body: &impl Serialize) -> Result<Answer, Failure> {
+        let json = serde_json::to_vec(body)
+            .map_err(|error| Failure::internal("encode the request").caused_by(error))?;
+        self.send(Method::POST, route, json.into()).await
     }
 
     /// Repeats a request that a standby rejects. Each attempt has a new connection, which a load
@@ -115,7 +130,7 @@ impl ConnectorApi {
     pub(super) async fn post_to_active(
         &self,
         route: &str,
-        body: &Value,
+        body: &impl Serialize,
     ) -> Result<Answer, Failure> {
         for _ in 1..ATTEMPTS_TO_REACH_ACTIVE {
             let answer = self.post(route, body).await?;
@@ -141,33 +156,75 @@ impl ConnectorApi {
             body,
         )?;
         let response = client.send(request).await;
-        let response = response.map_err(|failure| failure.within("reach a running walpost"))?;
-        Ok(Answer {
+        let hinted = |failure| with_hint(failure, self.hint.as_deref());
+        let response =
+            response.map_err(|failure| hinted(failure.within("reach a running walpost")))?;
+        let answer = Answer {
             status: response.status(),
-            body: serde_json::from_slice(response.body()).unwrap_or_default(),
-        })
+            body: response.into_body(),
+        };
+        if answer.status == StatusCode::NOT_FOUND {
+            return Err(hinted(answer.failure()));
+        }
+        Ok(answer)
+    }
+}
+
+pub(super) fn with_hint(failure: Failure, hint: Option<&str>) -> Failure {
+    match hint {
+        Some(hint) => {
+            Failure::new(failure.class(), format!("{failure}; {hint}")).coded_like(&failure)
+        }
+        None => failure,
     }
 }
 
 pub(super) struct Answer {
     pub(super) status: StatusCode,
-    pub(super) body: Value,
+    body: Bytes,
 }
 
 impl Answer {
     /// The body of a success.
-    pub(super) fn into_body(self) -> Result<Value, Failure> {
-        let Self { status, body } = self;
-        let message = format!("{} (HTTP {status})", text(&body, "message"));
+    pub(super) fn into_body<T: DeserializeOwned>(self) -> Result<T, Failure> {
+        if !self.status.is_success() {
+            return Err(self.failure());
+        }
+        // The parser's error could quote the response.
+        self.parsed().ok_or_else(|| {
+            Failure::config(format!(
+                "the response (HTTP {}) has an unknown format; the URL must be that of a walpost that is \
+                 not newer than this one",
+                self.status
+            ))
+        })
+    }
+
+    pub(super) fn parsed<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_slice(&self.body).ok()
+    }
+
+    /// The message of an error, as one line.
+    pub(super) fn message(&self) -> String {
+        #[derive(Deserialize)]
+        struct Error {
+            message: String,
+        }
+        let error = self.parsed::<Error>();
+        error.map_or_else(String::new, |it| escape_line(&it.message))
+    }
+
+    fn failure(&self) -> Failure {
+        let status = self.status;
+        let message = format!("{} (HTTP {status})", self.message());
         match status {
-            _ if status.is_success() && body.is_object() => Ok(body),
-            StatusCode::UNAUTHORIZED => Err(Failure::config(
+            StatusCode::UNAUTHORIZED => Failure::config(
                 "authentication failed; put the credentials into the URL, as http://user:password@host:8083",
-            )),
+            ),
             _ if status.is_server_error() || status == StatusCode::CONFLICT => {
-                Err(Failure::retriable(message))
+                Failure::retriable(message)
             }
-            _ => Err(Failure::config(message)),
+            _ => Failure::config(message),
         }
     }
 }

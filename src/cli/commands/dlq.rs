@@ -2,6 +2,7 @@
 
 use crate::admin::dlq::{Entry, LetterFilter, Queue, none};
 use crate::common::error::Failure;
+use crate::common::log::note;
 use crate::common::text::line;
 use crate::config::internal::Config;
 
@@ -88,7 +89,7 @@ pub fn user_of_shell() -> String {
 
 fn log_foreign(records: u64) {
     if records > 0 {
-        tracing::info!(
+        note!(
             records,
             "skipped records in the dead-letter topic that walpost did not write"
         );
@@ -98,9 +99,11 @@ fn log_foreign(records: u64) {
 fn describe(entry: Entry<'_>) -> String {
     let summary = entry.summary();
     let text = |name: &str| summary[name].as_str().unwrap_or("-");
-    let [time, state, cause, aggregate, event, reason] =
+    let [time, state, cause, key, id, reason] =
         ["time", "state", "cause", "aggregate", "event_id", "reason"].map(text);
-    let common = format!("{state} {cause} aggregate={aggregate} event={event}");
+    // The JSON keeps its released value.
+    let state = if state == "waiting" { "pending" } else { state };
+    let common = format!("{state} {cause} key={key} id={id}");
     match entry {
         Entry::Source(_) => {
             let [lsn, table] = ["lsn", "table"].map(text);

@@ -1,11 +1,13 @@
 //! What an operator runs once: the first file, checks, positions, dead letters, comparisons.
 
+pub(crate) mod checks;
 mod connector_api;
 pub(crate) mod delivery;
 pub(crate) mod dlq;
 mod init;
 pub(crate) mod locate;
 pub(crate) mod offsets;
+pub(crate) mod process;
 pub(crate) mod reconcile;
 pub(crate) mod resend;
 pub(crate) mod snapshot;
@@ -13,6 +15,7 @@ mod snapshot_keys;
 mod snapshot_wait;
 pub(crate) mod sql;
 pub(crate) mod status;
+pub(crate) mod validate;
 pub(crate) mod verify_changes;
 pub(crate) mod warning;
 mod worker_url;

@@ -4,11 +4,13 @@ use std::fmt::Write as _;
 use std::str::FromStr;
 
 use rdkafka::Offset;
+use serde_json::{Value, json};
 
 use crate::admin::offsets::{self, SourceProgress, no_offsets};
+use crate::cli::report::Report;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::config::internal::{Config, Connector, SinkConnector};
+use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::offset::Mode;
 use crate::postgres::ServerIdentity;
 use crate::sink;
@@ -18,17 +20,99 @@ use crate::source::SlotState;
 ///
 /// # Errors
 /// Postgres or the offset store cannot be reached.
-pub(crate) async fn show_offset(config: &Config) -> Result<String, Failure> {
-    let connector = match config.single()? {
-        Connector::Source(source) => source,
-        Connector::Sink(sink) => return sink::show_offsets(sink).await,
+pub(crate) async fn show_offset(config: &Config) -> Result<Report, Failure> {
+    let (text, json) = match config.single()? {
+        Connector::Source(source) => {
+            let progress = offsets::source_progress(&config.worker, source).await?;
+            let json = source_json(source, &progress);
+            (source_text(source, progress), json)
+        }
+        Connector::Sink(sink) => {
+            let partitions = sink::partition_lags(sink).await?;
+            (sink_text(sink, &partitions), sink_json(sink, &partitions))
+        }
         other => return Err(no_offsets(other)),
     };
+    Ok(Report {
+        text,
+        json,
+        code: 0,
+    })
+}
+
+fn sink_text(sink: &SinkConnector, partitions: &[sink::PartitionLag]) -> String {
+    let mut text = format!("connector {}, group {}\n", sink.name, sink.group());
+    for at in partitions {
+        let stored = at
+            .next
+            .map_or_else(|| "none".to_owned(), |next| next.to_string());
+        let topic = &at.topic;
+        let partition = at.partition;
+        let end = at.end;
+        let lag = at.lag();
+        // Writing to a String cannot fail.
+        let _ = writeln!(
+            text,
+            "{topic} {partition}: stored {stored}, end {end}, lag {lag}"
+        );
+    }
+    text
+}
+
+fn sink_json(sink: &SinkConnector, partitions: &[sink::PartitionLag]) -> Value {
+    let partitions = partitions.iter().map(|at| {
+        json!({ "topic": at.topic, "partition": at.partition, "stored": at.next, "end": at.end, "lag": at.lag() })
+    });
+    json!({ "connector": sink.name, "group": sink.group(), "partitions": Vec::from_iter(partitions) })
+}
+
+fn source_json(connector: &SourceConnector, progress: &SourceProgress) -> Value {
     let SourceProgress {
         stored,
         slot,
         server,
-    } = offsets::source_progress(&config.worker, connector).await?;
+    } = progress;
+    let text = |lsn: Option<Lsn>| lsn.map(|lsn| lsn.to_string());
+    let slot = slot.as_ref().map(|slot| {
+        json!({
+            "name": connector.slot.name,
+            "confirmed_lsn": text(slot.confirmed),
+            "restart_lsn": text(slot.restart),
+            "wal_status": slot.wal_status,
+            "retained_bytes": slot.retained_bytes,
+            "safe_wal_size": slot.safe_wal_size,
+            "invalidation_reason": slot.invalidation_reason,
+            "failover": slot.failover,
+            "active_pid": slot.active_pid,
+        })
+    });
+    let mode = stored.mode.map(|mode| match mode {
+        Mode::Outbox => "outbox",
+        Mode::ChangeEvents => "change_events",
+    });
+    json!({
+        "connector": connector.name,
+        "store": stored.store,
+        "stored_lsn": text(stored.lsn),
+        "stored_for": mode,
+        "slot": slot,
+        "server": {
+            "lsn": server.wal_position.to_string(),
+            // It exceeds the integers that JavaScript represents exactly.
+            "system_id": server.system_id.to_string(),
+            "timeline": server.timeline,
+            "database": server.database,
+        },
+        "behind_bytes": stored.lsn.map(|lsn| server.wal_position.bytes_since(lsn)),
+    })
+}
+
+fn source_text(connector: &SourceConnector, progress: SourceProgress) -> String {
+    let SourceProgress {
+        stored,
+        slot,
+        server,
+    } = progress;
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
         // Writing to a String cannot fail.
@@ -56,7 +140,7 @@ pub(crate) async fn show_offset(config: &Config) -> Result<String, Failure> {
             format!("{} bytes", server.wal_position.bytes_since(lsn)),
         );
     }
-    Ok(text)
+    text
 }
 
 /// Writes `at` as the stored position.

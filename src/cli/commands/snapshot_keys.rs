@@ -3,89 +3,81 @@
 use std::io::Read;
 use std::path::Path;
 
-use serde_json::{Value, json};
-
-use super::connector_api::ConnectorApi;
-use super::snapshot::{INCOMPLETE, render};
-use crate::admin::named_keys::OmittedKeys;
+use super::connector_api::{Answer, ConnectorApi, TableSelection};
+use super::snapshot::{Outcome, render};
 use crate::cli::snapshot::Snapshot;
 use crate::common::error::Failure;
-use crate::config::key_list::{self, KeyColumn, ListedKey, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS};
+use crate::config::key_list::{self, ListedKey, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS};
+use crate::observability::{SnapshotPhase, TableSnapshot};
+use crate::worker::http::snapshot_bodies::{InvalidKey, KeyLookup, Receipt};
 
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
-/// Returns the output and the exit code.
 pub(super) async fn snapshot_keys(
     api: &ConnectorApi,
     options: &Snapshot,
     path: &Path,
-) -> Result<(String, u8), Failure> {
+) -> Result<Outcome, Failure> {
     let in_file = |cause: String| Failure::config(format!("{}: {cause}", path.display()));
     let bytes = read(path).map_err(in_file)?;
-    let send = async |batch: &[ListedKey], max_deletes: u64, dry_run: bool| {
-        let keys = Vec::from_iter(batch.iter().map(|(_, key)| key));
-        let body = json!({
-            "tables": options.tables, "keys": keys, "max_deletes": max_deletes, "dry_run": dry_run,
-        });
-        let answer = api.post("snapshots", &body).await?;
-        let invalid = answer.body["key_index"].as_u64();
-        match invalid.and_then(|index| batch.get(index as usize)) {
-            Some((line, _)) => {
-                let cause = answer.body["cause"].as_str().unwrap_or_default();
-                Err(in_file(format!("line {line} {cause}")))
+    let send =
+        async |batch: &[ListedKey], max_deletes: u64, dry_run: bool| -> Result<Answer, Failure> {
+            let selection = TableSelection {
+                tables: options.tables.clone(),
+                keys: Some(batch.iter().map(|(_, key)| key.clone()).collect()),
+                max_deletes: Some(max_deletes),
+                dry_run,
+                ..TableSelection::default()
+            };
+            let answer = api.post("snapshots", &selection).await?;
+            if let Some(invalid) = answer.parsed::<InvalidKey>()
+                && let Some((line, _)) = batch.get(invalid.key_index)
+            {
+                return Err(in_file(format!("line {line} {}", invalid.cause)));
             }
-            None => answer.into_body(),
-        }
-    };
-    let mut described = send(&[], 0, true).await?;
-    let columns: Vec<KeyColumn> = serde_json::from_value(described["key_columns"].take())
-        .map_err(|error| Failure::internal("read the table's key").caused_by(error))?;
-    let table = described["tables"][0].take();
-    let keys = key_list::parse(&bytes, &columns).map_err(in_file)?;
+            Ok(answer)
+        };
+    let described: KeyLookup = send(&[], 0, true).await?.into_body()?;
+    let keys = key_list::parse(&bytes, &described.key_columns).map_err(in_file)?;
     let batches = batches(&keys).map_err(in_file)?;
 
+    let mut outcome = Outcome::default();
     let mut absent = 0;
     for batch in &batches {
-        absent += count(&send(batch, 0, true).await?, "absent");
+        absent += send(batch, 0, true).await?.into_body::<KeyLookup>()?.absent;
     }
     if absent > options.max_deletes {
-        let text = format!(
-            "nothing was published: {absent} of the {} keys have no row, and --max-deletes is {}\n",
+        outcome.is_incomplete = true;
+        return Ok(outcome.with_message(format!(
+            "nothing was published: {absent} of the {} keys have no row, and --max-deletes is {}",
             keys.len(),
             options.max_deletes
-        );
-        return Ok((text, INCOMPLETE));
+        )));
     }
 
-    let mut total = json!({ "table": table, "rows": 0, "deletes": 0 });
-    let mut omitted = OmittedKeys::default();
+    let mut total: Option<TableSnapshot> = None;
     for batch in batches {
-        let allowed = options.max_deletes.saturating_sub(count(&total, "deletes"));
-        let receipt = send(batch, allowed, false).await?;
-        omitted.of_other_partitions += count(&receipt["omitted"], "of_other_partitions");
-        omitted.without_partition += count(&receipt["omitted"], "without_partition");
-        let ended = api
-            .wait_for_snapshots(std::slice::from_ref(&table))
-            .await?
-            .remove(0);
-        for member in ["rows", "deletes"] {
-            total[member] = (count(&total, member) + count(&ended, member)).into();
-        }
-        for member in ["state", "cause"] {
-            total[member] = ended[member].clone();
-        }
-        if ended["state"] != "completed" {
-            return Ok((render(&[total]), INCOMPLETE));
+        let (rows, deletes) = total.as_ref().map_or((0, 0), |it| (it.rows, it.deletes));
+        let allowed = options.max_deletes.saturating_sub(deletes);
+        let receipt: Receipt = send(batch, allowed, false).await?.into_body()?;
+        outcome.omitted.of_other_partitions += receipt.omitted.of_other_partitions;
+        outcome.omitted.without_partition += receipt.omitted.without_partition;
+        let mut ended = api.wait_for_snapshots(&described.tables).await?.remove(0);
+        ended.rows += rows;
+        ended.deletes += deletes;
+        outcome.is_incomplete = ended.state != SnapshotPhase::Completed;
+        total = Some(ended);
+        if outcome.is_incomplete {
+            break;
         }
     }
-    let mut output = render(&[total]);
-    output.extend(omitted.notes().into_iter().map(|note| note + "\n"));
-    let is_complete = omitted.without_partition == 0;
-    Ok((output, if is_complete { 0 } else { INCOMPLETE }))
-}
-
-pub(super) fn count(object: &Value, member: &str) -> u64 {
-    object[member].as_u64().unwrap_or(0)
+    outcome.is_incomplete |= outcome.omitted.without_partition > 0;
+    outcome.tables = described.tables.into();
+    outcome.snapshots.extend(total);
+    outcome.text = render(&outcome.snapshots);
+    let notes = outcome.omitted.notes().into_iter();
+    outcome.text.extend(notes.map(|note| note + "\n"));
+    Ok(outcome)
 }
 
 /// `-` is standard input.

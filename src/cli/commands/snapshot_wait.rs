@@ -2,48 +2,31 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::connector_api::WaitLog;
-use super::snapshot::{INCOMPLETE, render_listing, render_load};
+use super::snapshot::{Outcome, render_load};
 use crate::common::error::{Class, Failure};
-use crate::observability::{InitialLoad, SnapshotPhase, TableSnapshot};
+use crate::observability::SnapshotPhase;
+use crate::worker::http::snapshot_bodies::Listing;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the connector may be unreachable, stopped or a standby, as it is around a restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The response to `GET …/snapshots`.
-#[derive(Deserialize)]
-struct Listing {
-    connector_state: String,
-    /// The status warns that Kafka may lack records, for example of a skipped row or a withheld table.
-    #[serde(default)]
-    may_lack_rows: bool,
-    /// A table that the initial snapshot has left to an incremental one may not be queued yet.
-    #[serde(default)]
-    is_listing_tables: bool,
-    initial_load: Option<InitialLoad>,
-    snapshots: Vec<TableSnapshot>,
-}
-
-/// Polls `list`, and returns the output and the exit code.
+/// Polls `list` until the outcome is known.
 pub(super) async fn wait_for_all(
-    list: impl AsyncFn() -> Result<Value, Failure>,
-) -> Result<(String, u8), Failure> {
+    list: impl AsyncFn() -> Result<Listing, Failure>,
+) -> Result<Outcome, Failure> {
     let mut seen_at = Instant::now();
     let mut log = WaitLog::default();
     loop {
         let listing = list().await;
-        if let Ok(body) = &listing
-            && let Some(snapshots) = body["snapshots"].as_array()
-        {
-            log.report(snapshots);
+        if let Ok(listing) = &listing {
+            log.report(&listing.snapshots);
         }
-        match listing.and_then(|body| outcome(&body)) {
+        match listing.and_then(outcome) {
             Ok(Some(outcome)) => return Ok(outcome),
             Ok(None) => seen_at = Instant::now(),
             Err(failure) => {
@@ -57,11 +40,11 @@ pub(super) async fn wait_for_all(
 }
 
 /// `None` while a snapshot may be unfinished. Only a streaming connector knows that none is.
-fn outcome(body: &Value) -> Result<Option<(String, u8)>, Failure> {
-    let listing = Listing::deserialize(body).map_err(|_| {
+fn outcome(listing: Listing) -> Result<Option<Outcome>, Failure> {
+    let connector_state = listing.connector_state.as_deref().ok_or_else(|| {
         Failure::config("--wait without --table needs the URL of walpost 0.7 or later")
     })?;
-    match listing.connector_state.as_str() {
+    match connector_state {
         "streaming" if !listing.is_listing_tables => {}
         state @ ("standby" | "stopped") => {
             return Err(Failure::retriable(format!(
@@ -71,24 +54,27 @@ fn outcome(body: &Value) -> Result<Option<(String, u8)>, Failure> {
         _ => return Ok(None),
     }
     let mut states = Vec::from_iter(listing.snapshots.iter().map(|it| it.state));
-    states.extend(listing.initial_load.map(|it| it.state));
+    states.extend(listing.initial_load.as_ref().map(|it| it.state));
     if !states.iter().all(|state| state.has_ended()) {
         return Ok(None);
     }
-    if listing.may_lack_rows || states.contains(&SnapshotPhase::Failed) {
-        let output =
-            render_listing(body) + "Kafka may lack rows or deletes; see `walpost status`\n";
-        return Ok(Some((output, INCOMPLETE)));
-    }
-    let output = render_load(&body["initial_load"]) + "no snapshot is in progress\n";
-    Ok(Some((output, 0)))
+    let is_incomplete = listing.may_lack_rows || states.contains(&SnapshotPhase::Failed);
+    let mut outcome = Outcome::of_listing(listing);
+    outcome.is_incomplete = is_incomplete;
+    let message = if is_incomplete {
+        "Kafka may lack rows or deletes; see `walpost status`"
+    } else {
+        outcome.text = render_load(outcome.initial_load.as_ref());
+        "no snapshot is in progress"
+    };
+    Ok(Some(outcome.with_message(message.to_owned())))
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
 
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -100,6 +86,14 @@ mod tests {
         json!({ "connector_state": connector, "initial_load": load, "snapshots": [snapshot] })
     }
 
+    fn parse(body: &Value) -> Listing {
+        serde_json::from_value(body.clone()).unwrap()
+    }
+
+    fn is_incomplete(body: &Value) -> Option<bool> {
+        outcome(parse(body)).unwrap().map(|it| it.is_incomplete)
+    }
+
     #[test]
     fn only_a_streaming_connector_without_unfinished_snapshots_ends_the_wait() {
         for (connector, load, table, expected) in [
@@ -108,32 +102,31 @@ mod tests {
             ("retrying", Some("completed"), "completed", None),
             ("streaming", Some("running"), "failed", None),
             ("streaming", Some("completed"), "queued", None),
-            ("streaming", Some("completed"), "stopped", Some(0)),
-            ("streaming", None, "completed", Some(0)),
-            ("streaming", Some("failed"), "stopped", Some(INCOMPLETE)),
-            ("streaming", None, "failed", Some(INCOMPLETE)),
+            ("streaming", Some("completed"), "stopped", Some(false)),
+            ("streaming", None, "completed", Some(false)),
+            ("streaming", Some("failed"), "stopped", Some(true)),
+            ("streaming", None, "failed", Some(true)),
         ] {
             let body = listing(connector, load, table);
-            let code = outcome(&body).unwrap().map(|(_, code)| code);
-            assert_eq!(code, expected, "{body}");
+            assert_eq!(is_incomplete(&body), expected, "{body}");
         }
         let mut unlisted = listing("streaming", None, "completed");
         unlisted["is_listing_tables"] = true.into();
-        assert_eq!(outcome(&unlisted).unwrap(), None);
+        assert_eq!(is_incomplete(&unlisted), None);
         let mut abandoned = listing("streaming", None, "completed");
         abandoned["may_lack_rows"] = true.into();
-        assert_eq!(outcome(&abandoned).unwrap().unwrap().1, INCOMPLETE);
+        assert_eq!(is_incomplete(&abandoned), Some(true));
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_wait_outlasts_a_late_restart() {
         let polls = Cell::new(0);
         let list = async || match polls.replace(polls.get() + 1) {
-            0..100 => Ok(listing("streaming", Some("running"), "running")),
+            0..100 => Ok(parse(&listing("streaming", Some("running"), "running"))),
             100..120 => Err(Failure::retriable("connection refused")),
-            _ => Ok(listing("streaming", Some("completed"), "completed")),
+            _ => Ok(parse(&listing("streaming", Some("completed"), "completed"))),
         };
-        assert_eq!(wait_for_all(list).await.unwrap().1, 0);
+        assert!(!wait_for_all(list).await.unwrap().is_incomplete);
     }
 
     #[tokio::test(start_paused = true)]
@@ -143,7 +136,7 @@ mod tests {
             (listing("stopped", None, "completed"), Class::Retriable),
             (json!({ "snapshots": [] }), Class::Config),
         ] {
-            let failure = wait_for_all(async || Ok(body.clone())).await.unwrap_err();
+            let failure = wait_for_all(async || Ok(parse(&body))).await.unwrap_err();
             assert_eq!(failure.class(), class, "{body}");
         }
     }

@@ -7,10 +7,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use hyper::{Method, Request, StatusCode, header};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 
-use super::{ListFormat, worker_url};
+use super::ListFormat;
+use super::process::Process;
 use crate::common::error::Failure;
 use crate::outbound::http_client::{HttpClient, HttpOptions};
 use crate::worker::verdict::notes::Severity;
@@ -19,8 +20,9 @@ use crate::worker::verdict::notes::Severity;
 const NOT_WELL: u8 = 3;
 
 /// Returns the output and the exit code.
-pub(crate) async fn status(url: Option<&str>, format: ListFormat) -> Result<(String, u8), Failure> {
-    let verdict = fetch(&worker_url::or_default(url)).await?;
+pub(crate) async fn status(process: &Process, format: ListFormat) -> Result<(String, u8), Failure> {
+    let verdict = fetch(process).await?;
+    verify_connectors(process, &verdict)?;
     let text = match format {
         ListFormat::Text => render(&verdict),
         ListFormat::Json => format!("{verdict}\n"),
@@ -29,8 +31,27 @@ pub(crate) async fn status(url: Option<&str>, format: ListFormat) -> Result<(Str
     Ok((text, if is_well { 0 } else { NOT_WELL }))
 }
 
-fn request(url: &str) -> Result<Request<Bytes>, Failure> {
-    request_to(url, Method::GET, "status?probe=kafka", Bytes::new())
+/// The health of other connectors says nothing about those that the command names.
+fn verify_connectors(process: &Process, verdict: &Value) -> Result<(), Failure> {
+    let connectors = verdict["connectors"].as_array().into_iter().flatten();
+    let running = Vec::from_iter(connectors.filter_map(|it| it["name"].as_str()));
+    // A worker that is starting does not know its connectors yet.
+    if running.is_empty() && verdict["level"] != serde_json::json!(Severity::Well) {
+        return Ok(());
+    }
+    process.verify_runs(&running)
+}
+
+fn request(url: &str, connectors: &[String]) -> Result<Request<Bytes>, Failure> {
+    let mut path = "status?probe=kafka".to_owned();
+    for name in connectors {
+        let _ = write!(
+            path,
+            "&connector={}",
+            utf8_percent_encode(name, NON_ALPHANUMERIC)
+        );
+    }
+    request_to(url, Method::GET, &path, Bytes::new())
 }
 
 /// Errors never quote `url`, which may have a password.
@@ -72,14 +93,19 @@ fn unreachable(failure: Failure) -> Failure {
     Failure::new(failure.class(), text).coded_like(&failure)
 }
 
-async fn fetch(url: &str) -> Result<Value, Failure> {
+async fn fetch(process: &Process) -> Result<Value, Failure> {
     let client = HttpClient::new(HttpOptions {
         timeout: Duration::from_secs(10),
         max_response_bytes: 64 << 20,
         ..HttpOptions::default()
     })?;
-    let response = client.send(request(url)?).await;
-    let response = response.map_err(unreachable)?;
+    let response = client
+        .send(request(&process.url, &process.connectors)?)
+        .await;
+    let response = match response {
+        Ok(response) => response,
+        Err(failure) => return Err(process.explain(unreachable(failure)).await),
+    };
     let mut body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     match (response.status(), body.get_mut("verdict")) {
         (StatusCode::OK, Some(verdict)) if verdict["level"].is_string() => Ok(verdict.take()),
@@ -96,7 +122,7 @@ async fn fetch(url: &str) -> Result<Value, Failure> {
 }
 
 /// A member as one line. Names and causes contain users' text, which must not control the terminal.
-pub(super) fn text(object: &Value, member: &str) -> String {
+fn text(object: &Value, member: &str) -> String {
     let characters = object[member].as_str().unwrap_or_default().chars();
     let escaped = |character: char| {
         if character.is_control() {
@@ -171,7 +197,7 @@ mod tests {
             ("https://u:p%40@db", "https://db", Some("Basic dTpwQA==")),
             ("u:p@@db:9", "http://db:9", Some("Basic dTpwQA==")),
         ] {
-            let request = request(url).unwrap();
+            let request = request(url, &[]).unwrap();
             assert_eq!(
                 request.uri().to_string(),
                 format!("{base}/status?probe=kafka")
@@ -179,7 +205,7 @@ mod tests {
             let sent = request.headers().get(header::AUTHORIZATION);
             assert_eq!(sent.map(|it| it.to_str().unwrap()), authorization, "{url}");
         }
-        let error = request("http://u:secret@d b").unwrap_err().to_string();
+        let error = request("http://u:secret@d b", &[]).unwrap_err().to_string();
         assert!(error.contains("invalid URL") && !error.contains("secret"));
     }
 

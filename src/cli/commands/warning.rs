@@ -2,12 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::connector_api::ConnectorApi;
-use super::status::text;
+use super::connector_api::{ConnectorApi, with_hint};
 use super::{ListFormat, worker_url};
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::Failure;
+use crate::common::text::line;
 use crate::config::internal::Config;
+use crate::worker::http::snapshot_bodies::{Clearance, Cleared};
 
 /// What a comparison has done to the warning.
 pub(super) enum Warning {
@@ -20,7 +21,11 @@ pub(super) enum Warning {
 impl Warning {
     /// Clears the warning with this `id`, which a comparison has disproved.
     pub(super) async fn clear(config: &Config, url: Option<&str>, id: &str) -> Self {
-        match request(config, url, &json!({ "id": id })).await {
+        let clearance = Clearance {
+            id: Some(id.to_owned()),
+            tables: None,
+        };
+        match request(config, url, &clearance).await {
             Ok(_) => Self::Cleared,
             Err(failure) => Self::Stays(Some(failure)),
         }
@@ -43,18 +48,18 @@ pub(crate) async fn dismiss(
     options: &VerifyChanges,
     format: ListFormat,
 ) -> Result<String, Failure> {
-    let body = match &options.tables[..] {
-        [] => json!({ "id": null }),
-        tables => json!({ "tables": tables }),
+    let body = Clearance {
+        id: None,
+        tables: Some(options.tables.clone()).filter(|tables| !tables.is_empty()),
     };
     let answer = request(config, options.url.as_deref(), &body).await?;
     Ok(match format {
-        ListFormat::Text => text(&answer, "message") + "\n",
-        ListFormat::Json => format!("{answer}\n"),
+        ListFormat::Text => line(&answer.message),
+        ListFormat::Json => format!("{}\n", json!(answer)),
     })
 }
 
-async fn request(config: &Config, url: Option<&str>, body: &Value) -> Result<Value, Failure> {
+async fn request(config: &Config, url: Option<&str>, body: &Clearance) -> Result<Cleared, Failure> {
     let api = running_connector(config, url)?;
     let answer = api.post("drift/clear", body).await;
     answer.map_err(with_url_hint)?.into_body()
@@ -65,8 +70,7 @@ pub(super) fn running_connector(
     url: Option<&str>,
 ) -> Result<ConnectorApi, Failure> {
     let url = worker_url::or_listener(url, &config.worker);
-    let cause = "listeners has no fixed port; name the running walpost with --url";
-    let url = url.ok_or_else(|| Failure::config(cause))?;
+    let url = url.ok_or_else(worker_url::no_fixed_port)?;
     Ok(ConnectorApi::new(
         &url,
         &config.single_source("verify")?.name,
@@ -74,9 +78,8 @@ pub(super) fn running_connector(
 }
 
 pub(super) fn with_url_hint(failure: Failure) -> Failure {
-    Failure::new(
-        failure.class(),
-        format!("{failure}; --url names the walpost that runs the connector"),
+    with_hint(
+        failure,
+        Some("--url names the walpost that runs the connector"),
     )
-    .coded_like(&failure)
 }

@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 
+use crate::common::error::Failure;
 use crate::config::{Listener, Worker, Writers};
 
 /// The URL on the command line, or else in `WALPOST_URL`.
-fn named(argument: Option<&str>) -> Option<String> {
+pub(super) fn named(argument: Option<&str>) -> Option<String> {
     let variable = std::env::var("WALPOST_URL").ok();
     let variable = variable.filter(|url| !url.is_empty());
     argument.map(str::to_owned).or(variable)
@@ -22,8 +23,12 @@ pub(super) fn or_listener(argument: Option<&str>, worker: &Worker) -> Option<Str
     named(argument).or_else(|| local_url(&worker.listeners, all_accept_writes))
 }
 
+pub(super) fn no_fixed_port() -> Failure {
+    Failure::config("listeners is empty, or has no fixed port; name the running walpost with --url")
+}
+
 /// The address of a process that runs with these listeners on this machine.
-fn local_url(listeners: &[Listener], all_accept_writes: bool) -> Option<String> {
+pub(super) fn local_url(listeners: &[Listener], all_accept_writes: bool) -> Option<String> {
     let is_read_only = |it: &Listener| !all_accept_writes && !is_loopback(&it.host);
     let fixed = listeners.iter().filter(|it| it.port != 0);
     let listener = fixed.min_by_key(|it| (is_read_only(it), it.tls))?;

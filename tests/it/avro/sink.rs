@@ -180,8 +180,8 @@ fn python_records_survive_an_outage_and_only_bad_ones_are_dead_letters() {
     walpost.stop();
 
     let list = run_files(&["dlq", "list"], &worker, &[&connector]).expect(0);
-    assert_eq!(list.stdout.matches("waiting").count(), 3, "{}", list.stdout);
-    list.says(&["unknown magic byte", "schema not found", "aggregate=7"]);
+    assert_eq!(list.stdout.matches("pending").count(), 3, "{}", list.stdout);
+    list.says(&["unknown magic byte", "schema not found", "key=7"]);
     scene.sql("alter table order_view drop constraint no_seven");
     run_files(
         &["dlq", "replay", "--aggregate", "7"],

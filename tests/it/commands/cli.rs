@@ -1,9 +1,9 @@
 //! The command line, without servers.
 
-use crate::support::command::{run, run_files, run_with};
+use crate::support::command::{listed_commands, run, run_files, run_with};
 use crate::support::{Connector, Worker};
 
-fn good() -> Connector {
+pub(super) fn good() -> Connector {
     Connector::new(
         "shop",
         &[
@@ -16,7 +16,7 @@ fn good() -> Connector {
     )
 }
 
-fn worker() -> Worker {
+pub(super) fn worker() -> Worker {
     Worker::new(&[
         ("bootstrap.servers", "localhost:9092"),
         ("offset.storage.topic", "connect-offsets"),
@@ -46,7 +46,46 @@ fn help_teaches_commands_and_exit_codes() {
         .expect(0)
         .says(&[env!("CARGO_PKG_VERSION")]);
     run(&["fly"]).expect(2);
-    run(&["run"]).expect(2);
+}
+
+#[test]
+fn help_has_groups_and_each_command_has_its_exit_codes() {
+    let help = run(&["--help"]).expect(0);
+    let help = help.says(&["\nSet up:\n  init ", "\nRun:\n  run ", "\nLogging:\n"]);
+    let commands = listed_commands(&help.stdout).into_iter();
+    let mut commands = Vec::from_iter(commands.map(str::to_owned));
+    assert!(commands.len() > 15, "{help:?}");
+    let pages = crate::support::cleanup::folder("man");
+    run(&["man-pages", pages.to_str().unwrap()]).expect(0);
+    while let Some(command) = commands.pop() {
+        let words = Vec::from_iter(command.split(' ').chain(["--help"]));
+        let help = run(&words).expect(0).says(&["Exit codes:\n  0 "]).stdout;
+        let (own, _) = help.split_once("\nLogging:\n").unwrap();
+        for hidden in ["--log-level", "--event ", "--aggregate"] {
+            assert!(!own.contains(hidden), "{help}");
+        }
+        assert!(command != "init" || help.lines().count() < 90, "{help}");
+        let page = format!("walpost-{}.1", command.replace(' ', "-"));
+        assert!(pages.join(&page).exists(), "{page}");
+        commands.extend(
+            listed_commands(&help)
+                .iter()
+                .map(|it| format!("{command} {it}")),
+        );
+    }
+    run(&["help", "check"]).expect(0).says(&["--format"]);
+    run(&["chek"]).expect(2).says(&["'check'"]);
+    run(&[]).expect(2).says(&["Set up:"]);
+}
+
+#[test]
+fn run_without_a_connector_file_has_one_error_that_names_init() {
+    for failed in [run(&["run"]), run_files(&["run"], &worker(), &[])] {
+        let failed = failed
+            .expect(2)
+            .says(&["walpost init", "config.storage.topic"]);
+        assert_eq!(failed.stderr.lines().count(), 1, "{failed:?}");
+    }
 }
 
 #[test]

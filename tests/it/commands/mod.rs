@@ -9,4 +9,6 @@ mod init_cut_over;
 mod init_polled;
 mod init_verification;
 mod init_watermill;
+mod listener;
+mod output;
 mod unreachable;

@@ -235,7 +235,7 @@ fn a_key_cannot_control_the_terminal() {
     records(&mut walpost, 1);
     walpost.stop();
     let text = dlq(&scene, &connector, &["list"]).expect(0).stdout;
-    let escaped = r"aggregate=a\u000ab\u001b[2J\u009b\u202e ";
+    let escaped = r"key=a\u000ab\u001b[2J\u009b\u202e ";
     assert!(
         text.contains(escaped) && text.lines().count() == 1,
         "{text}"

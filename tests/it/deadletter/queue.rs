@@ -220,7 +220,7 @@ fn a_replay_beside_the_running_connector_publishes_in_order_and_releases() {
     let last = list[4]["event_id"].as_str().unwrap();
     dlq(&scene, &fixed, &["replay", "--event", last])
         .expect(2)
-        .says(&["behind an earlier one", "--aggregate"]);
+        .says(&["behind an earlier one", "--key"]);
     // Events arrive all the while.
     let load = Load::start(&scene, "a", 7);
     let replayed = dlq(&scene, &fixed, &["replay", "--aggregate", "a"]).expect(0);
@@ -292,7 +292,7 @@ fn letters_can_be_listed_shown_and_discarded_and_a_discard_releases() {
         !text.text().contains(PAYLOAD_MARKER),
         "only `show` shows contents"
     );
-    text.says(&[&first, "public.outbox", "waiting", "aggregate=a"]);
+    text.says(&[&first, "public.outbox", "pending", "key=a"]);
     let words = ["dlq", "show", "--event", &first];
     let shown = show_files(&words, &scene.worker(), &[&connector]).expect(0);
     assert!(shown.stdout.contains(PAYLOAD_MARKER), "asked for");

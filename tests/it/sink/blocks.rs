@@ -155,14 +155,14 @@ fn later_events_follow_a_dead_letter_and_are_replayed_in_order() {
     });
     assert!(!walpost.get(&page).body.contains(OVERWRITES));
     it.run("dlq list")
-        .says(&["poison aggregate=A event=A2", "order aggregate=A event=A3"]);
+        .says(&["poison key=A id=A2", "order key=A id=A3"]);
     it.fix();
-    (it.run("dlq replay --event A3").expect(2)).says(&["blocked behind an earlier one"]);
+    (it.run("dlq replay --id A3").expect(2)).says(&["blocked behind an earlier one"]);
     (it.run("dlq replay --all").expect(4)).says(&["replayed 2", "left 1 dead letter", "A4"]);
     it.expect("A", "A1 A2 A3");
-    it.run("dlq discard --event A4").expect(0);
+    it.run("dlq discard --id A4").expect(0);
     it.expect_blocks(1);
-    let replay = it.run("dlq replay --aggregate A").expect(0);
+    let replay = it.run("dlq replay --key A").expect(0);
     assert_eq!(replay.stdout, "replayed 1 dead letter\n");
     it.send(&[("A6", OK)]);
     it.expect("A", "A1 A2 A3 A5 A6");
@@ -209,7 +209,7 @@ fn a_kill_between_the_dead_letter_and_its_commit_keeps_the_order() {
     walpost.kill();
     drop(stall);
     it.send(&[("A3", OK)]);
-    let replay = it.run("dlq replay --event A2").expect(2);
+    let replay = it.run("dlq replay --id A2").expect(2);
     replay.says(&["yet to read again"]);
     let mut walpost = it.start().allowing_any_warning();
     it.expect_blocks(3);
@@ -233,13 +233,13 @@ fn blocks_are_restored_with_the_read_model() {
     it.expect_blocks(5);
     walpost.stop();
     it.fix();
-    it.run("dlq discard --event C1").expect(0);
+    it.run("dlq discard --id C1").expect(0);
     it.run("dlq replay --all").expect(0);
     it.scene.postgres.restore_dump(&it.scene.name, &dump);
     // B2 is pending again, but B1 must come first. Now it is poison, and the last in the topic.
     it.scene
         .sql("alter table effect add constraint second check (event_id <> 'B1')");
-    (it.run("dlq replay --aggregate B").expect(2)).says(&["left 2 dead letters"]);
+    (it.run("dlq replay --key B").expect(2)).says(&["left 2 dead letters"]);
     it.send(&[("C2", OK)]);
     let mut walpost = start(&it);
     it.expect("C", "C2");
@@ -401,7 +401,7 @@ fn without_ordering_every_advice_warns_and_a_replay_names_overtaken_events() {
     assert!(list.contains(OVERWRITES), "{list}");
     walpost.stop();
     it.fix();
-    let replay = it.run("dlq replay --event B2 --event C2").expect(0);
+    let replay = it.run("dlq replay --id B2 --id C2").expect(0);
     assert_eq!(replay.stdout, "replayed 2 dead letters\n");
 
     // The remaining dead letters block their keys from the next start.

@@ -31,11 +31,11 @@ fn dead_letters_of_a_sink_are_applied_after_all_or_given_up() {
     let mut walpost = Walpost::start(&worker, &[&connector]).allowing("dead-letter topic");
     // 3 waits for 2, which is refused.
     wait::until("a letter is there", wait::SOON, || {
-        dlq(&["list"]).stdout.contains("event=A2")
+        dlq(&["list"]).stdout.contains("id=A2")
     });
     dlq(&["list"])
         .expect(0)
-        .says(&["waiting", "aggregate=A", "23514"]);
+        .says(&["pending", "key=A", "23514"]);
     show_files(&["dlq", "show"], &worker, &[&connector])
         .expect(0)
         .says(&["planted-payload", "LOST"]);
@@ -58,7 +58,7 @@ fn dead_letters_of_a_sink_are_applied_after_all_or_given_up() {
     writer.send("B1", "B", 1, "no JSON");
     writer.flush();
     wait::until("another is there", wait::SOON, || {
-        dlq(&["list"]).stdout.contains("event=B1")
+        dlq(&["list"]).stdout.contains("id=B1")
     });
     dlq(&["discard", "--event", "B1"])
         .expect(0)

@@ -21,7 +21,19 @@ fn a_read_model_is_built_again_from_the_log() {
         .says(&["it has 1 member;", "stop the sink first"]);
     walpost.stop();
     writer.events(101, 103);
+    let words = ["offsets", "show", "--format", "json"];
+    let report = run_files(&words, &worker, &[&connector]).expect(0).json();
     let shown = run_files(&["offsets", "show"], &worker, &[&connector]).expect(0);
+    let partitions = report["partitions"].as_array().unwrap();
+    assert_eq!(partitions.len() + 1, shown.stdout.lines().count());
+    for at in partitions {
+        let stored = at["stored"].to_string().replace("null", "none");
+        let line = format!(
+            "{}: stored {stored}, end {}, lag {}",
+            at["partition"], at["end"], at["lag"]
+        );
+        assert!(shown.stdout.contains(&line), "{line}: {shown:?}");
+    }
     let topic = scene.topic("loan");
     let number = |line: &str, name: &str| -> u64 {
         let rest = line.split(&format!("{name} ")).nth(1).unwrap_or_default();

@@ -224,7 +224,7 @@ fn a_replay_that_a_restore_has_lost_is_pending_again() {
     let (dump, worker) = (scene.postgres.dump(&scene.name), scene.worker());
     for _ in 0..2 {
         scene.postgres.restore_dump(&scene.name, &dump);
-        run_files(&["dlq", "list"], &worker, &[&connector]).says(&["event=E2"]);
+        run_files(&["dlq", "list"], &worker, &[&connector]).says(&["id=E2"]);
         run_files(&["dlq", "replay", "--all"], &worker, &[&connector]).expect(0);
         expect_effects(&mut scene, 3);
         assert_eq!(

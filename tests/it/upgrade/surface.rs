@@ -8,10 +8,12 @@ use serde_json::Value;
 
 use super::scenario::{Deployment, request};
 use super::{releases, root};
-use crate::support::command::{run, show_files};
+use crate::support::command::{listed_commands, run, show_files};
 use crate::support::{Scene, Walpost, wait};
 
 type Lines = BTreeSet<String>;
+
+const HIDDEN_ALIASES: [&str; 2] = ["--event", "--aggregate"];
 
 const ROUTES: &str = "/ /health /health/live /health/ready /livez /readyz /status /metrics /connectors
     /connectors/{} /connectors/{}/config /connectors/{}/status /connectors/{}/restart /connectors/{}/pause
@@ -87,12 +89,17 @@ fn options(command: &[&str], lines: &mut Lines) {
         let flags = flags.filter(|_| !line.starts_with("       "));
         lines.extend(flags.map(|flag| format!("{name} {}", flag.trim_end_matches(','))));
     }
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    for line in listed.map_while(|line| line.strip_prefix("  ")) {
-        match line.split(' ').next().unwrap() {
-            "" | "help" => {}
-            word => options(&[command, &[word]].concat(), lines),
+    // Help does not list an earlier name of an option.
+    for alias in HIDDEN_ALIASES
+        .iter()
+        .filter(|_| command.first() == Some(&"dlq"))
+    {
+        if run(&[command, &[alias, "1", "-h"]].concat()).code == Some(0) {
+            lines.insert(format!("{name} {alias}"));
         }
+    }
+    for word in listed_commands(&help) {
+        options(&[command, &[word]].concat(), lines);
     }
 }
 

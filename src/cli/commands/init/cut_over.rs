@@ -18,17 +18,14 @@ use crate::postgres::sqlstate;
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Polling relay", about = None, long_about = None)]
 pub(crate) struct CutOverOptions {
-    /// Publish only the rows that meet this SQL condition. Needs Postgres 15.
-    #[arg(long = "where", value_name = "CONDITION", conflicts_with_all = ["sample", "print_sql"])]
+    /// Publish only rows that meet this SQL. Needs Postgres 15.
+    #[arg(long = "where", value_name = "SQL", conflicts_with_all = ["sample", "print_sql"])]
     pub(super) filter: Option<String>,
-    /// Build a column from a template, for a relay that makes or unpacks an envelope. Can be repeated.
-    ///
-    /// KIND is text, json or base64. Use single quotes: `'text.key=${payload.orderId}'`. A column named
-    /// value, key, topic or headers becomes that part of the record. Give any other name to an option
-    /// such as --header.
+    /// Build a column of KIND text, json or base64. One named value, key, topic or headers becomes that
+    /// part of the record. Repeatable.
     #[arg(long, value_name = "KIND.NAME=TEMPLATE", conflicts_with_all = ["sample", "print_sql"])]
     pub(super) computed: Vec<String>,
-    /// Write the file even if the old relay's records have other values, or its sent rows are poison or not in Kafka.
+    /// Write the file even if the old relay's records differ, or its sent rows are poison or not in Kafka.
     #[arg(long)]
     accept_differences: bool,
 }

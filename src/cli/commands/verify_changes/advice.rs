@@ -3,10 +3,8 @@
 
 use super::output::Outcome;
 use super::repair::Repaired;
-use crate::admin::shell::program;
 use crate::cli::commands::delivery::{advice, command};
 use crate::cli::commands::warning::Warning;
-use crate::cli::commands::worker_url;
 use crate::cli::delivery::VerifyChanges;
 use crate::common::shell::quoted;
 use crate::common::text::counted;
@@ -396,16 +394,18 @@ impl Advice<'_> {
     }
 
     fn snapshot(&self, table: &str, more: &[&str]) -> String {
-        // That command reads no file, so it does not know the listeners.
-        let url = worker_url::or_listener(self.options.url.as_deref(), &self.config.worker);
-        let url = url.filter(|url| *url != worker_url::or_default(None));
-        let url = url.as_deref().map(without_password);
+        let url = self.options.url.as_deref().map(without_password);
         let expression = table_expression(table);
-        let mut words: Vec<&str> = vec!["snapshot", &self.connector.name, "--table", &expression];
-        words.extend(url.iter().flat_map(|url| ["--url", url]));
-        words.extend_from_slice(more);
-        let words = Vec::from_iter(words.into_iter().map(quoted));
-        format!("{} {}", program(), words.join(" "))
+        let mut options = vec!["--table", &expression];
+        options.extend(url.iter().flat_map(|url| ["--url", url]));
+        options.extend_from_slice(more);
+        let start = command(self.config, &["snapshot"]);
+        // No option can follow the `--` before a file whose name begins with a hyphen.
+        if start.contains(" -- ") {
+            return command(self.config, &[&["snapshot"], &options[..]].concat());
+        }
+        let options = Vec::from_iter(options.into_iter().map(quoted));
+        format!("{start} {}", options.join(" "))
     }
 }
 

@@ -1,7 +1,5 @@
 //! Sends the result of a comparison to the connector, which clears or raises the marks of its tables.
 
-use serde_json::json;
-
 use super::with_url_hint;
 use crate::cli::commands::connector_api::ConnectorApi;
 use crate::cli::delivery::VerifyChanges;
@@ -12,6 +10,7 @@ use crate::config::internal::SourceConnector;
 use crate::drift::{Comparison, Report};
 use crate::observability::{LastComparison, MarkedTable};
 use crate::publish::requests::ComparisonResult;
+use crate::worker::http::snapshot_bodies::RemainingMarks;
 
 /// The connector's marks after a comparison.
 pub(super) struct Marks {
@@ -59,7 +58,7 @@ pub(super) async fn send(
     api: &ConnectorApi,
     result: &ComparisonResult,
 ) -> Result<Vec<MarkedTable>, Failure> {
-    let answer = api.post_to_active("drift/comparison", &json!(result)).await;
-    let mut body = answer.map_err(with_url_hint)?.into_body()?;
-    Ok(serde_json::from_value(body["marked_tables"].take()).unwrap_or_default())
+    let answer = api.post_to_active("drift/comparison", result).await;
+    let remaining: RemainingMarks = answer.map_err(with_url_hint)?.into_body()?;
+    Ok(remaining.marked_tables)
 }

@@ -6,16 +6,16 @@ mod output;
 mod repair;
 
 use hyper::StatusCode;
-use serde_json::json;
 
 use super::ListFormat;
-use super::connector_api::ConnectorApi;
+use super::connector_api::{ConnectorApi, TableSelection};
 use super::warning::{Warning, running_connector, with_url_hint};
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::{Class, Failure};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Config;
 use crate::drift::{Comparison, Report, Selection, Verdict};
+use crate::worker::http::snapshot_bodies::KeyLookup;
 use advice::Advice;
 use marks::Marks;
 use output::Outcome;
@@ -114,11 +114,16 @@ pub(crate) async fn verify(
 
 /// A wrong URL, a read-only listener or a standby must not show only after hours of reading.
 async fn verify_accepts_requests(api: &ConnectorApi) -> Result<(), Failure> {
-    let for_no_table = json!({ "tables": ["(?!)"], "keys": [], "dry_run": true });
+    let for_no_table = TableSelection {
+        tables: vec!["(?!)".to_owned()],
+        keys: Some(Vec::new()),
+        dry_run: true,
+        ..TableSelection::default()
+    };
     let answer = api.post("snapshots", &for_no_table).await?;
     match answer.status {
         StatusCode::BAD_REQUEST => Ok(()),
-        _ => answer.into_body().map(drop),
+        _ => answer.into_body::<KeyLookup>().map(drop),
     }
 }
 

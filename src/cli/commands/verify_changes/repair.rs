@@ -3,17 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hyper::StatusCode;
-use serde_json::{Value, json};
-use tracing::info;
+use serde::de::DeserializeOwned;
 
-use crate::cli::commands::connector_api::{Answer, ConnectorApi};
-use crate::cli::commands::snapshot_keys::{batches, count};
-use crate::cli::commands::status::text;
+use crate::cli::commands::connector_api::{Answer, ConnectorApi, TableSelection};
+use crate::cli::commands::snapshot_keys::batches;
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::Failure;
+use crate::common::log::progress;
+use crate::common::text::escape_line;
 use crate::config::key_list::{DEFAULT_MAX_DELETES, ListedKey};
 use crate::config::table_expression;
 use crate::drift::{Comparison, KeyStatus, Report, Selection, TableKey, TableReport};
+use crate::observability::SnapshotPhase;
+use crate::worker::herder::DeletedOldKeys;
+use crate::worker::http::snapshot_bodies::{OldKeysRequest, Receipt};
 
 /// How often a repair goes on for rows that only a later comparison has found. Writers can keep producing such
 /// rows, since each change of a key leaves a placeholder for a TOAST value.
@@ -81,7 +84,7 @@ pub(super) async fn repair(
         if tables.is_empty() {
             break;
         }
-        info!(tables = tables.len(), "comparing the repaired tables again");
+        progress!(tables = tables.len(), "comparing the repaired tables again");
         let again = comparison.compare(&Selection::Named(tables)).await?;
         report.tables.extend(again.tables);
         repairer.allow_unmarked_rows(report);
@@ -148,21 +151,24 @@ impl Repairer<'_> {
             let Ok(old) = found.deletable_old_keys() else {
                 continue;
             };
-            info!(table, keys = found.old_key_count(), "deleting old keys");
+            progress!(table, keys = found.old_key_count(), "deleting old keys");
             let allowed = self.max_deletes.saturating_sub(self.done.deletes);
-            let body =
-                json!({ "table": table, "max_deletes": self.owns_topics.then_some(allowed) });
-            let answer = self.api.delete_old_keys(&body).await?;
-            if answer.status.is_success() {
-                self.done.deletes += count(&answer.body, "deletes");
-                tables.insert(table.clone());
-                if old.has_several_partitions {
-                    self.done
-                        .second_snapshots
-                        .extend(found.snapshot_names.iter().cloned());
-                }
+            let request = OldKeysRequest::Start {
+                table: table.clone(),
+                max_deletes: self.owns_topics.then_some(allowed),
+            };
+            let answer = self.api.delete_old_keys(&request).await?;
+            let Some(deleted) = self.unless_refused::<DeletedOldKeys>(table, answer)? else {
+                continue;
+            };
+            self.done.deletes += deleted.deletes;
+            tables.insert(table.clone());
+            if old.has_several_partitions {
+                self.done
+                    .second_snapshots
+                    .extend(found.snapshot_names.iter().cloned());
             }
-            self.wait_for_snapshots(table, answer).await?;
+            self.wait_for_snapshots(table, &deleted.tables).await?;
         }
         Ok(tables)
     }
@@ -183,13 +189,15 @@ impl Repairer<'_> {
                 repair.needs_snapshot && (self.owns_topics || found.risks.unmarked_rows == 0);
             let is_asked = all_rows || !keys.is_empty();
             if is_asked {
-                info!(table, keys = keys.len(), all_rows, "repairing");
+                progress!(table, keys = keys.len(), all_rows, "repairing");
             }
             if all_rows {
                 let names = found.snapshot_names.iter();
-                let expressions = Vec::from_iter(names.map(|it| table_expression(it)));
-                self.snapshot(table, json!({ "tables": expressions }))
-                    .await?;
+                let selection = TableSelection {
+                    tables: names.map(|it| table_expression(it)).collect(),
+                    ..TableSelection::default()
+                };
+                self.snapshot(table, &selection).await?;
             }
             self.named_keys(table, keys, repair.is_of_partitions)
                 .await?;
@@ -217,51 +225,58 @@ impl Repairer<'_> {
             for batch in
                 batches(keys).map_err(|_| Failure::config("a key is longer than 48 KiB"))?
             {
-                let keys = Vec::from_iter(batch.iter().map(|(_, key)| key));
-                let allowed = self.max_deletes.saturating_sub(self.done.deletes);
-                let mut body = json!({
-                    "tables": [table_expression(table)], "keys": keys, "max_deletes": allowed,
-                });
-                // An older connector rejects this member, so other tables are requested without it.
-                if is_of_partitions {
-                    body["pin_to_partition"] = json!(true);
-                }
-                self.snapshot(unit, body).await?;
+                let selection = TableSelection {
+                    tables: vec![table_expression(table)],
+                    keys: Some(batch.iter().map(|(_, key)| key.clone()).collect()),
+                    max_deletes: Some(self.max_deletes.saturating_sub(self.done.deletes)),
+                    pin_to_partition: is_of_partitions,
+                    ..TableSelection::default()
+                };
+                self.snapshot(unit, &selection).await?;
             }
         }
         Ok(())
     }
 
-    async fn snapshot(&mut self, table: &str, body: Value) -> Result<(), Failure> {
-        let answer = self.api.post("snapshots", &body).await?;
-        self.wait_for_snapshots(table, answer).await
-    }
-
-    /// A refusal or a failure concerns only this request, so the others go on.
-    async fn wait_for_snapshots(&mut self, table: &str, answer: Answer) -> Result<(), Failure> {
-        if answer.status == StatusCode::BAD_REQUEST {
-            self.done
-                .failures
-                .insert((table.to_owned(), text(&answer.body, "message")));
+    async fn snapshot(&mut self, table: &str, selection: &TableSelection) -> Result<(), Failure> {
+        let answer = self.api.post("snapshots", selection).await?;
+        let Some(receipt) = self.unless_refused::<Receipt>(table, answer)? else {
             return Ok(());
+        };
+        if !receipt.omitted.is_empty() || !receipt.refused.is_empty() {
+            self.add_failure(table, &receipt.message);
         }
-        let receipt = answer.into_body()?;
-        if receipt["omitted"].is_object() || receipt["refused"][0].is_string() {
-            let cause = text(&receipt, "message");
-            self.done.failures.insert((table.to_owned(), cause));
+        self.wait_for_snapshots(table, &receipt.tables).await
+    }
+
+    /// A refusal concerns only this request, so the others continue.
+    fn unless_refused<T: DeserializeOwned>(
+        &mut self,
+        table: &str,
+        answer: Answer,
+    ) -> Result<Option<T>, Failure> {
+        if answer.status == StatusCode::BAD_REQUEST {
+            self.add_failure(table, &answer.message());
+            return Ok(None);
         }
-        // The snapshot of a partitioned table can run under the names of its partitions.
-        let queued = receipt["tables"].as_array().cloned().unwrap_or_default();
-        for ended in self.api.wait_for_snapshots(&queued).await? {
-            self.done.rows += count(&ended, "rows");
-            self.done.deletes += count(&ended, "deletes");
-            if ended["state"] != "completed" {
-                let cause = format!("{} {}", text(&ended, "state"), text(&ended, "cause"));
-                self.done
-                    .failures
-                    .insert((table.to_owned(), cause.trim_end().to_owned()));
+        answer.into_body().map(Some)
+    }
+
+    /// The snapshot of a partitioned `table` can be `queued` under the names of its partitions.
+    async fn wait_for_snapshots(&mut self, table: &str, queued: &[String]) -> Result<(), Failure> {
+        for ended in self.api.wait_for_snapshots(queued).await? {
+            self.done.rows += ended.rows;
+            self.done.deletes += ended.deletes;
+            if ended.state != SnapshotPhase::Completed {
+                let cause = ended.cause.unwrap_or_default();
+                self.add_failure(table, &format!("{} {cause}", ended.state.label()));
             }
         }
         Ok(())
+    }
+
+    fn add_failure(&mut self, table: &str, cause: &str) {
+        let cause = escape_line(cause.trim_end());
+        self.done.failures.insert((table.to_owned(), cause));
     }
 }

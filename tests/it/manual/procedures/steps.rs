@@ -64,7 +64,7 @@ impl Procedure {
         }
     }
 
-    /// The page writes its own connector file, and its output includes stderr, except for INFO lines.
+    /// The page writes its own connector file, and its output includes stderr.
     pub(super) fn in_a_terminal(mut self) -> Self {
         self.is_terminal = true;
         self
@@ -176,8 +176,6 @@ impl Procedure {
             .output()
             .unwrap();
         let printed = String::from_utf8_lossy(&finished.stdout);
-        let is_shown = |line: &&str| !(self.is_terminal && line.contains(" INFO "));
-        let printed: String = printed.split_inclusive('\n').filter(is_shown).collect();
         let expected = self.adapt(&example.output, outbox);
         if finished.status.code() == Some(code) && matches(&expected, &printed) {
             return Ok(());

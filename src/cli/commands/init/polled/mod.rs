@@ -36,8 +36,7 @@ use crate::source::{OutboxColumns, OutboxTable};
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "Polling relay", about = None, long_about = None)]
 pub struct RelayOptions {
-    /// Topic of the events. It may contain the value of one column: `orders`, `{channel}` or
-    /// `shop.{aggregate_type}`.
+    /// Topic, which may contain one column: `shop.{aggregate_type}`.
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
     /// Column that identifies a row. Defaults to the primary key.
@@ -52,32 +51,31 @@ pub struct RelayOptions {
     /// Column with the record value.
     #[arg(long, value_name = "COLUMN")]
     payload_column: Option<String>,
-    /// JSON column whose members become record headers; `-` for none.
+    /// JSON column whose members become headers; `-` for none.
     #[arg(long, value_name = "COLUMN")]
     headers_column: Option<String>,
     /// Send a column as a record header. Can be repeated.
     #[arg(long, value_name = "COLUMN[:NAME]")]
     header: Vec<String>,
-    /// Columns that the relay sets in a sent row. The first one decides whether a row is unsent.
+    /// Columns that mark a row as sent. The first one decides.
     #[arg(long, value_name = "COLUMN,…", value_delimiter = ',')]
     sent_column: Vec<String>,
     /// Value of the status or flag in a sent row.
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     sent_value: Option<String>,
-    /// Values of the status or flag in unsent rows; `null` stands for NULL.
+    /// Values of the status or flag in unsent rows; `null` is NULL.
     #[arg(long, value_name = "VALUE,…", value_delimiter = ',')]
     unsent_value: Vec<String>,
     /// Delete sent rows. Every existing row counts as unsent.
     #[arg(long, conflicts_with_all = ["sent_column", "sent_value", "unsent_value"])]
     delete_sent: bool,
-    /// Leave sent rows unchanged. The snapshot publishes every existing row.
+    /// Leave sent rows unchanged, and publish every existing row.
     #[arg(long, conflicts_with_all = ["sent_column", "sent_value", "unsent_value", "delete_sent"])]
     no_marker: bool,
     /// Columns that order the unsent rows in the snapshot.
     #[arg(long, value_name = "COLUMN,…", value_delimiter = ',')]
     order_by: Vec<String>,
-    /// Partitioner of the relay's client: Java, librdkafka, or Sarama and kafka-go. Defaults to the
-    /// one that wrote the records in the topics.
+    /// The relay's partitioner; by default, the one that fits its records.
     #[arg(long, value_name = "NAME", value_parser = KeyPartitioner::ALL.map(KeyPartitioner::name))]
     partitioner: Option<String>,
 }

@@ -1,0 +1,245 @@
+//! Finds the running process that `status` or `snapshot` asks.
+//!
+//! Both take a connector file. In its place, `status` takes a URL and `snapshot` a connector's name.
+
+use std::path::{Path, PathBuf};
+
+use super::connector_api::{ConnectorApi, with_hint};
+use super::worker_url;
+use crate::cli::{ListenerOptions, request};
+use crate::common::error::Failure;
+use crate::config::ProcessAddress;
+
+const FILE_EXTENSIONS: [&str; 4] = ["json", "properties", "yaml", "yml"];
+
+const LISTENER_HINT: &str = "the address comes from `listeners`: add the process's worker file with \
+                             -w, or name the process with --url";
+
+pub(crate) struct Process {
+    /// It may have a password.
+    pub(super) url: String,
+    /// The connectors that the command is about; empty for all.
+    pub(super) connectors: Vec<String>,
+    /// What to check if no process responds at `url`, or if it lacks a connector.
+    hint: Option<String>,
+    /// Why `url`, which may be a misspelled file, was not read as one.
+    not_a_file: Option<Failure>,
+}
+
+impl Process {
+    fn at(url: String) -> Self {
+        Self {
+            url,
+            connectors: Vec::new(),
+            hint: None,
+            not_a_file: None,
+        }
+    }
+
+    /// The process that runs these files.
+    fn of(address: ProcessAddress, options: &ListenerOptions) -> Result<Self, Failure> {
+        let mut process = match worker_url::named(options.url.as_deref()) {
+            Some(url) => Self::at(url),
+            None => {
+                let listeners = address.listeners.map_err(|problem| {
+                    Failure::config(format!("{problem}; or name the running walpost with --url"))
+                })?;
+                let url = worker_url::local_url(&listeners, address.all_accept_writes);
+                Self {
+                    hint: Some(LISTENER_HINT.to_owned()),
+                    ..Self::at(url.ok_or_else(worker_url::no_fixed_port)?)
+                }
+            }
+        };
+        process.connectors = address.connectors;
+        Ok(process)
+    }
+
+    /// The process of the worker file, or else of the URL.
+    fn without_connector_file(options: &ListenerOptions) -> Result<Self, Failure> {
+        match options.worker {
+            Some(_) => Self::of(read(&[], options)?, options),
+            None => Ok(Self::at(worker_url::or_default(options.url.as_deref()))),
+        }
+    }
+
+    /// The process that runs connector `name`, which may be a misspelled file.
+    fn with_connector(
+        name: &str,
+        not_a_file: &Failure,
+        options: &ListenerOptions,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            connectors: vec![name.to_owned()],
+            hint: Some(format!(
+                "the argument was taken for a connector's name ({not_a_file})"
+            )),
+            ..Self::without_connector_file(options)?
+        })
+    }
+
+    /// Fails unless the connectors that the command is about are among those that are `running`.
+    pub(super) fn verify_runs(&self, running: &[&str]) -> Result<(), Failure> {
+        let mut names = self.connectors.iter();
+        match names.find(|name| !running.contains(&name.as_str())) {
+            None => Ok(()),
+            Some(name) => Err(with_hint(
+                Failure::config(format!(
+                    "the walpost at that address does not run connector {name:?}"
+                )),
+                self.hint.as_deref(),
+            )),
+        }
+    }
+
+    /// Completes the failure to connect to this process.
+    pub(super) async fn explain(&self, unreachable: Failure) -> Failure {
+        if let Some(not_a_file) = &self.not_a_file {
+            let host = self.url.split('/').next().unwrap_or_default();
+            if tokio::net::lookup_host((host, 0)).await.is_err() {
+                return Failure::retriable(format!("{not_a_file}, and no such host"));
+            }
+        }
+        with_hint(unreachable, self.hint.as_deref())
+    }
+}
+
+pub(crate) fn for_status(
+    arguments: &[String],
+    options: &ListenerOptions,
+) -> Result<Process, Failure> {
+    let (word, not_a_file) = match arguments {
+        [] => return Process::without_connector_file(options),
+        [word] if !is_spelled_as_file(word) => match read(arguments, options) {
+            Ok(address) => return Process::of(address, options),
+            Err(failure) => (word, failure),
+        },
+        // The error for a missing file would quote the URL's password.
+        words
+            if words
+                .iter()
+                .any(|it| is_url(it) && !is_spelled_as_file(it) && !Path::new(it).exists()) =>
+        {
+            return Err(Failure::config(
+                "beside connector files, give the URL with --url",
+            ));
+        }
+        files => return Process::of(read(files, options)?, options),
+    };
+    if is_url(word) {
+        if options.url.is_some() {
+            return Err(Failure::config("the URL is given twice; keep --url"));
+        }
+        Ok(Process::at(word.clone()))
+    } else if options.url.is_some() || options.worker.is_some() {
+        Process::with_connector(word, &not_a_file, options)
+    } else {
+        Ok(Process {
+            not_a_file: Some(not_a_file),
+            ..Process::at(word.clone())
+        })
+    }
+}
+
+pub(super) async fn for_snapshot(
+    word: &str,
+    options: &ListenerOptions,
+) -> Result<ConnectorApi, Failure> {
+    let api = |process: Process| match &process.connectors[..] {
+        [name] => Ok(ConnectorApi::new(&process.url, name).with_hint(process.hint.clone())),
+        names => Err(Failure::config(format!(
+            "{word} has several connectors; give one of their names instead: {}",
+            names.join(", ")
+        ))),
+    };
+    let not_a_file = match read(&[word.to_owned()], options) {
+        Ok(address) => return api(Process::of(address, options)?),
+        Err(failure) => failure,
+    };
+    let by_name = Process::with_connector(word, &not_a_file, options).and_then(api);
+    if !is_spelled_as_file(word) {
+        return by_name;
+    }
+    // A connector's name may end in `.json` too.
+    match by_name {
+        Ok(api) if !Path::new(word).exists() && api.snapshot_listing().await.is_ok() => Ok(api),
+        _ => Err(not_a_file),
+    }
+}
+
+fn read(files: &[String], options: &ListenerOptions) -> Result<ProcessAddress, Failure> {
+    let files = Vec::from_iter(files.iter().map(PathBuf::from));
+    let mut paths = options.worker.iter().chain(&files);
+    if let Some(missing) = paths.find(|path| matches!(path.try_exists(), Ok(false))) {
+        return Err(Failure::config(format!(
+            "{}: no such file",
+            missing.display()
+        )));
+    }
+    ProcessAddress::read(&request(options.worker.clone(), files))
+        .map_err(|problem| Failure::config(problem.to_string()))
+}
+
+/// Whether `word` has a scheme, a port or credentials.
+fn is_url(word: &str) -> bool {
+    word.contains([':', '@'])
+}
+
+fn is_spelled_as_file(word: &str) -> bool {
+    let path = Path::new(word);
+    let extension = path.extension().unwrap_or_default();
+    let has_file_extension = FILE_EXTENSIONS
+        .iter()
+        .any(|it| extension.eq_ignore_ascii_case(it));
+    let is_path = word.starts_with(['/', '.', '~']);
+    is_path || (!is_url(word) && (has_file_extension || path.parent().is_some_and(Path::is_dir)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_or_a_url_is_not_spelled_as_a_file() {
+        for word in [
+            "shop.json",
+            "a/b.YAML",
+            "/etc/a:b",
+            "./shop",
+            "src/shop",
+            "shop.properties",
+        ] {
+            assert!(is_spelled_as_file(word), "{word}");
+        }
+        for word in [
+            "db",
+            "db.internal",
+            "db:9",
+            "db/relay",
+            "[::1]:9",
+            "u:p@db",
+            "http://db/a.json",
+            "src",
+        ] {
+            assert!(!is_spelled_as_file(word), "{word}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_word_that_is_neither_a_file_nor_a_host_is_reported_as_both() {
+        let explain = async |word: &str| {
+            let options = ListenerOptions {
+                worker: None,
+                url: None,
+            };
+            let process = for_status(&[word.to_owned()], &options).unwrap();
+            process
+                .explain(Failure::retriable("refused"))
+                .await
+                .to_string()
+        };
+        assert_eq!(explain("127.0.0.1").await, "refused");
+        // The NUL fails the lookup before it reaches a resolver.
+        assert!(explain("shop\0").await.ends_with(", and no such host"));
+    }
+}
