@@ -11,8 +11,7 @@ cargo=${CARGO:-cargo}
 parts=(registry valgrind)
 [ "${BENCH_DEBEZIUM:-0}" = 0 ] || parts+=(debezium)
 [[ ${BENCH_PARTS:-} != *shadow* ]] || parts+=(debezium)
-debezium=$(sed -n 's/^const DEBEZIUM_VERSION.*"\(.*\)";$/\1/p' benches/e2e/main.rs)
-DEBEZIUM_VERSION=$debezium tests/services/install.sh "${parts[@]}"
+tests/services/install.sh "${parts[@]}"
 
 # As in the install command of README: the profile `bench` equals `release`, and the system provides OpenSSL.
 flags=(--locked --quiet)

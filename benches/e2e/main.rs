@@ -46,21 +46,15 @@ mod workload;
 
 use options::{Options, Step};
 
-/// `benches/run.sh` reads this line to install that version.
-const DEBEZIUM_VERSION: &str = "3.8.0.Final";
-
 fn main() {
     let options = Options::from_environment();
     if options.only(&["chart"]) {
         return cluster::draw(&options.output);
     }
     support::kafka::PRODUCTION_JVM.store(true, std::sync::atomic::Ordering::Relaxed);
-    support::services::DEBEZIUM_OVERRIDE
-        .set(DEBEZIUM_VERSION)
-        .unwrap();
     report::machine();
     if options.debezium {
-        println!("Debezium {DEBEZIUM_VERSION}");
+        println!("Debezium {}", support::services::DEBEZIUM_VERSION);
     }
     if options.part("sink") {
         sink::measure(&options);

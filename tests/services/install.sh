@@ -5,6 +5,7 @@
 #
 #       torture_kafka        the Kafka version of the torture tests
 #       debezium             Debezium, to run on Kafka Connect; DEBEZIUM_VERSION selects another version
+#       previous_debezium    Debezium 3.6
 #       old_debezium         Debezium 1.9 and 2.7, Kafka Connect 3.7, and the decoderbufs plugin
 #       mirror_maker         MirrorMaker 2
 #       registry             Apicurio Registry, its Avro converter, and Confluent's Python client
@@ -45,7 +46,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 cache=${WALPOST_CACHE:-${XDG_CACHE_HOME:-~/.cache}/walpost}
 kafka_version=4.3.1
 torture_kafka_version=4.2.2
-debezium_version=${DEBEZIUM_VERSION:-3.6.1.Final}
+debezium_version=${DEBEZIUM_VERSION:-3.8.0.Final}
 apicurio_registry_version=2.3.1.Final
 apicurio_converter_version=2.6.13.Final
 axe_version=4.11.1
@@ -184,6 +185,11 @@ torture_kafka() {
 debezium() {
     fetch "Debezium $debezium_version" "$cache/debezium-$debezium_version" \
         "io.debezium:debezium-connector-postgres:$debezium_version"
+}
+
+previous_debezium() {
+    local debezium_version=3.6.1.Final
+    debezium
 }
 
 mirror_maker() {
@@ -565,10 +571,10 @@ kafka
 for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
-        old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | maintenance | pgvector) "$part" ;;
+        previous_debezium | old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | maintenance | pgvector) "$part" ;;
         book | pngquant | registry | semver | watermill | wagtail | clickhouse | torture_kafka | applications) "$part" ;;
         kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
         [0-9]*) postgres "$part"; dump_tools "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, previous_debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, semver, kafka-VERSION, and versions of Postgres" ;;
     esac
 done

@@ -1,10 +1,9 @@
 //! What `tests/services/install.sh` installed.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
 
-/// Replaces the tests' version of Debezium for the whole process.
-pub(crate) static DEBEZIUM_OVERRIDE: OnceLock<&str> = OnceLock::new();
+/// The peer of the tests and benchmarks.
+pub(crate) const DEBEZIUM_VERSION: &str = "3.8.0.Final";
 
 /// Where it keeps its downloads.
 pub(crate) fn cache() -> PathBuf {
@@ -18,7 +17,11 @@ pub(crate) fn cache() -> PathBuf {
 
 /// The folder that holds Debezium's jars, as `plugin.path` takes it.
 pub(crate) fn debezium() -> PathBuf {
-    let version = DEBEZIUM_OVERRIDE.get().unwrap_or(&"3.6.1.Final");
+    debezium_of(DEBEZIUM_VERSION)
+}
+
+/// As [`debezium`], for another version.
+pub(crate) fn debezium_of(version: &str) -> PathBuf {
     let plugins = cache().join(format!("debezium-{version}"));
     assert!(
         plugins.join("complete").exists(),

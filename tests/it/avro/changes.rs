@@ -9,6 +9,7 @@ use super::decoded;
 use crate::changes;
 use crate::support::connect::{self, Connect};
 use crate::support::registry::{APICURIO_API, CONFLUENT_API, Registry, installed};
+use crate::support::services::DEBEZIUM_VERSION;
 use crate::support::{Connector, Kafka, Postgres, Record, Scene, Walpost, consumer, http, wait};
 
 const LONG: Duration = Duration::from_secs(240);
@@ -221,7 +222,7 @@ fn comparable(record: &Record, writer: &str) -> Value {
 /// The data, escaped, without what differs between two readers of one change.
 fn steady(topic: &str, data: &[u8]) -> String {
     let find = |data: &[u8], text: &[u8]| data.windows(text.len()).position(|it| it == text);
-    let version = find(data, b"walpost-").or_else(|| find(data, b"3.6.1.Final"));
+    let version = find(data, b"walpost-").or_else(|| find(data, DEBEZIUM_VERSION.as_bytes()));
     let Some(version) = version else {
         return data.escape_ascii().to_string();
     };

@@ -1,10 +1,10 @@
-//! Takeover from real Debezium 1.9 and 2.7 on Kafka Connect 3.7.
+//! Takeover from real Debezium 1.9 and 2.7 on Kafka Connect 3.7, and from 3.6.
 
 use std::time::Duration;
 
 use crate::support::connect::{self, Connect};
 use crate::support::connector::write_files;
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup, wait};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup, services, wait};
 
 const LONG: Duration = Duration::from_secs(180);
 const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
@@ -107,6 +107,21 @@ fn walpost_resumes_from_debezium_1_9() {
         .allowing("is not set")
         .expect_exit(2, &["would change every record"]);
 
+    take_over(&mut scene, &worker, &connector, 5);
+    assert_seamless(&scene);
+}
+
+#[test]
+fn walpost_resumes_from_debezium_3_6() {
+    let mut scene = private_scene("v3");
+    let plugins = services::debezium_of("3.6.1.Final");
+    let worker = connect::worker(&scene).set("plugin.path", plugins.to_str().unwrap());
+    let connector = with_envelope(&scene)
+        .set("snapshot.mode", "no_data")
+        .set("extended.headers.enabled", "false");
+    let mut java = Connect::start(&worker);
+    publish_with(&mut java, &mut scene, &connector);
+    java.stop();
     take_over(&mut scene, &worker, &connector, 5);
     assert_seamless(&scene);
 }
