@@ -397,7 +397,7 @@ impl BoundColumn {
 
     /// The value as it is stored; a NULL stays one.
     pub(super) fn read<'a>(&'a self, row: &Row<'a>) -> Result<Value<'a>, RowProblem> {
-        // Debezium's snapshot encodes infinite and BC dates differently, so that a delete would miss its row.
+        // A snapshot encodes infinite dates differently, so that a delete would miss its row.
         match row.origin {
             ValueSource::Snapshot if self.is_record_key => self.read_as(row, ValueSource::Stream),
             origin => self.read_as(row, origin),

@@ -1,8 +1,9 @@
 //! Column defaults as the connector's schemas carry them, read from the catalog's expression.
 //!
-//! No expression is evaluated. A literal is taken as it stands between its first two quotes, the
-//! call of a function leaves a placeholder, anything else leaves nothing.
+//! No expression is evaluated. The first literal is taken, whatever surrounds it. The
+//! call of a function leaves a placeholder, and anything else leaves nothing.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::java::Decimal;
@@ -50,6 +51,7 @@ fn built_in(
         _ => return None,
     };
     let text = literal(expression.trim(), placeholder)?;
+    let text = &*text;
     let decoded = |text: &str| {
         let decoded = codec.decode(schema, text, ValueSource::Stream).ok()?;
         Some(decoded.value.into_owned())
@@ -87,16 +89,30 @@ fn cast_to(name: &str, literal: &str) -> String {
 }
 
 /// The literal in `expression`, or `placeholder` where a function is called.
-fn literal<'e>(expression: &'e str, placeholder: &'e str) -> Option<&'e str> {
+fn literal<'e>(expression: &'e str, placeholder: &'e str) -> Option<Cow<'e, str>> {
     if calls_function(expression) || is_current_time(expression) {
-        return Some(placeholder);
+        return Some(placeholder.into());
     }
     match expression.split_once('\'') {
-        None => (!expression.starts_with("NULL::")).then_some(expression),
+        None => (!expression.starts_with("NULL::")).then_some(expression.into()),
         Some((_, quoted)) => {
-            let (text, _) = quoted.split_once('\'')?;
-            (!text.contains('\n')).then_some(text)
+            let text = unquote(quoted)?;
+            (!text.contains('\n')).then_some(text.into())
         }
+    }
+}
+
+/// The text up to the quote that ends a literal; two quotes stand for one.
+fn unquote(mut rest: &str) -> Option<String> {
+    let mut text = String::new();
+    loop {
+        let (part, after) = rest.split_once('\'')?;
+        text.push_str(part);
+        let Some(after) = after.strip_prefix('\'') else {
+            return Some(text);
+        };
+        text.push('\'');
+        rest = after;
     }
 }
 
@@ -143,16 +159,18 @@ mod tests {
     #[test]
     fn literals_and_calls_are_told_apart() {
         let read = |expression| literal(expression, "?");
-        assert_eq!(read("'{}'::jsonb"), Some("{}"));
-        assert_eq!(read("'it''s'::text"), Some("it"));
-        assert_eq!(read("1.50"), Some("1.50"));
-        assert_eq!(read("'-1'::integer"), Some("-1"));
-        assert_eq!(read("NULL::character varying"), None);
-        assert_eq!(read("now()"), Some("?"));
-        assert_eq!(read("nextval('s'::regclass)"), Some("?"));
-        assert_eq!(read("timezone('utc'::text, now())"), Some("?"));
-        assert_eq!(read("CURRENT_TIMESTAMP"), Some("?"));
-        assert_eq!(read("(1 + 1)"), Some("(1 + 1)"));
+        assert_eq!(read("'{}'::jsonb").as_deref(), Some("{}"));
+        assert_eq!(read("'it''s'::text").as_deref(), Some("it's"));
+        assert_eq!(read("''''::text").as_deref(), Some("'"));
+        assert_eq!(read("(''::text || 'a'::text)").as_deref(), Some(""));
+        assert_eq!(read("1.50").as_deref(), Some("1.50"));
+        assert_eq!(read("'-1'::integer").as_deref(), Some("-1"));
+        assert_eq!(read("NULL::character varying").as_deref(), None);
+        assert_eq!(read("now()").as_deref(), Some("?"));
+        assert_eq!(read("nextval('s'::regclass)").as_deref(), Some("?"));
+        assert_eq!(read("timezone('utc'::text, now())").as_deref(), Some("?"));
+        assert_eq!(read("CURRENT_TIMESTAMP").as_deref(), Some("?"));
+        assert_eq!(read("(1 + 1)").as_deref(), Some("(1 + 1)"));
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Days, clock times and instants, read from Postgres' ISO text and printed as Java prints them.
 //!
-//! All arithmetic is on the proleptic Gregorian calendar, except where Java's old date classes bring
-//! in the Julian one: see [`legacy_days`].
+//! All arithmetic is on the proleptic Gregorian calendar, except in [`java_date`].
 
 use crate::records::java::put;
 
@@ -59,13 +58,6 @@ fn from_march(year: i64, day_of_year: i64) -> (i64, i64, i64) {
         shifted_month - 9
     };
     (year + i64::from(month <= 2), month, day)
-}
-
-/// Days since 1970-01-01 of a Julian date.
-fn julian_days(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    year * 365 + year.div_euclid(4) + day_of_year - 719_470
 }
 
 /// Year, month and day of a day since 1970-01-01 in the Julian calendar.
@@ -270,19 +262,14 @@ pub(super) fn parse_days(text: &str) -> Option<i64> {
     }
 }
 
-/// Reads a `date` as it arrives through `java.sql.Date`: in a snapshot and inside an array. That
-/// class forgets the era and has no 5th to 14th of October 1582.
+/// Reads a `date` in a snapshot or inside an array, where Debezium 3.6 has other dates for infinity.
 pub(super) fn legacy_days(text: &str) -> Option<i64> {
     match text {
-        "infinity" => return Some(POSITIVE_INFINITY.div_euclid(MILLIS_PER_DAY)),
-        // Long.MIN_VALUE milliseconds is in December of 292269055 BC, whose era is forgotten too.
-        "-infinity" => return Some(days(292_269_055, 12, 2)),
-        _ => {}
+        "infinity" => Some(POSITIVE_INFINITY.div_euclid(MILLIS_PER_DAY)),
+        // Long.MIN_VALUE milliseconds is in December of 292269055 BC, and `java.sql.Date` has no era.
+        "-infinity" => Some(days(292_269_055, 12, 2)),
+        _ => parse_days(text),
     }
-    let civil = parse_civil(text)?;
-    let day = days(civil.year_of_era, civil.month, civil.day);
-    let skipped = !civil.before_christ && (GREGORIAN_START - 10..GREGORIAN_START).contains(&day);
-    Some(if skipped { day + 10 } else { day })
 }
 
 /// Reads a `timestamp`, taken as UTC.
@@ -299,20 +286,6 @@ pub(super) fn parse_timestamp(text: &str) -> Option<Moment> {
         .flatten()
 }
 
-/// Reads a `timestamp` as it arrives through `java.sql.Timestamp`, inside an array: dates before
-/// the Gregorian calendar are taken as Julian ones.
-pub(super) fn legacy_timestamp(text: &str) -> Option<Moment> {
-    let Some((civil, clock)) = split_timestamp(text) else {
-        return parse_timestamp(text);
-    };
-    if civil.days() >= GREGORIAN_START {
-        return parse_timestamp(text);
-    }
-    let day = julian_days(civil.year(), civil.month, civil.day);
-    let (of_day, rest) = parse_clock(clock)?;
-    rest.is_empty().then(|| moment(day, of_day)).flatten()
-}
-
 /// Reads a `timestamptz` or `timestamp` as microseconds since the epoch.
 pub(crate) fn timestamp_micros(text: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(text).ok()?;
@@ -323,19 +296,8 @@ pub(crate) fn timestamp_micros(text: &[u8]) -> Option<i64> {
 /// Reads a `timestamptz`, infinity excepted.
 pub(super) fn parse_zoned(text: &str) -> Option<Moment> {
     let (civil, clock) = split_timestamp(text)?;
-    zoned(civil.days(), clock)
-}
-
-/// Reads a `timestamptz` as it arrives through `java.sql.Timestamp`, inside an array: the era is
-/// forgotten.
-pub(super) fn legacy_zoned(text: &str) -> Option<Moment> {
-    let (civil, clock) = split_timestamp(text)?;
-    zoned(days(civil.year_of_era, civil.month, civil.day), clock)
-}
-
-fn zoned(day: i64, clock: &str) -> Option<Moment> {
     let (of_day, zone) = parse_clock(clock)?;
-    let mut moment = moment(day, of_day)?;
+    let mut moment = moment(civil.days(), of_day)?;
     moment.seconds = moment.seconds.checked_sub(parse_offset(zone)?)?;
     Some(moment)
 }

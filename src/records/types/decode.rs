@@ -100,34 +100,16 @@ impl Codec {
             Codec::Bit => Value::Boolean(!binary::parse_bits(text)?.is_empty()),
             Codec::Bits => Value::Bytes(binary::parse_bits(text)?),
             Codec::Date(mode) => date(*mode, day(text, origin)?),
-            Codec::Time(mode, precision) => {
-                let micros = calendar::parse_time(text)?;
-                // java.sql.Time has milliseconds, and no 24:00.
-                let micros = match origin {
-                    ValueSource::Element => micros / 1000 * 1000 % 86_400_000_000,
-                    ValueSource::Stream | ValueSource::Snapshot | ValueSource::Exact => micros,
-                };
-                time(*mode, *precision, micros)?
-            }
+            Codec::Time(mode, precision) => time(*mode, *precision, calendar::parse_time(text)?)?,
             Codec::Timestamp(mode, precision) => {
-                let moment = match origin {
-                    ValueSource::Element => calendar::legacy_timestamp(text)?,
-                    ValueSource::Stream | ValueSource::Snapshot | ValueSource::Exact => {
-                        calendar::parse_timestamp(text)?
-                    }
-                };
-                timestamp(*mode, *precision, moment)?
+                timestamp(*mode, *precision, calendar::parse_timestamp(text)?)?
             }
+            // In other zones, Debezium takes the end of the day for its start.
+            Codec::TimeZoned if text == "24:00:00+00" => Value::String("24:00:00Z".into()),
             Codec::TimeZoned => {
-                let micros = calendar::parse_zoned_time(text)?;
-                // Inside an array java.sql.Time gives whole seconds only.
-                let micros = match origin {
-                    ValueSource::Element => micros / 1_000_000 * 1_000_000,
-                    ValueSource::Stream | ValueSource::Snapshot | ValueSource::Exact => micros,
-                };
-                Value::String(calendar::iso_time(micros).into())
+                Value::String(calendar::iso_time(calendar::parse_zoned_time(text)?).into())
             }
-            Codec::TimestampZoned { digits } => zoned(text, *digits, origin)?,
+            Codec::TimestampZoned { digits } => zoned(text, *digits)?,
             Codec::Interval(IntervalMode::Numeric) if origin == ValueSource::Exact => {
                 Value::Int64(interval_micros(literal::parse_interval(text)?)?)
             }
@@ -314,16 +296,11 @@ pub(super) fn timestamp<'a>(
     })
 }
 
-fn zoned<'a>(text: &'a str, digits: usize, origin: ValueSource) -> Option<Value<'a>> {
+fn zoned<'a>(text: &'a str, digits: usize) -> Option<Value<'a>> {
     if matches!(text, "infinity" | "-infinity") {
         return Some(Value::String(Cow::Borrowed(text)));
     }
-    let moment = match origin {
-        ValueSource::Element => calendar::legacy_zoned(text)?,
-        ValueSource::Stream | ValueSource::Snapshot | ValueSource::Exact => {
-            calendar::parse_zoned(text)?
-        }
-    };
+    let moment = calendar::parse_zoned(text)?;
     let width = (1..=9).contains(&digits).then_some(digits);
     Some(Value::String(moment.iso(width).into()))
 }

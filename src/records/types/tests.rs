@@ -59,18 +59,24 @@ fn read(pg_type: &PgType, text: &str) -> Option<String> {
 }
 
 #[test]
-fn arrays_lose_what_javas_old_classes_lose() {
+fn items_of_arrays_keep_their_fraction_era_and_day() {
     let item = |name, text| read(&array(base(name)), text).unwrap();
-    assert_eq!(item("time", "{01:02:03.456789,24:00:00}"), "[3723456000,0]");
-    assert_eq!(item("timetz", "{01:02:03.456+00}"), "[\"01:02:03Z\"]");
-    assert_eq!(item("date", "{\"0044-03-15 BC\"}"), "[-703383]");
+    assert_eq!(
+        item("time", "{01:02:03.456789,24:00:00}"),
+        "[3723456789,86400000000]"
+    );
+    assert_eq!(
+        item("timetz", "{01:02:03.456+00,24:00:00+00}"),
+        "[\"01:02:03.456Z\",\"24:00:00Z\"]"
+    );
+    assert_eq!(item("date", "{\"0044-03-15 BC\"}"), "[-735160]");
     assert_eq!(
         item("timestamp", "{\"1582-10-04 00:00:00\"}"),
-        "[-12219379200000000]"
+        "[-12220243200000000]"
     );
     assert_eq!(
         item("timestamptz", "{\"0044-03-15 00:00:00+00 BC\"}"),
-        "[\"0044-03-15T00:00:00.000000Z\"]"
+        "[\"-0043-03-15T00:00:00.000000Z\"]"
     );
     assert_eq!(read(&array(base("numeric")), "{1,NaN}"), None);
 }
