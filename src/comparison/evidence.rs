@@ -261,7 +261,7 @@ impl KeySearch {
             let selections: Vec<_> = comparison.selections.iter().map(with_ids).collect();
             let reading = comparison.router.read(&selections, |row, _| {
                 if let Some(record) = row.record() {
-                    rows.insert(record.fingerprint, row.in_table());
+                    rows.extend(record.fingerprints().map(|it| (it, row.in_table())));
                 }
             });
             reading.await?;

@@ -168,7 +168,7 @@ async fn read_topics(
     };
     let mut all = Fingerprints::default();
     for record in rows.iter().filter_map(|(row, _)| row.record()) {
-        all.add(record.fingerprint);
+        record.fingerprints().for_each(|it| all.add(it));
     }
     all.sort();
     let (mut evidence, mut keys) =

@@ -1,5 +1,6 @@
 //! Routes outbox rows as the connector would, and keeps what a comparison needs of each.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::config::Place;
 use crate::config::internal::{Router, SourceConnector, TransformKind};
 use crate::kafka::KeyPartitioner;
 use crate::postgres::Session;
-use crate::records::{Conversion, Item, RecordBuilder, timestamp_micros};
+use crate::records::{Conversion, Form, Item, RecordBuilder, timestamp_micros};
 use crate::registry::{Resolver, is_unregistered_schema};
 use crate::source::row::{Change, Operation};
 use crate::source::{
@@ -46,7 +47,10 @@ pub(crate) enum Routed {
 
 #[derive(Debug, Clone)]
 pub(crate) struct RoutedRecord {
+    /// Of the shallow [`Form`] if the record has two, since offsets of earlier releases store that one.
     pub(super) fingerprint: Fingerprint,
+    /// Of the record's other form, which Kafka may have instead.
+    pub(super) other_form: Option<Fingerprint>,
     /// The index of the record's topic in [`RowRouter::topic_names`].
     pub(super) topic: usize,
     /// A hash of topic and key.
@@ -90,6 +94,13 @@ pub(super) enum RowForm {
     Whole,
     /// Only the columns that identify and date a row's record are read, which is quicker.
     Brief,
+}
+
+impl RoutedRecord {
+    /// A Kafka record with any of these is the row's.
+    pub(super) fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
+        std::iter::once(self.fingerprint).chain(self.other_form)
+    }
 }
 
 impl Order {
@@ -136,7 +147,7 @@ impl Row {
 
     pub(super) fn is_published(&self, absent: &Fingerprints) -> bool {
         self.record()
-            .is_some_and(|record| !absent.contains(record.fingerprint))
+            .is_some_and(|record| !record.fingerprints().all(|it| absent.contains(it)))
     }
 }
 
@@ -304,6 +315,7 @@ impl RowRouter {
             RowForm::Whole => self.reader.select(selections),
         }
         let now_ms = self.records.now_ms;
+        let expands_payloads = self.record_builder.expands_payloads();
         while self.reader.ask().await? {
             let (change, details) = match self.reader.next_row()? {
                 Some(RowEvent::Row(change, details)) => (change, details),
@@ -340,34 +352,64 @@ impl RowRouter {
                 visit(&row(&details, letter.unwrap_or(0), routed), id, id_column);
             };
             let incomplete = match self.record_builder.convert(&item, now_ms) {
-                Ok(Conversion::Record(record, None)) => {
+                Ok(Conversion::Record(record, None)) if !expands_payloads => {
                     let is_poison = false;
-                    self.records.digest(&record, is_poison, emit);
+                    self.records.digest(&record, &[], is_poison, emit);
                     continue;
                 }
                 Err(poison) => {
                     emit(Routed::Poison, &poison.event_id.unwrap_or_default());
                     continue;
                 }
-                Ok(Conversion::Record(record, Some(pending))) => {
-                    Some((record.into_owned(), pending))
-                }
+                Ok(Conversion::Record(record, pending)) => Some((record.into_owned(), pending)),
                 Ok(Conversion::Dropped(_)) => None,
             };
-            let Some((mut record, mut pending)) = incomplete else {
+            let Some((mut record, pending)) = incomplete else {
                 let id = self.record_builder.subject(&item).event_id;
                 emit(Routed::Dropped, &id.unwrap_or_default());
                 continue;
             };
-            let completing =
-                self.resolver
-                    .complete(&mut self.record_builder, &mut record, &mut pending, now_ms);
-            let rejection = completing.await?.err();
+            let builder = &mut self.record_builder;
+            let mut rejection = None;
+            if let Some(mut pending) = pending {
+                let completing = self
+                    .resolver
+                    .complete(builder, &mut record, &mut pending, now_ms);
+                rejection = completing.await?.err();
+            }
+            let mut forms = Vec::new();
+            if builder.may_have_other_form() && !is_uuid(&self.records.event_id(&record)) {
+                forms = both_forms(builder, &mut self.resolver, &item, now_ms).await?;
+            }
             let is_poison = rejection.is_some_and(|why| !is_unregistered_schema(&why));
-            self.records.digest(&record, is_poison, emit);
+            self.records.digest(&record, &forms, is_poison, emit);
         }
         Ok(())
     }
+}
+
+/// The records of a row in its shallow and its deep [`Form`], without a form that cannot have been published.
+async fn both_forms(
+    builder: &mut RecordBuilder,
+    resolver: &mut Resolver,
+    item: &Item<'_>,
+    now_ms: i64,
+) -> Result<Vec<Record<'static>>, Failure> {
+    let mut records = Vec::new();
+    for form in [Form::Shallow, Form::Deep] {
+        let (mut record, pending) = match builder.convert_in_form(item, form, now_ms) {
+            Ok(Conversion::Record(record, pending)) => (record.into_owned(), pending),
+            Ok(Conversion::Dropped(_)) | Err(_) => continue,
+        };
+        if let Some(mut pending) = pending {
+            let completing = resolver.complete(builder, &mut record, &mut pending, now_ms);
+            if completing.await?.is_err() {
+                continue;
+            }
+        }
+        records.push(record);
+    }
+    Ok(records)
 }
 
 /// Presents a row that was read from its table as an insert if `skipped.operations` drops inserts, so that
@@ -398,21 +440,38 @@ fn row(details: &RowDetails<'_>, letter_key: u64, routed: Routed) -> Row {
 }
 
 impl RecordDigester {
-    fn digest(&mut self, record: &Record<'_>, is_poison: bool, emit: impl FnOnce(Routed, &str)) {
-        let header = record
-            .headers
-            .iter()
-            .rfind(|header| header.name == self.id_header);
-        let id = decode_event_id(
-            header
-                .and_then(|id| id.value.as_deref())
-                .unwrap_or_default(),
-        );
+    fn event_id<'r>(&self, record: &'r Record<'_>) -> Cow<'r, str> {
+        let mut headers = record.headers.iter();
+        let header = headers.rfind(|header| header.name == self.id_header);
+        let id = header.and_then(|id| id.value.as_deref());
+        decode_event_id(id.unwrap_or_default())
+    }
+
+    /// `forms` is the result of [`both_forms`], or empty if the row has only one.
+    fn digest(
+        &mut self,
+        record: &Record<'_>,
+        forms: &[Record<'_>],
+        is_poison: bool,
+        emit: impl FnOnce(Routed, &str),
+    ) {
+        let id = self.event_id(record);
+        let fingerprint_of = |record: &Record<'_>| {
+            Fingerprint::of(
+                &record.topic,
+                &id,
+                record.key.as_deref(),
+                record.value.as_deref(),
+            )
+        };
+        let mut of_forms = forms.iter().map(fingerprint_of);
+        let fingerprint = of_forms.next().unwrap_or_else(|| fingerprint_of(record));
         let topic = &*record.topic;
         let key = record.key.as_deref();
         let by_key = key.and_then(|key| self.partitioner.hash(key));
         let routed = RoutedRecord {
-            fingerprint: Fingerprint::of(topic, &id, key, record.value.as_deref()),
+            fingerprint,
+            other_form: of_forms.find(|other| *other != fingerprint),
             topic: self.topic_index(topic),
             key: key.map(|key| topic_and_key(topic, key)),
             partition: record.partition.map(i32::unsigned_abs).or(by_key),

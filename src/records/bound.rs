@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::cell::RefCell;
-use std::sync::Arc;
 
 use super::changes::{ChangeTable, with_record_key};
 use super::columns::{Row, Table};
@@ -57,9 +56,6 @@ pub(super) struct AdmittedRow<'a> {
 
 /// A problem and the row to find the event id in.
 pub(super) type AdmissionProblem<'a> = (RowProblem, Option<Tuple<'a>>);
-
-/// What came out of the chain, and the columns that are published otherwise than they stand.
-pub(super) type Run<'a> = (Routed<'a>, Vec<(super::Replaced, Arc<str>)>);
 
 impl BoundTable {
     /// Looks up, once, what every row will need.
@@ -156,20 +152,22 @@ impl BoundTable {
     /// The long way of an admitted row: through the chain, as Connect values.
     pub(super) fn run<'a>(
         &'a self,
-        admitted: AdmittedRow<'a>,
+        admitted: &AdmittedRow<'a>,
         connector: &'a SourceConnector,
         chain: &mut ChainState,
         context: impl Iterator<Item = DraftHeader<'a>>,
         time_ms: i64,
-    ) -> Result<Run<'a>, RowProblem> {
+    ) -> Result<Routed<'a>, RowProblem> {
         let AdmittedRow { row, key_changed } = admitted;
+        // An earlier pass has noted the same.
+        row.replaced.borrow_mut().clear();
         let mut headers = Vec::new();
-        if let (true, Some(old)) = (key_changed, row.old) {
+        if let (true, Some(old)) = (*key_changed, row.old) {
             let old_row = Row {
                 new: old,
                 old: None,
                 replaced: RefCell::new(Vec::new()),
-                ..row
+                ..*row
             };
             let (schema, value) = self.table.key_of(&old_row)?;
             let schema = Some(schema);
@@ -179,12 +177,11 @@ impl BoundTable {
         let raw = Raw {
             topic: Cow::Borrowed(&*self.table.topic),
             headers,
-            content: RawContent::Row(&self.table, &row, &self.roles),
+            content: RawContent::Row(&self.table, row, &self.roles),
             time_ms,
             envelope: None,
         };
-        let routed = transform::run(connector, chain, raw)?;
-        Ok((routed, row.replaced.into_inner()))
+        transform::run(connector, chain, raw)
     }
 
     /// The text of the first router's id column.

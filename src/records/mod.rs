@@ -19,6 +19,7 @@ mod emitted;
 mod event_router;
 mod expand;
 mod exposed;
+mod forms;
 mod guess;
 mod heartbeat;
 mod java;
@@ -56,6 +57,7 @@ pub(crate) use columns::UnchangedToast;
 #[cfg(feature = "fuzzing")]
 pub(crate) use computed::fixture::check_template;
 pub(crate) use convert::avro::{Pending, SchemaRequest};
+pub(crate) use expand::Form;
 pub(crate) use exposed::{exposed_columns, verify_hidden};
 pub(crate) use names::{field_name, is_topic};
 pub(crate) use omitted::{incomplete_key, omission_warnings, unknown_type_remedy};
@@ -72,10 +74,11 @@ use changes::{Blocks, Body, Envelope, Metadata, ToastGaps};
 use computed::Rendered;
 use convert::avro::AvroWriters;
 use draft::{DraftHeader, Part};
-use losses::Losses;
+use expand::Defect;
+use forms::Output;
 use problem::RowProblem;
 use schema::{Kind, Schema};
-use transform::{ChainState, Raw, RawContent, Routed};
+use transform::{ChainState, Raw, RawContent};
 use value::Value;
 
 use crate::avro::Side;
@@ -104,7 +107,6 @@ pub struct RecordBuilder {
     notices: Notices,
     toast_gaps: ToastGaps,
     avro: AvroWriters,
-    altered: Losses,
     transaction: Option<transaction::Metadata>,
     /// Whether an UPDATE of the primary key counts as a delete and an insert, as in Debezium.
     splits_key_updates: bool,
@@ -253,7 +255,6 @@ impl RecordBuilder {
             notices: Notices::default(),
             toast_gaps: ToastGaps::default(),
             avro,
-            altered: Losses::json_expansion(),
             transaction: connector
                 .routing
                 .transaction_topic
@@ -327,6 +328,39 @@ impl RecordBuilder {
         item: &Item<'a>,
         now_ms: i64,
     ) -> Result<Conversion<'a>, Poison> {
+        self.convert_with(item, None, now_ms)
+    }
+
+    /// Whether events may have two [`Form`]s, because a router expands their payloads.
+    pub(crate) fn expands_payloads(&self) -> bool {
+        transform::routers(&self.connector.routing.transforms).any(|it| it.expand.is_some())
+    }
+
+    /// Whether the record of the last converted row may have had its other [`Form`] when it was published: by
+    /// an earlier release, or while the registry had other schemas.
+    pub(crate) fn may_have_other_form(&self) -> bool {
+        let is_avro = self.connector.routing.converters.value.avro().is_some();
+        let defect = self.chain.forms.defect;
+        defect.is_some_and(|defect| defect == Defect::LostMember || is_avro)
+    }
+
+    /// [`RecordBuilder::convert`], without the choice between the forms.
+    pub(crate) fn convert_in_form<'a>(
+        &'a mut self,
+        item: &Item<'a>,
+        form: Form,
+        now_ms: i64,
+    ) -> Result<Conversion<'a>, Poison> {
+        self.convert_with(item, Some(form), now_ms)
+    }
+
+    fn convert_with<'a>(
+        &'a mut self,
+        item: &Item<'a>,
+        forced_form: Option<Form>,
+        now_ms: i64,
+    ) -> Result<Conversion<'a>, Poison> {
+        self.chain.forced_form = forced_form;
         self.avro.begin_event(item.commit());
         match item {
             Item::Change(change) => self.convert_change(change, now_ms),
@@ -354,12 +388,12 @@ impl RecordBuilder {
             rendered,
             notices,
             avro,
-            altered,
             splits_key_updates,
             ..
         } = self;
         let connector: &'a SourceConnector = connector;
         let tables: &'a [BoundTable] = tables;
+        let context_headers: &'a [(&'static str, String)] = context_headers;
         let Some(bound) = described(tables, by_oid, change.relation.oid) else {
             return Err(undescribed(change));
         };
@@ -395,13 +429,28 @@ impl RecordBuilder {
                 .map(|record| Conversion::Record(record, None))
                 .map_err(poison);
         }
-        let context = context_headers
-            .iter()
-            .map(|(name, value)| context_header(name, value, context_schema));
-        let (draft, replaced) = bound
-            .run(admitted, connector, chain, context, time_ms)
-            .map_err(poison)?;
-        for (what, column) in replaced {
+        let output = Output {
+            connector,
+            avro,
+            now_ms,
+            poison,
+        };
+        let mut is_routed = false;
+        let conversion = output.convert(chain, |chain| {
+            let context = context_headers
+                .iter()
+                .map(|(name, value)| context_header(name, value, context_schema));
+            let routed = bound.run(&admitted, connector, chain, context, time_ms);
+            is_routed |= routed.is_ok();
+            routed
+        });
+        for (what, column) in admitted
+            .row
+            .replaced
+            .take()
+            .into_iter()
+            .filter(|_| is_routed)
+        {
             notices.add(Notice {
                 what,
                 table: bound.table.name.clone(),
@@ -410,7 +459,7 @@ impl RecordBuilder {
                 lsn: change.lsn,
             });
         }
-        finish(draft, connector, avro, altered, now_ms, poison)
+        conversion
     }
 
     /// Routes a logical message. With `metadata`, it is a change event unless a router takes it. `now_ms`
@@ -459,14 +508,6 @@ impl RecordBuilder {
             time_ms,
             envelope: envelope.as_ref(),
         };
-        let chain = &mut self.chain;
-        let avro = &mut self.avro;
-        let altered = &mut self.altered;
-        let mut routed =
-            transform::run(connector, chain, raw(form != emitted::PayloadForm::Struct));
-        if routed.is_err() && form == emitted::PayloadForm::TextIfPossible {
-            routed = transform::run(connector, chain, raw(false));
-        }
         let poison = |problem: RowProblem| Poison {
             reason: problem.reason,
             event_id: None,
@@ -474,14 +515,20 @@ impl RecordBuilder {
             column: problem.column,
             lsn: message.lsn,
         };
-        finish(
-            routed.map_err(poison)?,
+        let output = Output {
             connector,
-            avro,
-            altered,
+            avro: &mut self.avro,
             now_ms,
             poison,
-        )
+        };
+        output.convert(&mut self.chain, |chain| {
+            let routed =
+                transform::run(connector, chain, raw(form != emitted::PayloadForm::Struct));
+            if routed.is_err() && form == emitted::PayloadForm::TextIfPossible {
+                return transform::run(connector, chain, raw(false));
+            }
+            routed
+        })
     }
 
     /// Whom an event is about, read from its columns whether or not it can become a record.
@@ -542,7 +589,7 @@ impl RecordBuilder {
 
     /// What records lacked of their events since the last call: metric labels and counts.
     pub(crate) fn take_losses(&mut self) -> [(&'static str, u64); 2] {
-        [self.avro.omitted.take(), self.altered.take()]
+        [self.avro.omitted.take(), self.avro.altered.take()]
     }
 
     fn record_time(&self, commit: Option<CommitInfo>, now_ms: i64) -> i64 {
@@ -602,29 +649,4 @@ fn context_header<'a>(name: &'a str, value: &'a str, schema: &Arc<Schema>) -> Dr
         value: Value::String(Cow::Borrowed(value)),
     };
     (Cow::Borrowed(name), part)
-}
-
-fn finish<'a>(
-    routed: Routed<'a>,
-    connector: &SourceConnector,
-    avro: &mut AvroWriters,
-    altered: &mut Losses,
-    now_ms: i64,
-    poison: impl Fn(RowProblem) -> Poison,
-) -> Result<Conversion<'a>, Poison> {
-    let mut draft = match routed {
-        Ok(draft) => draft,
-        Err(dropped) => return Ok(Conversion::Dropped(dropped)),
-    };
-    draft.expand_key_and_headers(avro).map_err(&poison)?;
-    let is_altered = draft.altered;
-    let (record, mut pending) = draft
-        .finish(&connector.routing.converters, avro, now_ms)
-        .map_err(&poison)?;
-    altered.add(&record.topic, is_altered.into());
-    if let Some(pending) = &mut pending {
-        // The row is gone by the time the registry responds.
-        pending.event = Some(poison(RowProblem::new("")));
-    }
-    Ok(Conversion::Record(record, pending))
 }

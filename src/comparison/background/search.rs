@@ -148,7 +148,7 @@ impl Batch {
             self.has_poison = true;
             return;
         };
-        self.absent.add(record.fingerprint);
+        record.fingerprints().for_each(|it| self.absent.add(it));
         self.topics.insert(record.topic);
         let column_ms = record.column_timestamp_ms.unwrap_or(i64::MAX);
         self.earliest_column_ms = self.earliest_column_ms.min(column_ms);
@@ -176,13 +176,15 @@ impl Filter<'_> {
             || Fingerprint::of(&table.label, id, None, None),
             |it| it.fingerprint,
         );
+        let other_form = record.and_then(|it| it.other_form);
+        let is_recent = |fingerprint| self.follower.recent.contains(fingerprint);
         RowFacts {
             table: piece.part,
             xid: row.order.xid,
             time_us: row.order.time_us,
             event: event_key(&table.label, id_column.unwrap_or_default()),
             fingerprint,
-            has_recent_record: self.follower.recent.contains(fingerprint),
+            has_recent_record: is_recent(fingerprint) || other_form.is_some_and(is_recent),
             is_sent: table.unsent_condition.as_ref().map(|_| row.order.is_sent),
             column_timestamp_ms: record.and_then(|record| record.column_timestamp_ms),
             is_log_lost: record.is_some_and(|record| self.lost.contains(&record.topic)),

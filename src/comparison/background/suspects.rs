@@ -31,6 +31,7 @@ const TOMBSTONES_KEPT: usize = 450_000;
 
 pub(super) struct Suspect {
     facts: RowFacts,
+    other_form: Option<Fingerprint>,
     id: Box<str>,
     /// The index of the row's topic in the router's list; `None` for a poison row.
     topic: Option<usize>,
@@ -108,10 +109,15 @@ impl Suspect {
     pub(super) fn new(facts: RowFacts, row: &Row, id: &str) -> Self {
         Self {
             facts,
+            other_form: row.record().and_then(|record| record.other_form),
             id: id.into(),
             topic: row.record().map(|record| record.topic),
             key: row.record().and_then(|record| record.key),
         }
+    }
+
+    fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
+        std::iter::once(self.facts.fingerprint).chain(self.other_form)
     }
 }
 
@@ -142,13 +148,14 @@ impl Suspects {
         if !self.is_search_complete {
             // A time may be wrong, so only the whole log shows that a record is absent.
             let mut expected = Fingerprints::default();
-            rows.iter()
-                .for_each(|row| expected.add(row.facts.fingerprint));
+            let fingerprints = rows.iter().flat_map(Suspect::fingerprints);
+            fingerprints.for_each(|it| expected.add(it));
             let absent = search
                 .topics
                 .find_absent(topics.clone(), None, expected)
                 .await?;
-            for row in rows.extract_if(.., |row| !absent.contains(row.facts.fingerprint)) {
+            for row in rows.extract_if(.., |row| !row.fingerprints().all(|it| absent.contains(it)))
+            {
                 tally.add(judge, &row.facts, &row.id, Outcome::Verified);
             }
         }
@@ -324,10 +331,9 @@ async fn find_same_keys(
     for ids in ids.chunks(IDS_AT_ONCE) {
         let selections = in_every_part(search.snapshot, |_| Condition::IdIn(ids.to_vec()));
         let reading = search.snapshot.router.read(&selections, |row, _| {
-            xids.extend(
-                row.record()
-                    .map(|record| (record.fingerprint, row.order.xid)),
-            );
+            if let Some(record) = row.record() {
+                xids.extend(record.fingerprints().map(|it| (it, row.order.xid)));
+            }
         });
         reading.await?;
     }

@@ -52,8 +52,8 @@ pub(crate) struct LocatedEvent {
     /// The event type in the event's outbox row.
     row_type: Option<String>,
     row_time_us: Option<i64>,
-    /// The fingerprint of the record to which the event's row is routed.
-    fingerprint: Option<Fingerprint>,
+    /// The fingerprints of the record to which the event's row is routed.
+    fingerprints: Vec<Fingerprint>,
 }
 
 impl LocatedEvent {
@@ -67,7 +67,7 @@ impl LocatedEvent {
             stopped_by: None,
             row_type: None,
             row_time_us: None,
-            fingerprint: None,
+            fingerprints: Vec::new(),
         }
     }
 
@@ -88,9 +88,13 @@ impl LocatedEvent {
 
     /// Whether the record `copy` matches the event's row. Always true for an event without a row.
     pub(crate) fn may_be(&self, copy: &OwnedMessage) -> bool {
-        let row = self.fingerprint.zip(self.topic.as_deref());
-        row.is_none_or(|(own, topic)| {
-            Fingerprint::of(topic, &self.id, copy.key(), copy.payload()) == own
+        let topic = self
+            .topic
+            .as_deref()
+            .filter(|_| !self.fingerprints.is_empty());
+        topic.is_none_or(|topic| {
+            let of_copy = Fingerprint::of(topic, &self.id, copy.key(), copy.payload());
+            self.fingerprints.contains(&of_copy)
         })
     }
 
@@ -137,7 +141,9 @@ impl<'a> Locator<'a> {
         let mut of_rows = Vec::new();
         let types = self.event_types(&rows).await;
         for ((row, id), state) in rows.iter().zip(states) {
-            let found = row.record().and_then(|one| records.get(&one.fingerprint));
+            let fingerprints = Vec::from_iter(fingerprints_of(row));
+            let found = fingerprints.iter().filter_map(|it| records.get(it));
+            let found = found.flatten().map(|one| one.record.clone()).collect();
             of_rows.push(LocatedEvent {
                 id: id.clone(),
                 state,
@@ -145,22 +151,18 @@ impl<'a> Locator<'a> {
                 row_type: types[row.table].get(id).cloned(),
                 row_time_us: row.order.time_us.or(row.order.commit_us),
                 stopped_by: None,
-                fingerprint: row.record().map(|one| one.fingerprint),
+                fingerprints,
                 topic: row
                     .record()
                     .map(|one| self.comparison.router.topic_names()[one.topic].clone()),
-                records: found
-                    .into_iter()
-                    .flatten()
-                    .map(|one| one.record.clone())
-                    .collect(),
+                records: found,
             });
         }
         if needs_no_search {
             return Ok(of_rows);
         }
-        for record in rows.iter().filter_map(|(row, _)| row.record()) {
-            records.remove(&record.fingerprint);
+        for fingerprint in rows.iter().flat_map(|(row, _)| fingerprints_of(row)) {
+            records.remove(&fingerprint);
         }
         let mut events = events_of_records(records, &of_rows);
         events.extend(self.letters_without_row(query, [&events, &of_rows]).await?);
@@ -328,9 +330,9 @@ impl<'a> Locator<'a> {
                 .search(request.query, rows, topics.clone(), from_ms)
                 .await?;
             let mut absent = Fingerprints::default();
-            let expected = rows.iter().filter_map(|(row, _)| row.record());
-            for record in expected.filter(|one| !records.contains_key(&one.fingerprint)) {
-                absent.add(record.fingerprint);
+            let expected = rows.iter().flat_map(|(row, _)| fingerprints_of(row));
+            for fingerprint in expected.filter(|it| !records.contains_key(it)) {
+                absent.add(fingerprint);
             }
             absent.sort();
             let states = self.states(rows, &absent, &tables, &rules).await?;
@@ -355,8 +357,10 @@ impl<'a> Locator<'a> {
         topics: Vec<String>,
         from_ms: Option<i64>,
     ) -> Result<Records, Failure> {
-        let of_rows = rows.iter().filter_map(|(row, _)| row.record());
-        let expected = of_rows.map(|record| record.fingerprint).collect();
+        let expected = rows
+            .iter()
+            .flat_map(|(row, _)| fingerprints_of(row))
+            .collect();
         let search = RecordSearch::new(&self.comparison.connector, query, expected);
         let search = self
             .comparison
@@ -429,6 +433,12 @@ impl<'a> Locator<'a> {
         events.reverse();
         Ok(events)
     }
+}
+
+fn fingerprints_of(row: &Row) -> impl Iterator<Item = Fingerprint> {
+    row.record()
+        .into_iter()
+        .flat_map(|record| record.fingerprints())
 }
 
 /// The events of records that match no row, in the order of their first records.

@@ -32,6 +32,7 @@ pub(super) use unavailable::ToastGaps;
 use super::bound::BoundTable;
 use super::columns::{BoundColumn, Row, Table};
 use super::draft::{DraftHeader, Part};
+use super::forms::Output;
 use super::omitted::key_problem;
 use super::problem::RowProblem;
 use super::transform::{self, Raw, RawContent};
@@ -39,7 +40,7 @@ use super::types::ValueSource;
 use super::value::Value;
 use super::{
     Conversion, Dropped, Item, Notice, Pending, Poison, RecordBuilder, context_header, described,
-    finish, undescribed,
+    undescribed,
 };
 use crate::common::record::Record;
 use crate::config::internal::SourceConnector;
@@ -369,9 +370,9 @@ impl RecordBuilder {
                 blocks: &self.blocks,
                 connector,
             };
-            let raw = Raw {
+            let raw = || Raw {
                 topic: Cow::Borrowed(&*table.topic),
-                headers,
+                headers: headers.clone(),
                 content: match after {
                     Some(row) => RawContent::Row(table, row, &bound.roles),
                     None => RawContent::Absent,
@@ -379,12 +380,26 @@ impl RecordBuilder {
                 time_ms: metadata.time_ms,
                 envelope: Some(&envelope),
             };
-            let routed = transform::run(connector, &mut self.chain, raw).map_err(poison)?;
-            let avro = &mut self.avro;
-            let altered = &mut self.altered;
-            let now_ms = metadata.now_us / 1000;
-            let conversion = finish(routed, connector, avro, altered, now_ms, poison);
-            converted.add(op, conversion.map_err(|it| images.explain(table, it))?);
+            let output = Output {
+                connector,
+                avro: &mut self.avro,
+                now_ms: metadata.now_us / 1000,
+                poison,
+            };
+            let mut is_routed = false;
+            let conversion = output.convert(&mut self.chain, |chain| {
+                let routed = transform::run(connector, chain, raw());
+                is_routed |= routed.is_ok();
+                routed
+            });
+            let conversion = conversion.map_err(|poison| {
+                if is_routed {
+                    images.explain(table, poison)
+                } else {
+                    poison
+                }
+            });
+            converted.add(op, conversion?);
         }
         if converted.records.is_empty() {
             converted.dropped.get_or_insert(Dropped::Skipped);

@@ -119,7 +119,10 @@ impl Envelopes {
     }
 }
 
-fn build((name, members): Layout<'_>, version: Option<i32>) -> Result<Arc<Schema>, RowProblem> {
+pub(super) fn build(
+    (name, members): Layout<'_>,
+    version: Option<i32>,
+) -> Result<Arc<Schema>, RowProblem> {
     let mut fields: Vec<Field> = Vec::with_capacity(members.len());
     for (name, schema) in members {
         if fields.iter().any(|field| *field.name == *name) {

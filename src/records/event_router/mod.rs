@@ -18,7 +18,7 @@ use super::columns::{Row, Table};
 use super::computed::{self, Templates};
 use super::convert::avro::AvroWriters;
 use super::draft::{Draft, DraftHeader, Part};
-use super::expand::{Expansion, Inference, LastSchema};
+use super::expand::{Expansion, Forms, Inference, LastSchema};
 use super::problem::RowProblem;
 use super::schema::{Kind, Schema};
 use super::topic::TopicCache;
@@ -271,6 +271,7 @@ pub(super) fn route<'a>(
     options: &'a Router,
     roles: &Roles,
     state: &mut RouterState,
+    forms: &mut Forms,
     event: RouterInput<'_, 'a>,
 ) -> Result<Draft<'a>, RowProblem> {
     let RouterInput {
@@ -289,10 +290,10 @@ pub(super) fn route<'a>(
     }
     headers.push((Cow::Borrowed("id"), id));
     let mut altered = false;
-    let payload = expanded(options, state, payload, &mut altered);
+    let payload = expanded(options, state, payload, forms, &mut altered);
     let empty = payload.value.is_blank();
 
-    let mut value = envelope(options, roles, state, content, schema_name, payload)?;
+    let mut value = envelope(options, roles, state, content, schema_name, payload, forms)?;
     let partition = place(options, roles, content, &mut headers)?;
     if let Some(column) = options.headers_column.as_deref() {
         let object = match content {
@@ -376,6 +377,7 @@ fn expanded<'a>(
     options: &Router,
     state: &mut RouterState,
     payload: Part<'a>,
+    forms: &mut Forms,
     altered: &mut bool,
 ) -> Part<'a> {
     let Some(wanted) = &options.expand else {
@@ -388,11 +390,12 @@ fn expanded<'a>(
     let last = &mut state.expanded;
     let (expansion, text) = match payload.value {
         Value::String(Cow::Borrowed(text)) => {
-            let expansion = expand::expand(wanted, column, last, text, altered);
+            let expansion = expand::expand(wanted, column, last, text, forms, altered);
             (expansion, Cow::Borrowed(text))
         }
         Value::String(Cow::Owned(text)) => {
-            let expansion = expand::expand(wanted, column, last, &text, altered).into_owned();
+            let expansion =
+                expand::expand(wanted, column, last, &text, forms, altered).into_owned();
             (expansion, Cow::Owned(text))
         }
         value => return Part { value, ..payload },
@@ -413,6 +416,7 @@ fn envelope<'a>(
     content: Content<'_, 'a>,
     schema_name: Option<&str>,
     payload: Part<'a>,
+    forms: &Forms,
 ) -> Result<Part<'a>, RowProblem> {
     let members = || {
         options
@@ -430,6 +434,10 @@ fn envelope<'a>(
             "an empty JSON array cannot be expanded inside an envelope",
         ));
     };
+    // Before its schema can define the envelope of later events.
+    if let Some(reason) = expand::half_expanded(&payload_schema, &payload.value) {
+        return Err(RowProblem::column(&options.payload, reason));
+    }
     let version = version(options, roles, content)?;
     let fields = || {
         let mut fields: Members<'_> = smallvec![("payload", Arc::clone(&payload_schema))];
@@ -446,26 +454,26 @@ fn envelope<'a>(
     };
     let registered = state.documents.is_some();
     let schema_name = schema_name.or(content.row_schema_name());
+    let layout = || -> Result<_, RowProblem> {
+        let (fields, route) = fields()?;
+        Ok((envelope_name(schema_name, &route), fields.into_vec()))
+    };
     let schema = if registered {
         let (fields, route) = fields()?;
         let name = || envelope_name(schema_name, &route);
         state
             .envelopes
             .exact(route_text(&route), version.flatten(), fields, name)?
+    } else if forms.is_deep {
+        // Not remembered, because the events that fit the shallow form's envelope must keep it.
+        envelope::build(layout()?, version.flatten())?
     } else {
-        state.envelopes.schema(&payload_schema, version, || {
-            let (fields, route) = fields()?;
-            Ok((envelope_name(schema_name, &route), fields.into_vec()))
-        })?
+        state.envelopes.schema(&payload_schema, version, layout)?
     };
     let mut envelope = Struct::new(Arc::clone(&schema));
-    let half_expanded = expand::half_expanded(&payload_schema, &payload.value);
     envelope
         .put("payload", payload.value)
-        .map_err(|_| match half_expanded {
-            Some(reason) => RowProblem::column(&options.payload, reason),
-            None => does_not_fit(options, &options.payload),
-        })?;
+        .map_err(|_| does_not_fit(options, &options.payload))?;
     for (placement, at) in members() {
         if let Some(at) = at {
             let member = if registered {

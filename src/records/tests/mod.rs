@@ -1,6 +1,7 @@
 //! The module's interface: what is borrowed, what is dropped, what an error says.
 
 mod avro;
+mod forms;
 
 use std::borrow::Cow;
 use std::sync::Arc;

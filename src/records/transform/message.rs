@@ -3,6 +3,7 @@
 use super::record::{ChainRecord, RawContent};
 use super::{Effect, routers};
 use crate::config::internal::{Transform, TransformKind};
+use crate::records::expand::{Form, Forms};
 use crate::records::problem::RowProblem;
 use crate::records::value::Value;
 use crate::records::{Subject, document, emitted, expand};
@@ -11,6 +12,7 @@ use crate::records::{Subject, document, emitted, expand};
 pub(super) fn decode(
     include_nulls: bool,
     binary: bool,
+    forms: &mut Forms,
     record: &mut ChainRecord<'_, '_>,
 ) -> Result<Effect, RowProblem> {
     let Some(raw) = &mut record.change else {
@@ -48,7 +50,7 @@ pub(super) fn decode(
         if registered {
             document::of_message(include_nulls, text)
         } else {
-            expand::decode(include_nulls, text, &mut altered)
+            expand::decode(include_nulls, text, forms, &mut altered)
         }
     });
     let members = members.ok_or_else(|| {
@@ -74,7 +76,7 @@ pub(in crate::records) fn subject(chain: &[Transform], content: &[u8]) -> Subjec
     let content = String::from_utf8_lossy(content);
     let document = decodes.and_then(|nulls| {
         emitted::decode(&content)
-            .or_else(|| expand::decode(nulls, &content, &mut false))
+            .or_else(|| expand::decode(nulls, &content, &mut Forms::new(Form::Shallow), &mut false))
             .or_else(|| document::of_message(nulls, &content))
     });
     let (Some(document), Some(options)) = (document, routers(chain).next()) else {

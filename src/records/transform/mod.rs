@@ -35,6 +35,7 @@ use super::changes::Op;
 use super::convert::avro::AvroWriters;
 use super::draft::{Draft, DraftHeader, Part};
 use super::event_router::{Content, Roles, RouterInput, RouterState};
+use super::expand::{Form, Forms};
 use super::guess::literal;
 use super::problem::RowProblem;
 use super::{Dropped, event_router, topic};
@@ -51,6 +52,10 @@ pub(super) struct ChainState {
     /// In Debezium, a tombstone shares the header list of its delete. ExtractNewRecordState adds to
     /// that list, unless an earlier transform has copied the delete.
     shared_headers: Vec<DraftHeader<'static>>,
+    /// Of the current event.
+    pub(super) forms: Forms,
+    /// Replaces the choice between the forms of the current event.
+    pub(super) forced_form: Option<Form>,
 }
 
 /// Each kind of transform uses one of these.
@@ -69,6 +74,8 @@ impl ChainState {
             routers: routers.collect(),
             caches: chain.iter().map(|_| Caches::default()).collect(),
             shared_headers: Vec::new(),
+            forms: Forms::new(Form::Shallow),
+            forced_form: None,
         }
     }
 }
@@ -134,9 +141,10 @@ fn run_record<'a>(
         let earlier_headers = headers.len();
         let effect = match kind {
             TransformKind::EventRouter(options) => {
-                route(options, number, &mut state.routers[number], &mut record)?
+                let router = &mut state.routers[number];
+                route(options, number, router, &mut state.forms, &mut record)?
             }
-            kind => apply(connector, kind, caches, &mut record)?,
+            kind => apply(connector, kind, caches, &mut state.forms, &mut record)?,
         };
         if shares_headers && matches!(kind, TransformKind::Change(ChangeTransform::Unwrap(_))) {
             let added = record.headers().iter().skip(earlier_headers);
@@ -179,6 +187,7 @@ fn apply<'a>(
     connector: &SourceConnector,
     kind: &'a TransformKind,
     caches: &mut Caches,
+    forms: &mut Forms,
     record: &mut ChainRecord<'_, 'a>,
 ) -> Result<Effect, RowProblem> {
     match kind {
@@ -188,7 +197,7 @@ fn apply<'a>(
         TransformKind::DecodeMessage {
             include_nulls,
             binary,
-        } => return message::decode(*include_nulls, *binary, record),
+        } => return message::decode(*include_nulls, *binary, forms, record),
         TransformKind::RegexRouter(rewriter) => {
             let old = record.topic();
             match caches.topics.get(old, || topic::rewritten(rewriter, old))? {
@@ -322,6 +331,7 @@ fn route<'a>(
     options: &'a Router,
     number: usize,
     state: &mut RouterState,
+    forms: &mut Forms,
     record: &mut ChainRecord<'_, 'a>,
 ) -> Result<Effect, RowProblem> {
     if record.is_tombstone() {
@@ -362,7 +372,7 @@ fn route<'a>(
         RawContent::Document(document, text, altered) => {
             let content = Content::Document(document, text);
             let roles = Roles::resolve(options, |name| content.position(name));
-            let mut draft = event_router::route(options, &roles, state, event(content))?;
+            let mut draft = event_router::route(options, &roles, state, forms, event(content))?;
             draft.altered |= altered;
             draft
         }
@@ -374,7 +384,7 @@ fn route<'a>(
                 computed = templates.parts(table, row)?;
             }
             let content = Content::Row(table, row, &computed);
-            event_router::route(options, roles, state, event(content))?
+            event_router::route(options, roles, state, forms, event(content))?
         }
     };
     record.change = None;

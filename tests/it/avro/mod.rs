@@ -3,6 +3,7 @@
 mod access;
 mod changes;
 mod evolution;
+mod expansion;
 mod gateway;
 mod golden;
 mod java;

@@ -3,6 +3,7 @@
 mod causes;
 mod continuous;
 mod deletes;
+mod expansion;
 mod final_verdicts;
 pub(crate) mod known_limits;
 mod locate;

@@ -215,7 +215,9 @@ pub(super) async fn count_records_without_row(
         let selections = comparison.in_every_table(&ids);
         let reading = comparison.router.read(&selections, |row, _| {
             if let Routed::Record(record) = &row.routed {
-                unmatched.remove(&record.fingerprint);
+                record
+                    .fingerprints()
+                    .for_each(|it| _ = unmatched.remove(&it));
             }
         });
         reading.await?;

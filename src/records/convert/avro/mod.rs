@@ -36,6 +36,34 @@ pub(crate) struct Pending {
     parts: VecDeque<(Side, Arc<Schema>, Value<'static>)>,
     /// The event, still without a reason; `None` for the connector's own records.
     pub(in crate::records) event: Option<Poison>,
+    /// JSON expansion has dropped or altered a value.
+    pub(in crate::records) is_altered: bool,
+    pub(in crate::records) fallback: Option<Fallback>,
+}
+
+/// The other form of an expanded value, in case the pending one cannot be written.
+pub(in crate::records) struct Fallback {
+    schema: Arc<Schema>,
+    value: Value<'static>,
+    is_altered: bool,
+    /// A larger record also counts as one that cannot be written.
+    max_bytes: usize,
+}
+
+impl Fallback {
+    pub(in crate::records) fn new(
+        part: Part<'_>,
+        is_altered: bool,
+        max_bytes: usize,
+    ) -> Option<Self> {
+        let schema = part.schema?;
+        half_expanded(&schema, &part.value).is_none().then(|| Self {
+            schema,
+            value: part.value.into_owned(),
+            is_altered,
+            max_bytes,
+        })
+    }
 }
 
 impl Pending {
@@ -68,6 +96,8 @@ pub(crate) struct AvroWriters {
     /// The commit time of the last event; 0 in a snapshot.
     committed_ms: i64,
     pub(in crate::records) omitted: Losses,
+    /// An event counts once its record is complete, because the registry may decide its form.
+    pub(in crate::records) altered: Losses,
     /// See [`AvroWriters::defer_rejections`].
     defers_rejections: bool,
 }
@@ -98,6 +128,7 @@ impl AvroWriters {
             value: writer(Side::Value, &converters.value),
             committed_ms: 0,
             omitted: Losses::omitted_fields(),
+            altered: Losses::json_expansion(),
             defers_rejections: false,
         }
     }
@@ -190,15 +221,42 @@ impl AvroWriters {
         now_ms: i64,
     ) -> Result<Option<SchemaRequest>, String> {
         while let Some((side, schema, value)) = pending.parts.front() {
-            let explain = |reason: String| super::unwritable(*side, &reason);
-            let written = self.write_cached(*side, schema, value, record, now_ms);
-            if !written.map_err(explain)? {
-                let request = self.writer(*side)?.request(&record.topic, schema);
-                return request.map(Some).map_err(explain);
+            let side = *side;
+            let headers = record.headers.len();
+            let request = self.write_or_request(side, schema, value, record, now_ms);
+            let has_failed = |fallback: &mut Fallback| {
+                side == Side::Value && (request.is_err() || record.size() > fallback.max_bytes)
+            };
+            if let Some(fallback) = pending.fallback.take_if(has_failed) {
+                record.headers.truncate(headers);
+                record.value = None;
+                pending.is_altered = fallback.is_altered;
+                pending.parts[0] = (side, fallback.schema, fallback.value);
+                continue;
+            }
+            if let Some(request) = request.map_err(|reason| super::unwritable(side, &reason))? {
+                return Ok(Some(request));
             }
             pending.parts.pop_front();
         }
+        let is_altered = std::mem::take(&mut pending.is_altered);
+        self.altered.add(&record.topic, is_altered.into());
         Ok(None)
+    }
+
+    /// Writes a part, or returns what the registry must be asked first.
+    fn write_or_request(
+        &mut self,
+        side: Side,
+        schema: &Arc<Schema>,
+        value: &Value<'_>,
+        record: &mut Record<'_>,
+        now_ms: i64,
+    ) -> Result<Option<SchemaRequest>, String> {
+        if self.write_cached(side, schema, value, record, now_ms)? {
+            return Ok(None);
+        }
+        self.writer(side)?.request(&record.topic, schema).map(Some)
     }
 
     /// Caches the registry's response: a schema, or the reason for its rejection.

@@ -15,6 +15,7 @@ use crate::config::PredicateTest;
 use crate::config::internal::SourceConnector;
 use crate::records::changes::{Blocks, with_record_key};
 use crate::records::draft::{Draft, Part};
+use crate::records::expand::{Form, Forms};
 use crate::records::schema::{Field, Kind, Schema};
 use crate::records::types::{self, Measure};
 use crate::records::value::Value;
@@ -195,6 +196,7 @@ impl<'a> Trace<'a> {
                 connector,
                 &transform.kind,
                 &mut Caches::default(),
+                &mut Forms::new(Form::Shallow),
                 &mut record,
             ) {
                 Ok(Effect::Applied | Effect::Skipped) => {}

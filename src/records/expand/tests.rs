@@ -1,4 +1,4 @@
-//! Expansion of documents.
+//! The shallow form of documents. `records::tests::forms` has the deep one.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -14,7 +14,14 @@ fn options() -> Expand {
 }
 
 fn expand<'t>(options: &Expand, name: &str, last: &mut LastSchema, text: &'t str) -> Expansion<'t> {
-    super::expand(options, name, last, text, &mut false)
+    super::expand(
+        options,
+        name,
+        last,
+        text,
+        &mut Forms::new(Form::Shallow),
+        &mut false,
+    )
 }
 
 fn schema_text(options: &Expand, text: &str) -> String {
@@ -115,6 +122,7 @@ fn dropped_and_altered_values_are_reported() {
             "payload",
             &mut LastSchema::default(),
             text,
+            &mut Forms::new(Form::Shallow),
             &mut altered,
         );
         altered
@@ -143,9 +151,10 @@ fn dropped_and_altered_values_are_reported() {
 
 #[test]
 fn messages_must_be_objects() {
-    assert!(decode(false, "{}", &mut false).is_some());
+    let decode = |text| decode(false, text, &mut Forms::new(Form::Deep), &mut false);
+    assert!(decode("{}").is_some());
     for text in ["", "hello", "[]", "[1]", "{\"a\": 1"] {
-        assert!(decode(false, text, &mut false).is_none(), "{text}");
+        assert!(decode(text).is_none(), "{text}");
     }
 }
 

@@ -1,5 +1,9 @@
 //! A JSON document becomes a Connect struct: the schema is inferred from the document, with all of
 //! Debezium's peculiarities, and the value is then built to that schema.
+//!
+//! This file makes the shallow [`Form`] and notes its defects; `records::forms` chooses the form.
+
+mod deep;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -12,6 +16,54 @@ use super::{json, names};
 use crate::avro::Digits;
 use crate::config::{Expand, NameAdjustment};
 
+/// How the items of an array get their one schema.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// As in Debezium 3.6: objects share their members, and each member has the type of its first occurrence.
+    Shallow,
+    /// Objects are merged at every depth, and mixed numbers are widened.
+    Deep,
+}
+
+/// What is wrong with a document's shallow form, from the least to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Defect {
+    /// Merged objects are required, which a registry rejects after optional ones.
+    RequiredObject,
+    /// The document stays text.
+    NotExpanded,
+    LostMember,
+}
+
+/// The form that one pass through the chain asks for, and what that pass has found.
+#[derive(Debug)]
+pub(super) struct Forms {
+    /// A document keeps its shallow form if the deep one is no better.
+    pub(super) wanted: Form,
+    pub(super) defect: Option<Defect>,
+    /// A document has its deep form.
+    pub(super) is_deep: bool,
+}
+
+impl Forms {
+    pub(super) fn new(wanted: Form) -> Self {
+        Self {
+            wanted,
+            defect: None,
+            is_deep: false,
+        }
+    }
+}
+
+/// How a value differs from its document.
+#[derive(Debug, Default)]
+struct Loss {
+    /// A null member that is left out does not count.
+    is_altered: bool,
+    /// A member is left out, and no option says so.
+    lacks_member: bool,
+}
+
 /// What became of a payload.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Expansion<'t> {
@@ -19,7 +71,7 @@ pub(super) enum Expansion<'t> {
     Expanded(Arc<Schema>, Value<'t>),
     /// The text stays, with its schema.
     Unchanged,
-    /// Debezium replaces the schema first and then fails to build the value: the text stays, with
+    /// Debezium 3.6 replaces the schema first and then fails to build the value: the text stays, with
     /// a schema that is not its own (none at all for an empty array).
     SchemaOnly(Option<Arc<Schema>>),
 }
@@ -62,35 +114,11 @@ pub(super) fn expand<'t>(
     name: &str,
     last: &mut LastSchema,
     text: &'t str,
+    forms: &mut Forms,
     altered: &mut bool,
 ) -> Expansion<'t> {
-    if !text.starts_with(['{', '[']) {
-        return Expansion::Unchanged;
-    }
-    let Ok((node, loss)) = json::parse_checked(text) else {
-        return Expansion::Unchanged;
-    };
     let inference = Inference::of(options);
-    let known = last.0.as_ref();
-    let schema = match known.filter(|schema| inference.would_give(&node, schema)) {
-        Some(schema) => Arc::clone(schema),
-        None => match inference.schema(Some(name), &node) {
-            Err(NotInferable) => {
-                *altered = true;
-                return Expansion::Unchanged;
-            }
-            Ok(None) => return Expansion::SchemaOnly(None),
-            Ok(Some(schema)) => Arc::clone(last.0.insert(schema)),
-        },
-    };
-    let mut lossy = loss.is_some();
-    match inference.document(node, &schema, &mut lossy) {
-        Ok(value) => {
-            *altered |= lossy;
-            Expansion::Expanded(schema, value)
-        }
-        Err(DoesNotFit) => Expansion::SchemaOnly(Some(schema)),
-    }
+    in_wanted_form(inference, Some(name), last, text, forms, altered)
 }
 
 /// Decodes the content of a logical message; the root has no name. `None` where the connector
@@ -98,23 +126,92 @@ pub(super) fn expand<'t>(
 pub(super) fn decode(
     include_nulls: bool,
     text: &str,
+    forms: &mut Forms,
     altered: &mut bool,
 ) -> Option<Struct<'static>> {
+    let inference = Inference::of_messages(include_nulls);
+    let last = &mut LastSchema::default();
+    match in_wanted_form(inference, None, last, text, forms, altered).into_owned() {
+        Expansion::Expanded(_, Value::Struct(members)) => Some(members),
+        _ => None,
+    }
+}
+
+fn in_wanted_form<'t>(
+    inference: Inference,
+    path: Option<&str>,
+    last: &mut LastSchema,
+    text: &'t str,
+    forms: &mut Forms,
+    altered: &mut bool,
+) -> Expansion<'t> {
+    let Some((node, mut loss)) = parse(text) else {
+        return Expansion::Unchanged;
+    };
+    let (shallow, defect) = shallow_form(inference, path, last, node, &mut loss);
+    forms.defect = forms.defect.max(defect);
+    if forms.wanted == Form::Deep
+        && defect.is_some()
+        && let Some((node, mut loss)) = parse(text)
+    {
+        let incomplete = match &shallow {
+            Expansion::Expanded(_, value) if defect == Some(Defect::LostMember) => Some(value),
+            _ => None,
+        };
+        if let Some((schema, value)) = deep::expand(inference, path, node, incomplete, &mut loss) {
+            forms.is_deep = true;
+            *altered |= loss.is_altered;
+            return Expansion::Expanded(schema, value);
+        }
+    }
+    *altered |= match shallow {
+        Expansion::Expanded(..) => loss.is_altered,
+        Expansion::Unchanged => true,
+        Expansion::SchemaOnly(_) => false,
+    };
+    shallow
+}
+
+fn parse(text: &str) -> Option<(Node<'_>, Loss)> {
     if !text.starts_with(['{', '[']) {
         return None;
     }
-    let inference = Inference::of_messages(include_nulls);
-    let (node, loss) = json::parse_checked(text).ok()?;
-    *altered |= loss.is_some();
-    let schema = inference.schema(None, &node).ok()??;
-    match inference
-        .document(node, &schema, altered)
-        .ok()?
-        .into_owned()
-    {
-        Value::Struct(members) => Some(members),
-        _ => None,
+    let (node, reason) = json::parse_checked(text).ok()?;
+    let loss = Loss {
+        is_altered: reason.is_some(),
+        lacks_member: false,
+    };
+    Some((node, loss))
+}
+
+fn shallow_form<'t>(
+    inference: Inference,
+    path: Option<&str>,
+    last: &mut LastSchema,
+    node: Node<'t>,
+    loss: &mut Loss,
+) -> (Expansion<'t>, Option<Defect>) {
+    let known = last.0.as_ref();
+    let mut defect = None;
+    let schema = match known.filter(|schema| inference.would_give(&node, schema)) {
+        Some(schema) => Arc::clone(schema),
+        None => match inference.schema(path, &node) {
+            Err(NotInferable) => return (Expansion::Unchanged, Some(Defect::NotExpanded)),
+            Ok(None) => return (Expansion::SchemaOnly(None), None),
+            Ok(Some(schema)) => {
+                defect = has_required_object(&schema).then_some(Defect::RequiredObject);
+                Arc::clone(last.0.insert(schema))
+            }
+        },
+    };
+    let Ok(value) = inference.document(node, &schema, loss) else {
+        let text = Expansion::SchemaOnly(Some(schema));
+        return (text, Some(Defect::NotExpanded));
+    };
+    if loss.lacks_member {
+        defect = Some(Defect::LostMember);
     }
+    (Expansion::Expanded(schema, value), defect)
 }
 
 /// The document has no Connect schema.
@@ -129,6 +226,7 @@ pub(super) struct Inference {
     keep_nulls: bool,
     keep_empty_arrays: bool,
     pub(super) field_names: NameAdjustment,
+    widens_numbers: bool,
 }
 
 impl Inference {
@@ -137,6 +235,7 @@ impl Inference {
             keep_nulls: options.keep_nulls,
             keep_empty_arrays: options.keep_empty_arrays,
             field_names: options.field_names,
+            widens_numbers: false,
         }
     }
 
@@ -145,6 +244,16 @@ impl Inference {
             keep_nulls: include_nulls,
             keep_empty_arrays: false,
             field_names: NameAdjustment::None,
+            widens_numbers: false,
+        }
+    }
+
+    /// Whether a member with this value gets a field.
+    fn keeps(&self, node: &Node<'_>) -> bool {
+        match node {
+            Node::Null => self.keep_nulls,
+            Node::Array(items) => self.keep_empty_arrays || !items.is_empty(),
+            _ => true,
         }
     }
 
@@ -156,8 +265,11 @@ impl Inference {
         altered: &mut bool,
     ) -> Option<Part<'t>> {
         let schema = self.schema(path, &node).ok()??;
+        let mut loss = Loss::default();
+        let value = self.value(node, &schema, &mut loss).ok()?;
+        *altered |= loss.is_altered;
         Some(Part {
-            value: self.value(node, &schema, altered).ok()?,
+            value,
             schema: Some(schema),
         })
     }
@@ -196,16 +308,11 @@ impl Inference {
     }
 
     fn would_give_fields(&self, members: &[(Cow<'_, str>, Node<'_>)], fields: &[Field]) -> bool {
-        let kept = |node: &Node<'_>| match node {
-            Node::Null => self.keep_nulls,
-            Node::Array(items) => self.keep_empty_arrays || !items.is_empty(),
-            _ => true,
-        };
         let mut fields = fields.iter();
         self.field_names == NameAdjustment::None
             && members
                 .iter()
-                .filter(|(_, node)| kept(node))
+                .filter(|(_, node)| self.keeps(node))
                 .all(|(name, node)| {
                     fields.next().is_some_and(|field| {
                         **name == *field.name && self.would_give(node, &field.schema)
@@ -247,11 +354,7 @@ impl Inference {
         let mut fields: Vec<Field> = Vec::with_capacity(members.len());
         for (name, node) in members {
             let name = names::field_name(self.field_names, name);
-            let member_path = match path {
-                Some(path) if !path.trim().is_empty() => format!("{path}.{name}"),
-                _ => name.clone(),
-            };
-            let Some(schema) = self.schema(Some(&member_path), node)? else {
+            let Some(schema) = self.schema(Some(&member_path(path, &name)), node)? else {
                 continue;
             };
             if name.is_empty() {
@@ -296,7 +399,7 @@ impl Inference {
     }
 
     /// Fields of both; of two that differ the first stays, unless it only stands for a null or for
-    /// an empty array. The result is required: Debezium forgets to copy that it is optional.
+    /// an empty array. The result is required: Debezium 3.6 forgets to copy that it is optional.
     fn merge(&self, left: &Arc<Schema>, right: &Arc<Schema>) -> Arc<Schema> {
         let mut fields = left.fields().to_vec();
         for field in right.fields() {
@@ -329,10 +432,10 @@ impl Inference {
         &self,
         node: Node<'t>,
         schema: &Arc<Schema>,
-        altered: &mut bool,
+        loss: &mut Loss,
     ) -> Result<Value<'t>, DoesNotFit> {
         match node {
-            Node::Object(_) => self.value(node, schema, altered),
+            Node::Object(_) => self.value(node, schema, loss),
             _ => Err(DoesNotFit),
         }
     }
@@ -341,16 +444,25 @@ impl Inference {
         &self,
         node: Node<'t>,
         schema: &Arc<Schema>,
-        altered: &mut bool,
+        loss: &mut Loss,
     ) -> Result<Value<'t>, DoesNotFit> {
         let value = match node {
             Node::Null => Value::Null,
             Node::Boolean(value) => Value::Boolean(value),
+            Node::Int(value) if self.widens_numbers && schema.kind == Kind::Int64 => {
+                Value::Int64(value.into())
+            }
+            Node::Int(value) if self.widens_numbers && schema.kind == Kind::Float64 => {
+                Value::Float64(value.into())
+            }
+            Node::Long(value) if self.widens_numbers && schema.kind == Kind::Float64 => {
+                Value::Float64(value as f64)
+            }
             Node::Int(value) => Value::Int32(value),
             Node::Long(value) => Value::Int64(value),
             Node::Double(text) => {
                 let number = text.parse().map_err(|_| DoesNotFit)?;
-                *altered |= is_rounded(&text, number);
+                loss.is_altered |= is_rounded(&text, number);
                 Value::Float64(number)
             }
             Node::String(text) => Value::String(text),
@@ -359,13 +471,11 @@ impl Inference {
                 let Kind::Array(item) = &schema.kind else {
                     return Err(DoesNotFit);
                 };
-                let items = items
-                    .into_iter()
-                    .map(|node| self.value(node, item, altered));
+                let items = items.into_iter().map(|node| self.value(node, item, loss));
                 Value::List(items.collect::<Result<_, _>>()?)
             }
             Node::Object(members) => {
-                return self.object(members, schema, altered);
+                return self.object(members, schema, loss);
             }
         };
         if fits(schema, &value) {
@@ -380,7 +490,7 @@ impl Inference {
         &self,
         mut members: Members<'t>,
         schema: &Arc<Schema>,
-        altered: &mut bool,
+        loss: &mut Loss,
     ) -> Result<Value<'t>, DoesNotFit> {
         let Kind::Struct(fields) = &schema.kind else {
             return Err(DoesNotFit);
@@ -398,17 +508,37 @@ impl Inference {
                     Some(((_, node), at)) => {
                         next = at + 1;
                         // Names of fields are distinct, so nobody asks for it again.
-                        self.value(std::mem::replace(node, Node::Null), &field.schema, altered)?
+                        self.value(std::mem::replace(node, Node::Null), &field.schema, loss)?
                     }
                     None => Value::Null,
                 },
             );
         }
-        *altered |= members.iter().any(|(_, left)| !matches!(left, Node::Null));
+        for (_, left) in &members {
+            if !matches!(left, Node::Null) {
+                loss.is_altered = true;
+                loss.lacks_member |= self.keeps(left);
+            }
+        }
         Ok(Value::Struct(Struct {
             schema: Arc::clone(schema),
             values,
         }))
+    }
+}
+
+fn member_path(path: Option<&str>, name: &str) -> String {
+    match path {
+        Some(path) if !path.trim().is_empty() => format!("{path}.{name}"),
+        _ => name.to_owned(),
+    }
+}
+
+fn has_required_object(schema: &Schema) -> bool {
+    let mut fields = schema.fields().iter();
+    match &schema.kind {
+        Kind::Array(item) => has_required_object(item),
+        _ => !schema.optional || fields.any(|field| has_required_object(&field.schema)),
     }
 }
 
@@ -440,5 +570,4 @@ fn sample<'n, 't>(items: &'n [Node<'t>]) -> Result<&'n Node<'t>, NotInferable> {
 }
 
 #[cfg(test)]
-#[path = "expand_tests.rs"]
 mod tests;

@@ -1,0 +1,352 @@
+//! Which form an expanded document gets.
+
+use std::collections::BTreeSet;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use serde_json::{Value as Json, json};
+
+use super::*;
+use crate::avro::{Registered, Schema};
+use crate::records::{Conversion, Form};
+
+type Properties<'p> = &'p [(&'p str, &'p str)];
+
+const EXPAND: (&str, &str) = ("transforms.outbox.table.expand.json.payload", "true");
+const JSON: (&str, &str) = (
+    "value.converter",
+    "org.apache.kafka.connect.json.JsonConverter",
+);
+const NO_SCHEMAS: (&str, &str) = ("value.converter.schemas.enable", "false");
+const AVRO: [(&str, &str); 2] = [
+    ("value.converter", "io.confluent.connect.avro.AvroConverter"),
+    ("value.converter.schema.registry.url", "http://localhost:1"),
+];
+const ENVELOPE: (&str, &str) = (
+    "transforms.outbox.table.fields.additional.placement",
+    "aggregateid:envelope",
+);
+const VERSION: (&str, &str) = ("transforms.outbox.table.field.event.schema.version", "p");
+
+const OPTIONS: &str = r#"{"items":[{"opt":{"size":"L"}},{"opt":{"color":"red"}}]}"#;
+const ALL_OPTIONS: &str =
+    r#"{"items":[{"opt":{"size":"L","color":null}},{"opt":{"size":null,"color":"red"}}]}"#;
+const FIRST_OPTION: &str = r#"{"items":[{"opt":{"size":"L"}},{"opt":{"size":null}}]}"#;
+const PRICES: &str = r#"{"items":[{"price":9.99},{"price":10}]}"#;
+const DOUBLE_PRICES: &str = r#"{"items":[{"price":9.99},{"price":10.0}]}"#;
+
+struct Source {
+    builder: RecordBuilder,
+    /// The registry rejects the schemas that contain this text.
+    rejected: &'static str,
+}
+
+impl Source {
+    fn new(properties: Properties<'_>) -> Self {
+        let mut builder = builder(&[&[EXPAND], properties].concat());
+        builder.bind(&relation(), &facts()).unwrap();
+        Self {
+            builder,
+            rejected: "no schema has this",
+        }
+    }
+
+    /// The record's value, or why the row is poison. An Avro value is followed by its schema.
+    fn value(&mut self, payload: &str) -> Result<String, String> {
+        self.value_in(None, payload)
+    }
+
+    fn value_in(&mut self, form: Option<Form>, payload: &str) -> Result<String, String> {
+        let relation = relation();
+        let (bytes, spans) = row(&["1", "o", "k", payload, "7"]);
+        let new = Tuple::new(&bytes, &spans);
+        let item = Item::Change(change(&relation, Operation::Insert { new }));
+        self.item(form, &item)
+    }
+
+    fn item(&mut self, form: Option<Form>, item: &Item<'_>) -> Result<String, String> {
+        // Each event asks the registry, which is what reveals its schema.
+        self.builder.avro =
+            super::super::AvroWriters::new(&self.builder.connector.routing.converters);
+        let converted = self.builder.convert_with(item, form, 0);
+        let Conversion::Record(record, pending) = converted.map_err(|poison| poison.reason)? else {
+            panic!("a record was expected")
+        };
+        let mut record = record.into_owned();
+        let Some(mut pending) = pending else {
+            return Ok(String::from_utf8_lossy(&record.value.unwrap()).into_owned());
+        };
+        let avro = self.builder.avro();
+        let mut text = String::new();
+        while let Some(request) = avro.advance(&mut record, &mut pending, 0)? {
+            text.clone_from(&request.text);
+            let response = match Schema::parse(&text, &[]) {
+                Ok(schema) if !text.contains(self.rejected) => Ok(Registered { id: 1, schema }),
+                _ => Err("incompatible".to_owned()),
+            };
+            avro.resolved(&record.topic, &request, response, 0);
+        }
+        let schema = Schema::parse(&text, &[]).unwrap();
+        let value = schema
+            .decode_confluent(&record.value.unwrap()[5..])
+            .unwrap();
+        Ok(format!("{value}\n{text}"))
+    }
+
+    /// The value without an Avro schema, and whether it was counted as lossy.
+    fn outcome(&mut self, payload: &str) -> (String, bool) {
+        let value = self.value(payload).unwrap();
+        let value = value.lines().next().unwrap().to_owned();
+        (value, self.builder.take_losses()[1].1 > 0)
+    }
+}
+
+fn whole(value: &str) -> (String, bool) {
+    (value.to_owned(), false)
+}
+
+fn lossy(value: &str) -> (String, bool) {
+    (value.to_owned(), true)
+}
+
+#[test]
+fn objects_are_merged_at_every_depth_and_numbers_are_widened() {
+    let mut source = Source::new(&[JSON, NO_SCHEMAS]);
+    for (payload, expected) in [
+        (OPTIONS, ALL_OPTIONS),
+        (PRICES, DOUBLE_PRICES),
+        (
+            r#"{"l":[{"m":[{"o":{"a":1}}]},{"m":[{"o":{"b":2}}]},{}]}"#,
+            r#"{"l":[{"m":[{"o":{"a":1,"b":null}}]},{"m":[{"o":{"a":null,"b":2}}]},{"m":null}]}"#,
+        ),
+        (
+            r#"{"l":[[{"a":1}],[{"b":2}]]}"#,
+            r#"{"l":[[{"a":1,"b":null}],[{"a":null,"b":2}]]}"#,
+        ),
+        (
+            r#"{"l":[{"a":1},null,{"b":2}]}"#,
+            r#"{"l":[{"a":1,"b":null},null,{"a":null,"b":2}]}"#,
+        ),
+        (
+            r#"{"l":[{"n":1},{"n":9007199254740993}]}"#,
+            r#"{"l":[{"n":1},{"n":9007199254740993}]}"#,
+        ),
+        (
+            r#"{"l":[{"n":[9007199254740992]},{"n":[0.5]}]}"#,
+            r#"{"l":[{"n":[9.007199254740992E15]},{"n":[0.5]}]}"#,
+        ),
+    ] {
+        assert_eq!(source.outcome(payload), whole(expected));
+    }
+    let with_schema = Source::new(&[JSON]).value(OPTIONS).unwrap();
+    assert!(
+        !with_schema.contains(r#""optional":false"#),
+        "{with_schema}"
+    );
+}
+
+#[test]
+fn a_number_that_a_double_would_alter_or_a_conflict_stays_poison() {
+    let mut source = Source::new(&[JSON, NO_SCHEMAS]);
+    // A double holds 2⁶⁰, but prints other digits.
+    for other in [
+        "9007199254740993",
+        "1152921504606846976",
+        "9223372036854775807",
+        "12345678901234567890",
+        "\"x\"",
+    ] {
+        let payload = format!(r#"{{"l":[{{"n":0.5}},{{"n":{other}}}]}}"#);
+        let reason = source.value(&payload).unwrap_err();
+        assert!(reason.contains("cannot be expanded"), "{reason}");
+    }
+}
+
+#[test]
+fn only_a_member_whose_types_conflict_is_still_left_out() {
+    let payload = r#"{"l":[{"o":{"a":1}},{"o":{"b":"x","c":true}},{"o":{"b":2}}]}"#;
+    let expected =
+        r#"{"l":[{"o":{"a":1,"c":null}},{"o":{"a":null,"c":true}},{"o":{"a":null,"c":null}}]}"#;
+    assert_eq!(
+        Source::new(&[JSON, NO_SCHEMAS]).outcome(payload),
+        lossy(expected)
+    );
+}
+
+#[test]
+fn a_document_that_is_delivered_as_text_stays_text() {
+    assert_eq!(Source::new(&[]).value(PRICES).as_deref(), Ok(PRICES));
+    let mixed = Source::new(&[JSON, NO_SCHEMAS]).value(r#"{"l":[10,9.99]}"#);
+    assert_eq!(mixed.as_deref(), Ok(r#""{\"l\":[10,9.99]}""#));
+}
+
+#[test]
+fn a_schema_version_keeps_the_envelope_of_the_shallow_form() {
+    let enveloped = |payload: &str| whole(&format!(r#"{{"payload":{payload},"aggregateid":"k"}}"#));
+    let mut source = Source::new(&[JSON, NO_SCHEMAS, ENVELOPE, VERSION]);
+    assert_eq!(source.outcome(OPTIONS), enveloped(ALL_OPTIONS));
+    let same_shallow_schema = r#"{"items":[{"opt":{"size":"L"}},{"opt":{}}]}"#;
+    assert_eq!(source.outcome(same_shallow_schema), enveloped(FIRST_OPTION));
+    let reason = source.value(r#"{"items":[{"a":1},{"b":2}]}"#).unwrap_err();
+    assert!(reason.contains("schema version"), "{reason}");
+
+    let mut source = Source::new(&[JSON, NO_SCHEMAS, ENVELOPE, VERSION]);
+    for payload in [PRICES, DOUBLE_PRICES, PRICES] {
+        assert_eq!(source.outcome(payload), enveloped(DOUBLE_PRICES));
+    }
+}
+
+#[test]
+fn the_other_form_replaces_one_that_avro_or_the_registry_rejects() {
+    let mut source = Source::new(&AVRO);
+    assert_eq!(source.outcome(OPTIONS), whole(ALL_OPTIONS));
+    assert_eq!(
+        source.outcome(&OPTIONS.replace("color", "hex-color")),
+        lossy(FIRST_OPTION)
+    );
+    source.rejected = "color";
+    assert_eq!(source.outcome(OPTIONS), lossy(FIRST_OPTION));
+    source.rejected = "size";
+    assert!(source.value(OPTIONS).unwrap_err().contains("incompatible"));
+    source.rejected = r#""items":{"type":"record""#;
+    assert_eq!(
+        source.outcome(r#"{"l":[{"a":1},{"b":2}]}"#),
+        whole(r#"{"l":[{"a":1,"b":null},{"a":null,"b":2}]}"#)
+    );
+    source.rejected = "string";
+    assert_eq!(
+        source.outcome(r#"{"l":[1,3000000000]}"#),
+        whole(r#"{"l":[1,3000000000]}"#)
+    );
+}
+
+#[test]
+fn a_deep_form_that_is_too_large_is_not_used() {
+    let limit = ("producer.override.max.request.size", "2000");
+    let large = OPTIONS.replace("red", &"r".repeat(2000));
+    for converter in [[JSON, NO_SCHEMAS], AVRO] {
+        let mut source = Source::new(&[converter[0], converter[1], limit]);
+        assert_eq!(source.outcome(&large), lossy(FIRST_OPTION));
+    }
+    let items = Vec::from_iter((0..1100).map(|n| format!(r#"{{"o":{{"k{n}":1}}}}"#)));
+    let sparse = format!(r#"{{"l":[{}]}}"#, items.join(","));
+    let (value, is_lossy) = Source::new(&[]).outcome(&sparse);
+    assert!(is_lossy && value.contains("k0") && !value.contains("k1"));
+}
+
+#[test]
+fn a_logical_message_has_the_deep_form_too() {
+    let decode = "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
+    let chain = [("transforms", "d,outbox"), ("transforms.d.type", decode)];
+    let mut source = Source::new(&[JSON, NO_SCHEMAS, chain[0], chain[1]]);
+    for (payload, expected) in [(OPTIONS, ALL_OPTIONS), (PRICES, DOUBLE_PRICES)] {
+        let content =
+            format!(r#"{{"id":"1","aggregatetype":"o","aggregateid":"k","payload":{payload}}}"#);
+        let message = Item::Message(LogicalMessage {
+            transactional: true,
+            prefix: "outbox",
+            content: content.as_bytes(),
+            lsn: Lsn::new(0x10).unwrap(),
+            commit: None,
+        });
+        assert_eq!(source.item(None, &message).as_deref(), Ok(expected));
+    }
+}
+
+/// A document with an array of objects. Most names have one kind of value, so that most objects can be merged.
+fn document() -> impl Strategy<Value = Json> {
+    fn object(member: impl Strategy<Value = (&'static str, Json)>) -> impl Strategy<Value = Json> {
+        let owned = |(name, value): (&str, Json)| (name.to_owned(), value);
+        vec(member.prop_map(owned), 0..3).prop_map(Json::from_iter)
+    }
+    let scalar = prop::sample::select(vec![
+        ("a", json!("x")),
+        ("b", json!(true)),
+        ("c", json!(1)),
+        ("d-e", json!("y")),
+        ("n", json!(1)),
+        ("n", json!(1.5)),
+        ("n", json!(9_007_199_254_740_993_i64)),
+        ("t", json!([])),
+        ("t", json!([1, null])),
+        ("a", json!(null)),
+        ("b", json!("conflict")),
+    ]);
+    let member = scalar.prop_recursive(3, 16, 3, |inner| {
+        prop_oneof![
+            4 => object(inner.clone()).prop_map(|it| ("o", it)),
+            1 => vec(object(inner.clone()), 0..3).prop_map(|it| ("l", json!(it))),
+            1 => vec(vec(object(inner), 0..2), 0..3).prop_map(|it| ("m", json!(it))),
+        ]
+    });
+    let item = prop_oneof![20 => object(member), 1 => Just(Json::Null)];
+    vec(item, 1..5).prop_map(|items| json!({ "items": items }))
+}
+
+/// The paths of the values in a document. Nulls do not count, and empty arrays only if they are kept.
+fn members(json: &Json, path: &str, keeps_empty_arrays: bool) -> BTreeSet<String> {
+    let children: Vec<(String, &Json)> = match json {
+        Json::Null => return BTreeSet::new(),
+        Json::Array(items) if items.is_empty() && !keeps_empty_arrays => return BTreeSet::new(),
+        Json::Array(items) => items
+            .iter()
+            .zip(0..)
+            .map(|(it, at)| (format!("{at}"), it))
+            .collect(),
+        Json::Object(members) => members
+            .iter()
+            .map(|(name, it)| (name.clone(), it))
+            .collect(),
+        scalar => return BTreeSet::from([format!("{path}={scalar}")]),
+    };
+    let of_child = |(name, child)| members(child, &format!("{path}/{name}"), keeps_empty_arrays);
+    children
+        .into_iter()
+        .flat_map(of_child)
+        .chain([path.to_owned()])
+        .collect()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 400, ..ProptestConfig::default() })]
+
+    /// The shallow form is the rule of 0.7.0. Several documents share a connector, which remembers envelopes.
+    #[test]
+    fn only_documents_that_lose_a_member_or_are_poison_change(
+        documents in vec(document(), 1..10),
+        converter in prop::sample::select(vec![vec![], vec![JSON], AVRO.to_vec()]),
+        envelope in prop::sample::select(vec![vec![], vec![ENVELOPE], vec![ENVELOPE, VERSION]]),
+        keeps_nulls: bool,
+        keeps_empty_arrays: bool,
+    ) {
+        let mut inference = Vec::new();
+        if keeps_nulls {
+            inference.push(("transforms.outbox.table.json.payload.null.behavior", "optional_bytes"));
+        }
+        if keeps_empty_arrays {
+            inference.push(("transforms.outbox.table.json.payload.empty.array.behavior", "optional_string"));
+        }
+        let properties = [converter, envelope, inference.clone()].concat();
+        let (mut released, mut current) = (Source::new(&properties), Source::new(&properties));
+        let mut plain = Source::new(&[vec![JSON, NO_SCHEMAS], inference].concat());
+        for document in &documents {
+            let text = document.to_string();
+            let before = released.value_in(Some(Form::Shallow), &text);
+            let after = current.value(&text);
+            if before.is_err() || before == after {
+                continue;
+            }
+            prop_assert!(after.is_ok(), "{text} became poison: {after:?}");
+            let [shallow, chosen] = [Some(Form::Shallow), None].map(|form| {
+                let value: Json = serde_json::from_str(&plain.value_in(form, &text).unwrap()).unwrap();
+                members(&value, "", keeps_empty_arrays)
+            });
+            let written = members(document, "", keeps_empty_arrays);
+            prop_assert!(shallow != written, "{text} changed without a loss");
+            prop_assert!(shallow.is_subset(&chosen), "{text} lost a value");
+            let gained = chosen.intersection(&written).count() > shallow.len();
+            prop_assert!(gained, "{text} changed without a gain");
+        }
+    }
+}
