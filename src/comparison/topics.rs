@@ -33,10 +33,6 @@ const UNMATCHED_MAX: usize = 100_000;
 const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_secs(5);
 const UNKNOWN_TOPIC_POLL: Duration = Duration::from_millis(250);
 
-/// Kafka's default `delete.retention.ms`, which is assumed for a topic whose configuration may not
-/// be read.
-pub(super) const DELETE_RETENTION_MS: i64 = 86_400_000;
-
 pub(super) struct Topics {
     reader: Arc<TopicReader>,
     pub(super) id_header: String,
@@ -423,7 +419,7 @@ impl Topics {
         Topic {
             is_unreadable: config.cleanup_policy.is_none() || config.retention_ms.is_none(),
             expired_ms: config.expiry_ms().filter(|ms| *ms < i64::MAX).map(ago),
-            tombstones_expired_ms: ago(config.delete_retention_ms.unwrap_or(DELETE_RETENTION_MS)),
+            tombstones_expired_ms: config.tombstones_expired_ms(self.server_time_ms),
             may_be_compacted: config.is_compacted() != Some(false),
             max_record_bytes: config.max_message_bytes,
             has_column_timestamps: self.has_column_timestamps && !config.has_log_append_time,

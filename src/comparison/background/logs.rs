@@ -20,7 +20,7 @@ use super::recent::RecentRecords;
 use super::row_class::RunStart;
 use crate::common::error::Failure;
 use crate::common::xid::{FullXid, XidTime};
-use crate::comparison::topics::{DELETE_RETENTION_MS, Topics};
+use crate::comparison::topics::Topics;
 use crate::kafka::{ScanStart, TopicSettings, short_topic_id};
 use crate::offset::{FollowedTopic, LogHistory, ReadPartition, VerifiedPosition};
 
@@ -329,13 +329,12 @@ impl Follower {
         let settings = log.settings.unwrap_or_default();
         // The retention of the log that is gone decides what it had.
         let expiry_ms = log.history.expiry_ms.or(settings.expiry_ms());
-        let delete_retention_ms = settings.delete_retention_ms.unwrap_or(DELETE_RETENTION_MS);
         Some(LogFacts {
             complete_from: log.history.complete_from,
             deleted_until_ms: log.history.deleted_until_ms,
             expired_ms: expiry_ms.map(|ms| now_ms.saturating_sub(ms)),
             compacted_until_ms: log.may_be_compacted_until_ms(),
-            tombstones_expired_ms: now_ms.saturating_sub(delete_retention_ms),
+            tombstones_expired_ms: settings.tombstones_expired_ms(now_ms),
             has_records_without_id: topics.has_records_without_id(name),
         })
     }

@@ -288,6 +288,10 @@ fn a_repair_of_a_compacted_topic_needs_proof_that_the_row_is_the_last_of_its_key
             c.topic().may_be_compacted = true;
             c.topic().tombstones_expired_ms = 5_000;
         }), "compacted"),
+        ("tombstones that never expire", |c| c.with(|c| {
+            c.topic().may_be_compacted = true;
+            c.topic().tombstones_expired_ms = i64::MIN;
+        }), "publish"),
         ("an unknown policy and no hole", |c| c.behind(1_500, None).ended(0, 1).with(|c| c.topic().is_unreadable = true), "missing"),
         ("not compacted", |c| c.behind(1_500, None).with(|c| c.topic().may_be_compacted = false), "publish out of order"),
     ]);

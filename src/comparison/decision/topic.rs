@@ -130,7 +130,8 @@ impl Absence<'_> {
         self.topic.may_be_compacted
             && !self.topic.has_lost_records
             && self.last_records().is_empty()
-            && self.record_ms() <= Some(self.topic.tombstones_expired_ms)
+            // An undated record may be as old as the epoch.
+            && self.record_ms().unwrap_or(0) <= self.topic.tombstones_expired_ms
             && !self.follows_offset()
     }
 

@@ -11,6 +11,9 @@ use super::{ANY_TOPIC, Inspector, RequestError};
 use crate::common::check_result::Outcome;
 use crate::common::foreign::{ConfigEntries, Resource, describe_configs};
 
+/// Kafka's default `delete.retention.ms`, which is assumed for a topic whose settings may not be read.
+const DEFAULT_DELETE_RETENTION_MS: i64 = 86_400_000;
+
 /// How a topic loses records. It can do both, or neither.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CleanupPolicy {
@@ -37,6 +40,7 @@ pub(crate) struct TopicSettings {
     pub(crate) retention_ms: Option<i64>,
     /// Negative for no limit.
     pub(crate) retention_bytes: Option<i64>,
+    /// Negative for no limit, which is Redpanda's default.
     pub(crate) delete_retention_ms: Option<i64>,
     pub(crate) max_message_bytes: Option<usize>,
     pub(crate) segment_bytes: Option<usize>,
@@ -81,6 +85,14 @@ impl TopicSettings {
             _ => self
                 .retention_ms
                 .map(|ms| if ms < 0 { i64::MAX } else { ms }),
+        }
+    }
+
+    /// The timestamp up to which compaction may have removed tombstones; `i64::MIN` if it never does.
+    pub(crate) fn tombstones_expired_ms(&self, now_ms: i64) -> i64 {
+        match self.delete_retention_ms {
+            Some(..0) => i64::MIN,
+            ms => now_ms.saturating_sub(ms.unwrap_or(DEFAULT_DELETE_RETENTION_MS)),
         }
     }
 }
@@ -171,6 +183,25 @@ impl Inspector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tombstones_never_expire_with_a_negative_retention() {
+        const NOW: i64 = 100_000_000;
+        for (retention, expired) in [
+            (None, NOW - 86_400_000),
+            (Some("7"), NOW - 7),
+            (Some("0"), NOW),
+            (Some("-1"), i64::MIN),
+        ] {
+            let entry = retention.map(|ms| ("delete.retention.ms".to_owned(), ms.to_owned()));
+            let settings = TopicSettings::parse(&entry.into_iter().collect());
+            assert_eq!(
+                settings.tombstones_expired_ms(NOW),
+                expired,
+                "{retention:?}"
+            );
+        }
+    }
 
     #[test]
     fn records_expire_only_if_the_policy_deletes_them() {
