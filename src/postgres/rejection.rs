@@ -72,11 +72,26 @@ pub(super) fn describe(error: &DbError) -> Option<String> {
                 "the row is outside the bounds of partition {table:?}"
             ));
         }
+        _ if is_number_for_date(code, error.message()) => format!("{REJECTED}: {NUMERIC_DATE}"),
         _ => REJECTED.to_owned(),
     };
     let condition = CONDITIONS.iter().find(|(its, _)| *its == code);
     let condition = condition.map_or_else(String::new, |(_, name)| format!("{name}: "));
     Some(format!("{condition}{what}{}", names(error)))
+}
+
+const NUMERIC_DATE: &str = "it is a number, as dates and times are by default in Debezium's format; convert \
+    the number in the statement, or set time.precision.mode=isostring in the source, skip the old \
+    records with `walpost offsets set`, and take a snapshot of the table";
+
+/// Whether a date or time was to be read from an integer. In every translation, the quoted value follows
+/// the first colon.
+fn is_number_for_date(code: &str, message: &str) -> bool {
+    // A negative number is taken for a time zone.
+    const DATE_ERRORS: [&str; 3] = ["22007", "22008", "22009"];
+    let (_, quoted) = message.split_once(':').unwrap_or_default();
+    let value = quoted.trim_matches(|c: char| !c.is_alphanumeric());
+    DATE_ERRORS.contains(&code) && value.parse::<u64>().is_ok()
 }
 
 /// Replaces the failure of a query with a user's condition, because the server's message may quote the
@@ -148,6 +163,42 @@ mod tests {
             ("PL/pgSQL function inline_code_block\nSQL \"secret(\"", None),
         ] {
             assert_eq!(function_name(context), expected, "{context}");
+        }
+    }
+
+    #[test]
+    fn only_an_integer_is_a_numeric_date() {
+        for (code, message, expected) in [
+            (
+                "22007",
+                r#"invalid input syntax for type date: "19737""#,
+                true,
+            ),
+            (
+                "22008",
+                "Datum/Zeit-Feldwert ist außerhalb des gültigen Bereichs: »1700000000000000«",
+                true,
+            ),
+            (
+                "22009",
+                r#"time zone displacement out of range: "-365""#,
+                true,
+            ),
+            (
+                "22008",
+                r#"date/time field value out of range: "12:99""#,
+                false,
+            ),
+            (
+                "22008",
+                r#"date/time field value out of range: "2024-13-01""#,
+                false,
+            ),
+            ("22007", r#"invalid input syntax for type date: """#, false),
+            ("22008", "timestamp out of range", false),
+            ("22P02", r#"invalid input syntax for type uuid: "1""#, false),
+        ] {
+            assert_eq!(is_number_for_date(code, message), expected, "{message}");
         }
     }
 

@@ -42,6 +42,7 @@ mod needs;
 mod offset_client;
 mod offsets;
 mod original;
+mod placeholder;
 mod position;
 mod progress;
 mod read_model;

@@ -9,6 +9,7 @@ use foldhash::quality::FixedState;
 use serde_json::value::RawValue;
 
 use super::event::Event;
+use super::placeholder;
 use crate::common::record::FastMap;
 use crate::config::internal::SinkConnector;
 use crate::config::{Converter, Statement, Versions};
@@ -35,6 +36,8 @@ enum Test {
     Unquoted(&'static str),
     /// This parameter is not JsonConverter's envelope.
     Unwrapped(&'static str),
+    /// The payload has no placeholder for an unchanged TOAST value.
+    NoPlaceholder,
     /// A key's next payload has another version. Holds hashes of each key's last version and payload.
     VersionChanges(FastMap<u64, (u64, u64)>),
 }
@@ -49,6 +52,7 @@ impl Need {
             Test::Has(name) => event.get(name).is_some(),
             Test::Unquoted(name) => !event.get(name).is_some_and(is_json_string),
             Test::Unwrapped(name) => !event.get(name).is_some_and(is_envelope),
+            Test::NoPlaceholder => !placeholder::is_in_json(event.payload.as_deref()?),
             Test::VersionChanges(last) => {
                 if last.len() >= REMEMBERED_KEYS {
                     last.clear();
@@ -68,6 +72,7 @@ impl Need {
 pub(super) fn of(sink: &SinkConnector) -> Vec<Need> {
     let mut needs = presence(sink);
     needs.extend(changing_versions(sink));
+    needs.extend(whole_rows(sink));
     needs.extend(sink.headers.custom_id().map(|name| Need {
         test: Test::HasOwnId,
         is_strict: false,
@@ -208,6 +213,22 @@ fn changing_versions(sink: &SinkConnector) -> Option<Need> {
             "repeat a key's version with another payload, so a comparison with :version skips \
                   them; send a version that increases with each event of a key"
                 .to_owned(),
+    })
+}
+
+/// A statement that mentions the placeholder is trusted to handle it.
+fn whole_rows(sink: &SinkConnector) -> Option<Need> {
+    let reads_values = sink.uses("payload") || sink.uses("value");
+    (reads_values && !placeholder::is_mentioned_in(&sink.statement.sql)).then(|| Need {
+        test: Test::NoPlaceholder,
+        is_strict: true,
+        problem: format!(
+            "have {} instead of an unchanged large value, and apply.statement may overwrite the real \
+             value with it; set REPLICA IDENTITY FULL on the source's table, repair the rows with \
+             `walpost snapshot SOURCE --table TABLE`, and restart the sink; if the statement keeps the \
+             old value or ignores that column, mention the placeholder in it",
+            placeholder::TEXT
+        ),
     })
 }
 

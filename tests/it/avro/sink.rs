@@ -311,3 +311,14 @@ fn batches_are_bounded_by_their_decoded_size() {
     assert!(peak < 150_000_000, "{peak} bytes");
     walpost.stop();
 }
+
+#[test]
+fn check_finds_each_placeholder_of_a_change_event() {
+    let port = Registry::shared().port;
+    crate::sink::change_events::assert_check_finds_each_placeholder(false, |connector| {
+        connector
+            .without("key.converter.schemas.enable")
+            .without("value.converter.schemas.enable")
+            .confluent_avro(port)
+    });
+}

@@ -75,7 +75,6 @@ fn a_sink_copies_a_table_from_change_events() {
          ALTER TABLE customers ALTER email SET STORAGE EXTERNAL;
          INSERT INTO customers VALUES (1, 'Ann', repeat('x', 5000)), (2, 'Bob', NULL)",
     );
-    scene.sql(&set_identity);
     scene.sql(&file("inbox.sql"));
     scene.sql(&create_copy);
     let topic = changes::topic(&scene, "customers");
@@ -90,6 +89,8 @@ fn a_sink_copies_a_table_from_change_events() {
         "INSERT INTO customers VALUES (3, 'Cy', 'cy@example.com')",
         "UPDATE customers SET name = 'Anne' WHERE id = 1",
         "DELETE FROM customers WHERE id = 2",
+        // The statement has kept the address so far, but a key change needs it in the event.
+        &set_identity,
         "UPDATE customers SET id = 4 WHERE id = 1",
     ] {
         scene.sql(change);

@@ -1,6 +1,7 @@
 //! A sink: from Kafka to a read model, each event's effect once.
 
 mod blocks;
+pub(crate) mod change_events;
 mod dlq;
 mod events;
 mod foreign_keys;
