@@ -1,5 +1,6 @@
 //! Client contexts that forward librdkafka's logs and errors to walpost's log.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -70,17 +71,18 @@ impl ClientErrors {
             // Not an error: consumers that read a topic to its end enable EOF events.
             return;
         }
-        let text = &*redact(text);
+        let explained = explain_disconnect(code, text);
+        let text = &*redact(&explained);
         let mut recent = self.lock();
         self.has_content.store(true, Ordering::Release);
         match recent.error.as_mut() {
-            // A consequence of the stored error, which is more specific.
-            Some(_) if code == RDKafkaErrorCode::AllBrokersDown => {}
             Some(latest) if latest.code == code => {
                 tracing::debug!("kafka: {text}");
                 text.clone_into(&mut latest.text);
                 latest.logged_as = logged_as;
             }
+            // A consequence of the stored error, which is more specific.
+            Some(_) if code == RDKafkaErrorCode::AllBrokersDown => {}
             _ => {
                 warn!(logged_as, "kafka: {text}");
                 let known = recent.error.as_ref();
@@ -246,6 +248,22 @@ pub(crate) fn is_refusal(reason: &str) -> bool {
         "Disconnected",
     ];
     !reason.starts_with(NO_TOKEN) && REFUSALS.iter().any(|text| reason.contains(text))
+}
+
+/// Adds a hint to an error that may mean a closed connection. A listener that needs SASL closes the connection
+/// of a client without a login, which librdkafka cannot tell from a broker that stops.
+pub(crate) fn explain_disconnect(code: RDKafkaErrorCode, text: &str) -> Cow<'_, str> {
+    let may_lack_login = match code {
+        RDKafkaErrorCode::AllBrokersDown => true,
+        RDKafkaErrorCode::BrokerTransportFailure => text.contains("in state UP"),
+        _ => false,
+    };
+    if !may_lack_login {
+        return text.into();
+    }
+    let hint = "if Kafka is running, check security.protocol, and for SASL set sasl.mechanism and \
+                sasl.jaas.config";
+    format!("{text}; {hint}").into()
 }
 
 /// Stores an error from a client's error callback in `errors`. Ignores group coordinator errors,

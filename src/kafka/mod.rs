@@ -43,7 +43,8 @@ pub(crate) use consumer::{
 };
 use consumer::{READ_UNCOMMITTED, read_failure};
 pub(crate) use context::{
-    ClientErrors, LoggingContext, delivery_outcome, is_refusal, log, record_client_error,
+    ClientErrors, LoggingContext, delivery_outcome, explain_disconnect, is_refusal, log,
+    record_client_error,
 };
 pub(crate) use creation::{Creation, TopicSpec};
 use credentials::{ClientCredentials, KafkaClient};

@@ -32,6 +32,9 @@ use crate::kafka::{Settings, code_of, describe, failed_with, ping};
 
 /// How long to retry initializing transactions before the attempt fails.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Follows that timeout. Kafka creates the transactions' topic on first use, and tells no client why it cannot.
+const NEW_CLUSTER_HINT: &str = "; on a new cluster, set transaction.state.log.replication.factor and \
+    transaction.state.log.min.isr of the brokers to at most their number";
 /// The timeout of one `init_transactions` call.
 const INIT_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a retriable call is repeated.
@@ -174,7 +177,8 @@ impl Transactions {
             }
             if began.elapsed() >= FENCE_TIMEOUT {
                 let aside = producer.errors().message_suffix();
-                let words = format!("wait for the transaction coordinator{aside}");
+                let words =
+                    format!("wait for the transaction coordinator{aside}{NEW_CLUSTER_HINT}");
                 return Err(self.failure_for(attempt, Code::OperationTimedOut, &words));
             }
         }
@@ -197,8 +201,11 @@ impl Transactions {
                 return Err(failed_with(&format!("{attempt}: {text}"), cause));
             }
             let timed_out = began.elapsed() >= FENCE_TIMEOUT;
-            if timed_out || !is_retriable_call(&error) {
-                return Err(self.failure_for(&attempt, code_of(&error), &error_text(&error)));
+            let is_retriable = is_retriable_call(&error);
+            if timed_out || !is_retriable {
+                let hint = if is_retriable { NEW_CLUSTER_HINT } else { "" };
+                let words = format!("{}{hint}", error_text(&error));
+                return Err(self.failure_for(&attempt, code_of(&error), &words));
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }

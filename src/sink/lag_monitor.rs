@@ -10,18 +10,22 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::group_monitor::GroupMonitor;
-use super::offset_client::{OffsetClient, blocking};
+use super::offset_client::{NoCoordinator, OffsetClient, blocking};
 use super::position::{PartitionLog, TopicPartition};
 use super::progress::{Progress, StallClocks, TaskReport, unjoined_stall};
 use super::{Context, blocks};
 use crate::common::error::Failure;
-use crate::common::log::{CodedMessage, LogCode};
+use crate::common::log::{CodedMessage, LogCode, warn};
 use crate::config::Versions;
 use crate::observability::{Backlog, SinkStall};
 use crate::postgres::{Transactional, literal, number};
 
 /// Between two measurements.
 const INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a consumer group may lack its coordinator before a warning. Its first use, or an election, takes
+/// a few seconds.
+const COORDINATOR_GRACE: Duration = Duration::from_secs(15);
 
 /// Periodically publishes a sink's lag and stalls to its telemetry.
 pub(super) struct LagMonitor {
@@ -34,6 +38,7 @@ pub(super) struct LagMonitor {
     /// Sees last stable offsets; exists only while a partition is stalled.
     stable_offset_client: Option<OffsetClient>,
     db: Option<Transactional>,
+    has_warned_of_coordinator: bool,
 }
 
 impl LagMonitor {
@@ -46,6 +51,7 @@ impl LagMonitor {
             denied: BTreeMap::new(),
             stable_offset_client: None,
             db: None,
+            has_warned_of_coordinator: false,
         }
     }
 
@@ -54,13 +60,42 @@ impl LagMonitor {
         loop {
             let backlog = self.measure().await;
             if let Err(failure) = &backlog {
-                // The tasks meet the same error, and report it.
+                // The tasks meet every other error too, and report it.
+                if failure.is_caused_by::<NoCoordinator>() {
+                    self.report_missing_coordinator(failure);
+                }
                 debug!("measure the lag: {failure}");
                 self.context.refresh();
+            } else {
+                self.has_warned_of_coordinator = false;
             }
             self.context.telemetry.backlog(backlog.ok());
             tokio::time::sleep(INTERVAL).await;
         }
+    }
+
+    /// A task that cannot join the consumer group gets no error, because librdkafka keeps looking for the
+    /// coordinator silently.
+    fn report_missing_coordinator(&mut self, failure: &Failure) {
+        let unjoined = self
+            .tasks
+            .iter()
+            .filter_map(|task| task.get().unjoined_since);
+        let Some(since) = unjoined.min().filter(|_| !self.context.control.is_paused()) else {
+            return;
+        };
+        let text = format!("cannot join the consumer group: {failure}");
+        if since.elapsed() >= COORDINATOR_GRACE && !self.has_warned_of_coordinator {
+            self.has_warned_of_coordinator = true;
+            warn!(LogCode::KafkaError, "{text}");
+        }
+        self.context.telemetry.stalls(vec![SinkStall {
+            topic: None,
+            partition: None,
+            since,
+            cause: CodedMessage::new(LogCode::KafkaError, text),
+            is_certain: false,
+        }]);
     }
 
     async fn measure(&mut self) -> Result<Backlog, Failure> {

@@ -19,7 +19,8 @@ use super::credentials::AuthenticatedOnce;
 use super::position::{Checkpoint, TopicPartition};
 use crate::common::log::{CodedMessage, LogCode};
 use crate::kafka::{
-    LoggingContext, Rebootstrap, RebootstrapContext, code_of, is_refusal, log_code,
+    LoggingContext, Rebootstrap, RebootstrapContext, code_of, explain_disconnect, is_refusal,
+    log_code,
 };
 
 /// The consumer's rdkafka context, which handles rebalances and errors.
@@ -159,7 +160,7 @@ impl ClientContext for Membership {
         // The text of an authentication error may quote a token endpoint's response.
         let text = match code {
             Code::Authentication if !is_refusal(reason) => error.to_string(),
-            _ => reason.to_owned(),
+            _ => explain_disconnect(code, reason).into_owned(),
         };
         let logged_as = if is_refusal(reason) {
             LogCode::KafkaUnreachable

@@ -21,6 +21,15 @@ const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 const DESCRIBE: &str = "describe the topics";
 
+/// The brokers describe the topics, but none answers for the consumer group. Kafka creates the groups'
+/// topic on first use, and tells no client why it cannot.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the group's coordinator is unavailable; on a new cluster, set offsets.topic.replication.factor of \
+     the brokers to at most their number"
+)]
+pub(super) struct NoCoordinator;
+
 /// An [`Inspector`] for the sink's consumer group. Its methods block.
 pub(super) struct OffsetClient {
     inspector: Inspector,
@@ -167,7 +176,12 @@ impl OffsetClient {
     ) -> Result<BTreeMap<TopicPartition, Commit>, Failure> {
         let attempt = format!("fetch the offsets of consumer group {:?}", self.group);
         let found = self.inspector.committed_offsets(topic_partitions);
-        let found = found.map_err(|error| error.failure(&attempt))?;
+        let found = found.map_err(|error| match error.code {
+            Code::OperationTimedOut
+            | Code::WaitingForCoordinator
+            | Code::CoordinatorNotAvailable => error.failure(&attempt).caused_by(NoCoordinator),
+            _ => error.failure(&attempt),
+        })?;
         let commits = found
             .into_iter()
             .map(|(topic_partition, at)| (topic_partition, Commit::parse(at.offset, &at.metadata)));

@@ -3,6 +3,7 @@
 mod acls;
 mod brokers;
 mod commit_markers;
+mod first_setup;
 mod limits;
 mod managed;
 mod protocol_traps;

@@ -301,6 +301,16 @@ impl Kafka {
         std::fs::write(&file, text.replace(&old, &new)).unwrap();
     }
 
+    /// Overrides properties of a stopped node.
+    pub(crate) fn configure_node(&self, index: usize, properties: &[(&str, &str)]) {
+        let file = self.nodes[index].folder.join("server.properties");
+        let mut text = std::fs::read_to_string(&file).unwrap();
+        for (name, value) in properties {
+            text += &format!("{name}={value}\n");
+        }
+        std::fs::write(&file, text).unwrap();
+    }
+
     /// Waits until every running node is part of the cluster.
     fn wait_ready(&self) {
         let running = || {
