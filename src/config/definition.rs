@@ -421,6 +421,7 @@ impl Definition {
                 settings,
                 &mut findings,
             );
+            environment::warn_of_lost_trace_headers(&self.environment, settings, &mut findings);
         }
         if !super::limits::admit(worker.iter().chain(&connectors), &mut findings) {
             return Err(findings.into_problems());

@@ -5,6 +5,7 @@ use super::files::Pairs;
 use super::overrides::{ALLOWED_FILES, ALLOWED_URLS};
 use super::problem::Findings;
 use super::settings::Settings;
+use super::transforms;
 
 /// Name of the environment in messages.
 pub(super) const ENVIRONMENT: &str = "environment";
@@ -97,6 +98,24 @@ pub(super) fn warn_of_overwritten_converters(
             );
             findings.warn(connector.origin(), name, text);
         }
+    }
+}
+
+/// Warns if a connector would lose the trace headers that Debezium's image adds with `ENABLE_OTEL=true`.
+pub(super) fn warn_of_lost_trace_headers(
+    environment: &[(String, String)],
+    connector: &Settings,
+    findings: &mut Findings,
+) {
+    const PROPERTY: &str = "tracing.propagate";
+    let is_enabled = environment
+        .iter()
+        .any(|(name, value)| name == "ENABLE_OTEL" && value.trim().eq_ignore_ascii_case("true"));
+    if is_enabled && connector.get(PROPERTY).is_none() && transforms::has_router(connector) {
+        let text = "is not set, and ENABLE_OTEL=true has no effect, so records lose the traceparent header \
+                    that Debezium adds; set tracing.propagate=true in the connector to keep the header, or \
+                    false to silence this warning";
+        findings.warn(connector.origin(), PROPERTY, text);
     }
 }
 

@@ -260,7 +260,7 @@ fn of_headers(
                     format!("headers: only {side} have {name:?}"),
                     match (router, name, is_live) {
                         (None, ..) => "check add.headers of ExtractNewRecordState, and the other transforms".to_owned(),
-                        (Some(router), "traceparent" | "tracestate" | "baggage", _) => format!("set {router}tracing.propagate={is_live}"),
+                        (_, "traceparent" | "tracestate" | "baggage", _) => format!("set tracing.propagate={is_live}"),
                         (.., true) => format!("add COLUMN:header:{name} to {placement}, or an InsertHeader transform"),
                         (.., false) => format!("remove it from {placement}, or add a DropHeaders transform"),
                     },

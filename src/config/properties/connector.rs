@@ -213,7 +213,7 @@ pub(in super::super) static CONNECTOR: Family = Family {
         no_effect("incremental.snapshot.<setting…>", Kind::Text, "", "Other settings of incremental snapshots.", "they write no watermarks, and always follow schema changes"),
         refused("notification.enabled.channels", Kind::List, "", "Where notifications go.", NOTIFY),
         no_effect("notification.sink.topic.name", Kind::Text, "", "Topic of notifications.", NOTIFY),
-        refused("converters", Kind::List, "", "Custom converters of columns.", CUSTOM),
+        refused("converters", Kind::List, "", "Custom converters of columns.", "Java classes cannot be loaded; for dates and times as text, set time.precision.mode=isostring instead"),
         refused("post.processors", Kind::List, "", "Custom post-processors.", CUSTOM),
         refused("openlineage.integration.enabled", Kind::Flag, "false", "Lineage events.", "lineage events are not supported"),
         no_effect("openlineage.integration.<setting…>", Kind::Text, "", "Settings of lineage events.", "lineage events are not supported"),

@@ -8,7 +8,7 @@ mod unwrap;
 pub(super) use offered::Offered;
 pub(super) use router::adjustment;
 
-use super::connector::is_debezium;
+use super::connector::{is_debezium, is_reconciliation, is_sink};
 use super::problem::Findings;
 use super::properties::{PREDICATE, TRANSFORM};
 use super::settings::{Settings, View};
@@ -78,6 +78,19 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
     changes::warn_of_columns_in_envelopes(settings, &transforms, findings);
     changes::warn_of_late_partition_routing(settings, &transforms, findings);
     transforms
+}
+
+/// Whether a connector has an Event Router, by name or by default.
+pub(super) fn has_router(settings: &Settings) -> bool {
+    if is_sink(settings) || is_reconciliation(settings) {
+        return false;
+    }
+    let aliases = value::list(settings.get("transforms").unwrap_or_default());
+    let is_router = |alias: &String| {
+        let class = settings.get(&format!("transforms.{alias}.type"));
+        Offered::of(class.unwrap_or_default()).is_ok_and(|it| it.name() == "EventRouter")
+    };
+    aliases.iter().any(is_router) || aliases.is_empty() && !ChangeEvents::is_enabled(settings)
 }
 
 fn unique(settings: &Settings, name: &str, aliases: &[String], findings: &mut Findings) {

@@ -349,3 +349,34 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn enable_otel_is_warned_of_until_a_router_has_tracing_propagate() {
+    const ADVICE: &str = "tracing.propagate=true";
+    let changes = format!("{MINIMAL}change.events=true\n");
+    let sink = "connection.url=postgresql://u@db/d\ntopics=t\napply.statement=select :id\n";
+    for (file, enabled, is_warned) in [
+        (debezium(""), "true", true),
+        (MINIMAL.to_owned(), "true", true),
+        (format!("{changes}{DEBEZIUM}"), "true", true),
+        (debezium(""), "false", false),
+        (debezium(ADVICE), "true", false),
+        (debezium("tracing.propagate=false"), "true", false),
+        (changes, "true", false),
+        (sink.to_owned(), "true", false),
+    ] {
+        let environment = [PASSWORD, ("ENABLE_OTEL", enabled)];
+        let finished = run_with(&["validate", &write(&file)], &environment).expect(0);
+        let is_warning = |line: &str| line.contains("WARN") && line.contains(ADVICE);
+        assert_eq!(finished.stderr.lines().any(is_warning), is_warned, "{file}");
+    }
+}
+
+#[test]
+fn the_rejection_of_custom_converters_names_the_mode_for_dates_as_text() {
+    const ADVICE: &str = "time.precision.mode=isostring";
+    validate(debezium("converters=dates"))
+        .expect(2)
+        .says(&[ADVICE]);
+    validate(debezium(ADVICE)).expect(0);
+}

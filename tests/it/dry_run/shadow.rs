@@ -113,6 +113,30 @@ fn it_names_the_property_behind_each_difference() {
 }
 
 #[test]
+fn its_remedy_for_a_missing_trace_header_works() {
+    let mut scene = Scene::new("shadow");
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
+    scene.sql(
+        "alter table outbox add tracingspancontext text
+         default 'traceparent=00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01'",
+    );
+    let live = scene.connector().set("tracing.propagate", "true");
+    let mut walpost = Walpost::start(&scene.worker(), &[&live]);
+    walpost.wait_streaming();
+    let run = shadow(&scene, &scene.connector(), "--events 1 --grace 2m");
+    scene.event("k", 1);
+    let report = run.report(3);
+    let remedy = report["differences"][0]["remedy"].as_str().unwrap();
+    let setting = remedy.strip_prefix("set ").unwrap();
+    let (property, value) = setting.split_once('=').unwrap();
+    let corrected = scene.connector().set(property, value);
+    let run = shadow(&scene, &corrected, "--events 1 --grace 2m");
+    scene.event("k", 2);
+    assert_eq!(counts(&run.report(0)), [1, 0, 0, 0]);
+    walpost.stop();
+}
+
+#[test]
 fn it_counts_duplicates_and_missing_events_but_not_resends() {
     let mut scene = Scene::new("shadow");
     let mut live = scene.start();
