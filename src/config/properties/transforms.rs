@@ -25,6 +25,7 @@ pub(super) static ALL: &[&Family] = &[
     &TIMESTAMP_ROUTER,
     &DECODE_MESSAGE,
     &BY_LOGICAL_TABLE_ROUTER,
+    &TO_LOGICAL_TOPIC_ROUTER,
     &VALUE_TO_KEY,
     &MASK_FIELD,
     &TIMESTAMP_CONVERTER,
@@ -175,23 +176,38 @@ pub(in crate::config) static EXTRACT_NEW_RECORD_STATE: Family = Family {
     ],
 };
 
+/// The options of both names of the logical router, which differ in the default of `key.field.name`.
 #[rustfmt::skip] // one row per property
+const fn logical_router(key_field: &'static str) -> [Property; 9] {
+    const CACHED: &str = "every table's schemas are cached";
+    [
+        works("topic.regex", Kind::Regex, "", "Expression that the whole topic must match. Required."),
+        works("topic.replacement", Kind::Text, "", "New topic, in the replacement syntax of Java. Required."),
+        works("key.enforce.uniqueness", Kind::Flag, "true", "Add a field with the original topic to the key, so that rows of different \
+               tables have different keys."),
+        works("key.field.name", Kind::Text, key_field, "Name of the added key field."),
+        works("key.field.regex", Kind::Regex, "", "If the whole original topic matches, `key.field.replacement` gives the added key field's value."),
+        works("key.field.replacement", Kind::Text, "", "Value of the added key field, in the replacement syntax of Java. Required with `key.field.regex`."),
+        works("schema.name.adjustment.mode", Kind::Choice(&["none", "avro", "avro_unicode"]), "none", "How the new schema names are made valid for Avro."),
+        no_effect("logical.table.cache.size", Kind::Number(0, i32::MAX as i64), "16", "Number of cached schemas.", CACHED),
+        no_effect("logical.destination.cache.size", Kind::Number(0, i32::MAX as i64), "16", "Number of cached schemas.", CACHED),
+    ]
+}
+
 pub(in crate::config) static BY_LOGICAL_TABLE_ROUTER: Family = Family {
     title: "ByLogicalTableRouter",
     intro: "Options of `io.debezium.transforms.ByLogicalTableRouter`, which sends several tables to one topic, and names their schemas \
             after it. It needs `change.events=true`.",
     prefix: PREFIX,
-    properties: &[
-        works("topic.regex", Kind::Regex, "", "Expression that the whole topic must match. Required."),
-        works("topic.replacement", Kind::Text, "", "New topic, in the replacement syntax of Java. Required."),
-        works("key.enforce.uniqueness", Kind::Flag, "true", "Add a field with the original topic to the key, so that rows of different \
-               tables have different keys."),
-        works("key.field.name", Kind::Text, "__dbz__physicalTableIdentifier", "Name of the added key field."),
-        works("key.field.regex", Kind::Regex, "", "If the whole original topic matches, `key.field.replacement` gives the added key field's value."),
-        works("key.field.replacement", Kind::Text, "", "Value of the added key field, in the replacement syntax of Java. Required with `key.field.regex`."),
-        works("schema.name.adjustment.mode", Kind::Choice(&["none", "avro", "avro_unicode"]), "none", "How the new schema names are made valid for Avro."),
-        no_effect("logical.table.cache.size", Kind::Number(0, i32::MAX as i64), "16", "Number of cached schemas.", "every table's schemas are cached"),
-    ],
+    properties: &logical_router("__dbz__physicalTableIdentifier"),
+};
+
+pub(in crate::config) static TO_LOGICAL_TOPIC_ROUTER: Family = Family {
+    title: "ToLogicalTopicRouter",
+    intro: "Options of `io.debezium.transforms.ToLogicalTopicRouter`, the newer name of ByLogicalTableRouter. Its `key.field.name` has \
+            another default, so set that option when you change the class, or every key changes.",
+    prefix: PREFIX,
+    properties: &logical_router("__dbz__sourceIdentifier"),
 };
 
 #[rustfmt::skip] // one row per property
@@ -254,7 +270,8 @@ pub(in crate::config) static PARTITION_ROUTING: Family = Family {
     prefix: PREFIX,
     properties: &[
         works("partition.payload.fields", Kind::List, "", "Paths of the fields, such as `change.customer_id` or `source.table`. `change` is \
-               `before` in a delete, and otherwise `after`. Null and missing fields do not count. Required."),
+               `before` in a delete, and otherwise `after`. Null and missing fields do not count, nor does `key.id`, which \
+               Debezium 3.8 reads from the key; write `change.id`. Required."),
         works("partition.topic.num", Kind::Number(1, i32::MAX as i64), "", "Number of partitions to choose from. Required."),
         works("partition.hash.function", Kind::Choice(&["java", "murmur"]), "java", "Hash of each value."),
     ],

@@ -13,7 +13,7 @@ use crate::config::validated::{
 };
 
 /// What `change.events=true` adds to the supported transforms, or replaces.
-pub(super) static FOR_CHANGE_EVENTS: [Offered; 7] = [
+pub(super) static FOR_CHANGE_EVENTS: [Offered; 8] = [
     Offered {
         class: "io.debezium.transforms.ExtractNewRecordState",
         for_key_and_value: false,
@@ -27,6 +27,12 @@ pub(super) static FOR_CHANGE_EVENTS: [Offered; 7] = [
         class: "io.debezium.transforms.ByLogicalTableRouter",
         for_key_and_value: false,
         family: &options::BY_LOGICAL_TABLE_ROUTER,
+        read: |view, findings| logical_table(view, findings).map(TransformKind::Change),
+    },
+    Offered {
+        class: "io.debezium.transforms.ToLogicalTopicRouter",
+        for_key_and_value: false,
+        family: &options::TO_LOGICAL_TOPIC_ROUTER,
         read: |view, findings| logical_table(view, findings).map(TransformKind::Change),
     },
     Offered {
@@ -170,7 +176,25 @@ fn partition_routing(view: &View<'_>, findings: &mut Findings) -> Option<ChangeT
         .filter(|_| has_fields)?;
     let fields = view.list(FIELDS);
     for path in &fields {
-        match path.split('.').next().unwrap_or_default().trim() {
+        let (first, rest) = path.split_once('.').unwrap_or((path.as_str(), ""));
+        match first.trim() {
+            "key" if !rest.is_empty() => {
+                let text = format!(
+                    "{path} is ignored, so records go to other partitions than with Debezium 3.8, which \
+                     reads it from the record's key; write change.{}, which gives every record but a \
+                     tombstone the same partition",
+                    rest.trim()
+                );
+                view.warn(FIELDS, text, findings);
+            }
+            "change" if rest.starts_with("key.") => {
+                let text = format!(
+                    "{path} is ignored unless a column is called key; for a column of the primary key, \
+                     write change.{}",
+                    rest.trim_start_matches("key.")
+                );
+                view.warn(FIELDS, text, findings);
+            }
             row @ ("before" | "after") => {
                 let text = format!(
                     "{path} is poison in an event without {row}; write change instead of {row}"

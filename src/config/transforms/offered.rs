@@ -318,10 +318,9 @@ fn alternative(name: &str) -> &'static str {
         }
         "MaskField" => "use column.mask.with.<n>.chars",
         "MongoEventRouter" => "use io.debezium.transforms.outbox.EventRouter",
-        "ByLogicalTableRouter" | "ContentBasedRouter" => {
+        "ByLogicalTableRouter" | "ToLogicalTopicRouter" | "ContentBasedRouter" => {
             "the Event Router already unwraps and routes; leave it out"
         }
-        "ToLogicalTopicRouter" => "use io.debezium.transforms.ByLogicalTableRouter",
         _ => "do it in the consumer, or keep this connector on Kafka Connect",
     }
 }

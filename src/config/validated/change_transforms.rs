@@ -9,7 +9,7 @@ use crate::config::rewriter::TopicRewriter;
 pub(crate) enum ChangeTransform {
     /// `ExtractNewRecordState`.
     Unwrap(Unwrap),
-    /// `ByLogicalTableRouter`.
+    /// `ByLogicalTableRouter` or `ToLogicalTopicRouter`.
     LogicalTable(Box<LogicalTable>),
     ValueToKey(ValueToKey),
     /// `MaskField`.

@@ -11,7 +11,7 @@ use crate::records::schema::{Field, Kind, Schema};
 use crate::records::value::Value;
 use crate::records::{names, topic};
 
-const NAME: &str = "ByLogicalTableRouter";
+pub(super) const NAME: &str = "ByLogicalTableRouter or ToLogicalTopicRouter";
 
 /// What becomes of the records of one topic.
 #[derive(Debug)]

@@ -264,7 +264,7 @@ fn apply_to_change<'a>(
         ChangeTransform::LogicalTable(options) => {
             let old = record.topic();
             match caches.routes.get(old, || Route::new(options, old))? {
-                Some(route) => route.apply(options, built(record, "ByLogicalTableRouter")?)?,
+                Some(route) => route.apply(options, built(record, logical_table::NAME)?)?,
                 None => return Ok(Effect::Skipped),
             }
         }

@@ -1,6 +1,6 @@
 //! What the golden cases cannot show of transforms: removed options, warnings and rejections.
 
-use super::{connector, scene, summary, tail, topic};
+use super::{connector, json, scene, summary, tail, topic};
 use crate::config::files::{MINIMAL, assert_warns, debezium, validate};
 use crate::support::Walpost;
 
@@ -91,6 +91,61 @@ fn the_timestamp_router_renames_the_topic_of_envelopes_and_tombstones() {
 }
 
 #[test]
+fn each_name_of_the_logical_router_has_its_own_key_field() {
+    let mut scene = scene("logical");
+    let fields = [
+        ("ToLogicalTopicRouter", "__dbz__sourceIdentifier"),
+        ("ByLogicalTableRouter", "__dbz__physicalTableIdentifier"),
+    ];
+    let all = topic(&scene, "all");
+    scene.kafka.create_topic(&all, 1, &[]);
+    for (id, (class, field)) in fields.into_iter().enumerate() {
+        let connector = connector(&scene)
+            .set("transforms", "t")
+            .set(
+                "transforms.t.type",
+                &format!("io.debezium.transforms.{class}"),
+            )
+            .set("transforms.t.topic.regex", ".*orders")
+            .set("transforms.t.topic.replacement", &all)
+            .set("transforms.t.logical.destination.cache.size", "32");
+        let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+        walpost.wait_streaming();
+        scene.sql(&format!("insert into orders values ({id})"));
+        let key = json(&tail(&scene, "all").at_least(id + 1)[id].key);
+        assert_eq!(
+            key,
+            serde_json::json!({"id": id, field: topic(&scene, "orders")})
+        );
+        walpost.stop();
+    }
+}
+
+/// Java's hash of an integer is the integer.
+#[test]
+fn the_advice_for_a_field_of_the_key_partitions_by_that_column() {
+    let routing = "PartitionRouting partition.topic.num=5 partition.payload.fields=key.id";
+    let log = validate(file(&[routing])).expect(0).stderr;
+    let (_, advice) = log.split_once("; write ").expect(&log);
+    let (path, _) = advice.split_once(',').unwrap();
+    let mut scene = scene("partitions");
+    scene.kafka.grow_topic(&topic(&scene, "orders"), 5);
+    let connector = connector(&scene)
+        .set("transforms", "t")
+        .set("transforms.t.type", "PartitionRouting")
+        .set("transforms.t.partition.topic.num", "5")
+        .set("transforms.t.partition.payload.fields", path);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    scene.sql("insert into orders select generate_series(1, 10)");
+    for record in tail(&scene, "orders").at_least(10) {
+        let id = json(&record.key)["id"].as_i64().unwrap();
+        assert_eq!(i64::from(record.partition), id % 5);
+    }
+    walpost.stop();
+}
+
+#[test]
 fn options_that_surprise_are_warned_of() {
     for (chain, text) in [
         (
@@ -123,6 +178,12 @@ fn options_that_surprise_are_warned_of() {
         ),
         ("Flatten$Key", "after.id", "write change instead of after"),
         ("Flatten$Key", "id", "for a column, write change.id"),
+        (
+            "Flatten$Key",
+            "key.id",
+            "other partitions than with Debezium 3.8",
+        ),
+        ("Flatten$Key", "change.key.id", "write change.id"),
     ] {
         assert_warns(
             validate(file(&[first, &format!("{routing}={fields}")])),
@@ -172,6 +233,7 @@ fn invalid_options_are_rejected_by_name() {
 fn the_transforms_of_change_events_need_the_switch() {
     for class in [
         "ByLogicalTableRouter",
+        "ToLogicalTopicRouter",
         "ValueToKey",
         "MaskField$Value",
         "TimestampConverter$Key",
