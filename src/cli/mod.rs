@@ -8,6 +8,8 @@ mod dry_run;
 mod help;
 mod init;
 mod manual;
+#[cfg(test)]
+mod message_tests;
 mod report;
 mod snapshot;
 

@@ -117,9 +117,10 @@ impl ListenerTls {
             }
         }
         let identity = self.stores.identity()?;
-        let identity = identity.ok_or_else(|| invalid("keystore.location is required"))?;
-        tls::set_identity(&mut builder, &identity)
-            .map_err(|error| invalid("keystore.*: invalid certificate or key").caused_by(error))?;
+        let identity = identity.ok_or_else(|| invalid("ssl.keystore.location is required"))?;
+        tls::set_identity(&mut builder, &identity).map_err(|error| {
+            invalid("ssl.keystore.*: invalid certificate or key").caused_by(error)
+        })?;
         Ok(builder.build())
     }
 }
