@@ -39,6 +39,10 @@ pub(crate) use status::change_events::{InitialLoad, SnapshotPhase, StreamingGuar
 pub(crate) use status::comparisons::{Recoveries, VerificationStatus};
 pub(crate) use status::concerns::{Concern, ConcernKind};
 pub(crate) use status::document::{ConnectorStatus, DeadLetterStatus, ProcessStatus};
+#[cfg(test)]
+pub(crate) use status::examples::all_pairs; // TEMP
+#[cfg(test)]
+pub(crate) use status::examples::examples;
 pub(crate) use status::health::{Health, readiness_summary};
 pub(crate) use status::marking::{MarkProgress, MarkingStatus};
 pub(crate) use status::marks::{

@@ -171,7 +171,7 @@ impl ProcessStatus {
 }
 
 impl ConnectorStatus {
-    fn new(reporter: &Reporter, now: Now) -> Self {
+    pub(super) fn new(reporter: &Reporter, now: Now) -> Self {
         // The health checks lock the board, so they must run before it is locked here.
         let reasons = health::not_ready(reporter, now);
         let silence = health::not_live(reporter, now).into_iter().map(stuck);

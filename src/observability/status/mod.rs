@@ -6,6 +6,8 @@ pub(super) mod comparisons;
 pub(super) mod concerns;
 mod delivery_progress;
 pub(super) mod document;
+#[cfg(test)]
+pub(super) mod examples;
 pub(super) mod health;
 mod history;
 pub(super) mod marking;

@@ -12,6 +12,8 @@ pub(super) mod figures;
 mod level_tests;
 pub(super) mod marks;
 pub(crate) mod notes;
+#[cfg(test)]
+mod recorded_tests;
 pub(super) mod snapshot;
 #[cfg(test)]
 pub(super) mod tests;
