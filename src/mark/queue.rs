@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tracing::info;
 
 use super::{Ids, Target};
-use crate::common::log::{LogCode, warn};
+use crate::common::log::{CodedMessage, LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::observability::{MarkProgress, Telemetry};
 
@@ -86,7 +86,7 @@ struct State {
     /// Since when a sweep is needed, and the LSN that the stream should reach first.
     sweep_due: Option<(Instant, Lsn)>,
     sweeping_since: Option<Instant>,
-    errors: [Option<String>; 3],
+    errors: [Option<CodedMessage>; 3],
     logged_error: Option<String>,
     marked_rows: u64,
     oldest_unsent_seconds: Option<u64>,
@@ -317,7 +317,7 @@ impl MarkQueue {
         self.0.batch_ready.notify_one();
     }
 
-    pub(super) fn set_error(&self, step: Step, error: Option<String>) {
+    pub(super) fn set_error(&self, step: Step, error: Option<CodedMessage>) {
         self.update(|state| state.errors[step as usize] = error);
     }
 
@@ -420,7 +420,8 @@ impl State {
         let waiting = self.fresh.iter().chain(retries());
         let waiting = waiting.map(|batch| (batch.ids.len(), batch.since));
         let waiting = waiting.chain(self.running);
-        let of_rows = retries().filter_map(|batch| batch.error.as_ref());
+        let mut of_rows = retries().filter_map(|batch| batch.error.as_ref());
+        let of_step = self.errors.iter().flatten().next();
         MarkProgress {
             marked_rows: self.marked_rows,
             oldest_unsent_seconds: self.oldest_unsent_seconds,
@@ -429,7 +430,8 @@ impl State {
                 .map(|(_, since)| since)
                 .chain(self.sweep_since())
                 .min(),
-            error: self.errors.iter().flatten().chain(of_rows).next().cloned(),
+            error: of_step.map(|it| &it.text).or(of_rows.next()).cloned(),
+            error_code: of_step.map(|it| it.code),
         }
     }
 }

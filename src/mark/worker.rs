@@ -10,6 +10,7 @@ use super::session::{LEFT_UNSENT, MarkSession};
 use super::sweep::{RowRange, Swept, sweep};
 use super::{Ids, MarkerOptions, Target, oldest_unsent};
 use crate::common::error::{Class, Failure};
+use crate::common::log::{CodedMessage, LogCode};
 use crate::postgres::sqlstate;
 
 /// The delay after a failure of the statement, and the first delay after one of a sweep.
@@ -69,7 +70,7 @@ impl StatementRunner<'_> {
             };
             self.session = None;
             self.queue
-                .set_error(Step::Statement, Some(failure.to_string()));
+                .set_error(Step::Statement, Some(CodedMessage::from(&failure)));
             // Until the tables pass the check, an id may be that of another table's row.
             if failure.class() == Class::Config && sqlstate(&failure).is_none() {
                 self.queue.sweep_instead(batch.since);
@@ -105,7 +106,8 @@ impl StatementRunner<'_> {
         let marking = async {
             let changed = session.mark(&batch.ids).await?;
             if session.has_left_unsent(&batch.ids, changed).await? {
-                queue.set_error(Step::Verification, Some(LEFT_UNSENT.to_owned()));
+                let error = CodedMessage::new(LogCode::MarkingIncomplete, LEFT_UNSENT);
+                queue.set_error(Step::Verification, Some(error));
                 if queue.is_closed() {
                     queue.give_up_sweep();
                 } else {
@@ -223,7 +225,7 @@ async fn run_sweeps(options: &MarkerOptions, queue: &MarkQueue) {
             }
             Err(failure) => {
                 let failure = failure.within("compare the unsent rows with Kafka");
-                queue.set_error(Step::Sweep, Some(failure.to_string()));
+                queue.set_error(Step::Sweep, Some(CodedMessage::from(&failure)));
                 queue.finish_sweep(&Ids::default(), 0, false);
                 if is_last_attempt {
                     queue.give_up_sweep();

@@ -37,10 +37,8 @@ pub use reports::{
 };
 pub(crate) use status::change_events::{InitialLoad, SnapshotPhase, StreamingGuard, TableSnapshot};
 pub(crate) use status::comparisons::{Recoveries, VerificationStatus};
-pub(crate) use status::concerns::{Concern, ConcernKind};
+pub(crate) use status::concerns::ConcernKind;
 pub(crate) use status::document::{ConnectorStatus, DeadLetterStatus, ProcessStatus};
-#[cfg(test)]
-pub(crate) use status::examples::all_pairs; // TEMP
 #[cfg(test)]
 pub(crate) use status::examples::examples;
 pub(crate) use status::health::{Health, readiness_summary};
@@ -48,11 +46,14 @@ pub(crate) use status::marking::{MarkProgress, MarkingStatus};
 pub(crate) use status::marks::{
     ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle,
 };
-pub(crate) use status::obstacles::Obstacle;
+#[cfg(test)]
+pub(crate) use status::problems::released::Obstacle;
+pub(crate) use status::problems::{Problem, ProblemKind, Severity};
 pub(crate) use status::proof::{LossCause, LossCauseStatus, UnverifiedReport, VerificationReport};
 pub(crate) use status::recent::RecentActivity;
 pub(crate) use status::remedies::corrective_action;
 pub(crate) use status::role::SlotRole;
+pub(crate) use status::servers::Servers;
 pub(crate) use status::source::TransportStatus;
 pub use status::source_board::Stage;
 pub(crate) use status::stalls::SinkStall;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::common::error::Class;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 
 /// How often a source queries Postgres for a [`ServerHealth`] sample. A sample expires after three
@@ -251,6 +252,7 @@ pub(crate) struct DeadLetterCount {
     pub(crate) lost: u64,
     /// Why the pending dead-letter records could not be counted.
     pub(crate) error: Option<String>,
+    pub(crate) error_code: Option<LogCode>,
     /// When this process last dead-lettered an event.
     pub(crate) written_at: Option<Instant>,
     /// Whether replaying a dead-letter record can break the order of its key, because the sink

@@ -13,6 +13,7 @@ use super::status::marks::MarkStatus;
 use super::status::proof::{LossCause, VerificationReport};
 use super::status::source::SourceFigures;
 use super::telemetry::Telemetry;
+use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError};
 
 impl Telemetry {
@@ -128,7 +129,7 @@ impl Telemetry {
     }
 
     /// Reports the result or the error of a background verification run.
-    pub(crate) fn verified(&self, proof: Result<VerificationReport, &str>) {
+    pub(crate) fn verified(&self, proof: Result<VerificationReport, &Failure>) {
         let mut comparisons = self.reporter.source.comparisons();
         if comparisons.is_verifying() {
             self.reporter.recent().add_verification(&proof);

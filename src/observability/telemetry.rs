@@ -14,6 +14,7 @@ use super::status::change_events::ChangeEventReports;
 use super::status::concerns::ConcernKind;
 use super::status::recent::ActivityLog;
 use super::status::reconciliation::ReconciliationRun;
+use super::status::servers::Servers;
 use super::status::source::SourceReports;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error, warn};
@@ -94,6 +95,10 @@ impl Telemetry {
             error: Some(error),
         };
         self.enter(state, code);
+    }
+
+    pub(crate) fn uses(&self, servers: Servers) {
+        self.reporter.board().servers = Some(servers);
     }
 
     /// Reports that a sink's consumer group has rebalanced, or that a reconciliation run has begun.
@@ -200,6 +205,7 @@ impl Telemetry {
         let count = &mut self.reporter.board().dead_letter_count;
         count.pending = pending.ok().map(|records| records as u64);
         count.error = pending.err().map(ToString::to_string);
+        count.error_code = pending.err().map(Failure::code);
     }
 
     /// Reports whether replaying a dead-letter record can apply an event after later events of its

@@ -15,11 +15,12 @@ use crate::admin::dlq::Monitor;
 use crate::common::control::{Control, SlotPermits};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error};
+use crate::common::redact::redact;
 pub use crate::common::state::RunState;
 pub use crate::compat::types::Assignment;
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, Definition};
-use crate::observability::{Observability, SlotRole, Telemetry};
+use crate::observability::{Observability, Servers, SlotRole, Telemetry};
 use crate::publish::requests::{Clearance, SourceRequests, StreamCall};
 use crate::publish::{self, FinishedSnapshots};
 use crate::reconcile::schedule;
@@ -548,7 +549,24 @@ impl ConnectorAssignment {
         if matches!(&self.connector, Connector::Source(it) if it.change_events.is_some()) {
             publish::announce_change_events(&telemetry);
         }
+        telemetry.uses(self.servers());
         telemetry
+    }
+
+    fn servers(&self) -> Servers {
+        let (database, client) = match &self.connector {
+            Connector::Source(source) => (&source.database, &source.delivery.producer),
+            Connector::Sink(sink) => (&sink.database, &sink.consumer),
+            Connector::Reconciliation(it) => (&it.database, &self.worker.client),
+        };
+        let hosts = Vec::from_iter(database.hosts.iter().map(ToString::to_string));
+        let of_worker = self.worker.client.get("bootstrap.servers");
+        let brokers = client.get("bootstrap.servers");
+        let own_brokers = brokers.filter(|_| brokers != of_worker);
+        Servers {
+            postgres: redact(&hosts.join(",")).into_owned(),
+            own_kafka: own_brokers.map(|it| redact(it).into_owned()),
+        }
     }
 
     /// Adds the connector's name to log lines. A span of a lower level than `error` would be disabled

@@ -8,35 +8,36 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use hyper::{Method, Request, StatusCode, header};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::ListFormat;
 use super::process::Process;
 use crate::common::error::Failure;
+use crate::observability::Severity;
 use crate::outbound::http_client::{HttpClient, HttpOptions};
-use crate::worker::verdict::notes::Severity;
+use crate::worker::verdict::{ConnectorVerdict, ProblemNote, Verdict};
 
 /// The exit code if something waits for a person, as for a failed `verify`.
 const NOT_WELL: u8 = 3;
 
 /// Returns the output and the exit code.
 pub(crate) async fn status(process: &Process, format: ListFormat) -> Result<(String, u8), Failure> {
-    let verdict = fetch(process).await?;
+    let (verdict, json) = fetch(process).await?;
     verify_connectors(process, &verdict)?;
     let text = match format {
         ListFormat::Text => render(&verdict),
-        ListFormat::Json => format!("{verdict}\n"),
+        ListFormat::Json => format!("{json}\n"),
     };
-    let is_well = verdict["level"] == serde_json::json!(Severity::Well);
+    let is_well = verdict.level == Severity::Well;
     Ok((text, if is_well { 0 } else { NOT_WELL }))
 }
 
 /// The health of other connectors says nothing about those that the command names.
-fn verify_connectors(process: &Process, verdict: &Value) -> Result<(), Failure> {
-    let connectors = verdict["connectors"].as_array().into_iter().flatten();
-    let running = Vec::from_iter(connectors.filter_map(|it| it["name"].as_str()));
+fn verify_connectors(process: &Process, verdict: &Verdict) -> Result<(), Failure> {
+    let running = Vec::from_iter(verdict.connectors.iter().map(|it| it.name.as_str()));
     // A worker that is starting does not know its connectors yet.
-    if running.is_empty() && verdict["level"] != serde_json::json!(Severity::Well) {
+    if running.is_empty() && verdict.level != Severity::Well {
         return Ok(());
     }
     process.verify_runs(&running)
@@ -85,6 +86,17 @@ pub(super) fn request_to(
     request.body(json).map_err(invalid)
 }
 
+/// Reads the verdict from the body of `/status`. Its JSON keeps the members that only a later
+/// release knows.
+fn parse(body: &[u8]) -> Option<(Verdict, Value)> {
+    #[derive(Deserialize)]
+    struct Status {
+        verdict: Value,
+    }
+    let Status { verdict: json } = serde_json::from_slice(body).ok()?;
+    Some((Verdict::deserialize(&json).ok()?, json))
+}
+
 fn unreachable(failure: Failure) -> Failure {
     let text = format!(
         "reach a running walpost: {failure}; if the process has exited, its log has the cause, and \
@@ -93,7 +105,7 @@ fn unreachable(failure: Failure) -> Failure {
     Failure::new(failure.class(), text).coded_like(&failure)
 }
 
-async fn fetch(process: &Process) -> Result<Value, Failure> {
+async fn fetch(process: &Process) -> Result<(Verdict, Value), Failure> {
     let client = HttpClient::new(HttpOptions {
         timeout: Duration::from_secs(10),
         max_response_bytes: 64 << 20,
@@ -106,9 +118,8 @@ async fn fetch(process: &Process) -> Result<Value, Failure> {
         Ok(response) => response,
         Err(failure) => return Err(process.explain(unreachable(failure)).await),
     };
-    let mut body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-    match (response.status(), body.get_mut("verdict")) {
-        (StatusCode::OK, Some(verdict)) if verdict["level"].is_string() => Ok(verdict.take()),
+    match (response.status(), parse(response.body())) {
+        (StatusCode::OK, Some(verdict)) => Ok(verdict),
         (StatusCode::UNAUTHORIZED, _) => Err(Failure::config(
             "authentication failed; put the credentials into the URL, as http://user:password@host:8083",
         )),
@@ -121,9 +132,8 @@ async fn fetch(process: &Process) -> Result<Value, Failure> {
     }
 }
 
-/// A member as one line. Names and causes contain users' text, which must not control the terminal.
-fn text(object: &Value, member: &str) -> String {
-    let characters = object[member].as_str().unwrap_or_default().chars();
+/// Names and causes contain users' text, which must not control the terminal.
+fn one_line(text: &str) -> String {
     let escaped = |character: char| {
         if character.is_control() {
             character.escape_default().to_string()
@@ -131,52 +141,54 @@ fn text(object: &Value, member: &str) -> String {
             character.to_string()
         }
     };
-    characters.map(escaped).collect()
+    text.chars().map(escaped).collect()
 }
 
-fn render(verdict: &Value) -> String {
-    let connectors = verdict["connectors"].as_array().into_iter().flatten();
-    let mut output = text(verdict, "headline") + ".";
-    // Otherwise the summary repeats the first problem.
-    if verdict["connectors"][0]["problems"][0].is_null() || !verdict["kafka"].is_null() {
-        let _ = write!(output, " {}", text(verdict, "summary"));
+fn render(verdict: &Verdict) -> String {
+    let mut output = one_line(&verdict.headline) + ".";
+    if !verdict.is_summary_redundant() {
+        let _ = write!(output, " {}", one_line(&verdict.summary));
     }
     output.push('\n');
-    write_details(&mut output, &verdict["kafka"]);
-    let width = |member| {
-        let lengths = connectors
-            .clone()
-            .map(|it| text(it, member).chars().count());
-        lengths.max().unwrap_or(0)
+    for note in verdict.common_notes() {
+        write_note(&mut output, note);
+    }
+    let width = |column: fn(&ConnectorVerdict) -> &String| {
+        let texts = verdict.connectors.iter().map(|it| one_line(column(it)));
+        texts.map(|text| text.chars().count()).max().unwrap_or(0)
     };
-    let names = width("name");
-    let states = width("state");
-    for connector in connectors {
-        let [name, state, progress] = ["name", "state", "progress"].map(|it| text(connector, it));
+    let names = width(|it| &it.name);
+    let states = width(|it| &it.state);
+    for connector in &verdict.connectors {
+        let name = one_line(&connector.name);
+        let state = one_line(&connector.state);
+        let progress = one_line(&connector.progress);
         let line = format!("{name:names$}  {state:states$}  {progress}");
         let _ = writeln!(output, "{}", line.trim_end());
-        for problem in connector["problems"].as_array().into_iter().flatten() {
-            let lasting = problem["lasting"]
-                .as_str()
-                .map(|_| text(problem, "lasting"));
-            let lasting = lasting.map_or_else(String::new, |time| format!(" for {time}"));
-            let _ = writeln!(output, "  {}{lasting}", text(problem, "title"));
-            write_details(&mut output, problem);
+        for note in connector.own_notes() {
+            write_note(&mut output, note);
         }
     }
     output
 }
 
-fn write_details(output: &mut String, problem: &Value) {
-    for (label, member) in [
-        ("Cause", "cause"),
-        ("Next step", "next_step"),
-        ("Runbook", "runbook"),
-        ("Code", "code"),
+fn write_note(output: &mut String, note: &ProblemNote) {
+    let mut title = note.title.clone();
+    if let Some(lasting) = &note.lasting {
+        let _ = write!(title, " for {lasting}");
+    }
+    if !note.connectors.is_empty() {
+        let _ = write!(title, " (affects {})", note.connectors.join(", "));
+    }
+    let _ = writeln!(output, "  {}", one_line(&title));
+    for (label, value) in [
+        ("Cause", note.cause.as_deref().unwrap_or_default()),
+        ("Next step", note.remedy.as_str()),
+        ("Runbook", note.runbook.as_str()),
+        ("Code", note.code.name()),
     ] {
-        let value = text(problem, member);
         if !value.is_empty() {
-            let _ = writeln!(output, "    {label}: {value}");
+            let _ = writeln!(output, "    {label}: {}", one_line(value));
         }
     }
 }
@@ -211,7 +223,7 @@ mod tests {
 
     #[test]
     fn each_connector_has_a_line_and_its_text_cannot_control_the_terminal() {
-        let verdict = json!({ "headline": "a is stalled", "summary": "Repeated.", "connectors": [
+        let verdict = json!({ "level": "stalled", "headline": "a is stalled", "summary": "Repeated.", "connectors": [
             { "name": "a\u{1b}[2J", "state": "stalled", "progress": "0 events/s", "problems": [
                 { "title": "Waiting", "lasting": "9 s", "cause": "one\ntwo", "next_step": "Fix it." }] },
             { "name": "b", "state": "reconciling", "progress": "", "problems": [] },
@@ -219,6 +231,31 @@ mod tests {
         let expected = "a is stalled.\n\
             a\\u{1b}[2J  stalled      0 events/s\n  Waiting for 9 s\n    Cause: one\\ntwo\n    Next step: Fix it.\n\
             b           reconciling\n";
+        assert_eq!(render(&Verdict::deserialize(verdict).unwrap()), expected);
+    }
+
+    #[test]
+    fn the_verdict_of_a_later_release_is_shown_and_passed_on_whole() {
+        let sent = json!({ "level": "new", "headline": "a is new", "new": 1, "connectors": [
+            { "name": "a", "level": "new", "state": "new", "new": [], "problems": [
+                { "level": "new", "title": "New", "code": "new_code", "new": {} }] },
+        ]});
+        let body = json!({ "verdict": sent }).to_string();
+        let (verdict, json) = parse(body.as_bytes()).unwrap();
+        assert_eq!(json, sent);
+        assert_eq!(verdict.level, Severity::Attention);
+        let expected = "a is new.\na  new\n  New\n    Code: new_code\n";
         assert_eq!(render(&verdict), expected);
+        assert!(parse(br#"{"verdict": {"headline": "no level"}}"#).is_none());
+    }
+
+    #[test]
+    fn the_outage_of_an_earlier_release_keeps_its_next_step() {
+        let verdict = json!({ "level": "waiting", "headline": "Kafka is unreachable", "summary": "Check it.",
+            "kafka": { "title": "No response", "lasting": null, "cause": "refused", "next_step": "" },
+            "connectors": [{ "name": "a", "state": "streaming", "problems": [{ "title": "Waiting" }] }] });
+        let expected = "Kafka is unreachable. Check it.\n  No response\n    Cause: refused\n\
+            a  streaming\n  Waiting\n";
+        assert_eq!(render(&Verdict::deserialize(verdict).unwrap()), expected);
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::codes::LogCode;
+use crate::common::error::Failure;
 
 /// The text of a warning or an error, with the code of its cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +17,12 @@ impl CodedMessage {
     pub(crate) fn new(code: LogCode, text: impl Into<String>) -> Self {
         let text = text.into();
         Self { code, text }
+    }
+}
+
+impl From<&Failure> for CodedMessage {
+    fn from(failure: &Failure) -> Self {
+        Self::new(failure.code(), failure.to_string())
     }
 }
 

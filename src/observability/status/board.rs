@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::concerns::ConcernKind;
 use super::history::{History, LagPoint};
 use super::reconciliation::ReconciliationRun;
+use super::servers::Servers;
 use super::sink::SinkBoard;
 use super::source::SourceFigures;
 use super::source_board::{SourceBoard, Stage};
@@ -49,6 +50,7 @@ pub(in crate::observability) struct Board {
     /// The result of a reconciliation connector's last run.
     pub(in crate::observability) reconciled: Option<ReconciliationRun>,
     pub(in crate::observability) history: History,
+    pub(in crate::observability) servers: Option<Servers>,
 }
 
 /// The number of aggregates whose later events are held back to keep their order, and of the
@@ -78,6 +80,7 @@ impl Board {
             sink: SinkBoard::default(),
             reconciled: None,
             history: History::new(now),
+            servers: None,
         }
     }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::marks::MarkStatus;
 use super::role::SlotRole;
+use crate::common::log::LogCode;
 use crate::observability::metrics::exposition::Sample;
 use crate::observability::metrics::series::Series;
 use crate::observability::reports::{SnapshotView, State};
@@ -55,6 +56,9 @@ pub(crate) struct TableSnapshot {
     pub(crate) estimated_rows: Option<u64>,
     /// Why the incremental snapshot is waiting or has failed.
     pub(crate) cause: Option<String>,
+    /// The code of the error for which the incremental snapshot is waiting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cause_code: Option<LogCode>,
     /// How long the queries of the incremental snapshot have been failing.
     pub(crate) waiting_seconds: Option<f64>,
 }

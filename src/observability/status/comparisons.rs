@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::marking::MarkProgress;
 use super::proof::{LossCause, UnverifiedReport, UnverifiedStatus, VerificationReport, timestamp};
 use super::role::SlotRole;
+use crate::common::error::Failure;
+use crate::common::log::{CodedMessage, LogCode};
 use crate::common::redact::redact;
 use crate::observability::clock::{Now, seconds};
 use crate::observability::metrics::series::{self, Series};
@@ -64,7 +66,7 @@ struct Verification {
     /// When the last successful verification run ended, in microseconds since the Unix epoch.
     success_us: Option<i64>,
     /// The error of the last verification run, if that run has failed.
-    error: Option<String>,
+    error: Option<CodedMessage>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -75,6 +77,8 @@ pub(crate) struct VerificationStatus {
     pub(crate) missing_events: Option<u64>,
     /// Why verification is failing.
     pub(crate) error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error_code: Option<LogCode>,
     pub(crate) last_success_seconds_ago: Option<f64>,
     /// The interval of background verification; `None` if it runs only after a possible loss.
     pub(crate) interval_seconds: Option<f64>,
@@ -161,14 +165,17 @@ impl Comparisons {
 
     pub(in crate::observability) fn verified(
         &mut self,
-        proof: Result<VerificationReport, &str>,
+        proof: Result<VerificationReport, &Failure>,
         now: Now,
     ) {
         let Some(verification) = &mut self.verification else {
             return;
         };
         verification.since = now.monotonic;
-        verification.error = proof.as_ref().err().map(|error| redact(error).into_owned());
+        verification.error = proof
+            .as_ref()
+            .err()
+            .map(|failure| CodedMessage::new(failure.code(), redact(&failure.to_string())));
         if let Ok(proof) = proof {
             verification.proof = proof;
             verification.success_us = Some(now.unix_us);
@@ -189,7 +196,8 @@ impl Comparisons {
         let overdue = || format!("no verification has finished for {} s", silence.as_secs());
         let error = verification
             .error
-            .clone()
+            .as_ref()
+            .map(|error| error.text.clone())
             .or_else(|| is_overdue.then(overdue));
         let last_success_us = verification.success_us;
         let is_current = is_active && error.is_none() && last_success_us.is_some();
@@ -208,6 +216,7 @@ impl Comparisons {
                 .collect(),
             unreadable_topics: proof.unreadable_topics.clone(),
             error,
+            error_code: verification.error.as_ref().map(|error| error.code),
             last_success_seconds_ago: last_success_us.map(|us| seconds(now.unix_us - us)),
             last_success_us,
         })
@@ -349,11 +358,11 @@ mod tests {
             Some((None, true))
         );
         assert_eq!(shown(&comparisons, State::Starting, 1), Some((None, false)));
-        comparisons.verified(Err("denied"), start);
+        comparisons.verified(Err(&Failure::config("denied")), start);
         assert_eq!(shown(&comparisons, State::Streaming, 0), Some((None, true)));
 
         comparisons.verified(missing(2), start);
-        comparisons.verified(Err("denied"), start);
+        comparisons.verified(Err(&Failure::config("denied")), start);
         assert_eq!(
             shown(&comparisons, State::Starting, 0),
             Some((Some(2), true))

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::problems::{Problem, ProblemKind};
 use crate::common::log::LogCode;
 use crate::common::redact::redact;
 
@@ -91,6 +92,77 @@ pub(crate) struct Concern {
     pub(crate) kind: ConcernKind,
     /// The text of the logged warning, which includes the remedy.
     pub(crate) cause: String,
+}
+
+impl Concern {
+    pub(super) fn problem(&self) -> Problem {
+        let (title, remedy) = match self.kind {
+            ConcernKind::ExposedColumn => (
+                "A hidden column's values are being published",
+                "Apply the remedy that the warning names. Records that were published keep the values.",
+            ),
+            ConcernKind::GuardedColumn | ConcernKind::GuardedTable => (
+                "A rule does not hide its column, so the table's next change stops the connector",
+                "Extend the rule, or name the column in column.rule.mismatch.accept.list, and restart the connector.",
+            ),
+            ConcernKind::WithheldTable => (
+                "A table is not published, because hidden values would be exposed",
+                "Hide the values again, or leave the table out. To publish them, add the table to the \
+                 publication, and request a snapshot with its exact name.",
+            ),
+            ConcernKind::WithheldSnapshot => (
+                "Hidden values are being published, and their table gets no snapshot",
+                "Hide the values again, or leave the table out. To publish all rows, request a snapshot with its exact name.",
+            ),
+            ConcernKind::LargeOffset => (
+                "The connector is close to its limit on tables",
+                "Raise the limit and restart the connector, or divide the tables among connectors.",
+            ),
+            ConcernKind::UnsentPartition => (
+                "Changes of an attached partition may be missing",
+                "Restart the connector once it has caught up. Rows that are deleted until then stay in Kafka.",
+            ),
+            ConcernKind::RejectedWrites => (
+                "Postgres rejects the updates and deletes of a published table",
+                "Give the table a replica identity, as the warning describes. This then clears within 10 s.",
+            ),
+            ConcernKind::BlockedSession => (
+                "Another database session is blocked",
+                "Cancel that session's statement and repeat it after the read, or stop the connector meanwhile.",
+            ),
+            ConcernKind::AwaitedTable => (
+                "Waiting for a table",
+                "Run the application's migrations, or fix the reported problem. The connector then starts by \
+                 itself.",
+            ),
+            ConcernKind::DeletedBeforePublication => (
+                "Events may be missing",
+                "If the application has deleted events before their table was published, write them again. \
+                 Then clear this with “walpost verify --dismiss”.",
+            ),
+            ConcernKind::LostOffset => (
+                "The connector's offset was lost",
+                "If Kafka has lost records too, start once with snapshot.mode=always to publish the remaining \
+                 rows again. Otherwise clear this with “walpost verify --dismiss”.",
+            ),
+            ConcernKind::UnintendedTombstone => (
+                "An event was published as a tombstone",
+                "Correct the template or the application, and publish such events again. A restart of the \
+                 connector clears this.",
+            ),
+            ConcernKind::UnknownTable => (
+                "Changes of an unknown table were skipped",
+                "If it was a partition, its changes are missing. A restart of the connector clears this.",
+            ),
+        };
+        let problem = Problem::new(title, remedy, self.kind.code())
+            .of_kind(ProblemKind::Concern(self.kind))
+            .caused_by(Some(&self.cause));
+        if self.kind == ConcernKind::RejectedWrites {
+            return problem.explained_in("change-events-tables.md#replica-identity");
+        }
+        problem
+    }
 }
 
 #[derive(Debug, Default)]

@@ -12,12 +12,14 @@ use serde::{Deserialize, Serialize};
 use super::board::Board;
 use super::change_events::ChangeEventStatus;
 use super::concerns::Concern;
-use super::health::{self, Health};
+use super::health::Health;
 use super::history::{POINT, Point};
-use super::obstacles::{Obstacle, obstacles, stuck};
+use super::problems::released::{self, Obstacle};
+use super::problems::{self, Problem};
 use super::recent::RecentActivity;
 use super::reconciliation::ReconciliationStatus;
 use super::role::{SlotRole, state_label};
+use super::servers::Servers;
 use super::sink::SinkStatus;
 use super::source::SourceStatus;
 use crate::common::error::Class;
@@ -81,6 +83,16 @@ pub(crate) struct ConnectorStatus {
     #[serde(default)]
     pub(crate) recent: Vec<RecentActivity>,
     pub(crate) history: HistoryStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) servers: Option<Servers>,
+    /// The list of which `reasons`, `obstacles`, `concerns` and `warnings` are views. Workers up to
+    /// 0.7.0 send none.
+    #[serde(
+        default,
+        deserialize_with = "released::list_if_known",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    reported_problems: Vec<Problem>,
 }
 
 /// A connector's counts of errors, retries, dropped events and replaced values in `/status`.
@@ -121,6 +133,8 @@ pub(crate) struct DeadLetterStatus {
     pub(crate) blocking_letters: Option<u64>,
     pub(crate) pending: Option<u64>,
     pub(crate) pending_error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pending_error_code: Option<LogCode>,
     #[serde(default)]
     pub(crate) counting: bool,
     #[serde(default)]
@@ -172,11 +186,10 @@ impl ProcessStatus {
 
 impl ConnectorStatus {
     pub(super) fn new(reporter: &Reporter, now: Now) -> Self {
-        // The health checks lock the board, so they must run before it is locked here.
-        let reasons = health::not_ready(reporter, now);
-        let silence = health::not_live(reporter, now).into_iter().map(stuck);
         let recent = reporter.recent().list(now);
         let board = reporter.board();
+        let problems = problems::current(reporter, &board, now);
+        let reasons = released::reasons(&problems);
         let state = board.current_state();
         let delivered = reporter.delivered.load(Relaxed);
         let source = match &reporter.about.slot {
@@ -192,12 +205,8 @@ impl ConnectorStatus {
         };
         let sink = match &reporter.about.slot {
             Some(_) => SinkStatus::default(),
-            None => SinkStatus::new(&board.sink, now),
+            None => SinkStatus::new(&board.sink, &problems, now),
         };
-        let mut concerns = board.source.concerns.listed();
-        if SlotRole::of(state) == SlotRole::Standby {
-            concerns.retain(|it| !it.kind.is_rechecked_by_stream());
-        }
         let change_events = ChangeEventStatus::new(&reporter.change_events(), state);
         Self {
             name: reporter.about.name.clone(),
@@ -209,7 +218,7 @@ impl ConnectorStatus {
             detail: StateDetail::new(state, board.state_age(now)),
             ready: reasons.is_empty(),
             reasons,
-            obstacles: silence.chain(obstacles(reporter, &board, now)).collect(),
+            obstacles: released::obstacles(&problems),
             events_per_second: rounded(board.history.rate(delivered, now)),
             last_delivered_seconds_ago: reporter
                 .last_delivered_us()
@@ -219,7 +228,7 @@ impl ConnectorStatus {
             offsets: redact(&reporter.about.offsets).into_owned(),
             topics: topics(reporter),
             change_events,
-            concerns,
+            concerns: released::concerns(&problems),
             counters: Counters::new(reporter, &board),
             dead_letters: DeadLetterStatus::new(reporter, &board, now),
             reconciliation: board.reconciled.as_ref().map(|last| last.status(now)),
@@ -232,6 +241,18 @@ impl ConnectorStatus {
             skipped_events: reporter.skipped.load(Relaxed),
             recent,
             history: HistoryStatus::new(reporter.about.direction, &board, now),
+            servers: board.servers.clone(),
+            reported_problems: problems,
+        }
+    }
+
+    /// Returns the problems that the connector reports. The verdict adds those that follow from its
+    /// figures, which are first merged across workers.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        if self.reported_problems.is_empty() {
+            released::read(self)
+        } else {
+            self.reported_problems.clone()
         }
     }
 
@@ -247,18 +268,23 @@ impl ConnectorStatus {
             return;
         }
         self.events_per_second += other.events_per_second;
-        self.reasons.extend_from_slice(&other.reasons);
-        for obstacle in &other.obstacles {
-            let is_same = |own: &Obstacle| own.what == obstacle.what && own.cause == obstacle.cause;
-            if !self.obstacles.iter().any(is_same) {
-                self.obstacles.push(obstacle.clone());
+        let mut problems = self.problems();
+        for problem in other.problems() {
+            let is_same = |own: &Problem| own.title == problem.title && own.cause == problem.cause;
+            if problem.is_readiness_only() || !problems.iter().any(is_same) {
+                problems.push(problem.graded(self.is_stopped()));
             }
         }
+        self.reported_problems = problems;
         self.sink.merge(&other.sink);
     }
 
     pub(crate) fn has_change_events(&self) -> bool {
         !self.change_events.operations.is_empty()
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.state == "stopped"
     }
 
     pub(crate) fn is_standby(&self) -> bool {
@@ -301,6 +327,7 @@ impl DeadLetterStatus {
             blocking_letters: board.blocked_now().map(|blocked| blocked.letters as u64),
             pending: board.dead_letter_count.pending,
             pending_error: board.dead_letter_count.error.clone(),
+            pending_error_code: board.dead_letter_count.error_code,
             counting: reporter.about.dead_letters.is_some()
                 && board.dead_letter_count.is_outdated(now),
             lost: board.dead_letter_count.lost,

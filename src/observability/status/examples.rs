@@ -182,14 +182,17 @@ const OF_SINKS: &[Report] = &[
 pub(crate) fn examples() -> Vec<(String, ConnectorStatus)> {
     let mut examples = Vec::new();
     for (direction, reports) in [(Direction::Source, OF_SOURCES), (Direction::Sink, OF_SINKS)] {
-        for report in STATES.iter().chain(reports) {
+        // A sink takes no snapshot.
+        let has_state =
+            |state: &&Report| direction == Direction::Source || state.0 != "snapshotting";
+        for report in STATES.iter().filter(has_state).chain(reports) {
             for age in [5, 35] {
                 examples.push(example(direction, "topic offsets", &[*report], age));
             }
         }
         examples.push(example(direction, "topic offsets", &STATES[..1], 65));
         // Everything at once, which fixes the order of the lists.
-        for state in STATES {
+        for state in STATES.iter().filter(has_state) {
             let all = [&[*state], reports].concat();
             let (_, status) = example(direction, "file offsets", &all, 35);
             examples.push((format!("{direction:?}, {}, everything", state.0), status));
@@ -200,41 +203,6 @@ pub(crate) fn examples() -> Vec<(String, ConnectorStatus)> {
     }
     examples
 }
-
-// TEMP-BEGIN
-pub(crate) fn all_pairs() -> Vec<(String, ConnectorStatus)> {
-    let mut examples = Vec::new();
-    for (direction, reports) in [(Direction::Source, OF_SOURCES), (Direction::Sink, OF_SINKS)] {
-        let reports = [
-            &STATES[..1],
-            reports,
-            if direction == Direction::Source {
-                CONCERNS
-            } else {
-                &[]
-            },
-        ]
-        .concat();
-        for state in STATES {
-            for (index, one) in reports.iter().enumerate() {
-                for other in &reports[index..] {
-                    for (age, offsets) in [
-                        (1, "topic t"),
-                        (5, "file f"),
-                        (15, "topic t"),
-                        (35, "topic t"),
-                        (65, "file f"),
-                    ] {
-                        examples.push(example(direction, offsets, &[*state, *one, *other], age));
-                        examples.push(example(direction, offsets, &[*other, *state, *one], age));
-                    }
-                }
-            }
-        }
-    }
-    examples
-}
-// TEMP-END
 
 /// Returns the status of a streaming connector `age` seconds after its `reports`.
 fn example(

@@ -1,11 +1,26 @@
+use std::time::Duration;
+
 use super::*;
 use crate::common::error::Class;
 use crate::common::log::{LogCode, OngoingError};
 use crate::common::lsn::Lsn;
+use crate::observability::clock::micros;
 use crate::observability::reports::{
-    About, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, Trouble,
+    About, Awaited, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, Trouble,
 };
-use crate::observability::status::obstacles::obstacles;
+use crate::observability::status::problems::released::{Obstacle, reasons};
+use crate::observability::status::problems::{Problem, ProblemKind, growing_lag};
+
+/// The connector's problems, as if its thread were sending heartbeats.
+fn responsive(reporter: &Reporter, now: Now) -> Vec<Problem> {
+    let mut problems = problems::current(reporter, &reporter.board(), now);
+    problems.retain(|it| it.kind != ProblemKind::Unresponsive);
+    problems
+}
+
+fn obstacles(reporter: &Reporter, now: Now) -> Vec<Obstacle> {
+    released::obstacles(&responsive(reporter, now))
+}
 
 fn reporter() -> (Reporter, Now) {
     let now = Now::read();
@@ -288,7 +303,7 @@ fn a_source_that_catches_up_with_a_burst_is_ready_despite_the_wal_of_other_table
         };
         board.source.server(sample(second * 200, now), now);
         board.progress(&progress, second, now);
-        assert_eq!(growing_lag(&board, now), None, "{second}");
+        assert!(growing_lag(&board, now).is_none(), "{second}");
     }
 }
 
@@ -310,11 +325,7 @@ fn acknowledgements_of_other_partitions_do_not_hide_a_stalled_one() {
 #[test]
 fn a_snapshot_is_stalled_only_while_neither_tables_nor_kafka_advance() {
     let (reporter, start) = reporter();
-    let stalls_at = |second| {
-        let mut reasons = Vec::new();
-        stalls(&reporter.board(), later(start, second), &mut reasons);
-        reasons.concat()
-    };
+    let stalls_at = |second| reasons(&responsive(&reporter, later(start, second))).concat();
     let finish_empty_table = |tables_done, second| {
         let view = SnapshotView {
             tables_done,
@@ -338,7 +349,7 @@ fn a_snapshot_is_stalled_only_while_neither_tables_nor_kafka_advance() {
     finish_empty_table(2, 130);
     assert_eq!(stalls_at(140), "");
     assert!(stalls_at(141).contains("nothing has arrived"));
-    let shown = obstacles(&reporter, &reporter.board(), later(start, 141));
+    let shown = obstacles(&reporter, later(start, 141));
     assert_eq!(shown[0].what, "the snapshot waits for postgres");
 
     // Records of an open Kafka transaction do not count as delivered.
@@ -516,7 +527,7 @@ fn a_cause_stays_until_delivery_makes_progress_or_nothing_is_left() {
         let (reporter, start) = reporter();
         reporter.board().error_code = LogCode::KafkaAclMissing;
         let is_named = |now| {
-            let shown = format!("{:?}", obstacles(&reporter, &reporter.board(), now));
+            let shown = format!("{:?}", obstacles(&reporter, now));
             let is_named = shown.contains("topic t") && shown.contains("grant the permission");
             assert_eq!(not_ready(&reporter, now).is_empty(), !is_named, "{case}");
             is_named

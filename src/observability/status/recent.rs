@@ -6,6 +6,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::proof::VerificationReport;
+use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::redact::redact;
 use crate::observability::clock::Now;
@@ -53,7 +54,7 @@ impl ActivityLog {
 
     pub(in crate::observability) fn add_verification(
         &mut self,
-        proof: &Result<VerificationReport, &str>,
+        proof: &Result<VerificationReport, &Failure>,
     ) {
         let (text, runbook) = match proof.as_ref().map(|proof| proof.missing) {
             Ok(0) => ("no event is missing".to_owned(), "docs/recovery.md#verify"),
@@ -61,10 +62,7 @@ impl ActivityLog {
                 format!("missing events: {events}"),
                 "docs/alerts.md#walposteventsmissing",
             ),
-            Err(error) => (
-                (*error).to_owned(),
-                "docs/alerts.md#walpostverificationfails",
-            ),
+            Err(error) => (error.to_string(), "docs/alerts.md#walpostverificationfails"),
         };
         self.add("verification", &text, runbook);
     }

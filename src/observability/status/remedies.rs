@@ -1,9 +1,17 @@
-//! Chooses the next step for an error by its log code.
+//! The next step for a wait, and for an error by its log code.
 
 use crate::common::error::Class;
 use crate::common::log::LogCode;
 use crate::observability::reports::Direction;
 
+pub(super) const KAFKA_REMEDY: &str = "events stay in postgres, and delivery resumes automatically; \
+    check the brokers in bootstrap.servers and the network";
+pub(super) const POSTGRES_REMEDY: &str =
+    "resumes automatically; check the database server and the network";
+pub(super) const OFFSETS_REMEDY: &str =
+    "resumes once the offset can be stored; until then a restart causes duplicates";
+pub(super) const ATTEMPT_REMEDY: &str =
+    "nothing is lost: the connector retries until the reported problem is fixed";
 const SOURCE_TOPIC_REMEDY: &str = "create the topic, and delivery resumes automatically; or set \
     topic.creation.default.partitions and topic.creation.default.replication.factor, and restart the \
     process if they are in a file";

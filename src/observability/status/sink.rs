@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
+use super::problems::{Problem, released};
 use super::stalls::{SinkStall, StallStatus};
 use crate::common::log::{CodedMessage, LogCode};
-use crate::common::redact::redact;
 use crate::observability::clock::Now;
 use crate::observability::metrics::series::Series;
 use crate::observability::reports::Backlog;
@@ -79,17 +79,17 @@ impl SinkBoard {
 }
 
 impl SinkStatus {
-    pub(in crate::observability) fn new(board: &SinkBoard, now: Now) -> Self {
+    pub(in crate::observability) fn new(board: &SinkBoard, problems: &[Problem], now: Now) -> Self {
         let backlog = board.backlog_now();
-        let warnings = board.warnings.iter();
+        let warnings = released::warnings(problems);
         Self {
             lag_records: backlog.map(|backlog| backlog.records.clone()),
             waiting_events: backlog.map(|backlog| backlog.events),
             oldest_waiting_seconds: backlog.map(|backlog| backlog.oldest.as_secs()),
             figures: Some(board.figures.clone()),
             stalls: board.stalls.iter().map(|stall| stall.status(now)).collect(),
-            warnings: warnings.map(|it| redact(&it.text).into_owned()).collect(),
-            warning_codes: board.warnings.iter().map(|it| it.code).collect(),
+            warnings: warnings.iter().map(|it| it.text.clone()).collect(),
+            warning_codes: warnings.iter().map(|it| it.code).collect(),
         }
     }
 

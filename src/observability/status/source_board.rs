@@ -20,9 +20,6 @@ const SAMPLE_MAX_AGE: Duration = SAMPLE_INTERVAL.saturating_mul(3);
 /// limit, every second one is dropped, which makes the lag coarser but bounds memory.
 pub(super) const WAL_SAMPLES_MAX: usize = 128;
 
-/// The status message of a source that has waited unusually long for a schema id.
-pub(super) const REGISTRY_WAIT: &str = "waiting for the schema registry";
-
 /// The four stages through which a source moves each WAL position, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
@@ -381,10 +378,7 @@ impl SourceBoard {
         self.snapshot
     }
 
-    pub(super) fn known_troubles(&self) -> impl Iterator<Item = String> {
-        let registry = self.waits_for_registry.then(|| REGISTRY_WAIT.to_owned());
-        registry
-            .into_iter()
-            .chain(self.troubles.values().map(ToString::to_string))
+    pub(super) fn troubles(&self) -> impl Iterator<Item = (&Trouble, &OngoingError)> {
+        self.troubles.iter()
     }
 }

@@ -322,6 +322,7 @@ impl IncrementalSnapshots {
         }
         job.obstacle = Some(JobObstacle {
             cause,
+            code: failure.code(),
             since: since.unwrap_or_else(Instant::now),
             step,
         });

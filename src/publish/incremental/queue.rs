@@ -625,6 +625,7 @@ impl Queue {
             .filter(|(index, job)| *index == 0 || !job.is_unlisted || job.obstacle.is_some())
             .map(|(index, job)| match &job.obstacle {
                 Some(obstacle) => TableSnapshot {
+                    cause_code: Some(obstacle.code),
                     waiting_seconds: Some(obstacle.since.elapsed().as_secs_f64()),
                     ..job.view(SnapshotPhase::Waiting, Some(&obstacle.cause))
                 },
@@ -643,6 +644,7 @@ impl Queue {
                 deletes: 0,
                 estimated_rows: None,
                 cause: None,
+                cause_code: None,
                 waiting_seconds: None,
             });
         let ended = self.ended.iter().filter_map(|it| match it.recorded {

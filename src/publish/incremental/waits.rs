@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::jobs::{Job, JobId, Jobs};
 use crate::common::error::Failure;
+use crate::common::log::LogCode;
 use crate::common::redact::redact;
 use crate::common::xid::Xid;
 use crate::observability::{SnapshotPhase, TableSnapshot};
@@ -26,6 +27,7 @@ const PROBE_SPACING: u32 = 10;
 #[derive(Clone)]
 pub(super) struct JobObstacle {
     pub(super) cause: String,
+    pub(super) code: LogCode,
     /// When the first of the consecutive attempts failed.
     pub(super) since: Instant,
     pub(super) step: FailedStep,
@@ -197,6 +199,7 @@ mod tests {
         let mut job = Job::new(table.to_owned(), 1, Wanted::All);
         job.obstacle = step.map(|step| JobObstacle {
             cause: "the attempt has failed".to_owned(),
+            code: LogCode::TransientError,
             since: Instant::now(),
             step,
         });

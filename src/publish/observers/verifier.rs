@@ -119,7 +119,7 @@ impl Verifier {
             Ok(_thread) => std::future::pending().await,
             Err(failure) => {
                 warn!(LogCode::VerificationFailed, error = %failure, "cannot verify delivery");
-                telemetry.verified(Err(&failure.to_string()));
+                telemetry.verified(Err(&failure));
                 causes.failed(std::time::Instant::now(), &failure);
             }
         }
@@ -199,7 +199,7 @@ impl Verifier {
             }
             Err(failure) => {
                 let text = failure.to_string();
-                self.telemetry.verified(Err(&text));
+                self.telemetry.verified(Err(&failure));
                 self.causes.failed(began, &failure);
                 if state.logged.replace(Err(text.clone())) != Some(Err(text)) {
                     warn!(LogCode::VerificationFailed, error = %failure, "cannot verify delivery");

@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::figures::parse;
-use super::notes::{ProblemNote, Severity};
 use super::tests::{about, seen, working};
-use super::{ConnectorVerdict, Verdict};
+use super::{ConnectorVerdict, ProblemNote, Verdict};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{CodedMessage, LogCode, OngoingError};
 use crate::observability::{
-    self, Direction, Observability, ProcessStatus, SinkStall, Telemetry, Trouble,
+    self, Direction, Observability, ProcessStatus, Severity, SinkStall, Telemetry, Trouble,
 };
 use crate::worker::herder::{KafkaOutage, State};
 
@@ -117,6 +116,10 @@ fn a_problem_from_an_earlier_or_later_release_keeps_its_level_and_remedy() {
     let current = problems(&status).remove(0);
     assert_eq!(current.code, LogCode::TableNotPublished);
     for code in [None, Some(json!("from_a_later_release"))] {
+        status["connectors"][0]["reported_problems"] = match code {
+            None => json!(null),
+            Some(_) => json!([{ "kind": "from_a_later_release" }]),
+        };
         let obstacle = &mut status["connectors"][0]["obstacles"][0];
         obstacle.as_object_mut().unwrap().remove("code");
         if let Some(code) = code {

@@ -1,8 +1,8 @@
 use serde_json::{Value, json};
 
 use super::Verdict;
-use super::notes::Severity;
 use super::tests::{seen, working};
+use crate::observability::Severity;
 use crate::observability::{ConnectorStatus, Direction, LossCauseStatus};
 use crate::worker::herder::State;
 

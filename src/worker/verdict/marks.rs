@@ -2,12 +2,11 @@
 //! verify` of change events.
 
 use super::ObservedConnector;
-use super::notes::ProblemNote;
 use super::words::{many, timestamp};
 use crate::common::log::LogCode;
 use crate::config::table_expression;
 use crate::observability::{
-    ComparisonVerdict, LastComparison, MarkKind, MarkedTable, RepairObstacle,
+    ComparisonVerdict, LastComparison, MarkKind, MarkedTable, Problem, RepairObstacle,
 };
 
 /// The maximum number of differing tables that a status message names. Further tables are only
@@ -26,7 +25,7 @@ const HIDE_AGAIN: &str = "Hide the values again, because a repair would publish 
 
 /// Returns the problems for the tables that may differ from their topics. Tables that cannot be
 /// repaired yet are reported separately, so that the repair command works for the others.
-pub(super) fn notes(seen: &ObservedConnector, marked: &[MarkedTable]) -> Vec<ProblemNote> {
+pub(super) fn notes(seen: &ObservedConnector, marked: &[MarkedTable]) -> Vec<Problem> {
     let mut notes = Vec::new();
     for obstacle in [
         Some(RepairObstacle::LostRule),
@@ -44,7 +43,7 @@ pub(super) fn notes(seen: &ObservedConnector, marked: &[MarkedTable]) -> Vec<Pro
     notes
 }
 
-fn note(marked: &[&MarkedTable], remedy: String) -> Option<ProblemNote> {
+fn note(marked: &[&MarkedTable], remedy: String) -> Option<Problem> {
     let title = match marked {
         [] => return None,
         [only] => format!("The topic of {} may differ from the table", only.table),
@@ -64,12 +63,12 @@ fn note(marked: &[&MarkedTable], remedy: String) -> Option<ProblemNote> {
         causes.push(format!("and {more} more, which /status lists"));
     }
     let note = if marked.iter().all(|it| it.has(MarkKind::OldKeys)) {
-        ProblemNote::new(&title, &remedy, LogCode::KeyChanged)
+        Problem::new(&title, &remedy, LogCode::KeyChanged)
             .explained_in("alerts.md#walposttopicsmaydiffer")
     } else {
-        ProblemNote::new(&title, &remedy, LogCode::RowsChangedWithoutEvents)
+        Problem::new(&title, &remedy, LogCode::RowsChangedWithoutEvents)
     };
-    Some(note.caused_by(Some(&causes.join("; "))))
+    Some(note.caused_by(Some(causes.join("; "))))
 }
 
 /// Returns the advice to run `walpost verify --repair` for the `marked` tables. The command names

@@ -11,22 +11,30 @@ pub(super) mod figures;
 #[cfg(test)]
 mod level_tests;
 pub(super) mod marks;
-pub(crate) mod notes;
+mod note;
+mod notes;
 #[cfg(test)]
 mod recorded_tests;
+mod shared;
+#[cfg(test)]
+mod shared_tests;
 pub(super) mod snapshot;
 #[cfg(test)]
 pub(super) mod tests;
 pub(super) mod words;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::common::log::LogCode;
-use crate::observability::{ConnectorStatus, Direction, StatusLevel, corrective_action};
+use crate::observability::{
+    ConnectorStatus, Direction, Problem, Severity, StatusLevel, corrective_action,
+};
 use crate::worker::cluster::CONFIG_LOSS_REMEDY;
 use crate::worker::herder::{KafkaOutage, Refusal, State, Status};
 pub(crate) use commands::ConfigFiles;
-use notes::{ProblemNote, STALL_SECONDS, Severity, notes};
+pub(crate) use note::ProblemNote;
+use notes::notes;
+use shared::Member;
 use snapshot::InitialSnapshot;
 use words::{duration, many, rate, sentence};
 
@@ -68,36 +76,50 @@ impl ObservedConnector {
 }
 
 /// The overall health of a set of connectors, with their problems and the next step for an
-/// operator.
-#[derive(Debug, Serialize)]
-pub(super) struct Verdict {
-    pub(super) level: Severity,
-    pub(super) headline: String,
+/// operator. `walpost status` reads this type from workers of other releases, so a new member needs
+/// a default.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Verdict {
+    pub(crate) level: Severity,
+    #[serde(default)]
+    pub(crate) headline: String,
     /// The most severe problem and its next step or, without a problem, the lag and the verified
     /// delivery.
-    pub(super) summary: String,
+    #[serde(default)]
+    pub(crate) summary: String,
+    #[serde(default)]
     pub(super) tally: String,
     /// A Kafka outage, or the loss of the config topic. It explains the connectors' other problems.
-    pub(super) kafka: Option<ProblemNote>,
+    kafka: Option<ProblemNote>,
     /// The verdict on each connector, the most severe first.
-    connectors: Vec<ConnectorVerdict>,
+    #[serde(default)]
+    pub(crate) connectors: Vec<ConnectorVerdict>,
+    /// The causes that connectors share, such as an unreachable server.
+    #[serde(default)]
+    shared_causes: Vec<ProblemNote>,
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct ConnectorVerdict {
-    name: String,
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ConnectorVerdict {
+    pub(crate) name: String,
     pub(super) level: Severity,
-    pub(super) state: String,
+    pub(crate) state: String,
     /// A text with the connector's event rate, lag and initial snapshot; empty for a standby, a
     /// reconciliation, or an unavailable status.
-    progress: String,
+    pub(crate) progress: String,
     /// The connector's problems, the most severe first.
     pub(super) problems: Vec<ProblemNote>,
 }
 
 impl ConnectorVerdict {
+    /// Returns the problems to show with the connector: those that no other note covers.
+    pub(crate) fn own_notes(&self) -> impl Iterator<Item = &ProblemNote> {
+        self.problems.iter().filter(|note| !note.is_covered)
+    }
+
     pub(super) fn new(seen: &ObservedConnector) -> Self {
-        let mut problems = notes(seen);
+        let mut problems = Vec::from_iter(notes(seen).into_iter().map(ProblemNote::from));
         for note in problems
             .iter_mut()
             .filter(|it| it.level == Severity::Failed)
@@ -138,15 +160,18 @@ impl Verdict {
     ) -> Self {
         let known = seen.unwrap_or_default();
         let mut connectors: Vec<_> = known.iter().map(ConnectorVerdict::new).collect();
+        let mut kafka = outage.and_then(kafka_outage);
+        let members = connectors.iter_mut().zip(known);
+        let mut members = Vec::from_iter(members.map(|(verdict, seen)| Member { verdict, seen }));
+        let shared_causes = shared::find(&mut members, kafka.as_mut());
         connectors.sort_by(|one, other| (one.level, &one.name).cmp(&(other.level, &other.name)));
-        let kafka = outage.and_then(kafka_outage);
         let (level, headline, summary) = match (&kafka, seen, connectors.first()) {
             // A failed connector does not resume with Kafka.
             (Some(outage), _, worst) if worst.is_none_or(|it| it.level != Severity::Failed) => (
                 // The probe may have begun long after the outage.
                 worst.map_or(outage.level, |it| it.level.min(outage.level)),
                 "Kafka is unreachable".to_owned(),
-                outage_summary(outage.code),
+                outage_summary(outage.cause_code.unwrap_or(LogCode::KafkaUnreachable)),
             ),
             (_, Err(refusal), _) => (
                 Severity::Waiting,
@@ -178,6 +203,46 @@ impl Verdict {
             tally: tally(&connectors, known),
             kafka,
             connectors,
+            shared_causes,
+        }
+    }
+
+    /// Returns the problems to show before the connectors.
+    pub(crate) fn common_notes(&self) -> Vec<&ProblemNote> {
+        let notes = self.kafka.iter().chain(&self.shared_causes);
+        notes.filter(|note| !note.is_covered).collect()
+    }
+
+    /// Whether the summary says nothing that the problems do not.
+    pub(crate) fn is_summary_redundant(&self) -> bool {
+        match (&self.kafka, self.connectors.first()) {
+            (Some(note), _) => note.is_covered,
+            (None, worst) => worst.is_some_and(|it| !it.problems.is_empty()),
+        }
+    }
+
+    /// Whether a connector has a problem that connectors outside this verdict may share.
+    pub(super) fn may_share_a_cause(&self) -> bool {
+        let mut notes = self.connectors.iter().flat_map(|it| &it.problems);
+        self.kafka.is_some() || notes.any(shared::may_be_shared)
+    }
+
+    /// Takes the notes of the connector `name` from the verdict on `all` connectors, so that a
+    /// shared cause names each connector that it affects.
+    pub(super) fn share_causes_with(&mut self, all: Verdict, name: &str) {
+        let mut connectors = all.connectors.into_iter();
+        // The connector may just have been deleted.
+        if let Some(connector) = connectors.find(|it| it.name == name) {
+            self.connectors = vec![connector];
+            self.shared_causes = all.shared_causes;
+            let is_relevant = |note: &ProblemNote| {
+                note.connectors.iter().any(|it| it == name)
+                    || self
+                        .kafka
+                        .as_ref()
+                        .is_some_and(|it| it.cause_code == note.cause_code)
+            };
+            self.shared_causes.retain(is_relevant);
         }
     }
 
@@ -187,12 +252,12 @@ impl Verdict {
         if cause.is_none() {
             return self;
         }
-        let note = ProblemNote::new("Config topic lost", "", LogCode::ConfigLost);
+        let note = Problem::new("Config topic lost", "", LogCode::ConfigLost);
         Self {
             level: self.level.min(Severity::Attention),
             headline: "The worker's configuration is lost".to_owned(),
             summary: sentence(CONFIG_LOSS_REMEDY),
-            kafka: Some(note.caused_by(cause.as_ref())),
+            kafka: Some(note.caused_by(cause).into()),
             ..self
         }
     }
@@ -254,16 +319,12 @@ fn standbys(seen: &[ObservedConnector]) -> Vec<&str> {
 
 fn kafka_outage((outage, code): (KafkaOutage, LogCode)) -> Option<ProblemNote> {
     let seconds = outage.since.elapsed().as_secs_f64();
-    let level = if seconds < STALL_SECONDS {
-        Severity::Waiting
-    } else {
-        Severity::Stalled
-    };
     (seconds >= NOTICEABLE).then(|| {
-        ProblemNote::new("No response", "", code)
-            .at(level)
+        Problem::new("No response", "", code)
+            .at(Severity::of_wait(seconds))
             .since(Some(seconds))
-            .caused_by(outage.cause.as_ref())
+            .caused_by(outage.cause)
+            .into()
     })
 }
 

@@ -1,23 +1,17 @@
-//! Derives the problems of one connector from its status, each with its cause, next step and
-//! runbook.
+//! Completes a connector's list of problems with those that follow from its figures and from its
+//! status in Kafka Connect.
 
-use serde::Serialize;
-
-use super::words::{lasting, many, sentence, some_of};
+use super::words::{lasting, many, some_of};
 use super::{ObservedConnector, marks};
 use crate::common::log::LogCode;
 use crate::common::shell::HOW_TO_RESEND;
 use crate::observability::{
-    Concern, ConcernKind, ConnectorStatus, DeadLetterStatus, LossCauseStatus, MarkingStatus,
-    Obstacle, SnapshotPhase, TableSnapshot,
+    ConnectorStatus, DeadLetterStatus, LossCauseStatus, MarkingStatus, Problem, ProblemKind,
+    Severity, SnapshotPhase, TableSnapshot,
 };
 use crate::offset::Doubt;
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Kind, State};
-
-/// After this many seconds without progress, the status shows a waiting connector as stalled. The
-/// readiness check has the same limit.
-pub(crate) const STALL_SECONDS: f64 = 30.0;
 
 /// The lag in seconds from which events are late, as in the alert `WalpostLate`.
 const LATE: f64 = 60.0;
@@ -34,128 +28,43 @@ const LASTING_GROWTH: u64 = 60;
 const VERIFY: &str = "Run “walpost verify --repair”. This stays until a comparison \
                       ends with “verified”, or until you run “walpost verify --dismiss”.";
 
-/// The severity of a connector's problem. The most severe variant sorts first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
-    Failed,
-    Stalled,
-    /// The connector is neither failed nor stalled, but has a problem that needs an operator.
-    Attention,
-    /// The connector is in a wait that should end by itself, such as an outage of less than
-    /// [`STALL_SECONDS`].
-    Waiting,
-    /// An operator has paused or stopped the connector.
-    Paused,
-    Well,
-}
-
-impl Severity {
-    /// Returns the name that this severity has in `/status` and in the metrics.
-    pub(super) fn label(self) -> &'static str {
-        match self {
-            Severity::Failed => "failed",
-            Severity::Stalled => "stalled",
-            Severity::Attention => "attention",
-            Severity::Waiting => "waiting",
-            Severity::Paused => "paused",
-            Severity::Well => "well",
-        }
-    }
-
-    /// Returns the CSS class with which the web UI shows this severity.
-    pub(crate) fn class(self) -> &'static str {
-        match self {
-            Severity::Failed | Severity::Stalled => "bad",
-            Severity::Attention => "look",
-            Severity::Waiting => "wait",
-            Severity::Paused => "off",
-            Severity::Well => "good",
-        }
-    }
-}
-
-/// A problem of a connector as the status shows it, with its cause, next step and runbook.
-#[derive(Debug, Serialize)]
-pub(crate) struct ProblemNote {
-    pub(crate) level: Severity,
-    pub(crate) title: String,
-    pub(crate) lasting: Option<String>,
-    /// The error or warning behind the problem, as it was logged.
-    pub(crate) cause: Option<String>,
-    #[serde(rename = "next_step")]
-    pub(crate) remedy: String,
-    pub(crate) runbook: String,
-    pub(crate) code: LogCode,
-}
-
-impl ProblemNote {
-    /// A problem that needs attention, with the runbook of its `code`.
-    pub(super) fn new(title: &str, remedy: &str, code: LogCode) -> Self {
-        Self {
-            level: Severity::Attention,
-            title: title.to_owned(),
-            lasting: None,
-            cause: None,
-            remedy: remedy.to_owned(),
-            runbook: code.runbook(),
-            code,
-        }
-    }
-
-    /// Links to another `section` of the manual, for a code whose own section is about other cases.
-    pub(super) fn explained_in(self, section: &str) -> Self {
-        let runbook = format!("docs/{section}");
-        Self { runbook, ..self }
-    }
-
-    pub(super) fn at(self, level: Severity) -> Self {
-        Self { level, ..self }
-    }
-
-    pub(super) fn caused_by(self, cause: Option<&String>) -> Self {
-        let cause = cause.cloned();
-        Self { cause, ..self }
-    }
-
-    pub(super) fn since(self, seconds: Option<f64>) -> Self {
-        let lasting = seconds.map(lasting);
-        Self { lasting, ..self }
-    }
-}
-
 /// Returns all problems of a connector, unsorted. The list is empty only if the connector is
 /// healthy.
-pub(super) fn notes(seen: &ObservedConnector) -> Vec<ProblemNote> {
+pub(super) fn notes(seen: &ObservedConnector) -> Vec<Problem> {
     let paused = paused(seen);
     let figures = match &seen.figures {
         Ok(figures) => figures,
         Err(why) => {
-            let unknown =
-                || ProblemNote::new("Status unavailable", why, LogCode::StatusUnavailable);
+            let unknown = || Problem::new("Status unavailable", why, LogCode::StatusUnavailable);
             let known = failure(seen).or(paused).or_else(|| starting_task(seen));
             return vec![known.unwrap_or_else(unknown)];
         }
     };
-    let obstacles = figures.obstacles.iter();
-    let mut notes: Vec<_> = obstacles.map(|one| obstacle(figures, one)).collect();
-    if notes.is_empty() {
-        notes.extend(failure(seen).or_else(|| not_ready(figures)));
+    let reported = figures.problems();
+    let reported_if = |is_wanted: fn(&Problem) -> bool| {
+        let problems = reported.iter().filter(move |it| is_wanted(it));
+        problems.cloned()
+    };
+    // Among problems of one level, this order decides which one the summary names.
+    let mut notes = Vec::from_iter(reported_if(|it| it.is_obstacle));
+    let has_obstacle = !notes.is_empty();
+    if !has_obstacle {
+        notes.extend(failure(seen).or_else(|| not_ready(figures, &reported)));
     }
     notes.extend(losses(figures));
-    notes.extend(figures.concerns.iter().map(concern));
+    notes.extend(reported_if(|it| matches!(it.kind, ProblemKind::Concern(_))));
     notes.extend(pending_dead_letters(&figures.dead_letters));
-    notes.extend(read_model_at_risk(figures));
+    notes.extend(reported_if(|it| it.kind == ProblemKind::ReadModel));
     notes.extend(verification(figures));
     notes.extend(unreadable_topics(figures));
-    let is_shown = |it: &&LossCauseStatus| it.is_current && !figures.obstacles.is_empty();
+    let is_shown = |it: &&LossCauseStatus| it.is_current && has_obstacle;
     let causes = figures.source.loss_causes.iter().filter(|it| !is_shown(it));
     notes.extend(causes.map(|cause| loss_cause(cause, figures)));
     notes.extend(figures.source.marking.as_ref().and_then(marking));
     let changes = &figures.change_events;
     notes.extend(changes.incremental_snapshots.iter().filter_map(snapshot));
     notes.extend(marks::notes(seen, &changes.marks.marked_tables));
-    notes.extend(delays(figures));
+    notes.extend(delays(figures, &reported));
     notes.extend(paused);
     if notes.is_empty() {
         notes.extend(starting_task(seen));
@@ -165,82 +74,15 @@ pub(super) fn notes(seen: &ObservedConnector) -> Vec<ProblemNote> {
 
 /// Returns a problem while the task is not `RUNNING` yet, because the connector's statistics may
 /// still be those of its previous run.
-fn starting_task(seen: &ObservedConnector) -> Option<ProblemNote> {
+fn starting_task(seen: &ObservedConnector) -> Option<Problem> {
     let mut tasks = seen.status.tasks.iter();
     let is_starting = seen.status.connector.state == State::Running
         && tasks.any(|task| task.standing.state == State::Unassigned);
-    let note = ProblemNote::new("Starting", "Wait a moment.", LogCode::ConnectorStarting);
+    let note = Problem::new("Starting", "Wait a moment.", LogCode::ConnectorStarting);
     is_starting.then(|| note.at(Severity::Waiting))
 }
 
-fn concern(concern: &Concern) -> ProblemNote {
-    let (title, remedy) = match concern.kind {
-        ConcernKind::ExposedColumn => (
-            "A hidden column's values are being published",
-            "Apply the remedy that the warning names. Records that were published keep the values.",
-        ),
-        ConcernKind::GuardedColumn | ConcernKind::GuardedTable => (
-            "A rule does not hide its column, so the table's next change stops the connector",
-            "Extend the rule, or name the column in column.rule.mismatch.accept.list, and restart the connector.",
-        ),
-        ConcernKind::WithheldTable => (
-            "A table is not published, because hidden values would be exposed",
-            "Hide the values again, or leave the table out. To publish them, add the table to the \
-             publication, and request a snapshot with its exact name.",
-        ),
-        ConcernKind::WithheldSnapshot => (
-            "Hidden values are being published, and their table gets no snapshot",
-            "Hide the values again, or leave the table out. To publish all rows, request a snapshot with its exact name.",
-        ),
-        ConcernKind::LargeOffset => (
-            "The connector is close to its limit on tables",
-            "Raise the limit and restart the connector, or divide the tables among connectors.",
-        ),
-        ConcernKind::UnsentPartition => (
-            "Changes of an attached partition may be missing",
-            "Restart the connector once it has caught up. Rows that are deleted until then stay in Kafka.",
-        ),
-        ConcernKind::RejectedWrites => (
-            "Postgres rejects the updates and deletes of a published table",
-            "Give the table a replica identity, as the warning describes. This then clears within 10 s.",
-        ),
-        ConcernKind::BlockedSession => (
-            "Another database session is blocked",
-            "Cancel that session's statement and repeat it after the read, or stop the connector meanwhile.",
-        ),
-        ConcernKind::AwaitedTable => (
-            "Waiting for a table",
-            "Run the application's migrations, or fix the reported problem. The connector then starts by \
-             itself.",
-        ),
-        ConcernKind::DeletedBeforePublication => (
-            "Events may be missing",
-            "If the application has deleted events before their table was published, write them again. \
-             Then clear this with “walpost verify --dismiss”.",
-        ),
-        ConcernKind::LostOffset => (
-            "The connector's offset was lost",
-            "If Kafka has lost records too, start once with snapshot.mode=always to publish the remaining \
-             rows again. Otherwise clear this with “walpost verify --dismiss”.",
-        ),
-        ConcernKind::UnintendedTombstone => (
-            "An event was published as a tombstone",
-            "Correct the template or the application, and publish such events again. A restart of the \
-             connector clears this.",
-        ),
-        ConcernKind::UnknownTable => (
-            "Changes of an unknown table were skipped",
-            "If it was a partition, its changes are missing. A restart of the connector clears this.",
-        ),
-    };
-    let note = ProblemNote::new(title, remedy, concern.kind.code()).caused_by(Some(&concern.cause));
-    if concern.kind == ConcernKind::RejectedWrites {
-        return note.explained_in("change-events-tables.md#replica-identity");
-    }
-    note
-}
-
-fn snapshot(snapshot: &TableSnapshot) -> Option<ProblemNote> {
+fn snapshot(snapshot: &TableSnapshot) -> Option<Problem> {
     let (state, code, remedy, level) = match (snapshot.state, snapshot.waiting_seconds) {
         (SnapshotPhase::Failed, _) => (
             "has failed",
@@ -253,23 +95,21 @@ fn snapshot(snapshot: &TableSnapshot) -> Option<ProblemNote> {
             LogCode::IncrementalSnapshotWaiting,
             "If the cause lasts, fix it. The snapshot then continues, after any others ahead of it. Changes are \
              published meanwhile.",
-            if seconds < STALL_SECONDS {
-                Severity::Waiting
-            } else {
-                Severity::Attention
-            },
+            // Changes are still published, so the connector is not stalled.
+            Severity::of_wait(seconds).max(Severity::Attention),
         ),
         _ => return None,
     };
     let title = format!("The snapshot of {} {state}", snapshot.table);
-    let note = ProblemNote::new(&title, remedy, code).at(level);
+    let note = Problem::new(&title, remedy, code).at(level);
     Some(
         note.since(snapshot.waiting_seconds)
-            .caused_by(snapshot.cause.as_ref()),
+            .caused_by(snapshot.cause.as_ref())
+            .with_cause_code(snapshot.cause_code),
     )
 }
 
-fn paused(seen: &ObservedConnector) -> Option<ProblemNote> {
+fn paused(seen: &ObservedConnector) -> Option<Problem> {
     let title = match seen.status.connector.state {
         State::Paused => "Paused",
         State::Stopped => "Stopped",
@@ -278,17 +118,16 @@ fn paused(seen: &ObservedConnector) -> Option<ProblemNote> {
     let note = match seen.status.kind {
         Kind::Source => {
             let remedy = "Resume the connector. Until then, its slot retains WAL.";
-            ProblemNote::new(title, remedy, LogCode::ConnectorPaused)
-                .explained_in("wal-retention.md")
+            Problem::new(title, remedy, LogCode::ConnectorPaused).explained_in("wal-retention.md")
         }
-        _ => ProblemNote::new(title, "Resume the connector.", LogCode::ConnectorPaused),
+        _ => Problem::new(title, "Resume the connector.", LogCode::ConnectorPaused),
     };
     Some(note.at(Severity::Paused))
 }
 
 /// Returns the problem for an error trace in the connector's Kafka Connect status, such as an
 /// invalid configuration or a failure on another worker.
-fn failure(seen: &ObservedConnector) -> Option<ProblemNote> {
+fn failure(seen: &ObservedConnector) -> Option<Problem> {
     let tasks = seen.status.tasks.iter().map(|task| &task.standing);
     let mut standings = tasks.chain([&seen.status.connector]);
     let standing = standings.find(|one| one.trace.is_some())?;
@@ -296,60 +135,46 @@ fn failure(seen: &ObservedConnector) -> Option<ProblemNote> {
         State::Failed => {
             let remedy = "Fix the reported problem, then restart the connector.";
             let code = seen.failure_code.unwrap_or(LogCode::CauseUnknown);
-            ProblemNote::new("Stopped by an error", remedy, code).at(Severity::Failed)
+            Problem::new("Stopped by an error", remedy, code).at(Severity::Failed)
         }
         _ => {
             let remedy = "Run the connector in Kafka Connect, or delete it.";
-            ProblemNote::new("Not run by walpost", remedy, LogCode::ConnectorUnsupported)
+            Problem::new("Not run by walpost", remedy, LogCode::ConnectorUnsupported)
                 .at(Severity::Paused)
         }
     };
     Some(note.caused_by(standing.trace.as_ref()))
 }
 
-/// Returns a problem for a connector that fails the readiness check but reports no specific cause
-/// under `obstacles` in `/status`, so that it is never shown as healthy.
-fn not_ready(figures: &ConnectorStatus) -> Option<ProblemNote> {
-    let is_wait = |it: &Concern| it.kind == ConcernKind::AwaitedTable;
+/// Sums up the `reported` problems of a connector that fails the readiness check without an
+/// obstacle, so that it is never shown as healthy.
+fn not_ready(figures: &ConnectorStatus, reported: &[Problem]) -> Option<Problem> {
+    let problems = Vec::from_iter(reported.iter().filter(|it| it.is_readiness_only()));
+    let cause_code = problems.first()?.code;
     let note = match figures.state.as_str() {
-        // The wait has a note of its own.
-        "starting" if figures.concerns.iter().any(is_wait) => return None,
         // Without an obstacle, it has finished or was told to stop.
         "stopped" => return None,
-        "starting" => ProblemNote::new("Starting", "Wait a moment.", LogCode::ConnectorStarting)
+        "starting" => Problem::new("Starting", "Wait a moment.", LogCode::ConnectorStarting)
             .at(Severity::Waiting),
-        "stopping" => ProblemNote::new("Stopping", "Wait a moment.", LogCode::ConnectorStopping)
+        "stopping" => Problem::new("Stopping", "Wait a moment.", LogCode::ConnectorStopping)
             .at(Severity::Waiting),
-        _ => ProblemNote::new(
+        _ => Problem::new(
             "Not ready",
             "Fix the reported problem; the connector keeps running.",
             LogCode::ConnectorNotReady,
         ),
     };
-    (!figures.reasons.is_empty()).then(|| note.caused_by(Some(&figures.reasons.join("; "))))
-}
-
-fn obstacle(figures: &ConnectorStatus, obstacle: &Obstacle) -> ProblemNote {
-    let level = match (figures.state.as_str(), obstacle.seconds) {
-        ("stopped", _) => Severity::Failed,
-        _ if !obstacle.blocks_delivery() => Severity::Attention,
-        (_, Some(seconds)) if seconds < STALL_SECONDS => Severity::Waiting,
-        _ => Severity::Stalled,
-    };
-    let title = sentence(&obstacle.what);
-    let note = ProblemNote::new(
-        title.trim_end_matches('.'),
-        &sentence(&obstacle.remedy),
-        obstacle.code.unwrap_or(LogCode::CauseUnknown),
-    );
-    note.at(level)
-        .since(obstacle.seconds)
-        .caused_by(obstacle.cause.as_ref())
+    let reasons = problems.iter().flat_map(|it| it.readiness_reasons.clone());
+    let reasons = Vec::from_iter(reasons);
+    let note = note
+        .caused_by(Some(reasons.join("; ")))
+        .with_cause_code(Some(cause_code));
+    Some(note.failing_readiness(reasons))
 }
 
 /// Returns the problems for skipped events, and for dead-letter records that Kafka has deleted.
 /// Neither is retried, so the problems stay until an operator clears them.
-fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
+fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
     const CAVEAT: &str = "A resent event can overwrite the newer state of its key.";
     let skipped = figures.skipped_events;
     let lost = figures.dead_letters.lost;
@@ -359,14 +184,14 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
         } else {
             format!("Resend the events if needed ({HOW_TO_RESEND}); a restart of the connector clears this. {CAVEAT}")
         };
-        ProblemNote::new(
+        Problem::new(
             &format!("{} skipped", many(skipped, "event")),
             &format!("The log has the cause. {remedy}"),
             LogCode::EventDropped,
         )
     });
     let lost = (lost > 0).then(|| {
-        ProblemNote::new(
+        Problem::new(
             &format!("{} deleted by Kafka", many(lost, "pending dead letter")),
             &format!("Resend their events ({HOW_TO_RESEND}); a restart of the connector clears this. {CAVEAT}"),
             LogCode::DeadLettersLost,
@@ -375,7 +200,7 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
     skipped.into_iter().chain(lost)
 }
 
-fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<ProblemNote> {
+fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<Problem> {
     const UNCOUNTED: LogCode = LogCode::DeadLettersUncounted;
     // Without a count, the connector still knows its blocking records.
     // The same holds for a topic that was deleted before the first count.
@@ -385,14 +210,16 @@ fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<ProblemNote> {
     let pending = counted.or(letters.blocking_letters).unwrap_or(0);
     if pending == 0 && letters.counting {
         return Some(
-            ProblemNote::new("Counting dead letters", "Wait a moment.", UNCOUNTED)
-                .at(Severity::Waiting),
+            Problem::new("Counting dead letters", "Wait a moment.", UNCOUNTED)
+                .at(Severity::Waiting)
+                .with_cause_code(Some(LogCode::KafkaAwaited)),
         );
     } else if pending == 0 {
         let cause = letters.pending_error.as_ref()?;
         let remedy =
             "Records may be pending. “walpost dlq list” needs the same access to the topic.";
-        let note = ProblemNote::new("Dead letters cannot be counted", remedy, UNCOUNTED);
+        let note = Problem::new("Dead letters cannot be counted", remedy, UNCOUNTED);
+        let note = note.with_cause_code(letters.pending_error_code);
         return Some(note.caused_by(Some(cause)));
     }
     let mut title = format!("{} pending", many(pending, "dead letter"));
@@ -403,38 +230,25 @@ fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<ProblemNote> {
     if letters.replay_may_reorder {
         remedy += &format!(" The sink blocks no key, so {REPLAY_CAVEAT}.");
     }
-    Some(ProblemNote::new(
-        &title,
-        &remedy,
-        LogCode::EventDeadLettered,
-    ))
+    Some(Problem::new(&title, &remedy, LogCode::EventDeadLettered))
 }
 
-fn read_model_at_risk(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
-    let remedy = "Apply the remedy that the warning names, and check the rows written so far. A restart \
-                  of the connector clears a warning about earlier records.";
-    let mut codes = figures.sink.warning_codes.iter().copied();
-    figures.sink.warnings.iter().map(move |warning| {
-        let code = codes.next().unwrap_or(LogCode::CauseUnknown);
-        ProblemNote::new("The read model may be wrong", remedy, code).caused_by(Some(warning))
-    })
-}
-
-fn marking(marking: &MarkingStatus) -> Option<ProblemNote> {
+fn marking(marking: &MarkingStatus) -> Option<Problem> {
     (marking.error.is_some() || marking.lag_seconds > LATE).then(|| {
-        ProblemNote::new(
+        Problem::new(
             "Delivered rows are not marked as sent",
             "Delivery continues. “walpost check” tests the statement; also look for row locks.",
             LogCode::MarkingIncomplete,
         )
         .caused_by(marking.error.as_ref())
+        .with_cause_code(marking.error_code)
     })
 }
 
-fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> {
+fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
     let missing = figures.source.missing().map(|(events, ids)| {
         let named = (!ids.is_empty()).then(|| format!("no record has the id {}", some_of(ids, events)));
-        ProblemNote::new(
+        Problem::new(
             &format!("{} missing from Kafka", many(events, "event")),
             "Publish them with Repair on the connector's page, or with “walpost verify --all --repair”. \
              A repair leaves out an event that could overwrite a newer one on a compacted topic.",
@@ -442,23 +256,21 @@ fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = ProblemNote> 
         )
         .caused_by(named.as_ref())
     });
-    let error = figures
-        .source
-        .verification
-        .as_ref()
-        .and_then(|it| it.error.as_ref());
+    let verification = figures.source.verification.as_ref();
+    let error = verification.and_then(|it| it.error.as_ref());
     let failing = error.map(|error| {
-        ProblemNote::new(
+        Problem::new(
             "Delivery cannot be verified",
             "A loss would go unnoticed. “walpost check” tests what verification needs.",
             LogCode::VerificationFailed,
         )
         .caused_by(Some(error))
+        .with_cause_code(verification.and_then(|it| it.error_code))
     });
     missing.into_iter().chain(failing)
 }
 
-fn unreadable_topics(figures: &ConnectorStatus) -> Option<ProblemNote> {
+fn unreadable_topics(figures: &ConnectorStatus) -> Option<Problem> {
     let topics = &figures.source.verification.as_ref()?.unreadable_topics;
     (!topics.is_empty()).then(|| {
         let remedy = format!(
@@ -466,11 +278,11 @@ fn unreadable_topics(figures: &ConnectorStatus) -> Option<ProblemNote> {
              background verification clears this.",
             topics.join(", ")
         );
-        ProblemNote::new("Verification lacks the Read ACL", &remedy, LogCode::KafkaAclMissing)
+        Problem::new("Verification lacks the Read ACL", &remedy, LogCode::KafkaAclMissing)
     })
 }
 
-fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote {
+fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> Problem {
     const COMPARES: &str = "The connector compares the outbox with Kafka, and then clears this or \
                             reports the missing events.";
     if cause.existing_rows {
@@ -480,13 +292,13 @@ fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote
             Doubt::SNAPSHOT
         );
         let code = LogCode::ExistingRowsUnverified;
-        return ProblemNote::new("Kafka may lack existing rows", &remedy, code)
+        return Problem::new("Kafka may lack existing rows", &remedy, code)
             .caused_by(Some(&cause.cause))
             .since(Some(cause.seconds));
     }
     if figures.has_change_events() {
         let title = "Topics may differ from their tables";
-        let note = ProblemNote::new(title, VERIFY, LogCode::TopicsMayDiffer);
+        let note = Problem::new(title, VERIFY, LogCode::TopicsMayDiffer);
         return note
             .caused_by(Some(&cause.cause))
             .since(Some(cause.seconds));
@@ -501,7 +313,7 @@ fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote
             why.unwrap_or("the rows cannot be compared")
         ),
     };
-    ProblemNote::new(
+    Problem::new(
         "Events may be missing",
         &remedy,
         LogCode::EventsMayBeMissing,
@@ -512,21 +324,21 @@ fn loss_cause(cause: &LossCauseStatus, figures: &ConnectorStatus) -> ProblemNote
 
 /// Returns the problems that do not stop a connector: high lag, a slot near its WAL limit, events
 /// that wait for an earlier version, and differences that a reconciliation has found.
-fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
+fn delays(figures: &ConnectorStatus, reported: &[Problem]) -> Vec<Problem> {
     let mut notes = Vec::new();
     let late = figures
         .source
         .delivered_lag()
         .seconds
         .filter(|lag| *lag > LATE);
-    let is_blocked = figures.obstacles.iter().any(Obstacle::blocks_delivery);
+    let is_blocked = reported.iter().any(Problem::blocks_delivery);
     if late.is_some() && !is_blocked && figures.state != "paused" {
         let remedy = if figures.events_per_second > 0.0 {
             "Events are flowing. If the lag does not shrink, find the bottleneck."
         } else {
             "No events are reaching Kafka. A large transaction may be in progress."
         };
-        notes.push(ProblemNote::new("Events are late", remedy, LogCode::EventsLate).since(late));
+        notes.push(Problem::new("Events are late", remedy, LogCode::EventsLate).since(late));
     }
     if let Some(slot) = &figures.source.slot {
         let left = slot.seconds_to_limit.map(|left| left as f64);
@@ -539,7 +351,7 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
         let is_unreserved = slot.wal_status.as_deref() == Some("unreserved");
         if near.is_some() || is_unreserved {
             let left = near.map_or(String::new(), |left| format!(" in {}", lasting(left)));
-            notes.push(ProblemNote::new(
+            notes.push(Problem::new(
                 &format!("The slot will reach its WAL retention limit{left}"),
                 "Postgres then invalidates the slot and events are lost. Restore delivery, or \
                  raise max_slot_wal_keep_size.",
@@ -554,7 +366,7 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
     let oldest = figures.sink.oldest_waiting_seconds.map(|age| age as f64);
     let oldest = oldest.filter(|age| *age > LATE);
     if let (Some(_), Some(events)) = (oldest, figures.sink.waiting_events) {
-        let note = ProblemNote::new(
+        let note = Problem::new(
             &format!("Waiting for an earlier version: {}", many(events, "event")),
             &format!(
                 "The earlier event was lost or dead-lettered. Replay or resend it ({HOW_TO_RESEND})."
@@ -564,7 +376,7 @@ fn delays(figures: &ConnectorStatus) -> Vec<ProblemNote> {
         notes.push(note.since(oldest));
     }
     if let differences @ 1.. = figures.differences() {
-        notes.push(ProblemNote::new(
+        notes.push(Problem::new(
             &format!("Reconciliation found {}", many(differences, "difference")),
             "“walpost reconcile” lists the keys, and repairs them with --repair.",
             LogCode::ReconcileFoundDifferences,

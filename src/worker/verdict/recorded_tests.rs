@@ -33,6 +33,12 @@ fn verdict(status: ConnectorStatus) -> Value {
 }
 
 fn record(name: &str, status: ConnectorStatus) -> Value {
+    // Another worker derives the same verdict, also from the members that earlier releases send.
+    let mut sent = json!(status);
+    let read = |sent: &Value| verdict(serde_json::from_value(sent.clone()).unwrap());
+    assert_eq!(read(&sent), verdict(status.clone()), "{name}");
+    sent.as_object_mut().unwrap().remove("reported_problems");
+    assert_eq!(read(&sent), verdict(status.clone()), "{name}, as released");
     let members = "ready reasons obstacles concerns stalls warnings warning_codes";
     json!({ "case": name, "status": pick(&json!(status), members), "verdict": verdict(status) })
 }
@@ -111,12 +117,3 @@ fn each_problem_keeps_its_readiness_verdict_and_members() {
     }
     assert_eq!(records.len(), recorded.lines().count());
 }
-
-// TEMP-BEGIN
-#[test]
-fn temp_all_pairs() {
-    let cases = crate::observability::all_pairs().into_iter();
-    let records = Vec::from_iter(cases.map(|(name, status)| record(&name, status).to_string()));
-    std::fs::write(std::env::var("PAIRS").unwrap(), records.join("\n")).unwrap();
-}
-// TEMP-END

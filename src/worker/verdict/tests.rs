@@ -1,9 +1,8 @@
 use super::figures::{own, parse};
-use super::notes::Severity;
 use super::{ConnectorVerdict, ObservedConnector, Verdict};
 use crate::common::log::LogCode;
 use crate::observability::{
-    About, Backlog, ConnectorStatus, Direction, Observability, Obstacle, ProcessStatus,
+    About, Backlog, ConnectorStatus, Direction, Observability, Obstacle, ProcessStatus, Severity,
     State as Doing, Trouble,
 };
 use crate::worker::herder::{InstanceStatus, KafkaOutage, Kind, State, Status};
@@ -102,7 +101,8 @@ fn each_kind_of_connector_has_its_released_members_in_order() {
         let expected = format!(
             "name direction database role state state_seconds ready reasons obstacles \
              events_per_second last_delivered_seconds_ago {specific} offsets topics errors retries \
-             reconnects dropped replaced dead_letters skipped_events last_error recent history"
+             reconnects dropped replaced dead_letters skipped_events last_error recent history \
+             reported_problems"
         );
         assert_eq!(members.join(" "), expected);
     }

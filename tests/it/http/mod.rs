@@ -9,5 +9,6 @@ mod peers;
 mod probes;
 pub(crate) mod rest;
 mod search;
+mod shared_cause;
 mod transcript;
 pub(crate) mod verdict;

@@ -1,6 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::offset::SnapshotMembers;
 use crate::publish::incremental::waits::{FailedStep, JobObstacle};
@@ -116,6 +117,7 @@ fn a_wait_is_timed_behind_a_running_snapshot() {
     let mut queue = load_of(2);
     queue.work.jobs.front_mut().unwrap().obstacle = Some(JobObstacle {
         cause: "the topic does not exist".to_owned(),
+        code: LogCode::TransientError,
         since: tokio::time::Instant::now(),
         step: FailedStep::Publish,
     });

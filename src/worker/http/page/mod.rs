@@ -18,7 +18,7 @@ use std::time::SystemTime;
 
 use askama::Template;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
@@ -29,7 +29,7 @@ use super::gather::{see, statuses};
 use super::peers::Peers;
 use super::{error, not_found};
 use crate::worker::herder::{Herder, Refusal, Status};
-use crate::worker::verdict::{ObservedConnector, Verdict, notes, words};
+use crate::worker::verdict::{ObservedConnector, Verdict, words};
 use view::Row;
 
 /// The web UI's content security policy, which forbids other origins, inline scripts and styles,
@@ -199,19 +199,14 @@ impl Fleet {
     ) -> Self {
         let login = headers.get(header::AUTHORIZATION).cloned();
         let (verdict, seen) = match statuses {
-            Ok(statuses) => {
-                let (seen, outage) =
-                    tokio::join!(see(herder, statuses, &peers, login), herder.kafka_away());
-                let outage = outage.map(|it| herder.with_code(it));
-                (
-                    Verdict::new(Ok(&seen), outage).with_config_loss(herder.config_loss()),
-                    seen,
-                )
-            }
+            Ok(statuses) => judge(herder, statuses, &peers, login).await,
             Err(refusal) => (Verdict::new(Err(&refusal), None), Vec::new()),
         };
-        let mut rows: Vec<_> = seen.iter().map(Row::new).collect();
-        rows.sort_by(|one, other| (one.level, &one.name).cmp(&(other.level, &other.name)));
+        let rows = verdict.connectors.iter().filter_map(|connector| {
+            let seen = seen.iter().find(|it| it.status.name == connector.name)?;
+            Some(Row::new(seen, connector))
+        });
+        let rows = rows.collect();
         let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         Self {
             root,
@@ -228,4 +223,29 @@ impl Fleet {
             },
         }
     }
+}
+
+/// Returns the verdict on the connectors with the statuses `shown`, and what it was derived from.
+async fn judge(
+    herder: &Herder,
+    shown: Vec<Status>,
+    peers: &Peers,
+    login: Option<HeaderValue>,
+) -> (Verdict, Vec<ObservedConnector>) {
+    let (seen, outage) = tokio::join!(
+        see(herder, shown, peers, login.clone()),
+        herder.kafka_away()
+    );
+    let outage = outage.map(|it| herder.with_code(it));
+    let mut verdict = Verdict::new(Ok(&seen), outage.clone());
+    // The page of one connector asks the workers of the others only during an outage.
+    if let [only] = &seen[..]
+        && verdict.may_share_a_cause()
+        && let Ok(all) = statuses(herder)
+        && all.len() > 1
+    {
+        let all = see(herder, all, peers, login).await;
+        verdict.share_causes_with(Verdict::new(Ok(&all), outage), &only.status.name);
+    }
+    (verdict.with_config_loss(herder.config_loss()), seen)
 }

@@ -2,13 +2,12 @@
 
 use super::actions::{Action, actions};
 use super::chart::Chart;
-use super::notes::{ProblemNote, Severity};
 use super::words::{bytes, count, duration, lasting, many, rate, timestamp};
-use crate::observability::{ConnectorStatus, Direction, Recoveries, VerificationStatus};
+use crate::observability::{ConnectorStatus, Direction, Recoveries, Severity, VerificationStatus};
 use crate::worker::herder::Kind;
 use crate::worker::http::connect::encoded;
 use crate::worker::verdict::snapshot::InitialSnapshot;
-use crate::worker::verdict::{ConnectorVerdict, ObservedConnector};
+use crate::worker::verdict::{ConnectorVerdict, ObservedConnector, ProblemNote};
 
 /// The web UI predicts when a slot reaches its WAL limit only if that is less than this many
 /// seconds away.
@@ -41,15 +40,14 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn new(seen: &ObservedConnector) -> Self {
-        let verdict = ConnectorVerdict::new(seen);
+    pub(super) fn new(seen: &ObservedConnector, verdict: &ConnectorVerdict) -> Self {
         Self {
             level: verdict.level,
             id: format!("connector-{}", encoded(&seen.status.name)),
             name: seen.status.name.clone(),
-            state: verdict.state,
+            state: verdict.state.clone(),
             about: about(seen),
-            notes: verdict.problems,
+            notes: verdict.own_notes().cloned().collect(),
             figures: seen.figures.as_ref().map(figures).unwrap_or_default(),
             chart: seen.figures.as_ref().ok().map(Chart::lag),
             actions: actions(seen),
