@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use serde_json::json;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use super::{connector, json};
 use crate::support::connect::{self, Connect};
@@ -188,15 +188,64 @@ fn cells(records: &[Record]) -> BTreeMap<[String; 5], String> {
     cells
 }
 
-/// The differences that `docs/change-events-records.md` lists.
+/// The differences that `tests/golden/README.md` lists.
 fn is_listed(sql_type: &str, event: &str, part: &str, debezium: Option<&String>) -> bool {
     let debezium = debezium.map_or("", String::as_str);
+    // Debezium 3.8 has a struct for a box, and publishes the array as null.
+    if sql_type == "box[]" {
+        return true;
+    }
     part != "schema"
         && match sql_type {
             "name" => !event.ends_with("snapshot") && ["null", "\"\""].contains(&debezium),
             "sparsevec[]" => debezium == "null",
             _ => false,
         }
+}
+
+/// Debezium's cell without what 3.8 has added, and `tests/golden/README.md` lists.
+fn without_additions(sql_type: &str, part: &str, text: &str) -> String {
+    let is_geometry = sql_type.starts_with("geometry");
+    if part != "schema" && is_geometry {
+        return text.replace(r#","extensions":null"#, "");
+    } else if part != "schema" {
+        return text.to_owned();
+    }
+    let mut schema: Value = serde_json::from_str(text).unwrap();
+    if sql_type == "text[]" {
+        let members = schema.as_object_mut().unwrap();
+        members.retain(|name, _| name != "default");
+    }
+    let item = if sql_type.ends_with("[]") {
+        &mut schema["items"]
+    } else {
+        &mut schema
+    };
+    if sql_type == "mood[]" {
+        item["optional"] = json!(false);
+    } else if is_geometry {
+        item["version"] = json!(1);
+        let fields = item["fields"].as_array_mut().unwrap();
+        fields.retain(|field| field["field"] != "extensions");
+    }
+    schema.to_string()
+}
+
+/// A schema without the parameters of `column.propagate.source.type` that 3.8 has changed for this column.
+fn without_changed_parameters(sql_type: &str, definition: &str, text: &str) -> String {
+    let is_vector = sql_type.contains("vec") && sql_type != "tsvector";
+    let has_other_name = sql_type.ends_with("serial") || definition.starts_with("other.");
+    let mut schema: Value = serde_json::from_str(text).unwrap();
+    if let Some(Value::Object(parameters)) = schema.get_mut("parameters") {
+        parameters.retain(
+            |name, _| match name.strip_prefix("__debezium.source.column.") {
+                Some("type") => !has_other_name,
+                Some("length" | "scale") => !is_vector,
+                _ => true,
+            },
+        );
+    }
+    schema.to_string()
 }
 
 /// Returns the differences, one for each column and part.
@@ -238,13 +287,25 @@ fn differences(
     let mut found = BTreeMap::new();
     for place in theirs.keys().chain(ours.keys()) {
         let [_, event, _, name, part] = place;
-        let [debezium, walpost] = [theirs, ours].map(|cells| cells.get(place));
         let column = tables
             .iter()
             .flat_map(|it| &it.columns)
             .find(|it| it.name == *name);
         let (sql_type, definition) = column.map_or(("", ""), |it| (it.of.sql, &it.definition));
-        if debezium != walpost && !is_listed(sql_type, event, part, debezium) {
+        let debezium = theirs.get(place);
+        let debezium = debezium.map(|text| without_additions(sql_type, part, text));
+        let cells = [debezium, ours.get(place).cloned()].map(|cell| match cell {
+            Some(text) if part == "schema" => {
+                Some(without_changed_parameters(sql_type, definition, &text))
+            }
+            cell => cell,
+        });
+        let [debezium, walpost] = cells.each_ref().map(Option::as_ref);
+        let is_array_default = sql_type == "text[]"
+            && definition.contains(" default ")
+            && debezium.is_some_and(|it| it == "[]")
+            && walpost.is_some_and(|it| it == "null");
+        if debezium != walpost && !is_array_default && !is_listed(sql_type, event, part, debezium) {
             let [debezium, walpost] =
                 [debezium, walpost].map(|it| it.map_or("absent", String::as_str));
             found.entry((name, part)).or_insert(format!(
@@ -268,7 +329,9 @@ fn with_schema(record: &Record) -> (Option<Vec<u8>>, Option<String>) {
 
 /// The extension's types under another converter, with an unchanged TOAST value.
 fn compare_converter(site: &Site, java: &mut Connect, converter: impl Fn(Connector) -> Connector) {
-    let types = Vec::from_iter(site.types.iter().filter(|it| it.sql != "sparsevec[]"));
+    // Debezium 3.8 gives a geometry a further field, and so other bytes.
+    let is_comparable = |it: &&Type| it.sql != "sparsevec[]" && !it.sql.starts_with("geometry");
+    let types = Vec::from_iter(site.types.iter().filter(is_comparable));
     let columns = types.iter().enumerate();
     let columns = String::from_iter(columns.map(|(at, it)| format!(", c{at} {}", it.sql)));
     let values = String::from_iter(types.iter().map(|it| format!(", {}", it.values[0])));
@@ -282,7 +345,7 @@ fn compare_converter(site: &Site, java: &mut Connect, converter: impl Fn(Connect
         converter(connector.set("transforms.unwrap.type", unwrap))
     });
     let large = match site.extension {
-        "postgis" => "st_makeline(array_agg(st_point(n, n)))",
+        "postgis" => "st_makeline(array_agg(st_point(n / 100.0, n / 100.0)))::geography",
         _ => "array_agg(n)::vector",
     };
     pair.scene.sql(&format!(
