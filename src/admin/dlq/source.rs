@@ -4,7 +4,7 @@ use tokio::sync::mpsc;
 
 use super::{Entry, Selection};
 use crate::common::error::Failure;
-use crate::common::log::progress;
+use crate::common::log::note;
 use crate::common::record::wall_clock_ms;
 use crate::config::internal::SourceConnector;
 use crate::config::{DeadLetters, Worker};
@@ -61,7 +61,7 @@ impl Auditor {
         }
         produce::flush(&mut self.producer).await?;
         for audit in audits.iter().filter(|audit| audit.action.settles()) {
-            progress!(
+            note!(
                 event = audit.event_id,
                 table = audit.table,
                 lsn = audit.lsn,

@@ -97,21 +97,9 @@ fn commands_against_servers_print_json_and_show_progress_only_on_a_terminal() {
     scene.wait_confirmed(position);
     walpost.stop();
 
-    let piped = run_files(&["dlq", "discard", "--key", "-1"], &worker, &[&connector]).expect(0);
-    assert_eq!(
-        (&*piped.stdout, &*piped.stderr),
-        ("discarded 1 dead letter\n", "")
-    );
-    let files = write_files(&worker, &[&connector]);
-    let mut words = vec!["dlq", "discard", "--key", "b"];
-    words.extend(files.iter().map(String::as_str));
-    let mut terminal = Terminal::start(&cleanup::folder("terminal"), &words);
-    assert!(terminal.wait().success());
-    wait::until("the result is shown", wait::SOON, || {
-        terminal.screen().contains("discarded 1 dead letter")
-    });
-    let screen = terminal.screen();
-    assert!(screen.starts_with("discarded a dead letter "), "{screen}");
+    run_files(&["dlq", "discard", "--key", "-1"], &worker, &[&connector])
+        .expect(0)
+        .says(&["discarded 1 dead letter", "note: discarded a dead letter "]);
 
     let show = ["offsets", "show", "--format", "json"];
     let offsets = report(run_files(&show, &worker, &[&connector]), 0);
@@ -133,4 +121,18 @@ fn commands_against_servers_print_json_and_show_progress_only_on_a_terminal() {
     }
     let failed = report(run_files(&show, &worker, &[&denied]), 2);
     assert!(failed["errors"][0]["code"].is_string(), "{failed}");
+
+    let progress = "; comparing the outbox with Kafka";
+    let files = write_files(&worker, &[&connector]);
+    let mut words = vec!["recover", "--force"];
+    words.extend(files.iter().map(String::as_str));
+    let piped = run(&words).expect(0);
+    assert!(!piped.text().contains(progress), "{piped:?}");
+    let mut terminal = Terminal::start(&cleanup::folder("terminal"), &words);
+    wait::until("the progress is shown", wait::SOON, || {
+        terminal.screen().contains(progress)
+    });
+    assert!(terminal.wait().success());
+    let screen = terminal.screen();
+    assert!(!screen.contains("INFO"), "{screen}");
 }
