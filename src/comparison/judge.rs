@@ -114,6 +114,12 @@ impl<'a> Judge<'a> {
         Some(edited.unwrap_or(decision))
     }
 
+    /// Whether the row has no record that Kafka would accept.
+    fn is_poison(&self, row: &Row) -> bool {
+        let record = row.record();
+        record.is_none_or(|record| self.evidence.is_rejected(record))
+    }
+
     async fn report_round(
         &self,
         comparison: &mut Comparison,
@@ -128,6 +134,9 @@ impl<'a> Judge<'a> {
             };
             let decision = last_events.judge(row, decision, self.rules);
             report.add(id, decision);
+            if decision.state == RowState::Missing && self.is_poison(row) {
+                report.poison_id.get_or_insert_with(|| id.to_owned());
+            }
             report.has_new_missing |=
                 decision.state == RowState::Missing && !self.rules.is_known_missing(row);
             if self.rules.publishes && decision.is_to_be_published() {

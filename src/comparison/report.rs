@@ -11,6 +11,8 @@ pub(super) const LISTED_IDS: usize = 1_000;
 pub(crate) struct ComparisonReport {
     counts: [u64; RowState::ALL.len()],
     pub(crate) missing_ids: Vec<String>,
+    /// A missing event that cannot be published.
+    pub(crate) poison_id: Option<String>,
     /// The number of events that Kafka lacks although it may have a later event of the same key.
     /// Publishing them puts that key's events out of order.
     pub(crate) overtaken: u64,

@@ -372,6 +372,15 @@ async fn decision(
         Start::Recover(recovery) => {
             let reason = recovery.reason.clone();
             let recovered = recovery.dry_run(session, &late_tables).await?;
+            if let Some(id) = &recovered.report.poison_id
+                && !connector.errors.tolerate
+            {
+                return Err(Failure::poison(format!(
+                    "{reason}; the recovery would stop at event {id:?}, which cannot be routed or which \
+                     Kafka would reject; correct its row or the topic's limits, or set \
+                     errors.tolerance=all and errors.deadletterqueue.topic.name"
+                )));
+            }
             let rows = counted(recovered.report.count(RowState::Missing), "row", "rows");
             let text = format!("{reason}; would recover {rows}, then stream");
             return Ok(Outcome::Warning(text));

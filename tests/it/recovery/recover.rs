@@ -857,3 +857,20 @@ fn a_restart_of_postgres_is_no_restore_even_if_the_last_row_was_deleted() {
     outbox.deliver(4..=4);
     outbox.assert_exactly(1..=4);
 }
+
+#[test]
+fn check_fails_if_the_recovery_would_stop_at_a_poison_row() {
+    let mut outbox = Outbox::new("poison_gap").set("offset.gap.strategy", "recover");
+    outbox.deliver(1..=2);
+    outbox.scene.drop_slot();
+    outbox.insert([3]);
+    outbox.scene.sql(
+        "insert into outbox (aggregatetype, aggregateid, type, payload)
+         values ('order', 'k', 'T', to_jsonb(repeat('x', 1500000)))",
+    );
+    let check = outbox.run(&["check"]).expect(4);
+    check.says(&["the recovery would stop at event"]);
+    outbox.run(&["recover"]).expect(4);
+    outbox = outbox.set("errors.tolerance", "all");
+    outbox.run(&["check"]).expect(0).says(&["would recover"]);
+}
