@@ -122,7 +122,9 @@ async fn check_statement(db: &Transactional, statement: &Statement) -> Result<Ou
         ""
     };
     Ok(match planning {
-        Planning::Succeeded => Outcome::Passed(format!("valid{pooling}")),
+        Planning::Succeeded => Outcome::Passed(format!(
+            "valid, but not executed, so an event can still violate a constraint{pooling}"
+        )),
         Planning::Unsupported => Outcome::NotChecked(format!(
             "Postgres parses this kind of statement, but cannot plan it{pooling}"
         )),
