@@ -250,6 +250,8 @@ pub(crate) struct DeadLetterCount {
     /// The number of pending dead-letter records that Kafka has deleted since an operator last
     /// restarted the connector.
     pub(crate) lost: u64,
+    /// The result of the last count that has succeeded.
+    pub(crate) last_pending: u64,
     /// Why the pending dead-letter records could not be counted.
     pub(crate) error: Option<String>,
     pub(crate) error_code: Option<LogCode>,

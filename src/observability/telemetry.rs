@@ -204,6 +204,7 @@ impl Telemetry {
     pub(crate) fn dead_letters_pending(&self, pending: Result<usize, &Failure>) {
         let count = &mut self.reporter.board().dead_letter_count;
         count.pending = pending.ok().map(|records| records as u64);
+        count.last_pending = count.pending.unwrap_or(count.last_pending);
         count.error = pending.err().map(ToString::to_string);
         count.error_code = pending.err().map(Failure::code);
     }

@@ -132,6 +132,9 @@ pub(crate) struct DeadLetterStatus {
     pub(crate) blocked_aggregates: Option<u64>,
     pub(crate) blocking_letters: Option<u64>,
     pub(crate) pending: Option<u64>,
+    /// Set while counts fail, if the last one before has found any records.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_pending: Option<u64>,
     pub(crate) pending_error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pending_error_code: Option<LogCode>,
@@ -326,6 +329,8 @@ impl DeadLetterStatus {
             blocked_aggregates: board.blocked_now().map(|blocked| blocked.aggregates as u64),
             blocking_letters: board.blocked_now().map(|blocked| blocked.letters as u64),
             pending: board.dead_letter_count.pending,
+            last_pending: Some(board.dead_letter_count.last_pending)
+                .filter(|last| *last > 0 && board.dead_letter_count.pending.is_none()),
             pending_error: board.dead_letter_count.error.clone(),
             pending_error_code: board.dead_letter_count.error_code,
             counting: reporter.about.dead_letters.is_some()

@@ -202,12 +202,13 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
 
 fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<Problem> {
     const UNCOUNTED: LogCode = LogCode::DeadLettersUncounted;
-    // Without a count, the connector still knows its blocking records.
+    // Without a count, the connector still knows its blocking records and the previous count.
     // The same holds for a topic that was deleted before the first count.
     let counted = letters
         .pending
         .filter(|pending| *pending > 0 || letters.lost > 0);
-    let pending = counted.or(letters.blocking_letters).unwrap_or(0);
+    let known = letters.blocking_letters.max(letters.last_pending);
+    let pending = counted.or(known).unwrap_or(0);
     if pending == 0 && letters.counting {
         return Some(
             Problem::new("Counting dead letters", "Wait a moment.", UNCOUNTED)

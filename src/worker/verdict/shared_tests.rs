@@ -247,3 +247,26 @@ fn the_loss_of_the_config_topic_does_not_replace_an_outage() {
     assert_eq!(Vec::from_iter(shown(&verdict)), expected);
     assert!(!verdict.is_summary_redundant());
 }
+
+#[test]
+fn a_pending_dead_letter_stays_visible_while_kafka_cannot_count_it() {
+    let seen = [connector("a", |it| {
+        it.dead_letters_pending(Ok(1));
+        it.dead_letters_pending(Err(&error(LogCode::KafkaUnreachable)));
+    })];
+    let expected = ["kafka_unreachable: [a]", "event_dead_lettered: a"];
+    assert_shown(&seen, true, &expected);
+}
+
+#[test]
+fn the_headline_does_not_call_a_failed_connector_stalled() {
+    let failed = |name| {
+        let mut failed = connector(name, |_| {});
+        failed.status.connector.state = State::Failed;
+        failed.status.connector.trace = Some("poison".to_owned());
+        failed
+    };
+    let seen = [failed("a"), failed("b"), connector("c", |_| {})];
+    let headline = verdict(&seen, false).headline;
+    assert_eq!(headline, "2 of 3 connectors are failed or stalled");
+}

@@ -27,7 +27,7 @@ use super::access::MayWrite;
 use super::connect::PathParams;
 use super::gather::{see, statuses};
 use super::peers::Peers;
-use super::{error, not_found};
+use super::{error, not_found, probe_kafka};
 use crate::worker::herder::{Herder, Refusal, Status};
 use crate::worker::verdict::{ObservedConnector, Verdict, words};
 use view::Row;
@@ -234,7 +234,7 @@ async fn judge(
 ) -> (Verdict, Vec<ObservedConnector>) {
     let (seen, outage) = tokio::join!(
         see(herder, shown, peers, login.clone()),
-        herder.kafka_away()
+        probe_kafka(herder)
     );
     let outage = outage.map(|it| herder.with_code(it));
     let mut verdict = Verdict::new(Ok(&seen), outage.clone());
