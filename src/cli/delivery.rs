@@ -19,7 +19,7 @@ Exit codes:
 
 pub(super) const VERIFY_CODES: &str = "\
 Exit codes:
-  0  nothing was found missing or different, or all was repaired; the last line says what was verified
+  0  nothing was found missing or different, or all was repaired; see the last line
   1  internal error: please report it
   2  configuration error, a missing privilege or ACL, or no table can be compared
   3  events are missing, topics differ from their tables, the slot has a gap, or --repair has

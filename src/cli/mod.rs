@@ -238,7 +238,7 @@ pub(crate) enum Command {
     Verify(delivery::Verify),
     /// Show how far an event, or each event of a key, has got: outbox, Kafka and sinks.
     ///
-    /// Also finds an event whose row was cleaned up. Changes nothing, and prints no payloads.
+    /// Also finds an event whose row was cleaned up. Changes nothing.
     #[command(after_help = delivery::LOCATE_CODES)]
     Locate(delivery::Locate),
     /// Publish outbox rows again, with their ids and a `resend` header.

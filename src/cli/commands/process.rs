@@ -12,8 +12,9 @@ use crate::config::ProcessAddress;
 
 const FILE_EXTENSIONS: [&str; 4] = ["json", "properties", "yaml", "yml"];
 
-const LISTENER_HINT: &str = "the address comes from `listeners`: add the process's worker file with \
-                             -w, or name the process with --url";
+const LISTENER_HINT: &str = "the address comes from `listeners`: give the files of one process, \
+                             with its worker file after -w, or name the process with --url";
+const VARIABLE_HINT: &str = "the address comes from WALPOST_URL; --url overrides it";
 
 pub(crate) struct Process {
     /// It may have a password.
@@ -39,7 +40,10 @@ impl Process {
     /// The process that runs these files.
     fn of(address: ProcessAddress, options: &ListenerOptions) -> Result<Self, Failure> {
         let mut process = match worker_url::named(options.url.as_deref()) {
-            Some(url) => Self::at(url),
+            Some(url) => Self {
+                hint: options.url.is_none().then(|| VARIABLE_HINT.to_owned()),
+                ..Self::at(url)
+            },
             None => {
                 let listeners = address.listeners.map_err(|problem| {
                     Failure::config(format!("{problem}; or name the running walpost with --url"))
