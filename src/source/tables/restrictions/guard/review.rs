@@ -196,7 +196,16 @@ impl<'a> Reviewer<'a> {
             let former = Vec::from_iter(self.columns.iter().copied().map(Some));
             return self.exposed_since(sibling, &former);
         }
-        self.exposed_by_any(sibling, &origins(&sibling.columns, &self.columns, &[]))
+        // This partition's catalog cannot show which of the sibling's columns remain. If no later migration has
+        // changed it, their names do, because a rename of any neighbor would otherwise stop the connector.
+        let mut remaining = Vec::new();
+        if is_current(&self.columns, &self.table.numbered_columns) {
+            let numbered = (1..).zip(sibling.columns.iter().map(|it| it.1.clone()));
+            remaining.extend(numbered.filter(|it| self.columns.contains(&it.1.as_str())));
+        }
+        let earlier = (1..).zip(&sibling.columns);
+        let earlier = Vec::from_iter(earlier.map(|(number, it)| (Some(number), it.1.clone())));
+        self.exposed_by_any(sibling, &origins(&earlier, &self.columns, &remaining))
     }
 
     /// Returns the columns that are hidden less than any of the earlier columns that they can be.

@@ -240,3 +240,12 @@ fn a_column_that_may_be_a_hidden_one_needs_its_rule_or_the_accept_list() {
         assert_eq!(renamed.exposed.len(), 1);
     }
 }
+
+#[test]
+fn a_new_partition_may_follow_the_rename_of_a_published_column() {
+    let guard = guard_after(&[EXCLUDED], "a t", "id fax ssn");
+    assert_eq!(exposed(&guard, 2, "b t", "id phone ssn"), "");
+    assert_eq!(exposed(&guard, 2, "b t", "id fax tax"), "s.t.tax");
+    let copying = review_behind(&guard, 2, "b t", "id old ssn", "id - - ssn");
+    assert_eq!(copying.exposed.len(), 1);
+}
