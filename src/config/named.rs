@@ -32,7 +32,11 @@ pub(super) fn read(settings: &Settings, change_events: Option<&ChangeEvents>) ->
         let Some(naming) = naming::of(&setting.name) else {
             continue;
         };
-        let (texts, matching) = split(&setting.value, naming.syntax, change_events);
+        let (mut texts, matching) = split(&setting.value, naming.syntax, change_events);
+        if naming.object == Object::Field {
+            let has_columns = change_events.is_some() && keeps_column_names(settings);
+            texts.retain(|text| has_columns && !is_added_by_connector(text));
+        }
         let texts = texts.into_iter().filter(|text| !text.trim().is_empty());
         entries.extend(texts.map(|text| NamedEntry {
             property: setting.name.clone(),
@@ -43,6 +47,48 @@ pub(super) fn read(settings: &Settings, change_events: Option<&ChangeEvents>) ->
         }));
     }
     Arc::new(entries)
+}
+
+/// Whether the fields of every record have their columns' names throughout the transforms.
+fn keeps_column_names(settings: &Settings) -> bool {
+    const KEEPING: [&str; 8] = [
+        "ExtractNewRecordState",
+        "MaskField",
+        "ReplaceField",
+        "ValueToKey",
+        "HeaderFrom",
+        "RegexRouter",
+        "Filter",
+        "Cast",
+    ];
+    const RENAMING: [&str; 3] = [
+        ".renames",
+        ".add.fields.prefix",
+        "field.name.adjustment.mode",
+    ];
+    settings.iter().all(|setting| {
+        let name = &setting.name;
+        if name.starts_with("transforms.") && name.ends_with(".type") {
+            KEEPING.iter().any(|class| setting.value.contains(class))
+        } else {
+            !RENAMING.iter().any(|option| name.ends_with(option))
+        }
+    })
+}
+
+/// Whether `field` is a member of the envelope, or has the prefix of the fields that unwrapping adds.
+fn is_added_by_connector(field: &str) -> bool {
+    const ENVELOPE: [&str; 8] = [
+        "before",
+        "after",
+        "source",
+        "op",
+        "ts_ms",
+        "ts_us",
+        "ts_ns",
+        "transaction",
+    ];
+    ENVELOPE.contains(&field) || field.starts_with("__")
 }
 
 fn split(

@@ -15,6 +15,8 @@ pub(crate) enum Object {
     Column,
     /// A column of the selected tables, by its name alone.
     OutboxColumn,
+    /// A field of a change event: a column by its name alone, or a member that the connector adds.
+    Field,
 }
 
 /// How a property's value is written.
@@ -58,6 +60,13 @@ const fn hides(property: &'static str, object: Object) -> Naming {
     }
 }
 
+const fn fields(property: &'static str) -> Naming {
+    Naming {
+        keeps_old_names: true,
+        ..names(property, Object::Field, Syntax::Names)
+    }
+}
+
 #[rustfmt::skip] // one row per property
 static NAMING: &[Naming] = &[
     names("schema.include.list", Object::Schema, Syntax::Expressions),
@@ -81,6 +90,9 @@ static NAMING: &[Naming] = &[
     names("outbox.time.column", Object::OutboxColumn, Syntax::Name),
     names("transforms.<alias>.table.field.event.payload.id", Object::OutboxColumn, Syntax::Name),
     names("transforms.<alias>.tracing.span.context.field", Object::OutboxColumn, Syntax::Name),
+    fields("transforms.<alias>.fields"),
+    fields("transforms.<alias>.exclude"),
+    fields("transforms.<alias>.include"),
 ];
 
 /// What the property with this full name names, if anything.

@@ -158,3 +158,35 @@ fn an_include_list_must_cover_the_tables_that_a_wildcard_will_select() {
         assert_eq!(found, expected, "{tables} {columns}");
     }
 }
+
+#[test]
+fn a_field_of_a_transform_is_a_column_unless_the_chain_makes_other_names() {
+    let masking = [
+        CHANGES,
+        ("table.include.list", "public.item"),
+        ("transforms", "row,mask,drop"),
+        (
+            "transforms.row.type",
+            "io.debezium.transforms.ExtractNewRecordState",
+        ),
+        ("transforms.row.add.fields", "op"),
+        (
+            "transforms.mask.type",
+            "org.apache.kafka.connect.transforms.MaskField$Value",
+        ),
+        ("transforms.mask.fields", "snn,id"),
+        (
+            "transforms.drop.type",
+            "org.apache.kafka.connect.transforms.ReplaceField$Value",
+        ),
+        ("transforms.drop.exclude", "__op"),
+    ];
+    assert_eq!(
+        unmatched(&SourceConnector::for_test(&masking)),
+        [
+            "\"snn\" in transforms.mask.fields matches no column of a selected table; the nearest name is ssn"
+        ]
+    );
+    let renaming = [&masking[..], &[("transforms.drop.renames", "ssn:snn")]].concat();
+    assert_eq!(unmatched(&SourceConnector::for_test(&renaming)).len(), 0);
+}

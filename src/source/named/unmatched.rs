@@ -24,7 +24,7 @@ pub(crate) async fn unmatched_entries(
     }
     let with_columns = entries
         .iter()
-        .any(|it| matches!(it.object, NamedObject::Column | NamedObject::OutboxColumn));
+        .any(|it| !matches!(it.object, NamedObject::Schema | NamedObject::Table));
     let catalog = Catalog::new(session).names(with_columns).await?;
     Ok(warnings(&entries, &connector.tables, catalog))
 }
@@ -56,7 +56,7 @@ pub(super) fn warnings(
             NamedObject::Schema => "no schema",
             NamedObject::Table => "no table (as schema.table)",
             NamedObject::Column => "no column (as schema.table.column)",
-            NamedObject::OutboxColumn => "no column of a selected table",
+            NamedObject::OutboxColumn | NamedObject::Field => "no column of a selected table",
         };
         let mut text = format!("\"{}\" in {} matches {what}", entry.text, entry.property);
         if warnings.len() < WITH_NEAREST
@@ -94,7 +94,7 @@ impl Candidates {
                 catalog.column_paths().collect(),
                 in_each_schema(&format!("{NEW_NAME}.{NEW_NAME}")),
             ),
-            NamedObject::OutboxColumn => {
+            NamedObject::OutboxColumn | NamedObject::Field => {
                 let selected = tables.filter(|((schema, table), _)| filter.takes(schema, table));
                 let columns = selected.flat_map(|(_, columns)| columns.iter().cloned());
                 (columns.collect(), Vec::new())
