@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::page::inspect;
 use super::verdict::status_with;
 use crate::changes::{self, ORDERS};
 use crate::sink::{EFFECT, VIEW};
@@ -10,7 +11,7 @@ use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::command::run;
 use crate::support::kafka::Options;
 use crate::support::postgres::{self, Shutdown};
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::{Browser, Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 /// Starts an outbox source, a source of change events and a sink. The dead-letter topics and the
 /// verification add background tasks that an outage interrupts too.
@@ -102,4 +103,9 @@ fn a_stopped_postgres_or_broker_is_shown_once_for_three_connectors() {
     scene.sql("insert into orders values (1, 'new')");
     wait_all_stalled(&mut walpost);
     assert_one_note(&mut walpost, "kafka_unreachable");
+
+    let browser = Browser::start();
+    browser.open(&format!("http://{url}/"));
+    browser.wait_text("body", "Affects outbox, tables, view.", wait::SOON);
+    inspect(&browser, "shared-cause");
 }
