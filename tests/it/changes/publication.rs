@@ -480,7 +480,7 @@ fn check_names_what_will_surprise_consumers() {
          create table small (id int primary key, note text); insert into small values (1, 'a');
          create table docs (id int primary key, body text, hidden text, area box);
          alter table docs alter body set storage external;
-         insert into docs values (1, repeat('x', 2000000));
+         insert into docs select id, repeat('x', 500000) from generate_series(1, 4) id;
          create table log (id int); alter table log replica identity full",
     );
     let connector = every_table(&scene)
