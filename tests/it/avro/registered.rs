@@ -196,12 +196,15 @@ fn envelope_columns_are_converted_to_the_units_of_the_schema() {
 
 #[test]
 fn inference_reports_the_value_that_a_registered_schema_keeps() {
-    let items = json!({"items": [{"item": {"sku": "a"}}, {"item": {"sku": "b", "size": "XL"}}]});
+    // No inferred type holds both sizes.
+    let items = json!({"items": [
+        {"item": {"sku": "a"}}, {"item": {"sku": "b", "size": "XL"}}, {"item": {"sku": "c", "size": 42}},
+    ]});
     let item = record(
         "Item",
         &json!([
             {"name": "sku", "type": "string"},
-            {"name": "size", "type": ["null", "string"], "default": null},
+            {"name": "size", "type": ["null", "string", "int"], "default": null},
         ]),
     );
     let line = record("Line", &json!([{"name": "item", "type": item}]));

@@ -112,6 +112,8 @@ fn each_cause_marks_its_table_until_the_advised_command_has_repaired_it() {
     let connector = file(&scene).set("column.exclude.list", "public.harmless.secret");
     let pauses = Pauses::new();
     let mut site = start(scene, connector, &pauses);
+    // The rule precedes its column.
+    site.walpost.allow_codes(&["name_unmatched"]);
     assert!(marks(&mut site).is_empty());
     site.deliver(
         "alter table orders add rank int not null default 7; truncate emptied;
