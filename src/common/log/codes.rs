@@ -344,7 +344,7 @@ log_codes! {
     RecoveryMayBeIncomplete = "recovery_may_be_incomplete", "recovery-internals.md#evidence-that-no-row-was-deleted";
     /// The order of recovered events is not guaranteed.
     RecoveryOrderUnknown = "recovery_order_unknown", "recovery-reference.md#order-of-recovered-events";
-    /// The horizon does not advance, so a recovery would read more rows.
+    /// The open transactions cannot be read, so a recovery would read more rows.
     HorizonStalled = "horizon_stalled", "recovery-internals.md#what-the-offset-stores";
     /// Kafka has events whose rows a failover or a restore has removed.
     CommitsLost = "commits_lost", "failover.md#lost-commits";
@@ -355,7 +355,7 @@ log_codes! {
     /// Verification has found events that Kafka lacks.
     EventsMissing = "events_missing", "alerts.md#walposteventsmissing";
     /// Kafka may lack existing rows: the slot had no offset, or a snapshot was abandoned.
-    ExistingRowsUnverified = "existing_rows_unverified", "recovery.md#a-slot-without-an-offset";
+    ExistingRowsUnverified = "existing_rows_unverified", "offsets-reference.md#a-slot-without-an-offset";
     /// A repair could not publish every missing event.
     RepairFailed = "repair_failed", "recovery-reference.md#repair";
 

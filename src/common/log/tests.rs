@@ -123,7 +123,7 @@ fn heading(section: &str) -> String {
 }
 
 #[test]
-fn the_troubleshooting_page_ends_with_the_index_of_codes() {
+fn the_log_codes_page_ends_with_the_index_of_codes() {
     let mut rows = Vec::new();
     for (code, meaning, section) in TABLE {
         let link = format!("[{}]({section})", heading(section));
@@ -131,7 +131,7 @@ fn the_troubleshooting_page_ends_with_the_index_of_codes() {
     }
     rows.sort();
     let expected = rows.concat();
-    let file = path("docs/troubleshooting.md");
+    let file = path("docs/log-codes.md");
     let page = fs::read_to_string(&file).unwrap();
     let (before, index) = page.split_once(INDEX_HEADER).unwrap();
     if std::env::var_os("WALPOST_WRITE_DOCS").is_some() {

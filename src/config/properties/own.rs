@@ -125,7 +125,7 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Millis(0),
             "0",
             "Interval at which the active connector [compares its new rows with \
-             Kafka](recovery.md#background-verification); 0 disables it. Only for an outbox.",
+             Kafka](verification.md#in-the-background); 0 disables it. Only for an outbox.",
         ),
         works(
             "outbox.version.column",

@@ -57,7 +57,7 @@ impl ActivityLog {
         proof: &Result<VerificationReport, &Failure>,
     ) {
         let (text, runbook) = match proof.as_ref().map(|proof| proof.missing) {
-            Ok(0) => ("no event is missing".to_owned(), "docs/recovery.md#verify"),
+            Ok(0) => ("no event is missing".to_owned(), "docs/verification.md"),
             Ok(events) => (
                 format!("missing events: {events}"),
                 "docs/alerts.md#walposteventsmissing",

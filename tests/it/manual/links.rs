@@ -82,13 +82,39 @@ fn references_in_alerts_errors_and_the_web_ui_resolve() {
 }
 
 #[test]
-fn the_table_of_contents_lists_every_page() {
-    let summary = read("docs/SUMMARY.md");
+fn every_page_is_in_the_table_of_contents_or_redirected() {
+    let (summary, book) = (read("docs/SUMMARY.md"), read("packaging/book.toml"));
     for page in files("docs").iter().filter(|path| is_markdown(path)) {
-        let page = page.file_name().unwrap().to_str().unwrap();
+        let name = page.file_stem().unwrap().to_str().unwrap();
+        let is_listed = name == "SUMMARY" || summary.contains(&format!("]({name}.md)"));
+        let is_redirected = book.contains(&format!("\"/docs/{name}.html\" = "));
+        assert_ne!(
+            is_listed, is_redirected,
+            "{name}.md must be either in SUMMARY.md or redirected in book.toml"
+        );
+    }
+}
+
+/// The book has no page for a redirected file, so each of that file's sections needs a redirect too.
+#[test]
+fn the_redirects_of_the_book_keep_every_section() {
+    let book = read("packaging/book.toml");
+    let pages = Regex::new(r#"(?m)^"/docs/([a-z-]+)\.html" = "#).unwrap();
+    let pages = captures(&pages, &book);
+    assert!(pages.contains(&"operations"), "{pages:?}");
+    for name in pages {
+        let page = read(format!("docs/{name}.md"));
+        for heading in page.lines().filter(|line| line.starts_with("##")) {
+            let source = format!("\"/docs/{name}.html#{}\" = ", anchor(heading));
+            assert!(book.contains(&source), "book.toml lacks {source}");
+        }
+    }
+    let targets = Regex::new(r#"(?m)^"/docs/[^"]+" = "([^"]+)""#).unwrap();
+    let summary = root().join("docs/SUMMARY.md");
+    for target in captures(&targets, &book) {
         assert!(
-            page == "SUMMARY.md" || summary.contains(&format!("]({page})")),
-            "SUMMARY.md does not list {page}"
+            resolves(&summary, &target.replace(".html", ".md")),
+            "{target}"
         );
     }
 }

@@ -53,13 +53,17 @@ fn rust_files(folder: &Path) -> Vec<PathBuf> {
 #[test]
 fn the_sql_samples_of_the_inbox_and_outbox_pages_work() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = ["docs/inbox.md", "docs/outbox.md"]
-        .map(|page| fs::read_to_string(root.join(page)).unwrap())
-        .concat();
+    let page = [
+        "docs/inbox.md",
+        "docs/outbox-reference.md",
+        "docs/outbox.md",
+    ]
+    .map(|page| fs::read_to_string(root.join(page)).unwrap())
+    .concat();
     let blocks = page.split("```sql\n").skip(1);
     let blocks: Vec<&str> = blocks.filter_map(|rest| rest.split("```").next()).collect();
     let mut scene = scene(&["outbox.sql", "cleanup.sql", "guards.sql", "inbox.sql"]);
-    // The page adds `seq` to an older table.
+    // The reference adds `seq` to an older table.
     scene.sql(
         "alter table outbox drop seq;
          create table payment (order_id text, amount numeric);

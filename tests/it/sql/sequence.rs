@@ -117,7 +117,7 @@ fn direct_inserts_into_partitions_share_the_sequence_on_postgres_17() {
 
 #[test]
 fn an_older_table_gets_the_column_only_by_the_documented_statements() {
-    let page = crate::manual::read("docs/outbox.md");
+    let page = crate::manual::read("docs/outbox-reference.md");
     let statements = &page[page.find("CREATE SEQUENCE").unwrap()..];
     let statements = &statements[..statements.find("```").unwrap()];
     for (name, statements) in KITS
