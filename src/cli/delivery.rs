@@ -51,8 +51,8 @@ pub(crate) struct Recover {
     /// Report what would be published, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Also compare the rows since this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago. For
-    /// an offset without a horizon, compare only those.
+    /// Also compare the rows since this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago. If
+    /// the stored offset does not record the delivered rows, compare only those since this time.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     since: Option<i64>,
     /// Proceed although rows may have been deleted, and publish rows that Kafka may once have had.
@@ -114,7 +114,7 @@ pub(crate) struct VerifyChanges {
     pub(crate) delete_old_keys: bool,
     /// Compare nothing, and clear the warnings that Kafka may lack rows, events or changes, and that topics
     /// are outdated. With --table, clear only the warnings that those tables' topics are outdated. The pattern `.*`
-    /// also confirms the masks and filters after the offset has lost its tables record.
+    /// also confirms the masks and filters after the offset has lost its list of tables.
     #[arg(long, conflicts_with = "repair", help_heading = None)]
     pub(crate) dismiss: bool,
     /// The listener of the running walpost, for a repair and to clear its warning [default: `WALPOST_URL`,

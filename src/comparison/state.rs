@@ -125,10 +125,7 @@ impl AbsenceReason {
                 "may be among the records deleted from their partition",
             ),
             Self::Compacted => ("compacted", "compaction may have removed"),
-            Self::Undated => (
-                "undated",
-                "no time column or horizon dates, so they may have expired",
-            ),
+            Self::Undated => ("undated", "have an unknown age, so they may have expired"),
             Self::RetentionUnreadable => (
                 "retention_unreadable",
                 "may have expired, which only the DescribeConfigs ACL would show",

@@ -115,8 +115,8 @@ impl OffsetStore {
                 .to_owned(),
         };
         Failure::gap(format!(
-            "the tables record of the offset of {:?} in {} is missing or damaged; restore that record, whose \
-             key has \"walpost_tables_of\", or {remedy}; {WITHOUT_TABLES}",
+            "the record that lists the tables of the offset of {:?} in {} is missing or damaged; restore that \
+             record, whose key has \"walpost_tables_of\", or {remedy}; {WITHOUT_TABLES}",
             self.connector,
             self.describe()
         ))

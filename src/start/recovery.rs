@@ -154,7 +154,9 @@ impl Recovery {
                 recovery.set_gap(&gap, facts);
                 let limit = match gap {
                     Gap::Foreign { .. } => "moves to another cluster, database or slot",
-                    _ if facts.horizon.samples.is_empty() => "accepts an offset without a horizon",
+                    _ if facts.horizon.samples.is_empty() => {
+                        "accepts an offset that does not record the delivered rows"
+                    }
                     _ => return Ok(Some(recovery)),
                 };
                 match (command, decision) {

@@ -197,7 +197,7 @@ fn judge(
     let difference = if owner.mode != mode {
         format!("publishes {mode} instead of {}", owner.mode)
     } else if owner.lacks_tables {
-        "may leave out tables of the owner, whose tables record is missing".to_owned()
+        "may leave out tables of the owner, whose stored list of tables is missing".to_owned()
     } else if !overlap.left_out.is_empty() {
         format!("leaves out {}", list(&overlap.left_out))
     } else {

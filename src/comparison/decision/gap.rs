@@ -15,8 +15,8 @@ use crate::source::{Condition, FoundRow};
 pub(crate) const UNEXPLAINED_DELETES: &str = "rows were deleted from it (or the server is a standby, \
     which does not count deletes), and no delivered event shows how far";
 
-const EMPTY: &str = "it is empty, as when the application deletes its rows at once, and the offset has no \
-    horizon that shows otherwise";
+const EMPTY: &str = "it is empty, as when the application deletes its rows at once, and nothing in the \
+    offset shows otherwise";
 
 /// What the stored offset and the server say about the start of a table's gap: the commits that the
 /// replication slot cannot deliver. The default is no gap.

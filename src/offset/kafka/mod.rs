@@ -214,7 +214,7 @@ impl KafkaStore {
         let limit = self.record_limit;
         (bytes > limit / 100 * WARNING_PERCENT).then(|| {
             format!(
-                "the offset's tables record in {} has more than {WARNING_PERCENT}% of the {limit} bytes at \
+                "the offset's list of tables in {} has more than {WARNING_PERCENT}% of the {limit} bytes at \
                  which the connector stops; raise the topic's max.message.bytes, and any \
                  producer.override.max.request.size",
                 self.describe()

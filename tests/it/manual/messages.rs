@@ -36,7 +36,7 @@ pub(super) fn remedies(message: &str) -> String {
 }
 
 /// The string literals of `src/`, without comments and tests, and the lines of `sql/`.
-fn product_texts() -> Vec<String> {
+pub(super) fn product_texts() -> Vec<String> {
     let token = Regex::new(r##"(?s)(//[^\n]*|r#".*?"#|'\\?.'|"(?:\\.|[^"\\])*")"##).unwrap();
     let mut texts = Vec::new();
     for file in files("src") {

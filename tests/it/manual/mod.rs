@@ -13,6 +13,7 @@ pub(crate) mod references;
 mod regressions;
 pub(crate) mod samples;
 mod screenshots;
+mod vocabulary;
 mod web_ui;
 
 use std::fs;

@@ -208,7 +208,7 @@ fn a_missing_tables_record_stops_until_the_offset_is_replaced() {
 
     let (mut offset, _) = large.newest();
     large.keep_only(std::slice::from_ref(&offset));
-    Walpost::start(&large.worker, &[&narrower]).expect_exit(2, &["tables record is missing"]);
+    Walpost::start(&large.worker, &[&narrower]).expect_exit(2, &["list of tables is missing"]);
     let advice = format!("offsets set FILE {}", lsn_of(&offset));
     large
         .spawn()

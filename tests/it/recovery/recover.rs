@@ -607,7 +607,9 @@ fn an_offset_without_a_horizon_needs_the_command() {
     outbox.lose(4..=5);
     outbox.scene.drop_slot();
     outbox.insert([6]);
-    outbox.spawn().expect_exit(3, &["without a horizon"]);
+    outbox
+        .spawn()
+        .expect_exit(3, &["does not record the delivered rows"]);
     // Its transaction may have been open while the delivered ones committed.
     (outbox.run(&["recover"]).expect(3)).says(&["1 row that may be older than the connector"]);
     (outbox.scene).sql("update outbox set created_at = now() - interval '2 h' where version = 100");

@@ -165,7 +165,7 @@ fn check_published(world: &World, decisions: &Verdicts) -> Result<(), &'static s
                 } else if setup.has_horizon {
                     "a deleted event is lost"
                 } else {
-                    "a deleted event is lost without a horizon"
+                    "a deleted event is lost without samples of transaction ids"
                 });
             }
             continue;

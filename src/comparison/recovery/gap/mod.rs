@@ -105,7 +105,8 @@ impl<'a> GapSearch<'a> {
         if request.horizon.samples.is_empty() && !has_slot && needs_evidence {
             warn!(
                 LogCode::RecoveryMayBeIncomplete,
-                "the offset has no horizon, so rows that were deleted from the gap may go unnoticed"
+                "the offset does not record the delivered rows, so rows that were deleted from the gap may \
+                 go unnoticed"
             );
         }
         let mut tables = Vec::new();

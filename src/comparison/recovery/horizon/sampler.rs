@@ -235,7 +235,7 @@ impl HorizonSampler {
                     warn!(
                         LogCode::HorizonStalled,
                         error = %failure,
-                        "the horizon does not advance, so a recovery reads more rows"
+                        "cannot read the open transactions, so a recovery reads more rows"
                     );
                 }
                 Ok(None)
@@ -329,7 +329,7 @@ impl HorizonSampler {
             // The stream reports an outage itself.
             let reading = sampling
                 .await
-                .inspect_err(|error| debug!(%error, "cannot sample the horizon"));
+                .inspect_err(|error| debug!(%error, "cannot sample the open transactions"));
             let reading = reading.ok().flatten();
             is_first &= reading.is_none();
             if samples
@@ -360,7 +360,7 @@ impl SamplerTask {
     /// LSN if it succeeded. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Lsn>, Failure> {
         let sample = self.samples.recv().await;
-        sample.ok_or_else(|| Failure::internal("the horizon's task has ended unexpectedly"))
+        sample.ok_or_else(|| Failure::internal("the sampling of open transactions has ended"))
     }
 
     /// Returns an error that restarts the connector if it is time to recover the rows that a table
