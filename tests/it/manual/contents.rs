@@ -11,17 +11,19 @@ const GUIDES: [&str; 5] = ["Start", "Outbox", "Change events", "Sink", "Operate"
 /// The pages that the manual's word limit leaves out. The first is generated, and the second describes the code.
 const UNCOUNTED_PAGES: [&str; 2] = ["configuration.md", "architecture.md"];
 
-/// The header of the generated table that ends `docs/troubleshooting.md`.
+/// The header of the generated table that ends `docs/log-codes.md`.
 const LOG_CODE_INDEX: &str = "| Code | Meaning | See |\n";
 
 const MAX_GUIDE_WORDS: usize = 30_000;
 
-const MAX_MANUAL_WORDS: usize = 60_000;
+const MAX_MANUAL_WORDS: usize = 58_000;
+
+const MAX_ARCHITECTURE_WORDS: usize = 4_000;
 
 /// Counts as `wc -w` does, with code and tables, but without the generated index of log codes.
 fn count_words(page: &str) -> usize {
     let mut text = read(format!("docs/{page}"));
-    if page == "troubleshooting.md" {
+    if page == "log-codes.md" {
         let index = text.find(LOG_CODE_INDEX).expect("the index of log codes");
         text.truncate(index);
     }
@@ -64,6 +66,15 @@ fn the_guides_stay_within_their_word_limit() {
     assert!(
         total <= MAX_GUIDE_WORDS,
         "{total} words; say things once, or move details to the reference: {counts:?}"
+    );
+}
+
+#[test]
+fn the_architecture_stays_within_its_word_limit() {
+    let total = count_words("architecture.md");
+    assert!(
+        total <= MAX_ARCHITECTURE_WORDS,
+        "{total} words; move a reason that concerns one module to that module's comments"
     );
 }
 
