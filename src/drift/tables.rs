@@ -106,7 +106,7 @@ impl<'c> Inspection<'c> {
         let converters = &connector.routing.converters;
         let cause = if table.is_outbox {
             "an Event Router takes its rows"
-        } else if let Some(refusal) = &table.refusal {
+        } else if let Err(refusal) = &table.chunk_key {
             // Its remedy is for a snapshot.
             refusal.split("; ").next().unwrap_or_default()
         } else if !self.captured.has_all_changes {
@@ -138,7 +138,7 @@ impl<'c> Inspection<'c> {
 
     pub(super) fn snapshot_effect(&self, table: &CapturedTable) -> SnapshotEffect {
         if table.is_outbox
-            || table.refusal.is_some()
+            || table.chunk_key.is_err()
             || self.has_loss(table)
             || self.has_override(table)
         {

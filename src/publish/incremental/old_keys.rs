@@ -129,7 +129,7 @@ impl IncrementalSnapshots {
             .tables
             .iter()
             .find(|it| it.origin.oid == version.oid)?;
-        let is_readable = table.refusal.is_none() && !self.queue.withheld.contains(&version.oid);
+        let is_readable = table.chunk_key.is_ok() && !self.queue.withheld.contains(&version.oid);
         (is_readable && captured.version_of(table) == version.checksum).then_some(table)
     }
 

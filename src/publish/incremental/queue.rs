@@ -474,7 +474,7 @@ impl Queue {
 
     pub(super) fn add(&mut self, table: &CapturedTable, wanted: Wanted) -> Result<(), String> {
         let id = self.enqueue(Job::of_table(table, wanted));
-        if let Some(cause) = &table.refusal {
+        if let Err(cause) = &table.chunk_key {
             self.end(id, SnapshotPhase::Failed, Some(cause));
             return Err(cause.clone());
         }
@@ -486,7 +486,7 @@ impl Queue {
     /// records, marks the table as needing a repair instead.
     pub(super) fn add_unrequested(&mut self, table: &CapturedTable, wanted: Wanted) {
         // Without a usable key, the snapshot publishes nothing, and only its failure reports the table.
-        if table.refusal.is_none()
+        if table.chunk_key.is_ok()
             && let Some(harm) = self.known.harm_to_earlier_records(table)
         {
             if self.known.mark_unsent_rows(table.origin.oid) {

@@ -141,7 +141,7 @@ impl IncrementalSnapshots {
         let is_automatic = strategy(&self.connector) == MigrationStrategy::Snapshot;
         for table in &captured.tables {
             let oid = table.origin.oid;
-            if table.refusal.is_some() || known.lacks_record_key(oid) {
+            if table.chunk_key.is_err() || known.lacks_record_key(oid) {
                 self.remedies.keyless.insert(oid);
             }
             if !is_automatic || !known.has_mark(oid, MarkKind::StaleValues) {

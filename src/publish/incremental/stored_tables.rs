@@ -129,7 +129,7 @@ pub(in crate::publish) async fn automatic_tables(
         return Ok(HashSet::new());
     }
     let mut tables = list_tables(connector).await?.tables;
-    tables.retain(|it| it.refusal.is_none() && snapshot_exclusion(connector, it).is_none());
+    tables.retain(|it| it.chunk_key.is_ok() && snapshot_exclusion(connector, it).is_none());
     Ok(tables.iter().map(|it| it.origin.oid).collect())
 }
 

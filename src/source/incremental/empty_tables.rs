@@ -26,7 +26,7 @@ pub(super) async fn find_empty_parts(
         return;
     }
     let is_attached = !table.origin.is_as_created && !table.ancestor_labels().is_empty();
-    if is_attached || table.refusal.is_some() {
+    if is_attached || table.chunk_key.is_err() {
         table.origin.is_known_empty = has_empty_file(session, table.origin.oid).await;
     }
 }

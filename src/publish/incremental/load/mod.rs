@@ -86,13 +86,14 @@ fn job_for(
     let relation = &listed.definition.relation;
     let facts = &listed.definition.facts;
     let names = RuleNames::of(table, &connector.tables);
-    let reason = if listed.refusal.is_some() {
-        "it has no usable key"
-    } else if !table.may_select {
+    let Ok(key) = &listed.chunk_key else {
+        return Err("it has no usable key".to_owned());
+    };
+    let reason = if !table.may_select {
         "the role lacks SELECT on the whole table"
     } else if omits_generated_column(connector, table, relation) {
         "an incremental snapshot would omit its generated columns"
-    } else if hides_any_column(connector, relation, facts, &names, &listed.chunk_key) {
+    } else if hides_any_column(connector, relation, facts, &names, key) {
         "an incremental snapshot would store values of its hidden key in the offset"
     } else {
         let mut job = Job::of_table(listed, Wanted::All);

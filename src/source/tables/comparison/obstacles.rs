@@ -47,7 +47,7 @@ impl KnownTables {
             "consumers must first have read the tombstones of its old keys"
         } else if let Some(property) = snapshot_exclusion(connector, table) {
             return Some(format!("{property} rules it out"));
-        } else if table.refusal.is_some() {
+        } else if table.chunk_key.is_err() {
             "it has no usable key"
         } else if definition.shape.replaces_null {
             LOSES_NULL

@@ -53,8 +53,7 @@ fn table(oid: u32) -> CapturedTable {
         partitions: Vec::new(),
         definition: Arc::new(definition),
         estimated_rows: None,
-        chunk_key: Vec::new(),
-        refusal: None,
+        chunk_key: Ok(Vec::new()),
         exposure: Exposure::default(),
     }
 }
@@ -103,7 +102,7 @@ fn a_new_table_needs_a_snapshot_unless_all_its_rows_were_streamed() {
     );
     let keyless = missing(|it| {
         it.origin.rewritten_before = Some(5);
-        it.refusal = Some("no key".to_owned());
+        it.chunk_key = Err("no key".to_owned());
     });
     assert_eq!(keyless, Some(MissingRows::AwaitTruncate(5)));
     let empty = missing(|it| {

@@ -65,7 +65,7 @@ impl Interval<'_> {
         table: &CapturedTable,
     ) -> Option<MissingRows> {
         let rows = self.unsent_rows(table)?;
-        if table.refusal.is_some()
+        if table.chunk_key.is_err()
             && let Some(lsn) = self.only_rewritten_before(table)
         {
             return Some(MissingRows::AwaitTruncate(lsn));

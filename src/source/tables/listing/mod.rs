@@ -41,10 +41,8 @@ pub(crate) struct CapturedTable {
     pub(crate) partitions: Vec<Origin>,
     pub(crate) definition: Arc<TableDefinition>,
     pub(crate) estimated_rows: Option<u64>,
-    /// The columns of its usable key, whose values the offset stores as a snapshot's cursor.
-    pub(crate) chunk_key: Vec<String>,
-    /// Why it has no usable key.
-    pub(crate) refusal: Option<String>,
+    /// The columns of its usable key, whose values the offset stores as a snapshot's cursor, or why it has none.
+    pub(crate) chunk_key: Result<Vec<String>, String>,
     pub(in crate::source) exposure: Exposure,
 }
 

@@ -189,12 +189,7 @@ impl CatalogRows {
                 .collect(),
             definition: Arc::new(definition),
             estimated_rows: rows.map(|it| (it >= fewest).then_some(it as u64)).sum(),
-            chunk_key: key
-                .iter()
-                .flat_map(|it| it.key_columns())
-                .cloned()
-                .collect(),
-            refusal: key.err(),
+            chunk_key: key.map(|it| it.key_columns().cloned().collect()),
             exposure: Exposure::of(table, &self.publication),
             name,
         })
