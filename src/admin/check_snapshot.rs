@@ -7,12 +7,11 @@ use crate::common::error::Failure;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
-use crate::records::{hides_any_column, route_table};
+use crate::publish::load_obstacle;
+use crate::records::route_table;
 use crate::source::catalog::{Key, Storage, Table};
 use crate::source::tables::usable_key;
-use crate::source::{
-    Catalog, ReplicationSlot, RuleNames, SelectedTables, TableRouting, omits_generated_column,
-};
+use crate::source::{Catalog, ReplicationSlot, RuleNames, SelectedTables, TableRouting};
 
 /// Above this many rows, `init` writes `snapshot.method=incremental`, and `check` suggests it.
 pub(crate) const MANY_ROWS: u64 = 1_000_000;
@@ -138,9 +137,7 @@ fn allows_incremental(
     }
     let (relation, resolved) = selected.resolve(table, sender)?;
     let names = RuleNames::of(sender, &connector.tables);
-    Ok(table.may_select
-        && !omits_generated_column(connector, table, &relation)
-        && !hides_any_column(connector, &relation, &resolved.facts, &names, &key))
+    Ok(load_obstacle(connector, table, &relation, &resolved.facts, &names, &key).is_none())
 }
 
 fn suggestion() -> Outcome {

@@ -68,6 +68,7 @@ use cycle::SnapshotCycle;
 use events::StreamHistory;
 pub(crate) use finished::FinishedSnapshots;
 pub(super) use handover::SnapshotHandover;
+pub(crate) use load::load_obstacle;
 pub(super) use load::plan_load;
 use old_keys::OldKeyDeletions;
 use queue::{Queue, StoredQueue, decode};

@@ -24,6 +24,7 @@ use crate::publish::startup::Prepared;
 use crate::records::hides_any_column;
 use crate::source::catalog::Table;
 use crate::source::incremental::Wanted;
+use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::{CapturedTable, snapshot_exclusion};
 use crate::source::{RuleNames, omits_generated_column};
 pub(super) use progress::LoadProgress;
@@ -83,28 +84,42 @@ fn job_for(
     if let Some(setting) = snapshot_exclusion(connector, listed) {
         return Err(format!("of {setting}"));
     }
-    let relation = &listed.definition.relation;
-    let facts = &listed.definition.facts;
-    let names = RuleNames::of(table, &connector.tables);
     let Ok(key) = &listed.chunk_key else {
         return Err("it has no usable key".to_owned());
     };
-    let reason = if !table.may_select {
-        "the role lacks SELECT on the whole table"
+    let relation = &listed.definition.relation;
+    let facts = &listed.definition.facts;
+    let names = RuleNames::of(table, &connector.tables);
+    if let Some(reason) = load_obstacle(connector, table, relation, facts, &names, key) {
+        return Err(reason.to_owned());
+    }
+    let mut job = Job::of_table(listed, Wanted::All);
+    // A table that was just filled has not been analyzed yet.
+    let live_rows = listed.definition.live_rows;
+    if job.estimated_rows.unwrap_or(0) == 0 && live_rows > 0 {
+        job.estimated_rows = Some(live_rows);
+    }
+    Ok(job)
+}
+
+/// Why the columns of `table` rule out an initial load in chunks of `key`, or `None` if they allow it.
+pub(crate) fn load_obstacle(
+    connector: &SourceConnector,
+    table: &Table,
+    relation: &Relation,
+    facts: &TableFacts,
+    names: &RuleNames,
+    key: &[String],
+) -> Option<&'static str> {
+    if !table.may_select {
+        Some("the role lacks SELECT on the whole table")
     } else if omits_generated_column(connector, table, relation) {
-        "an incremental snapshot would omit its generated columns"
-    } else if hides_any_column(connector, relation, facts, &names, key) {
-        "an incremental snapshot would store values of its hidden key in the offset"
+        Some("an incremental snapshot would omit its generated columns")
+    } else if hides_any_column(connector, relation, facts, names, key) {
+        Some("an incremental snapshot would store values of its hidden key in the offset")
     } else {
-        let mut job = Job::of_table(listed, Wanted::All);
-        // A table that was just filled has not been analyzed yet.
-        let live_rows = listed.definition.live_rows;
-        if job.estimated_rows.unwrap_or(0) == 0 && live_rows > 0 {
-            job.estimated_rows = Some(live_rows);
-        }
-        return Ok(job);
-    };
-    Err(reason.to_owned())
+        None
+    }
 }
 
 impl StoredQueue {
