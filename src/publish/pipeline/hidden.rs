@@ -94,7 +94,7 @@ impl HiddenColumns {
         relation: &Relation,
         table: &ResolvedTable,
     ) -> Result<(), Failure> {
-        if !self.connector.hides_columns() {
+        if !self.connector.hides_columns() || !self.connector.column_mismatch.fails {
             return Ok(());
         }
         verify_hidden(&self.connector, &self.judge(oid, relation, table).exposed)
