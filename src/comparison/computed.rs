@@ -147,12 +147,23 @@ async fn read(
     connector: &SourceConnector,
     mut visit: impl FnMut(KeyAndRoute, &Change<'_>, &RowDetails<'_>),
 ) -> Result<(), Failure> {
+    let reading = read_bound(reader, session, connector, |builder, change, details| {
+        visit(builder.key_and_route(change), change, details);
+    });
+    reading.await
+}
+
+/// Passes each row that `reader` has selected to `visit`, with a record builder that is bound to its table.
+pub(super) async fn read_bound(
+    reader: &mut OutboxReader,
+    session: &Session,
+    connector: &SourceConnector,
+    mut visit: impl FnMut(&RecordBuilder, &Change<'_>, &RowDetails<'_>),
+) -> Result<(), Failure> {
     let mut builder = RecordBuilder::for_run(connector, "");
     while reader.ask().await? {
         match reader.next_row()? {
-            Some(RowEvent::Row(change, details)) => {
-                visit(builder.key_and_route(&change), &change, &details);
-            }
+            Some(RowEvent::Row(change, details)) => visit(&builder, &change, &details),
             Some(RowEvent::Relation(relation)) => {
                 let table = ResolvedTable::read(session, connector, &relation, None).await?;
                 builder.bind_resolved(&relation, &table)?;

@@ -3,11 +3,11 @@
 //! Keys and topics are those of the routed records. Kafka is read from the time of the oldest named row on.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 
 use uuid::Uuid;
 
 use super::absent::{find_absent, has_missed_topic};
+use super::computed::read_bound;
 use super::decision::{Evidence, Precedence, Rules, TableRules};
 use super::evidence::gather_evidence;
 use super::fingerprints::Fingerprints;
@@ -16,8 +16,8 @@ use super::{Comparison, RowState, blocked_aggregates, no_table};
 use crate::common::error::Failure;
 use crate::common::xid::FullXid;
 use crate::offset::Horizon;
-use crate::records::{Item, RecordBuilder};
-use crate::source::{Condition, ResolvedTable, RowEvent, RowId};
+use crate::records::Item;
+use crate::source::{Condition, RowId};
 
 /// Why an event must not be resent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -180,34 +180,22 @@ async fn read_topics(
 
 /// The selected rows whose aggregates wait behind a pending dead-letter record.
 async fn blocked_rows(comparison: &mut Comparison) -> Result<HashSet<RowId>, Failure> {
-    let connector = Arc::clone(&comparison.connector);
-    let aggregates = blocked_aggregates(&connector).await?;
+    let connector = &comparison.connector;
+    let aggregates = blocked_aggregates(connector).await?;
     let mut blocked = HashSet::new();
     if aggregates.is_empty() {
         return Ok(blocked);
     }
-    let mut record_builder = RecordBuilder::for_run(&connector, "");
-    let session = comparison.router.session.clone();
+    let session = &comparison.router.session;
     let reader = &mut comparison.router.reader;
     reader.select(&comparison.selections);
-    while reader.ask().await? {
-        match reader.next_row()? {
-            Some(RowEvent::Row(change, details)) => {
-                let aggregate = record_builder.subject(&Item::Change(change)).aggregate;
-                if aggregate.is_some_and(|aggregate| aggregates.contains(&aggregate)) {
-                    blocked.insert(details.id);
-                }
-                continue;
-            }
-            Some(RowEvent::Relation(relation)) => {
-                let table = ResolvedTable::read(&session, &connector, &relation, None).await?;
-                record_builder.bind_resolved(&relation, &table)?;
-                continue;
-            }
-            None => {}
+    let reading = read_bound(reader, session, connector, |builder, change, details| {
+        let aggregate = builder.subject(&Item::Change(*change)).aggregate;
+        if aggregate.is_some_and(|aggregate| aggregates.contains(&aggregate)) {
+            blocked.insert(details.id);
         }
-        reader.fill().await?;
-    }
+    });
+    reading.await?;
     Ok(blocked)
 }
 
