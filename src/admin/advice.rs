@@ -18,15 +18,12 @@ pub(crate) fn advice(config: &Config, located: &Located) -> (String, Vec<String>
     let resend = of_source.first().map_or_else(String::new, |source| {
         shell::command(config, source, &["resend", &format!("--id={id}")])
     });
-    let resend =
-        format!("resend it with outbox_resend if the table has that, or else \"{resend}\"");
-    let complete = |advice: &str, connector| {
-        let text = with_commands(advice, config, connector, &id);
-        match text.strip_suffix("resend it").filter(|_| event.has_row) {
-            Some(start) => format!("{start}{resend}"),
-            None => text,
-        }
+    let resend = if event.has_row {
+        format!("resend it with outbox_resend if the table has that, or else \"{resend}\"")
+    } else {
+        "resend it".to_owned()
     };
+    let complete = |advice: &str, connector| with_commands(advice, config, connector, &id, &resend);
     let of_source = of_source.into_iter().map(|source| match &event.stopped_by {
         Some(poison) => format!("; a start would not deliver it: {poison}"),
         None => complete(source_advice(event), source),
@@ -43,12 +40,22 @@ pub(crate) fn advice(config: &Config, located: &Located) -> (String, Vec<String>
     (of_source.collect(), of_sinks.collect())
 }
 
-/// Completes the commands that `advice` has in braces, where `ID` stands for the event.
-fn with_commands(advice: &str, config: &Config, connector: &Connector, id: &str) -> String {
+/// Completes the commands that `advice` has in braces, where `ID` stands for the event. `{RESEND}` becomes
+/// `resend`.
+fn with_commands(
+    advice: &str,
+    config: &Config,
+    connector: &Connector,
+    id: &str,
+    resend: &str,
+) -> String {
     let event = format!("--id={id}");
     let parts = advice.split(['{', '}']).enumerate().map(|(index, part)| {
         if index % 2 == 0 {
             return part.to_owned();
+        }
+        if part == "RESEND" {
+            return resend.to_owned();
         }
         let words = part
             .split(' ')
@@ -75,11 +82,11 @@ fn source_advice(event: &LocatedEvent) -> &'static str {
         }
         (RowState::Dropped, _) => {
             "; a transform, errors.tolerance or \"walpost dlq discard\" dropped it. If it is needed, \
-             fix the cause and resend it"
+             fix the cause and {RESEND}"
         }
         (RowState::Unknown, true) => {
             "; its row exists, but retention or compaction may have removed its record, or it predates \
-             the connector or a change of its routing. If a consumer lacks it, resend it"
+             the connector or a change of its routing. If a consumer lacks it, {RESEND}"
         }
         (RowState::Unknown, false) => {
             "; no row, record or dead-letter record has this id. Check the id and that its transaction \
@@ -106,12 +113,10 @@ fn sink_advice(state: SinkState) -> &'static str {
             "; {dlq list ID} shows why. Fix the cause, then run \
              {dlq replay ID}"
         }
-        SinkState::Discarded => {
-            "; its dead-letter record was discarded. If it is needed, resend it"
-        }
+        SinkState::Discarded => "; its dead-letter record was discarded. If it is needed, {RESEND}",
         SinkState::Passed => {
             "; errors.tolerance skipped it, or the sink's offset was set past it, unless its inbox row \
-             was deleted early. If the read model lacks it, resend it"
+             was deleted early. If the read model lacks it, {RESEND}"
         }
         SinkState::Unknown => {
             "; its record is gone, and the inbox proves nothing. Check the read model and \
