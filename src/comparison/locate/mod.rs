@@ -123,13 +123,13 @@ impl<'a> Locator<'a> {
         &mut self,
         request: &LocateRequest<'_>,
     ) -> Result<Vec<LocatedEvent>, Failure> {
-        let query = &self.narrow(request.query).await?;
+        let (query, rows) = self.narrow_and_read(request.query).await?;
+        let query = &query;
         let request = &LocateRequest {
             query,
             subscriptions: request.subscriptions.clone(),
             ..*request
         };
-        let rows = self.read_rows(query).await?;
         let needs_no_search = !query.by_key && !rows.is_empty();
         let mut topics = self.comparison.router.topic_names().to_vec();
         if !needs_no_search {
@@ -176,17 +176,23 @@ impl<'a> Locator<'a> {
         Ok(events)
     }
 
-    /// A search for a key reads whole topics, so a UUID that is a row's id, and no row's key, is
-    /// searched only as an id.
-    async fn narrow(&mut self, query: &EventQuery) -> Result<EventQuery, Failure> {
+    /// Returns the query to search by and its rows, which it leaves selected. A search for a key reads whole topics,
+    /// so a UUID that is a row's id, and no row's key, is searched only as an id.
+    async fn narrow_and_read(
+        &mut self,
+        query: &EventQuery,
+    ) -> Result<(EventQuery, Vec<(Row, String)>), Failure> {
         if query.by_id && query.by_key && is_uuid(&query.text) {
             let id = EventQuery::from(Target::Id(query.text.clone()));
             let key = EventQuery::from(Target::Key(query.text.clone()));
-            if !self.read_rows(&id).await?.is_empty() && self.read_rows(&key).await?.is_empty() {
-                return Ok(id);
+            let rows = self.read_rows(&id).await?;
+            let selections = self.comparison.selections.clone();
+            if !rows.is_empty() && self.read_rows(&key).await?.is_empty() {
+                self.comparison.select(selections);
+                return Ok((id, rows));
             }
         }
-        Ok(query.clone())
+        Ok((query.clone(), self.read_rows(query).await?))
     }
 
     async fn read_rows(&mut self, query: &EventQuery) -> Result<Vec<(Row, String)>, Failure> {
