@@ -9,6 +9,8 @@ use std::borrow::Cow;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::text::hex_digits;
+
 /// What a converter writes around a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wrapping {
@@ -68,9 +70,7 @@ pub(crate) fn decode_event_id(header_value: &[u8]) -> Cow<'_, str> {
 fn binary_id(bytes: &[u8]) -> String {
     match uuid::Uuid::from_slice(bytes) {
         Ok(uuid) => uuid.to_string(),
-        Err(_) => bytes
-            .iter()
-            .fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}")),
+        Err(_) => format!("\\x{}", hex_digits(bytes)),
     }
 }
 
