@@ -55,6 +55,20 @@ impl About {
     pub(super) fn moves_events(&self) -> bool {
         self.direction != Direction::Reconciliation
     }
+
+    /// The source `orders`, with its offsets in a topic.
+    #[cfg(test)]
+    pub(super) fn example() -> Self {
+        Self {
+            name: "orders".to_owned(),
+            direction: Direction::Source,
+            slot: Some("orders_slot".to_owned()),
+            topic_prefix: Some("shop".to_owned()),
+            database: "shop".to_owned(),
+            offsets: "topic connect-offsets".to_owned(),
+            dead_letters: None,
+        }
+    }
 }
 
 /// The phase of its lifecycle that a connector is in.

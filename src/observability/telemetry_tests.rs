@@ -2,23 +2,11 @@ use super::*;
 use crate::observability::reports::{Direction, State};
 use crate::observability::{Observability, SlotRole};
 
-fn about() -> About {
-    About {
-        name: "orders".to_owned(),
-        direction: Direction::Source,
-        slot: Some("orders_slot".to_owned()),
-        topic_prefix: Some("shop".to_owned()),
-        database: "shop".to_owned(),
-        offsets: "topic connect-offsets".to_owned(),
-        dead_letters: None,
-    }
-}
-
 #[test]
 fn a_thread_that_can_still_run_its_tasks_is_heard() {
     let mut created_at = Now::read();
     created_at.monotonic -= Duration::from_secs(100);
-    let reporter = Arc::new(Reporter::new(about(), created_at));
+    let reporter = Arc::new(Reporter::new(About::example(), created_at));
     assert!(reporter.silent_for(Now::read()) >= Duration::from_secs(100));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -40,7 +28,7 @@ fn every_class_has_its_own_counter() {
 
 #[test]
 fn handles_of_one_topic_add_to_one_counter() {
-    let telemetry = Observability::new().connector(about());
+    let telemetry = Observability::new().connector(About::example());
     telemetry.topic("a").add(2, 20);
     telemetry.clone().topic("a").add(1, 5);
     let topics = telemetry.reporter.topics();
@@ -51,7 +39,7 @@ fn handles_of_one_topic_add_to_one_counter() {
 
 #[test]
 fn topics_beyond_the_limit_share_one_series_and_known_ones_keep_theirs() {
-    let telemetry = Observability::new().connector(about());
+    let telemetry = Observability::new().connector(About::example());
     for number in 0..TOPICS_MAX + 10 {
         telemetry.topic(&format!("t{number}")).add(1, 1);
     }
@@ -65,12 +53,12 @@ fn topics_beyond_the_limit_share_one_series_and_known_ones_keep_theirs() {
 #[test]
 fn only_who_has_a_slot_can_be_the_one_that_has_it() {
     let observability = Observability::new();
-    let source = observability.connector(about());
+    let source = observability.connector(About::example());
     let sink = observability.connector(About {
         name: "view".to_owned(),
         direction: Direction::Sink,
         slot: None,
-        ..about()
+        ..About::example()
     });
     source.state(State::Streaming);
     sink.state(State::Streaming);

@@ -1,22 +1,14 @@
 use super::*;
 use crate::common::error::Class;
 use crate::observability::{
-    About, Direction, InitialLoad, MetricsFormat, Observability, SnapshotPhase, SnapshotView,
-    Telemetry, render,
+    About, InitialLoad, MetricsFormat, Observability, SnapshotPhase, SnapshotView, Telemetry,
+    render,
 };
 
 const TOTAL: &str = "debezium_metrics_TotalNumberOfEventsSeen";
 
 fn source(observability: &Observability) -> Telemetry {
-    observability.connector(About {
-        name: "orders".to_owned(),
-        direction: Direction::Source,
-        slot: Some("orders_slot".to_owned()),
-        topic_prefix: Some("shop".to_owned()),
-        database: "shop".to_owned(),
-        offsets: String::new(),
-        dead_letters: None,
-    })
+    observability.connector(About::example())
 }
 
 /// The value of a series of Debezium's.

@@ -7,15 +7,7 @@ use crate::observability::{
 };
 
 fn connector(observability: &Observability) -> Telemetry {
-    observability.connector(About {
-        name: "orders".to_owned(),
-        direction: Direction::Source,
-        slot: Some("orders_slot".to_owned()),
-        topic_prefix: Some("shop".to_owned()),
-        database: "shop".to_owned(),
-        offsets: "topic connect-offsets".to_owned(),
-        dead_letters: None,
-    })
+    observability.connector(About::example())
 }
 
 fn page(observability: &Observability) -> String {
@@ -276,12 +268,8 @@ fn several_connectors_share_each_family() {
     for name in ["a", "b\"quoted"] {
         observability.connector(About {
             name: name.to_owned(),
-            direction: Direction::Source,
             slot: Some(name.to_owned()),
-            topic_prefix: Some("shop".to_owned()),
-            database: "shop".to_owned(),
-            offsets: String::new(),
-            dead_letters: None,
+            ..About::example()
         });
     }
     let page = page(&observability);
@@ -370,13 +358,10 @@ fn delays_are_counted_by_size() {
 fn a_reconciliation_delivers_nothing() {
     let observability = Observability::new();
     observability.connector(About {
-        name: "orders".to_owned(),
         direction: Direction::Reconciliation,
         slot: Some(String::new()),
         topic_prefix: None,
-        database: "shop".to_owned(),
-        offsets: String::new(),
-        dead_letters: None,
+        ..About::example()
     });
     assert!(!page(&observability).contains("walpost_delivery_seconds"));
 }
