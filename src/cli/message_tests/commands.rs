@@ -89,8 +89,10 @@ fn assembled_commands(root: &Command) -> Vec<Message> {
         for words in captures(&array, &text) {
             let words = Vec::from_iter(words.split(',').map(|it| it.trim().trim_matches('"')));
             if root.find_subcommand(words[0]).is_some() {
-                let (origin, text) = (origin.clone(), format!("`walpost {}`", words.join(" ")));
-                commands.push(Message { origin, text });
+                commands.push(Message {
+                    origin: origin.clone(),
+                    text: format!("`walpost {}`", words.join(" ")),
+                });
             }
         }
     }

@@ -51,12 +51,14 @@ const STATES: &[Report] = &[
     ("paused", |board, now| board.state(State::Paused, now)),
     ("stopping", |board, now| board.state(State::Stopping, now)),
     ("finished", |board, now| {
-        let (class, error) = (None, None);
+        let class = None;
+        let error = None;
         board.state(State::Stopped { class, error }, now);
     }),
     ("failed", |board, now| {
         board.error_code = LogCode::SlotMissing;
-        let (class, error) = (Some(Class::Gap), Some("the slot is gone".to_owned()));
+        let class = Some(Class::Gap);
+        let error = Some("the slot is gone".to_owned());
         board.state(State::Stopped { class, error }, now);
     }),
 ];

@@ -328,7 +328,8 @@ proptest! {
             inference.push(("transforms.outbox.table.json.payload.empty.array.behavior", "optional_string"));
         }
         let properties = [converter, envelope, inference.clone()].concat();
-        let (mut released, mut current) = (Source::new(&properties), Source::new(&properties));
+        let mut released = Source::new(&properties);
+        let mut current = Source::new(&properties);
         let mut plain = Source::new(&[vec![JSON, NO_SCHEMAS], inference].concat());
         for document in &documents {
             let text = document.to_string();
