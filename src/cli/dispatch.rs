@@ -24,6 +24,7 @@ use crate::observability::{
     flush_log, has_log_filter, init_console, init_logging, log_fatal, queue_logs, write_log,
 };
 use crate::outbound::traces;
+use crate::postgres::wait_for_closed_connections;
 use crate::worker;
 use crate::worker::cluster;
 use crate::worker::http;
@@ -53,6 +54,7 @@ pub fn main() -> ! {
         }
         failure.class().exit_code()
     });
+    wait_for_closed_connections();
     flush_log(LOG_FLUSH);
     foreign::exit(code)
 }

@@ -2,6 +2,7 @@
 //! of a stream. Replication and the snapshot read through it, since both need rows in place and
 //! memory that does not depend on how fast they are consumed.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -16,6 +17,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::auth::AuthCheck;
 use super::buffer::{Frame, ReadBuffer, ReadError};
+use super::closing::ClosingStream;
 use super::named_row::NamedRow;
 use super::protocol::{parse_data_row, parse_row_description};
 use super::row::{Cell, Tuple};
@@ -41,7 +43,7 @@ struct QueryResult {
 /// A logged-in connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    stream: Stream,
+    stream: ClosingStream<Stream>,
     pub(crate) buffer: ReadBuffer,
     peer: String,
     server_major: u32,
@@ -106,7 +108,7 @@ impl Connection {
         let mut connection = Self {
             buffer: ReadBuffer::new(opened.stream.is_roomy()),
             watchdog: Watchdog::new(db, &opened.host),
-            stream: opened.stream,
+            stream: ClosingStream::new(opened.stream),
             peer,
             server_major: 0,
             server_encoding: String::new(),
@@ -115,6 +117,7 @@ impl Connection {
         connection
             .authenticate(db, opened.end_point, &attempt)
             .await?;
+        connection.stream.is_logged_in.store(true, Relaxed);
         Ok(connection)
     }
 

@@ -9,6 +9,7 @@
 mod auth;
 mod blocking;
 mod buffer;
+mod closing;
 mod connection;
 mod cursor;
 mod encoding;
@@ -33,6 +34,7 @@ mod watchdog;
 
 pub(crate) use blocking::{BACKEND, BlockingWatch, report_blocked_sessions, snapshot_holders};
 pub(crate) use buffer::Frame;
+pub(crate) use closing::wait_for_closed_connections;
 pub(crate) use connection::{Connection, Purpose, TextRow, unexpected_tag};
 pub(crate) use cursor::Cursor;
 pub use cursor::Malformed;

@@ -5,6 +5,7 @@ use std::future::{Ready, ready};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 use super::auth::{AuthCheck, Checked, Violation};
+use super::closing::ClosingStream;
 use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
 use crate::common::error::Failure;
@@ -283,11 +285,14 @@ async fn log_in(
     }
     let host = opened.host;
     let end_point = opened.end_point;
-    let stream = Checked::new(opened.stream, AuthCheck::new(db, end_point.is_some()));
+    let stream = ClosingStream::new(opened.stream);
+    let is_logged_in = Arc::clone(&stream.is_logged_in);
+    let stream = Checked::new(stream, AuthCheck::new(db, end_point.is_some()));
     let (client, connection) = config
         .connect_raw(stream, ReadyTls { end_point })
         .await
         .map_err(|error| login_failure(db, &attempt, &error))?;
+    is_logged_in.store(true, Relaxed);
     let server_major = connection
         .parameter("server_version")
         .map_or(0, super::major_version);

@@ -170,6 +170,10 @@ impl Replication {
     /// us, and in the end leave a slot whose snapshot nobody has.
     async fn be_missed(&mut self) -> Result<(), Failure> {
         const ATTEMPT: &str = "set client_connection_check_interval";
+        // An older server would log the unknown setting as an error.
+        if self.connection.server_major() < 14 {
+            return Ok(());
+        }
         let set = "SET client_connection_check_interval = 1000";
         if let Err(failure) = self.connection.query(ATTEMPT, Doing::Anything, set).await {
             if !is_refusal(&failure) {
