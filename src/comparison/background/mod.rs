@@ -34,6 +34,7 @@ mod log_reader;
 mod logs;
 #[cfg(test)]
 mod model;
+mod piece;
 mod reasons;
 mod recent;
 mod row_class;

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::absence::Outcome;
 use super::logs::Follower;
+use super::piece::Piece;
 use super::row_class::{Judge, RowClass, RowFacts};
 use super::snapshot::{Part, Snapshot};
 use super::suspects::{Disposals, Suspect, Suspects};
@@ -21,7 +22,7 @@ use crate::comparison::fingerprints::{Fingerprint, Fingerprints};
 use crate::comparison::rows::{Routed, Row, RowForm};
 use crate::comparison::topics::Topics;
 use crate::offset::event_key;
-use crate::source::{BlockRange, Condition, Selection};
+use crate::source::Selection;
 
 /// The topics are searched once this many rows wait for a search: 7 MB of fingerprints, and at most half as
 /// many again.
@@ -29,9 +30,6 @@ const SEARCHED_AT_ONCE: u64 = 1_000_000;
 
 /// How many rows without a record are collected before their absence is examined (8 MB).
 const SUSPECTS_AT_ONCE: u64 = 50_000;
-
-/// The most rows in a heap block of 8 kB.
-const ROWS_PER_BLOCK: u64 = 291;
 
 pub(super) struct Search<'a> {
     pub(super) judge: &'a Judge<'a>,
@@ -59,13 +57,6 @@ pub(super) struct Searched {
     pub(super) has_searched: bool,
     /// How long the first reading of the rows has taken.
     pub(super) read_time: Duration,
-}
-
-/// A range of heap blocks in one [`Part`] of a table, whose rows are read by one statement.
-#[derive(Clone, Copy)]
-struct Piece {
-    part: usize,
-    blocks: BlockRange,
 }
 
 /// The rows whose records have to be searched for in the topics.
@@ -98,35 +89,17 @@ enum Step {
     Search,
 }
 
-impl Piece {
-    /// Splits this range of heap blocks into ranges with at most `rows` selected rows each, but at
-    /// least one block.
-    fn split(self, parts: &[Part], rows: u64) -> Vec<Self> {
-        let part = &parts[self.part];
-        if part.survey.selected <= rows {
-            return vec![self];
-        }
-        let blocks = rows / (ROWS_PER_BLOCK * part.table.member_count() as u64);
-        let blocks = blocks.clamp(1, u32::MAX.into()) as u32;
-        let BlockRange { first, last } = self.blocks;
-        let piece = |first: u32| Self {
-            part: self.part,
-            blocks: BlockRange {
-                first,
-                last: first.saturating_add(blocks - 1).min(last),
-            },
-        };
-        (first..=last).step_by(blocks as usize).map(piece).collect()
-    }
+fn split(piece: Piece, parts: &[Part], rows: u64) -> Vec<Piece> {
+    let part = &parts[piece.part];
+    piece.split(&part.survey, part.table.member_count(), rows)
+}
 
-    fn selection(self, parts: &[Part]) -> [Selection; 1] {
-        let part = &parts[self.part];
-        let blocks = Condition::Blocks(self.blocks);
-        [Selection {
-            table: Arc::clone(&part.table),
-            conditions: vec![blocks.and(part.selected.clone())],
-        }]
-    }
+fn selection(piece: Piece, parts: &[Part]) -> [Selection; 1] {
+    let part = &parts[piece.part];
+    [Selection {
+        table: Arc::clone(&part.table),
+        conditions: vec![piece.restrict(part.selected.clone())],
+    }]
 }
 
 impl Batch {
@@ -220,12 +193,9 @@ impl Search<'_> {
         let mut disposals = None;
         let mut pieces = Vec::new();
         for (index, part) in self.snapshot.parts.iter().enumerate() {
-            let piece = Piece {
-                part: index,
-                blocks: part.survey.blocks,
-            };
+            let piece = Piece::whole(index, &part.survey);
             if part.survey.selected > 0 {
-                pieces.extend(piece.split(&self.snapshot.parts, SEARCHED_AT_ONCE / 2));
+                pieces.extend(split(piece, &self.snapshot.parts, SEARCHED_AT_ONCE / 2));
             }
         }
         for (index, piece) in pieces.iter().enumerate() {
@@ -292,7 +262,7 @@ impl Search<'_> {
                 *newest = facts.xid.max(*newest);
             }
         };
-        let selection = piece.selection(filter.parts);
+        let selection = selection(piece, filter.parts);
         let reading = self
             .snapshot
             .router
@@ -342,7 +312,7 @@ impl Search<'_> {
         if absent.len() as u64 > SUSPECTS_AT_ONCE || batch.has_poison {
             let pieces = batch.pieces.iter();
             let pieces =
-                pieces.flat_map(|piece| piece.split(&self.snapshot.parts, SUSPECTS_AT_ONCE));
+                pieces.flat_map(|piece| split(*piece, &self.snapshot.parts, SUSPECTS_AT_ONCE));
             batch.pieces = pieces.collect();
         }
         let is_search_complete = from_ms.is_none();
@@ -372,7 +342,7 @@ impl Search<'_> {
                     None => suspects.rows.push(Suspect::new(facts, row, id)),
                 }
             };
-            let selection = piece.selection(filter.parts);
+            let selection = selection(*piece, filter.parts);
             self.snapshot
                 .router
                 .read_identified(&selection, form, visit)

@@ -294,7 +294,7 @@ impl Snapshot {
             return Ok(());
         }
         let mut rows = reader.between(xid, xid.next());
-        if xid >= start.window.below {
+        if xid >= start.window.below && !part.survey.is_wide {
             rows = Condition::Blocks(part.survey.blocks).and(rows);
         }
         if let Some(checksum) = reader.row_checksum(&part.table, &rows).await? {

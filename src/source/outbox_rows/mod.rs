@@ -130,6 +130,10 @@ pub(crate) struct OutboxReader {
     pub(crate) time_ms: i64,
     /// `track_commit_timestamp` is on.
     pub(crate) has_commit_times: bool,
+    /// `shared_buffers`, in blocks.
+    shared_buffers: u64,
+    /// The server looks a value up in a long list by its hash, as Postgres 14 and later do.
+    hashes_lists: bool,
     /// The index and the table of each queued statement whose results have not begun to arrive.
     waiting: VecDeque<(usize, Arc<ComparedTable>)>,
     current: Option<CurrentStatement>,
@@ -159,13 +163,18 @@ impl OutboxReader {
         let mut snapshot = SnapshotReader::begin(db, snapshot_name, at).await?;
         let sql = "SET LOCAL jit = off; SELECT txid_snapshot_xmax(txid_current_snapshot()) AS xmax, \
                    floor(extract(epoch FROM now()) * 1000) AS time_ms, \
-                   current_setting('track_commit_timestamp') = 'on' AS has_commit_times";
+                   current_setting('track_commit_timestamp') = 'on' AS has_commit_times, \
+                   pg_size_bytes(current_setting('shared_buffers')) / current_setting('block_size')::int \
+                     AS shared_buffers, \
+                   current_setting('server_version_num')::int >= 140000 AS hashes_lists";
         let row = snapshot.single_row(ATTEMPT, sql).await?;
         Ok(Self {
             lsn: at.lsn(),
             xmax: row.number("xmax")?,
             time_ms: row.number("time_ms")?,
             has_commit_times: row.is_true("has_commit_times")?,
+            shared_buffers: row.number("shared_buffers")?,
+            hashes_lists: row.is_true("hashes_lists")?,
             snapshot,
             waiting: VecDeque::new(),
             current: None,
@@ -292,9 +301,15 @@ impl OutboxReader {
                 tids.entry(*oid).or_default().push(tid_of(*id));
             }
         }
+        let mut condition = Condition::At(tids);
+        // Postgres uses a buffer ring for a scan of this size, but never for fetches by `ctid`.
+        let blocks: HashSet<u64> = rows.iter().map(|id| id >> ITEM_BITS).collect();
+        if self.hashes_lists && blocks.len() as u64 > self.shared_buffers / 4 {
+            condition = Condition::Sequential(Box::new(condition));
+        }
         Selection {
             table: Arc::clone(&selection.table),
-            conditions: vec![Condition::At(tids)],
+            conditions: vec![condition],
         }
     }
 

@@ -91,8 +91,15 @@ pub(crate) enum Condition {
     XidRange(FullXid, FullXid),
     Both(Box<[Condition; 2]>),
     Any(Vec<Condition>),
-    /// Selects the rows in these heap blocks. Postgres reads no other blocks.
+    /// Selects the rows in these heap blocks. Postgres reads no other blocks, but uses no buffer ring.
     Blocks(BlockRange),
+    /// Selects an even share of the rows, by the hash of their `ctid`.
+    PlaceHash {
+        modulus: u64,
+        remainder: u64,
+    },
+    /// The same rows, found by a sequential scan.
+    Sequential(Box<Condition>),
     /// The time column is between these values.
     TimeRange(i64, i64),
     /// The time column is NULL.
@@ -147,6 +154,11 @@ impl Condition {
             Self::Blocks(BlockRange { first, last }) => {
                 format!("ctid BETWEEN '({first},0)' AND '({last},65535)'")
             }
+            Self::PlaceHash { modulus, remainder } => {
+                format!("abs(hashtid(ctid) % {modulus}) = {remainder}")
+            }
+            // The planner derives no access path from the operand of IS TRUE.
+            Self::Sequential(rows) => format!("({}) IS TRUE", rows.sql(table)),
             Self::NoTime => format!("{} IS NULL", column_or_null(&columns.time, "timestamptz")),
             Self::TimeRange(from, to) => {
                 let time = column_or_null(&columns.time, "timestamptz");

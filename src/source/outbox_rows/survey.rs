@@ -1,5 +1,5 @@
 //! The scan of a whole table that finds its new rows. No index can select by `xmin`, so the scan only
-//! locates the rows, and later statements read just their blocks.
+//! locates the rows, and later statements read just their blocks if those are close together.
 
 use std::time::Duration;
 
@@ -10,12 +10,17 @@ use crate::common::xid::{FullXid, Xid};
 use crate::offset::{ChangeCounts, RowChecksum};
 use crate::postgres::{NamedRow, Session, epoch_microseconds, identifier, literal, number};
 
+/// A range of blocks is wide if `shared_buffers` is less than this many times as large.
+const BUFFERS_PER_RANGE: u64 = 32;
+
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TableSurvey {
     pub(crate) all: u64,
     pub(crate) selected: u64,
     /// The first and the last block that has a selected row, in any partition.
     pub(crate) blocks: BlockRange,
+    /// The `blocks` of all partitions together are too many to read without a buffer ring.
+    pub(crate) is_wide: bool,
     pub(crate) oldest_xid: Option<FullXid>,
     /// The number of rows whose `xmin` is below the id up to which all transactions have ended and are
     /// delivered.
@@ -95,15 +100,18 @@ impl OutboxReader {
         let newest_xid = row.optional_number("newest_age")?.map(xid_of_age);
         let time_column_xid: Option<Xid> = row.optional_number("time_column_xid")?;
         let duration_us = row.text("duration_us")?.unwrap_or_default();
+        let blocks = BlockRange {
+            first: row.optional_number("first_block")?.unwrap_or(0),
+            last: row.optional_number("last_block")?.unwrap_or(0),
+        };
+        let width = (u64::from(blocks.last - blocks.first) + 1) * table.member_count() as u64;
         let survey = TableSurvey {
             // The clock may have stepped back.
             duration: Duration::from_micros(duration_us.parse().unwrap_or(0)),
             all,
             selected: row.number("selected_rows")?,
-            blocks: BlockRange {
-                first: row.optional_number("first_block")?.unwrap_or(0),
-                last: row.optional_number("last_block")?.unwrap_or(0),
-            },
+            blocks,
+            is_wide: width > self.shared_buffers / BUFFERS_PER_RANGE,
             oldest_xid: row.optional_number("oldest_age")?.map(xid_of_age),
             settled: row.number("settled_rows")?,
             newest_xid: newest_xid.filter(|xid| *xid > FullXid::ZERO),
