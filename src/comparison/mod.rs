@@ -39,6 +39,7 @@ mod state;
 mod topics;
 mod unsent;
 mod verify;
+mod wait_timer;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -74,6 +75,7 @@ pub(crate) use state::{AbsenceReason, RowState};
 use topics::Topics;
 pub(crate) use unsent::PublishedRows;
 pub(crate) use verify::{Verifier, VerifyRequest, wait_for_connector};
+pub(crate) use wait_timer::WaitTimer;
 
 /// Up to this many rows are kept in memory instead of being read again.
 const CACHED_ROWS: usize = 100_000;

@@ -10,6 +10,7 @@ use rdkafka::Message as _;
 use rdkafka::message::{BorrowedMessage, Headers as _};
 use tokio_util::sync::CancellationToken;
 
+use super::WaitTimer;
 use super::bounded::{HashRange, RangeMap};
 use super::decision::{LastRecord, Partition, Topic};
 use super::fingerprints::{Fingerprint, Fingerprints};
@@ -55,6 +56,7 @@ pub(super) struct Topics {
     without_id: HashSet<String>,
     /// Counts the records that are read.
     pub(super) progress: Arc<AtomicU64>,
+    pub(super) wait_timer: WaitTimer,
 }
 
 /// The last record of a key in one partition.
@@ -92,6 +94,7 @@ impl Topics {
             unmatched: HashMap::new(),
             without_id: HashSet::new(),
             progress: Arc::default(),
+            wait_timer: WaitTimer::default(),
         })
     }
 
@@ -438,7 +441,8 @@ impl Topics {
         let _cancel_on_drop = cancel.clone().drop_guard();
         #[cfg(debug_assertions)]
         crate::common::pause::at("comparison_asks_kafka").await;
-        let outcome = spawn_detached(move || work(&reader, &cancel)).await;
+        let reading = spawn_detached(move || work(&reader, &cancel));
+        let outcome = self.wait_timer.time(reading).await;
         let outcome =
             outcome.map_err(|error| Failure::internal("read the event topics").caused_by(error));
         outcome?.map_err(explain_missing_acl)

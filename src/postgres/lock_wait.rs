@@ -67,6 +67,26 @@ pub(crate) fn is_unknown_table(failure: &Failure) -> bool {
     matches!(sqlstate(failure), Some("42P01" | "3F000"))
 }
 
+/// Whether reading one of these tables would wait for a lock on it, on a partition or child, or on an index.
+/// The query itself takes none of those locks.
+pub(crate) async fn is_any_locked(
+    session: &Session,
+    tables: impl Iterator<Item = u32>,
+) -> Result<bool, Failure> {
+    let oids = Vec::from_iter(tables.map(|oid| oid.to_string()));
+    let sql = format!(
+        "WITH RECURSIVE tree (oid) AS (SELECT unnest('{{{}}}'::oid[]) \
+         UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid) \
+         SELECT FROM pg_locks l LEFT JOIN pg_index i ON i.indexrelid = l.relation \
+         WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock' \
+         AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+         AND coalesce(i.indrelid, l.relation) IN (TABLE tree) LIMIT 1",
+        oids.join(",")
+    );
+    let locks = session.rows("look for locked tables", &sql).await?;
+    Ok(!locks.is_empty())
+}
+
 /// The statement that keeps migrations and vacuum off the quoted `tables`, but allows reads and writes.
 pub(crate) fn lock_against_migrations(tables: &[String]) -> String {
     format!(

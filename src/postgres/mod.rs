@@ -17,6 +17,7 @@ mod epoch;
 mod fallback;
 mod lock_wait;
 mod named_row;
+mod permits;
 mod planning;
 mod pooling;
 mod prepared;
@@ -41,10 +42,11 @@ pub use cursor::Malformed;
 pub(crate) use encoding::to_utf8;
 pub(crate) use epoch::{epoch_microseconds, epoch_seconds};
 pub(crate) use lock_wait::{
-    LockTimeout, LockWait, is_lock_conflict, is_unknown_table, lock_against_migrations, sample_row,
-    sample_rows, table_rows, try_with_locks,
+    LockTimeout, LockWait, is_any_locked, is_lock_conflict, is_unknown_table,
+    lock_against_migrations, sample_row, sample_rows, table_rows, try_with_locks,
 };
 pub(crate) use named_row::NamedRow;
+pub(crate) use permits::{SessionPermit, SessionPermits};
 pub(crate) use planning::Planning;
 pub(crate) use pooling::transaction_pooler;
 pub use prepared::Prepared;

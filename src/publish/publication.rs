@@ -23,7 +23,7 @@ use crate::config::internal::SourceConnector;
 use crate::observability::{ConcernKind, Telemetry, Trouble};
 use crate::offset::{HorizonTracker, OffsetStore, Ownership};
 use crate::outbound::credentials::CredentialSource;
-use crate::postgres::Session;
+use crate::postgres::{Session, SessionPermits};
 use crate::records::route_table;
 use crate::source::{
     Catalog, Coverage, LateTable, PublicationReport, prepare_publication, read_coverage,
@@ -299,6 +299,7 @@ impl PublicationCheck {
         let catalog = Catalog::new(&self.shared_session).version(tables).await?;
         if self.verified_catalog.as_ref() != Some(&catalog) || self.horizon.is_recovery_postponed()
         {
+            let _permit = SessionPermits::of(&self.connector.database).query().await;
             // Changing the publication may wait for a lock or a standby.
             let session = self.connect().await?;
             self.verified_catalog = self.check(&session).await?.then_some(catalog);

@@ -26,7 +26,7 @@ use crate::comparison::recovery::horizon::LateTables;
 use crate::comparison::recovery::{GapSearch, WalHistory};
 use crate::comparison::{AbsenceReason, Comparison, ComparisonReport, RowState};
 use crate::offset::{Horizon, SlotFate, Witness};
-use crate::postgres::Session;
+use crate::postgres::{Session, SessionPermits};
 use crate::source::{CreatedSlot, Replication, ReplicationSlot, TableSummary};
 use crate::start::{Recovery, RecoveryCause};
 
@@ -58,6 +58,9 @@ impl<'c> Attempt<'c> {
             "{}; comparing the outbox with Kafka",
             recovery.reason
         );
+        // Before the snapshot, whose tables must be locked soon after it is taken.
+        let permits = SessionPermits::of(&context.connector.database);
+        let permit = permits.snapshot().await;
         let (created, exporter) = self.export_snapshot(&mut ready, &mut recovery).await?;
         let consistent_point = created.consistent_point;
         let comparing = async {
@@ -109,6 +112,7 @@ impl<'c> Attempt<'c> {
         );
         log_result(recovery.cause.label(), &report, at);
         drop(rows);
+        drop(permit);
         if context.recover_once.is_some() {
             let recovered = Box::new(recovery.result(report, tables));
             return Ok(Started::Finished(Some(recovered)));

@@ -22,7 +22,7 @@ use crate::config::internal::SourceConnector;
 use crate::mark::checked_tables;
 use crate::observability::{SnapshotView, State};
 use crate::offset::{OffsetStore, Partial, Stored};
-use crate::postgres::{LockWait, Session};
+use crate::postgres::{LockWait, Session, SessionPermits};
 use crate::records::{fixed_change_topic, is_topic, route_table};
 use crate::source::catalog::{Catalog, Table};
 use crate::source::row::{Details, Event};
@@ -50,8 +50,9 @@ pub(super) async fn take(
     withheld: &[u32],
 ) -> Result<Option<Stored>, Failure> {
     let connector = &effective_connector(context, ready).await?;
+    let _permit = SessionPermits::of(&connector.database).snapshot().await;
     report_state(context);
-    let mut rows = SnapshotReader::start(&connector.database, connector, snapshot_name, at).await?;
+    let mut rows = SnapshotReader::start_with(&ready.session, connector, snapshot_name, at).await?;
     rows.leave_out(&detached_partitions(&ready.store));
     let lost = Box::pin(tables_with_lost_rules(ready)).await?;
     forget_tables(&ready.store, &lost);

@@ -101,20 +101,41 @@ impl SnapshotReader {
     ) -> Result<SnapshotReader, Failure> {
         let mut reader = Self::begin(db, snapshot_name, at).await?;
         let session = Session::open(db, "snapshot catalog").await?;
-        let tables = statements(&session, connector).await?;
+        reader.queue_tables(&session, connector).await?;
+        Ok(reader)
+    }
+
+    /// As [`SnapshotReader::start`], but reads the catalog through `session`.
+    pub(crate) async fn start_with(
+        session: &Session,
+        connector: &SourceConnector,
+        snapshot_name: Option<&str>,
+        at: ResumePoint,
+    ) -> Result<SnapshotReader, Failure> {
+        let mut reader = Self::begin(&connector.database, snapshot_name, at).await?;
+        reader.queue_tables(session, connector).await?;
+        Ok(reader)
+    }
+
+    async fn queue_tables(
+        &mut self,
+        session: &Session,
+        connector: &SourceConnector,
+    ) -> Result<(), Failure> {
+        let tables = statements(session, connector).await?;
         let estimated_rows = estimate(&tables);
         let overridden = tables
             .iter()
             .filter(|it| select_override(connector, &it.0).is_some());
-        reader.overridden = overridden.map(|(table, _)| table.oid).collect();
+        self.overridden = overridden.map(|(table, _)| table.oid).collect();
         if connector.change_events.is_some() {
-            reader.projected.clone_from(&reader.overridden);
+            self.projected.clone_from(&self.overridden);
         }
-        reader.query("set a savepoint", SAVEPOINT).await?;
-        reader.locks_each_table = true;
-        reader.queue(tables);
-        reader.progress.estimated_rows = estimated_rows;
-        Ok(reader)
+        self.query("set a savepoint", SAVEPOINT).await?;
+        self.locks_each_table = true;
+        self.queue(tables);
+        self.progress.estimated_rows = estimated_rows;
+        Ok(())
     }
 
     /// Opens the transaction, with nothing to read yet.

@@ -10,8 +10,8 @@
 //! - The position is kept in the horizon. `publish/observers/verifier` schedules the runs, and
 //!   `publish/observers/causes` keeps the causes of a possible loss until a run has covered them.
 //! - No index serves the runs: it could not advance the position. One scan locates the new rows, and later
-//!   statements read only their blocks. The server's time for that scan spaces the runs. Time for new rows does
-//!   not count, or runs would fall ever further behind.
+//!   statements read only their blocks, unless those are far apart (`piece`). The server's time for that scan spaces
+//!   the runs. Time for new rows does not count, or runs would fall ever further behind.
 //! - Rows that the records since the last run do not match are searched for in batches.
 //! - Missing events are not searched for by every run, since a repair appends a record that the next run reads.
 //!   `walpost verify` reads them from the offset, so that a repair publishes what a run has found.
@@ -51,9 +51,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::fingerprints::Fingerprint;
-use super::id_header;
 use super::rows::RowForm;
 use super::topics::Topics;
+use super::{WaitTimer, id_header};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::xid::{FullXid, XidTime};
@@ -99,6 +99,7 @@ pub(crate) struct VerificationRequest<'a> {
     pub(crate) rechecks: bool,
     /// The verification run may end without a result, to be repeated in a few seconds.
     pub(crate) may_defer: bool,
+    pub(crate) wait_timer: WaitTimer,
     /// A callback that receives the name of each topic that has lost records, before the topic's
     /// outbox rows are compared again.
     pub(crate) on_lost_log: &'a (dyn Fn(&str) + Sync),
@@ -210,6 +211,7 @@ impl Verification {
             follower: Follower::new(&start.previous, std::mem::take(&mut self.recent)),
             snapshot,
         };
+        run.topics.wait_timer = request.wait_timer.clone();
         let outcome = self.complete(&mut run, &start, request).await;
         self.pause = self
             .pause

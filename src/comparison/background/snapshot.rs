@@ -463,7 +463,8 @@ async fn wait_until_stored(
         }
         Ok(request.horizon.stored().or(Some(Lsn::MIN)))
     };
-    wait_for_connector(end, stored).await?;
+    let waiting = wait_for_connector(end, stored);
+    request.wait_timer.time(waiting).await?;
     Ok(request.horizon.stored())
 }
 

@@ -3,6 +3,7 @@
 mod causes;
 mod clearances;
 mod events;
+mod run_queue;
 mod streamed;
 mod tasks;
 mod unmarked;

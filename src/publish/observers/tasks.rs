@@ -53,7 +53,7 @@ impl ObserverTasks {
         let verified = Arc::default();
         Self {
             sampler: sampler.spawn(context.credential_source.clone(), session.clone(), ends),
-            _verifier: verifier::start(context, Arc::clone(&verified)),
+            _verifier: verifier::start(context, session, Arc::clone(&verified)),
             verified,
             clearances: Clearances::accept(context, store),
             is_stopping: false,

@@ -15,16 +15,18 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{Instrument as _, debug};
 
 use super::LossCauses;
+use super::run_queue::run_queued;
 use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, error, warn};
 use crate::common::xid::FullXid;
 use crate::comparison::{
-    FinishedRun, LOG_LOST, Verification, VerificationRequest, explain_unverified,
+    FinishedRun, LOG_LOST, Verification, VerificationRequest, WaitTimer, explain_unverified,
 };
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, UnverifiedReport, VerificationReport};
 use crate::offset::{HorizonTracker, UnverifiedPeriod, VerifiedPosition};
+use crate::postgres::{Session, SessionPermits, is_any_locked};
 use crate::publish::context::Context;
 use crate::publish::requests::SourceRequests;
 use crate::source::SessionFactory;
@@ -56,6 +58,8 @@ pub(super) struct VerifierState {
 struct Verifier {
     connector: Arc<SourceConnector>,
     sessions: SessionFactory,
+    /// The stream awaits this session, so it must not wait for a lock on a table.
+    shared_session: Session,
     interval: Option<Duration>,
     horizon: HorizonTracker,
     causes: LossCauses,
@@ -69,11 +73,12 @@ struct Verifier {
 }
 
 /// Starts verifying, until the result is dropped.
-pub(super) fn start(context: &Context, has_run: Arc<Notify>) -> DropGuard {
+pub(super) fn start(context: &Context, session: &Session, has_run: Arc<Notify>) -> DropGuard {
     let ended = CancellationToken::new();
     let verifier = Verifier {
         connector: Arc::clone(&context.connector),
         sessions: context.session_factory(),
+        shared_session: session.clone(),
         interval: context.connector.recovery.verify_interval,
         horizon: context.observers.horizon.clone(),
         causes: context.observers.causes.clone(),
@@ -142,8 +147,13 @@ impl Verifier {
                 () = sleep_until(due), if self.has_work(state) => false,
             };
             if self.has_work(state) {
-                let began = std::time::Instant::now();
-                let outcome = self.verify(state, is_requested).await;
+                let permits = SessionPermits::of(&self.connector.database);
+                let is_locked = async || self.is_outbox_locked().await;
+                let run = async |timer| {
+                    let began = std::time::Instant::now();
+                    (began, self.verify(state, is_requested, timer).await)
+                };
+                let (began, outcome) = run_queued(&permits, is_locked, run).await;
                 if self.ended.is_cancelled() {
                     return;
                 }
@@ -157,10 +167,17 @@ impl Verifier {
         self.interval.is_some() || self.causes.is_due() || state.verification.missing_events() > 0
     }
 
+    /// A run reports an outage itself.
+    async fn is_outbox_locked(&self) -> bool {
+        let tables = self.sessions.ownership.all().into_keys();
+        matches!(is_any_locked(&self.shared_session, tables).await, Ok(true))
+    }
+
     async fn verify(
         &self,
         state: &mut VerifierState,
         is_requested: bool,
+        wait_timer: WaitTimer,
     ) -> Result<Option<FinishedRun>, Failure> {
         let tables = self.causes.due_tables().filter(|_| self.interval.is_none());
         let (session, connector) = self.sessions.connect(&self.connector, "verify").await?;
@@ -170,6 +187,7 @@ impl Verifier {
             horizon: &self.horizon,
             tables: tables.as_deref(),
             rechecks: is_requested,
+            wait_timer,
             on_lost_log: &|topic| self.causes.add_lost_log(topic),
             may_defer: state
                 .deferred_since

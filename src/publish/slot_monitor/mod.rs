@@ -3,7 +3,8 @@
 //! the slot is to drop it at `slot.retained.wal.drop.bytes`.
 //!
 //! WAL accumulates between attempts. The monitor shares the catalog session while streaming, and
-//! has its own during setup, which can block on locks.
+//! has its own during setup, which can block on locks. Of several connectors with one server, only one
+//! keeps that session between samples.
 
 mod after_failure;
 mod retained_wal;
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -23,7 +24,7 @@ use crate::config::internal::SourceConnector;
 use crate::observability::{SAMPLE_INTERVAL, ServerHealth, Telemetry, Trouble};
 use crate::offset::{Mode, NextStep};
 use crate::outbound::credentials::CredentialSource;
-use crate::postgres::Session;
+use crate::postgres::{Session, SessionPermit, SessionPermits};
 use crate::source::{ReplicationSlot, SYNCHRONOUS_STANDBY, Server, ServerSample, SlotState};
 pub(crate) use after_failure::monitor_failed_source;
 use retained_wal::{Assessment, RetainedWal};
@@ -107,6 +108,8 @@ pub(super) struct SlotMonitor {
     retained_wal: RetainedWal,
     shared_session: SharedSession,
     session: Option<Session>,
+    /// Lets `session` stay open without a stream.
+    session_permit: Option<OwnedSemaphorePermit>,
     /// The slot is not dropped before this time.
     kept_until: Option<Instant>,
     /// The kind of the last warning, so that a persistent condition is logged once.
@@ -147,6 +150,7 @@ impl SlotMonitor {
             stop,
             retained_wal: RetainedWal::new(connector.slot.retained_wal.clone()),
             session: None,
+            session_permit: None,
             kept_until: None,
             last_warning: None,
             failed_beside: None,
@@ -179,9 +183,16 @@ impl SlotMonitor {
             }
             let attempt = self.attempt.borrow_and_update().clone();
             let Some(connector) = attempt.connector.clone().filter(|_| !attempt.standby) else {
+                self.session = None;
+                self.session_permit = None;
                 continue;
             };
-            match self.sample(&connector).await {
+            let permit = self.wait_for_permit(&connector).await;
+            let sampled = self.sample(&connector).await;
+            if permit.is_some() && !self.has_stream() {
+                self.session = None;
+            }
+            match sampled {
                 Ok(sample) => {
                     self.failed_beside = None;
                     let assessment = self.assess(&connector, &attempt, sample);
@@ -195,6 +206,27 @@ impl SlotMonitor {
                 }
                 Err(failure) => self.on_sample_error(&attempt, &failure),
             }
+        }
+    }
+
+    fn has_stream(&self) -> bool {
+        self.attempt.borrow().walsender_pid.is_some()
+    }
+
+    /// The permit for the session of one sample; `None` if the session may stay open.
+    async fn wait_for_permit(&mut self, connector: &SourceConnector) -> Option<SessionPermit> {
+        // Dropping the slot must not depend on a server that accepts new connections.
+        if self.has_stream() || connector.slot.retained_wal.drop.is_some() {
+            self.session_permit = None;
+            return None;
+        }
+        let permits = SessionPermits::of(&connector.database);
+        if self.session_permit.is_none() {
+            self.session_permit = permits.try_keep_session();
+        }
+        match self.session_permit {
+            Some(_) => None,
+            None => Some(permits.query().await),
         }
     }
 

@@ -17,7 +17,9 @@ const INTERNAL_TERMS: &str =
 /// The texts that use an internal term.
 fn with_internal_terms<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let terms = Regex::new(INTERNAL_TERMS).unwrap();
-    texts.filter(|&text| terms.is_match(text).unwrap()).collect()
+    texts
+        .filter(|&text| terms.is_match(text).unwrap())
+        .collect()
 }
 
 #[track_caller]

@@ -2,6 +2,7 @@
 
 mod connections;
 pub(crate) mod failover;
+mod footprint;
 pub(crate) mod managed;
 mod oldest;
 mod timelines;

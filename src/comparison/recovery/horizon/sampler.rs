@@ -24,7 +24,7 @@ use crate::config::internal::SourceConnector;
 use crate::kafka::WrittenEnds;
 use crate::offset::{Horizon, HorizonTracker, LateJoin, Ownership, RowScope, XminSample};
 use crate::outbound::credentials::CredentialSource;
-use crate::postgres::Session;
+use crate::postgres::{Session, SessionPermits};
 use crate::source::{Catalog, ComparedTable, LateTable, RowFilters, Server};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -213,9 +213,13 @@ impl HorizonSampler {
             let reading =
                 ServerReading::take(session, &late.connector.publication.name, late.version);
             let reading = reading.await?;
+            let _permit;
             let session = match late.sample_before_change(reading.members) {
-                Some(_) => &self.own_session_or(session).await?,
-                None => session,
+                Some(_) if self.credentials.is_some() => {
+                    _permit = SessionPermits::of(&late.connector.database).query().await;
+                    &self.own_session_or(session).await?
+                }
+                _ => session,
             };
             late.find_if_changed(session, reading.members).await?;
             Ok::<_, Failure>(reading)

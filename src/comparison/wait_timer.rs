@@ -1,0 +1,32 @@
+//! Tells a comparison that waits from one that works.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Times a comparison's current wait for Kafka or for its connector. It reads no table meanwhile, so it can
+/// be cancelled without leaving a statement running. Clones share the timer.
+#[derive(Clone, Default)]
+pub(crate) struct WaitTimer {
+    began: Arc<Mutex<Option<Instant>>>,
+}
+
+impl WaitTimer {
+    pub(crate) async fn time<T>(&self, wait: impl Future<Output = T>) -> T {
+        self.set(Some(Instant::now()));
+        let outcome = wait.await;
+        self.set(None);
+        outcome
+    }
+
+    /// Zero between waits.
+    pub(crate) fn elapsed(&self) -> Duration {
+        let began = self.began.lock().unwrap_or_else(PoisonError::into_inner);
+        began.map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
+    fn set(&self, began: Option<Instant>) {
+        *self.began.lock().unwrap_or_else(PoisonError::into_inner) = began;
+    }
+}
