@@ -69,7 +69,7 @@ pub(crate) struct SlotPermit {
 impl SlotPermits {
     /// For each slot that the process has already.
     const STEP: Duration = Duration::from_millis(20);
-    /// The longest: who waits for a slot looks for it more often.
+    /// The longest delay, so that a takeover stays within 2 s.
     const MOST: Duration = Duration::from_millis(600);
 
     pub(crate) fn take(&self) -> SlotPermit {

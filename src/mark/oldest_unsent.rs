@@ -43,7 +43,7 @@ pub(super) async fn watch(options: &MarkerOptions, queue: &MarkQueue) {
     let mut delay = INTERVAL;
     let mut logged = None;
     loop {
-        let Some(target) = queue.target() else {
+        let Some(target) = queue.target().filter(|_| !queue.is_standby()) else {
             sleep(POLL_INTERVAL).await;
             continue;
         };
@@ -80,6 +80,10 @@ async fn measure_in_session(
     session.run(ATTEMPT, &settings).await?;
     let opened = Instant::now();
     while opened.elapsed() < SESSION_LIFETIME {
+        if queue.is_standby() {
+            queue.set_oldest_unsent(None);
+            break;
+        }
         let began = Instant::now();
         let mut ages = Vec::new();
         for table in &tables {

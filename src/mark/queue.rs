@@ -95,6 +95,8 @@ struct State {
     awaits_commits: bool,
     /// Work has failed after the queue was closed, and is not retried.
     has_given_up: bool,
+    /// Another process holds the slot, so sessions stay open only for remaining work.
+    is_standby: bool,
 }
 
 #[derive(Clone)]
@@ -124,6 +126,10 @@ impl MarkQueue {
             state.target = Some(target);
             state.delivered = None;
         });
+    }
+
+    pub(crate) fn set_standby(&self, is_standby: bool) {
+        self.state().is_standby = is_standby;
     }
 
     pub(crate) fn note_new_table(&self) {
@@ -191,6 +197,10 @@ impl MarkQueue {
 
     pub(super) fn is_closed(&self) -> bool {
         self.state().is_closed
+    }
+
+    pub(super) fn is_standby(&self) -> bool {
+        self.state().is_standby
     }
 
     pub(super) fn take_tables_changed(&self) -> bool {

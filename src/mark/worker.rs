@@ -55,6 +55,9 @@ impl StatementRunner<'_> {
                 Next::Work(work) => work,
                 Next::Wait(limit) => {
                     self.store_progress();
+                    if self.queue.is_standby() {
+                        self.session = None;
+                    }
                     self.queue.wait_for_batch(limit).await;
                     continue;
                 }

@@ -2,7 +2,7 @@
 //! until the stream has made it active.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -15,10 +15,13 @@ use crate::common::log::{LogCode, OngoingError, warn};
 use crate::observability::{Awaited, State, Trouble};
 use crate::postgres::Session;
 use crate::producer::Producer;
-use crate::source::{SetupLock, SlotHolder, SlotState, UNIDENTIFIED_HOLDER};
+use crate::source::{ReplicationSlot, SetupLock, SlotHolder, SlotState, UNIDENTIFIED_HOLDER};
 
-/// How often a waiting instance checks whether the slot is free.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a waiting instance checks whether the slot is free. Each check is one query.
+const POLL_INTERVAL: Duration = Duration::from_millis(420);
+
+/// How long a walsender takes to exit after its connection is closed, as a rule.
+const WALSENDER_EXIT: Duration = Duration::from_millis(100);
 
 /// How long a standby stays ready while the slot is free and the setup lock is held, as it is when
 /// the active instance changes its protocol.
@@ -37,6 +40,8 @@ pub(super) struct SlotWait<'c> {
     began: Instant,
     /// The slot was consistent and valid when it was last queried.
     is_slot_usable: bool,
+    /// The last check found that another instance holds the setup lock.
+    awaits_lock: bool,
 }
 
 impl<'c> SlotWait<'c> {
@@ -47,12 +52,44 @@ impl<'c> SlotWait<'c> {
             slot_active_at: None,
             began: Instant::now(),
             is_slot_usable: false,
+            awaits_lock: false,
+        }
+    }
+
+    /// Queries the slot. Also returns whether a wait for the setup lock continues, because the slot is not
+    /// active and the lock is still held.
+    pub(super) async fn check(
+        &mut self,
+        session: &Session,
+    ) -> Result<(Option<SlotState>, bool), Failure> {
+        let slot = ReplicationSlot::of(session, &self.context.connector);
+        let (state, is_locked) = if std::mem::take(&mut self.awaits_lock) {
+            slot.state_and_setup_lock().await?
+        } else {
+            (slot.state().await?, false)
+        };
+        self.observe(state.as_ref());
+        let is_active = state.as_ref().is_some_and(|it| it.active_pid.is_some());
+        Ok((state, is_locked && !is_active))
+    }
+
+    /// Sleeps until the next check. Returns whether a shutdown was requested.
+    pub(super) async fn sleep_or_shutdown(&self) -> bool {
+        let pause = if self.began.elapsed() < POLL_INTERVAL {
+            // The holder may be the walsender of this connector's last attempt.
+            WALSENDER_EXIT
+        } else {
+            until_next_poll(SystemTime::now())
+        };
+        tokio::select! {
+            () = self.context.control.stop.cancelled() => true,
+            () = sleep(pause) => false,
         }
     }
 
     /// Takes note of the slot's current state. A slot that is being created is already active, but
     /// has no confirmed LSN until it is consistent.
-    pub(super) fn observe(&mut self, slot: Option<&SlotState>) {
+    fn observe(&mut self, slot: Option<&SlotState>) {
         self.is_slot_usable = slot.is_some_and(|it| it.confirmed.is_some() && !it.is_lost());
         if !self.is_slot_usable {
             self.slot_active_at = None;
@@ -85,7 +122,7 @@ impl<'c> SlotWait<'c> {
         let mut found = SlotHolder::verify(session, connector).await?;
         if found == SlotHolder::Unidentified {
             // A walsender that exits releases its locks just before its slot.
-            sleep(POLL_INTERVAL).await;
+            sleep(WALSENDER_EXIT).await;
             found = SlotHolder::verify(session, connector).await?;
         }
         match found {
@@ -99,7 +136,7 @@ impl<'c> SlotWait<'c> {
             ),
         }
         info!(slot, %holder, "waiting as standby while the slot is in use");
-        self.context.monitor.set_standby(true);
+        self.set_standby(true);
         self.context.telemetry.set_capturing(true);
         self.context.telemetry.state(State::Standby {
             holder: holder.clone(),
@@ -129,6 +166,7 @@ impl<'c> SlotWait<'c> {
     /// there is no stream to take over yet.
     pub(super) fn report_setup_lock_wait(&mut self) {
         const BEHIND: &str = "another instance is setting up the slot";
+        self.awaits_lock = true;
         // The other instance keeps the lock throughout its snapshot.
         self.context.telemetry.set_capturing(self.is_slot_usable);
         let may_be_reconnect = self
@@ -139,7 +177,7 @@ impl<'c> SlotWait<'c> {
         }
         let slot = &self.context.connector.slot.name;
         info!(slot, "waiting: {BEHIND}");
-        self.context.monitor.set_standby(true);
+        self.set_standby(true);
         self.context.telemetry.state(State::Starting);
         let error = OngoingError::new(LogCode::SlotInUse, BEHIND);
         self.context
@@ -148,8 +186,14 @@ impl<'c> SlotWait<'c> {
         self.logged_reason = Some(BEHIND.to_owned());
     }
 
+    /// The tasks that outlast an attempt close their sessions while another instance is active.
+    fn set_standby(&self, is_standby: bool) {
+        self.context.monitor.set_standby(is_standby);
+        self.context.observers.set_standby(is_standby);
+    }
+
     pub(super) fn stop_waiting(self) {
-        self.context.monitor.set_standby(false);
+        self.set_standby(false);
         self.context.telemetry.trouble(Trouble::SetUp, None);
     }
 }
@@ -254,10 +298,30 @@ impl Claim {
     }
 }
 
-/// Sleeps for one poll interval. Returns whether a shutdown was requested.
-pub(super) async fn sleep_or_shutdown(context: &Context) -> bool {
-    tokio::select! {
-        () = context.control.stop.cancelled() => true,
-        () = sleep(POLL_INTERVAL) => false,
+/// Checks follow the wall clock, so that all standbys find a free slot at about the same time. The slot then goes
+/// to the process with the shortest [`SlotPermit::claim_delay`].
+fn until_next_poll(now: SystemTime) -> Duration {
+    let since_epoch = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let elapsed_us = since_epoch.as_micros() % POLL_INTERVAL.as_micros();
+    POLL_INTERVAL.saturating_sub(Duration::from_micros(
+        u64::try_from(elapsed_us).unwrap_or(0),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_standbys_check_at_the_same_times() {
+        let at = |ms| UNIX_EPOCH + Duration::from_millis(ms);
+        for (now, next) in [
+            (4_200, 4_620),
+            (4_201, 4_620),
+            (4_619, 4_620),
+            (4_620, 5_040),
+        ] {
+            assert_eq!(at(now) + until_next_poll(at(now)), at(next));
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tracing::info;
 
 use super::attempt::{open_producer, producer_options};
-use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
+use super::claim::{Claim, ClaimOutcome, SlotWait};
 use super::context::{Context, Learned};
 use super::drift;
 use super::heartbeat::HeartbeatTask;
@@ -108,12 +108,16 @@ pub(super) async fn prepare(
     let mut slot_wait = SlotWait::new(context);
     let mut claim = Claim::default();
     let (start, observed) = loop {
-        let slot = ReplicationSlot::of(&session, connector).state().await?;
-        slot_wait.observe(slot.as_ref());
+        let (slot, is_still_locked) = slot_wait.check(&session).await?;
         let active_pid = slot.as_ref().and_then(|slot| slot.active_pid);
         let held = active_pid.is_some();
         let absent = slot.is_none();
-        match claim.acquire(context, learned, &session, held).await? {
+        let outcome = if is_still_locked {
+            ClaimOutcome::LockedByOther
+        } else {
+            claim.acquire(context, learned, &session, held).await?
+        };
+        match outcome {
             ClaimOutcome::Recheck => continue,
             ClaimOutcome::LockedByOther => slot_wait.report_setup_lock_wait(),
             // Without the lock, another instance could create the slot and store an offset, so the read
@@ -165,7 +169,7 @@ pub(super) async fn prepare(
                 }
             }
         }
-        if sleep_or_shutdown(context).await {
+        if slot_wait.sleep_or_shutdown().await {
             return Ok(None);
         }
     };
@@ -380,7 +384,7 @@ async fn load_and_decide(
     context.telemetry.awaits(Awaited::Postgres);
     let server = match &mut replication {
         Some(replication) => replication.identify(session).await?,
-        // A standby instance gets here ten times a second, and does not need the WAL position.
+        // A standby instance gets here at each check, and does not need the WAL position.
         None if held => known.clone(),
         None => Server::new(session).identify(&connector.database).await?,
     };

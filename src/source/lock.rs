@@ -78,12 +78,7 @@ impl SetupLock {
     }
 
     async fn exists(session: &Session, operator: &str, slot: &str) -> Result<bool, Failure> {
-        let sql = format!(
-            "SELECT 1 FROM pg_locks l JOIN pg_database d ON d.oid = l.database \
-             WHERE d.datname = current_database() AND l.locktype = 'advisory' AND l.objsubid = 2 \
-             AND l.classid::int = {CLASS} AND (l.classid::int, l.objid::int) {operator} ({})",
-            key(slot)
-        );
+        let sql = holders_query(operator, slot);
         let holders = session.rows("look for the slot setup lock", &sql).await?;
         Ok(!holders.is_empty())
     }
@@ -111,6 +106,16 @@ impl SetupLock {
             .await
             .map(drop)
     }
+}
+
+/// A query with a row for each setup lock whose key compares to that of `slot` by `operator`.
+pub(super) fn holders_query(operator: &str, slot: &str) -> String {
+    format!(
+        "SELECT 1 FROM pg_locks l JOIN pg_database d ON d.oid = l.database \
+         WHERE d.datname = current_database() AND l.locktype = 'advisory' AND l.objsubid = 2 \
+         AND l.classid::int = {CLASS} AND (l.classid::int, l.objid::int) {operator} ({})",
+        key(slot)
+    )
 }
 
 fn key(slot: &str) -> String {

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::SimpleQueryRow;
 
 use super::SetupLock;
+use super::lock::holders_query;
 use super::server::synchronous::MATCHES;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
@@ -175,6 +176,26 @@ impl<'a> ReplicationSlot<'a> {
             .await?;
         let slot = rows.first().map(|row| read(&attempt, row));
         slot.transpose()
+    }
+
+    /// [`Self::state`] and [`SetupLock::is_held`] in one query.
+    pub(crate) async fn state_and_setup_lock(self) -> Result<(Option<SlotState>, bool), Failure> {
+        let name = self.name;
+        let attempt = format!("look up slot \"{name}\"");
+        let sql = format!(
+            "SELECT slot.*, is_locked FROM (SELECT EXISTS ({}) AS is_locked) setup \
+             LEFT JOIN ({SLOT}{}) slot ON true",
+            holders_query("=", name),
+            literal(name)
+        );
+        let rows = self
+            .session
+            .rows_while(&attempt, Doing::ReadingWal, &sql)
+            .await?;
+        let is_locked = rows.iter().any(|row| row.get("is_locked") == Some("t"));
+        let slot = rows.first().filter(|row| row.get(0).is_some());
+        let slot = slot.map(|row| read(&attempt, row)).transpose()?;
+        Ok((slot, is_locked))
     }
 
     /// The slot's `catalog_xmin` in 64 bits: it has provided every earlier transaction. 0 without a slot.

@@ -149,7 +149,7 @@ impl<'s> Gatherer<'s> {
         let session = self.session;
         let is_heir = facts.inheritance.predecessor.is_some();
         match (step, self.purpose) {
-            // A standby instance has not read the offset, and gets here ten times a second.
+            // A standby instance has not read the offset, and gets here at each check of the slot.
             (_, Purpose::Run { .. }) if facts.is_slot_active() => {}
             // A comparison confirms nothing, so the owner matters only if its offset is used.
             (Step::SlotOwner, Purpose::VerifyOutbox { .. }) if !is_heir => {}

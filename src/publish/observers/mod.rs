@@ -83,6 +83,13 @@ impl Observers {
         Ok(())
     }
 
+    /// Sets whether another process holds the slot.
+    pub(super) fn set_standby(&self, is_standby: bool) {
+        if let Some(queue) = self.mark_queue() {
+            queue.set_standby(is_standby);
+        }
+    }
+
     /// Waits until the delivered rows are marked as sent.
     pub(super) async fn finish(&mut self, timeout: Duration) {
         if let Some(marker) = self.marker.take() {

@@ -183,7 +183,8 @@ impl SlotMonitor {
             }
             let attempt = self.attempt.borrow_and_update().clone();
             let Some(connector) = attempt.connector.clone().filter(|_| !attempt.standby) else {
-                self.session = None;
+                // A standby keeps only the session with which it waits.
+                self.take_session();
                 self.session_permit = None;
                 continue;
             };
@@ -283,17 +284,18 @@ impl SlotMonitor {
         }
     }
 
+    fn take_session(&mut self) -> Option<Session> {
+        let mut shared_session = self
+            .shared_session
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        shared_session.take().or(self.session.take())
+    }
+
     /// Returns a session with the connector's server: the attempt's session once a stream has
     /// provided it, otherwise a new one.
     async fn session(&mut self, connector: &SourceConnector) -> Result<&Session, Failure> {
-        let shared_session = || {
-            let mut shared_session = self
-                .shared_session
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            shared_session.take()
-        };
-        let session = shared_session().or_else(|| self.session.take());
+        let session = self.take_session();
         let usable = |session: &Session| {
             !session.is_closed() && connector.database.hosts.contains(session.host())
         };

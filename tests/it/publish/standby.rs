@@ -2,11 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+
 use crate::http::rest::send;
 use crate::support::command::run_files;
 use crate::support::pause::Pauses;
 use crate::support::process::Walpost;
-use crate::support::{Scene, wait, weight};
+use crate::support::{Kafka, Postgres, Scene, wait, weight};
 
 fn role(walpost: &mut Walpost) -> String {
     let status = walpost.get("/status").json();
@@ -69,6 +71,77 @@ fn a_standby_takes_over_from_a_clean_stop_without_a_repetition() {
     first.stop();
     scene.events("order", "k", 501, 600);
     tail.exactly(600);
+}
+
+/// Asserts that walpost, as the only client that logs statements, settles on one session and 150 queries a minute.
+fn assert_light(scene: &mut Scene) {
+    let sessions = "select count(*) from pg_stat_activity where application_name like 'walpost%'";
+    wait::until("one session is left", wait::SOON, || {
+        scene.number(sessions) == Some(1)
+    });
+    // The first checks are closer together.
+    wait::throughout("one session", Duration::from_millis(600), || {
+        scene.number(sessions) == Some(1)
+    });
+    let began = Instant::now();
+    let before = scene.postgres.log().len();
+    wait::throughout("one session", Duration::from_secs(3), || {
+        scene.number(sessions) == Some(1)
+    });
+    let log = scene.postgres.log().split_off(before);
+    let limit = 1 + began.elapsed().as_millis() as usize / 400;
+    assert!((1..=limit).contains(&log.lines().count()), "{log}");
+    assert!(
+        log.lines().all(|line| line.contains("statement: ")),
+        "{log}"
+    );
+}
+
+#[test]
+fn a_standby_has_one_session_and_few_queries_whatever_it_waits_for() {
+    let mut scene = Scene::on("standby", Postgres::private(&[]), Kafka::shared());
+    let name = scene.name.clone();
+    scene.sql(
+        "alter table outbox add sent_at timestamptz, add created_at timestamptz default now()",
+    );
+    scene.sql("create index on outbox (created_at) where sent_at is null");
+    let mut holder = scene.connect();
+    scene.sql(&format!("alter database {name} set log_statement = 'all'"));
+    let lock = format!("(hashtext('walpost'), hashtext('{name}'))");
+    holder
+        .batch_execute(&format!("select pg_advisory_lock{lock}"))
+        .unwrap();
+    let statement = "UPDATE outbox SET sent_at = now() WHERE id = ANY (:ids)";
+    let connector = (scene.connector())
+        .set("mark.sent.statement", statement)
+        .set("mark.unsent.condition", "sent_at IS NULL");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    walpost.wait_log("another instance is setting up the slot");
+    assert_light(&mut scene);
+
+    holder
+        .batch_execute(&format!("select pg_advisory_unlock{lock}"))
+        .unwrap();
+    walpost.wait_streaming();
+    scene.event("k", 1);
+    wait::until("the row is marked", wait::SOON, || {
+        scene.number("select count(sent_at) from outbox") == Some(1)
+    });
+
+    // A process that has been active loses the slot. A temporary one is active while its session lives.
+    walpost.signal(Signal::STOP);
+    scene.sql("select pg_terminate_backend(active_pid) from pg_replication_slots");
+    wait::until("the slot is free", wait::SOON, || {
+        scene.walsender().is_none()
+    });
+    let replace = format!(
+        "select pg_drop_replication_slot('{name}');
+         select pg_create_logical_replication_slot('{name}', 'pgoutput', true)"
+    );
+    holder.batch_execute(&replace).unwrap();
+    walpost.signal(Signal::CONT);
+    walpost.wait_log("waiting as standby");
+    assert_light(&mut scene);
 }
 
 #[test]
