@@ -165,7 +165,10 @@ pub(super) async fn await_snapshot(
     };
     let progress =
         log_progress(|seconds| progress!(seconds, "waiting for the connector to catch up"));
+    let slot = ReplicationSlot::of(session, connector);
+    slot.begin_wait().await?;
     wait_for_connector(end, confirmed).await?;
+    slot.end_wait().await?;
     drop(progress);
     let purpose = Purpose::VerifyOutbox {
         may_decode_slot: slot_use == SlotUse::IfIdle,

@@ -104,7 +104,10 @@ impl<'a, 'c> Round<'a, 'c> {
         let mut regrouped = BTreeSet::new();
         if found.is_none() {
             let session = self.comparison.session().await?;
+            let slot = ReplicationSlot::of(&session, &self.comparison.connector);
+            slot.begin_wait().await?;
             waits::wait_for_connector(lsn, async || self.delivered(&session).await).await?;
+            slot.end_wait().await?;
             finish.cancel();
             found = tally(Some(following.await?)).await?;
             regrouped = self.with_other_partitions(&session).await?;

@@ -19,7 +19,7 @@ use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::source::row::{Details, Event};
-use crate::source::{Server, TemporaryStream};
+use crate::source::{ReplicationSlot, Server, TemporaryStream};
 
 /// Events or records that one side reads before it is the other's turn.
 pub(super) const BURST: usize = 2_000;
@@ -202,6 +202,11 @@ impl<'a, M: Mode> Driver<'a, M> {
     pub(super) async fn wait_for_live(&mut self) -> Result<bool, Failure> {
         let began = Instant::now();
         let mut interrupted = None;
+        if self.mode.awaits_live() {
+            ReplicationSlot::of(&self.run.router.session, self.run.connector)
+                .begin_wait()
+                .await?;
+        }
         while self.mode.awaits_live() {
             if self.run.stop.is_cancelled() {
                 interrupted.get_or_insert_with(Instant::now);

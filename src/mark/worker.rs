@@ -166,10 +166,7 @@ impl StatementRunner<'_> {
         if !self.options.has_unsent_condition
             && let Some(lsn) = self.queue.marked_through()
         {
-            self.options.horizon.update(|horizon| {
-                let xmin = horizon.sample_at(lsn).map(|sample| sample.xmin);
-                horizon.marked_below = xmin.or(horizon.marked_below);
-            });
+            self.options.horizon.set_marked_through(lsn);
         }
     }
 }

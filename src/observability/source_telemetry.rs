@@ -15,6 +15,7 @@ use super::status::source::SourceFigures;
 use super::telemetry::Telemetry;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError};
+use crate::common::lsn::Lsn;
 
 impl Telemetry {
     /// Changes a source's counters and gauges. `update` runs under a lock, and must not call [`Telemetry`].
@@ -39,6 +40,12 @@ impl Telemetry {
         self.reporter
             .board()
             .progress(progress, delivered, Now::read());
+    }
+
+    /// Reports the LSN of an idle offset that is not due yet, or that there is none. Call this before
+    /// [`Telemetry::progress`].
+    pub(crate) fn set_idle_lsn(&self, lsn: Option<Lsn>) {
+        self.reporter.board().source.set_idle_lsn(lsn);
     }
 
     /// Reports a sample of the Postgres server and the slot, or `None` if the query has failed.

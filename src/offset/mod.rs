@@ -260,6 +260,11 @@ impl OffsetStore {
         self.state.has_unstored_changes()
     }
 
+    /// Whether an offset at `at` would store more than routine progress, which the next start can do without.
+    pub(crate) fn has_urgent_metadata(&self, at: Lsn) -> bool {
+        self.state.has_urgent_changes(at)
+    }
+
     /// The shortest time between two writes, if an initial load would otherwise rewrite a large file too often.
     pub(crate) fn load_interval(&self) -> Option<Duration> {
         let Backend::File(store) = &self.backend else {

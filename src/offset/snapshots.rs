@@ -167,6 +167,11 @@ impl SnapshotLog {
         self.state().is_next_due()
     }
 
+    /// Whether any version is not encoded yet, even one that waits for its LSN or its rows.
+    pub(super) fn has_later_version(&self) -> bool {
+        !self.state().later.is_empty()
+    }
+
     /// Whether an offset at `lsn` would have a newer state of incremental snapshots than the last one.
     pub(crate) fn has_unstored_at(&self, lsn: Lsn) -> bool {
         let state = self.state();

@@ -54,6 +54,13 @@ impl OffsetState {
             || (self.mode == Mode::ChangeEvents && self.snapshots.has_unstored())
     }
 
+    pub(super) fn has_urgent_changes(&self, at: Lsn) -> bool {
+        self.ownership.is_owed()
+            || self.write_requests.is_due()
+            || self.horizon.has_urgent_changes(at)
+            || (self.mode == Mode::ChangeEvents && self.snapshots.has_later_version())
+    }
+
     /// Encodes the offset at `at`, with the delivered part of the next transaction.
     pub(super) fn encode(&self, at: ResumePoint, partial: Option<Partial>) -> Draft {
         codec::encode(at, partial, self.for_stream(at, partial))

@@ -107,10 +107,15 @@ impl StageProgress {
     /// stored LSN.
     pub(super) fn confirmed(&mut self, lsn: Lsn) -> Result<(), Failure> {
         self.advance(Stage::Confirmed, lsn)?;
+        self.forget_commits(lsn);
+        Ok(())
+    }
+
+    /// Drops the batches up to `lsn`, which then count as pending at no stage.
+    pub(super) fn forget_commits(&mut self, lsn: Lsn) {
         while self.commits.front().is_some_and(|mark| mark.end <= lsn) {
             self.commits.pop_front();
         }
-        Ok(())
     }
 
     pub(super) fn at(&self, stage: Stage) -> Lsn {

@@ -25,6 +25,8 @@ pub(super) struct SlotReader<'c> {
     evidence: EvidenceLog,
     /// The connector's newest stored offset.
     stored: &'c mut Option<Lsn>,
+    /// See [`SlotReader::set_idle_lsn`].
+    idle_lsn: Option<Lsn>,
 }
 
 impl<'c> SlotReader<'c> {
@@ -48,6 +50,7 @@ impl<'c> SlotReader<'c> {
             progress: StageProgress::starting_at(at),
             evidence,
             stored,
+            idle_lsn: None,
         }
     }
 
@@ -89,6 +92,19 @@ impl<'c> SlotReader<'c> {
         }
         // Advance even if confirming is disabled, so that the tracked batches are released.
         self.progress.confirmed(lsn)
+    }
+
+    /// Reports the LSN of an idle offset that is not due yet, so that its delay counts as no lag, and
+    /// verification need not wait for it. Nothing is confirmed.
+    pub(super) fn set_idle_lsn(&mut self, idle_lsn: Option<Lsn>) {
+        if std::mem::replace(&mut self.idle_lsn, idle_lsn) == idle_lsn {
+            return;
+        }
+        if let Some(lsn) = idle_lsn {
+            self.progress.forget_commits(lsn);
+            self.context.observers.horizon.set_stored(lsn);
+        }
+        self.context.telemetry.set_idle_lsn(idle_lsn);
     }
 
     pub(super) fn update_metrics(&self) {

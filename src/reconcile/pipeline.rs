@@ -16,6 +16,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::internal::{Database, ReadModel};
+use crate::observability::SAMPLE_INTERVAL;
 use crate::postgres::{Session, number};
 use crate::source::{MARKER_PREFIX, ReplicationSlot};
 
@@ -41,6 +42,8 @@ pub(super) struct Pipeline {
     /// How long to wait next time: half as long after a wait in vain, so that a connector that stands still does
     /// not hold up a run again and again.
     next_wait: Duration,
+    /// The connector has been asked not to delay idle offsets.
+    has_begun_wait: bool,
 }
 
 /// Commits an empty message, which sources pass over. `wait` is a word of `synchronous_commit`.
@@ -78,13 +81,21 @@ impl Pipeline {
             consumer: Consumer::new(read, repairs),
             wait,
             next_wait: wait,
+            has_begun_wait: false,
         })
     }
 
     /// Waits until all that is committed now has reached the read model, or for as long as it may take.
     /// `other` is another session with the source.
     pub(super) async fn await_arrival(&mut self, other: &Session) -> Result<Arrival, Failure> {
-        let deadline = Instant::now() + self.next_wait;
+        let mut deadline = Instant::now() + self.next_wait;
+        if !std::mem::replace(&mut self.has_begun_wait, true) {
+            ReplicationSlot::new(&self.session, &self.slot)
+                .begin_wait()
+                .await?;
+            // The time until the connector notices that is no lag.
+            deadline += SAMPLE_INTERVAL;
+        }
         let arrival = match self.mark(other).await? {
             None => Arrival::Uncommitted,
             Some(mark)

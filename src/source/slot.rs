@@ -101,6 +101,15 @@ pub struct ServerSample {
     pub slot: Option<SlotState>,
 }
 
+/// What the slot monitor reads.
+pub(crate) struct MonitorSample {
+    pub(crate) server: ServerSample,
+    /// walpost would be a synchronous standby.
+    pub(crate) is_synchronous: bool,
+    /// See [`ReplicationSlot::begin_wait`].
+    pub(crate) has_waiting_command: bool,
+}
+
 /// The row of the slot as JSON, so that columns which a version lacks are simply absent.
 const SLOT: &str = "SELECT to_jsonb(s)::text, \
     concat_ws(' from ', nullif(a.application_name, ''), a.client_addr::text), \
@@ -198,6 +207,26 @@ impl<'a> ReplicationSlot<'a> {
         Ok((slot, is_locked))
     }
 
+    /// Asks the slot's connector not to delay idle offsets, until [`Self::end_wait`] or the end of the session.
+    /// The connector notices that with its next sample of the slot.
+    ///
+    /// The request is the session's `application_name`, which every role can set and read, also on a standby.
+    pub(crate) async fn begin_wait(self) -> Result<(), Failure> {
+        let sql = format!("SET application_name = {}", self.waiter_name());
+        self.session.run("begin to wait for the slot", &sql).await
+    }
+
+    pub(crate) async fn end_wait(self) -> Result<(), Failure> {
+        self.session
+            .run("end the wait for the slot", "RESET application_name")
+            .await
+    }
+
+    /// An SQL literal. Postgres keeps 63 bytes of the name.
+    fn waiter_name(self) -> String {
+        literal(&format!("walpost awaits {:.48}", self.name))
+    }
+
     /// The slot's `catalog_xmin` in 64 bits: it has provided every earlier transaction. 0 without a slot.
     pub(crate) async fn catalog_xmin(self) -> Result<FullXid, Failure> {
         let name = self.name;
@@ -235,15 +264,20 @@ impl<'a> ReplicationSlot<'a> {
 
     /// Where server and slot stand now.
     pub(crate) async fn sample(self) -> Result<ServerSample, Failure> {
-        Ok(self.monitor_sample().await?.0)
+        Ok(self.monitor_sample().await?.server)
     }
 
-    /// [`Self::sample`], and whether walpost would be a synchronous standby, in one round trip.
-    pub(crate) async fn monitor_sample(self) -> Result<(ServerSample, bool), Failure> {
+    /// [`Self::sample`], and what waits for the slot, in one round trip.
+    pub(crate) async fn monitor_sample(self) -> Result<MonitorSample, Failure> {
         let name = self.name;
         let attempt = format!("read the server's position and slot \"{name}\"");
         // The position first: measured later, the slot can only look better than it is.
-        let sql = format!("{POSITION}, {MATCHES}; {SLOT}{}", literal(name));
+        let sql = format!(
+            "{POSITION}, {MATCHES}, EXISTS (SELECT FROM pg_stat_activity WHERE application_name = {}); \
+             {SLOT}{}",
+            self.waiter_name(),
+            literal(name)
+        );
         let rows = self
             .session
             .rows_while(&attempt, Doing::ReadingWal, &sql)
@@ -257,7 +291,11 @@ impl<'a> ReplicationSlot<'a> {
             clock_us: position.get(1).and_then(|text| text.parse().ok()),
             slot: slot.transpose()?,
         };
-        Ok((sample, position.get(2) == Some("t")))
+        Ok(MonitorSample {
+            server: sample,
+            is_synchronous: position.get(2) == Some("t"),
+            has_waiting_command: position.get(3) == Some("t"),
+        })
     }
 
     /// Drops the slot.

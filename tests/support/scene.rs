@@ -295,10 +295,16 @@ impl Scene {
     /// As [`Scene::wait_confirmed`], where it may take longer.
     #[track_caller]
     pub(crate) fn wait_confirmed_within(&mut self, limit: Duration, position: i64) {
+        // As walpost's commands do, so that an idle connector does not delay its offset.
+        self.sql(&format!(
+            "set application_name = 'walpost awaits {:.48}'",
+            self.name
+        ));
         wait::until("the slot is confirmed", limit, || {
             self.confirmed()
                 .is_some_and(|confirmed| confirmed >= position)
         });
+        self.sql("reset application_name");
     }
 
     /// Creates the scene's slot and publication as an operator might, before walpost does.

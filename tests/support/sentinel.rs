@@ -29,6 +29,12 @@ impl Origin {
         let postgres = self.postgres.upgrade().expect("the server exists");
         let mut client = postgres.connect(&self.database);
         let sentinel = Sentinel::place(&mut client);
+        // As walpost's commands do, so that an idle connector does not delay its offset.
+        let announce =
+            "select set_config('application_name', left('walpost awaits ' || slot_name, 63), false)
+                        from pg_replication_slots
+                        where database = current_database() and active and not temporary limit 1";
+        client.batch_execute(announce).unwrap();
         wait::value(
             "the source passes the sentinel",
             wait::SOON,

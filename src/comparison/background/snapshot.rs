@@ -25,8 +25,8 @@ use crate::source::{
     ComparedTable, Condition, OutboxReader, Server, TableActivity, TableSurvey, counted_changes,
 };
 
-/// How long to wait for the stored offset before asking Postgres to flush its WAL. An idle connector stores
-/// its offset once a second.
+/// How long to wait for the stored offset before asking Postgres to flush its WAL. A connector with events
+/// stores its offset once a second.
 const FLUSH_AFTER: Duration = Duration::from_millis(1_500);
 
 pub(super) struct Snapshot {

@@ -3,7 +3,7 @@ use crate::common::lsn::Lsn;
 use crate::observability::ServerHealth;
 use crate::observability::clock::micros;
 use crate::observability::reports::Lag;
-use crate::observability::status::source_board::WAL_SAMPLES_MAX;
+use crate::observability::status::source_board::{SourceBoard, WAL_SAMPLES_MAX};
 
 const COMMIT_US: i64 = 1_800_000_000_000_000;
 
@@ -435,4 +435,32 @@ fn the_growth_of_a_slot_is_timed_while_each_sample_has_a_forecast() {
         let since = board.source.slot_growing_since;
         assert_eq!(since.map(|it| clock.now().since(it).as_secs()), expected);
     }
+}
+
+#[test]
+fn an_idle_offset_is_no_lag_and_waits_for_the_store_only_once_it_is_due() {
+    let mut clock = Clock::new();
+    let mut board = SourceBoard::new(clock.now());
+    let progress = Progress {
+        received: Some(lsn(900)),
+        delivered: Some(lsn(900)),
+        stored: Some(lsn(100)),
+        confirmed: Some(lsn(100)),
+        ..Progress::default()
+    };
+    board.set_idle_lsn(Some(lsn(900)));
+    board.progress(&progress, clock.now());
+    clock.pass(5);
+    board.server(sample(900, &clock), clock.now());
+    assert_eq!(board.unstored_for(clock.now()), Duration::ZERO);
+    for stage in Stage::ALL {
+        assert_eq!(board.lag(stage, clock.now()).bytes, Some(0));
+    }
+
+    board.set_idle_lsn(None);
+    board.progress(&progress, clock.now());
+    clock.pass(4);
+    board.server(sample(1_000, &clock), clock.now());
+    assert_eq!(board.unstored_for(clock.now()), Duration::from_secs(4));
+    assert_eq!(board.lag(Stage::Stored, clock.now()).bytes, Some(100));
 }

@@ -99,6 +99,10 @@ pub(in crate::observability) struct SourceBoard {
     /// received.
     horizon_us: Option<i64>,
     storing: StallTimer,
+    /// The next offset is an idle one that is not due yet, so it does not wait for the offset store.
+    is_offset_deferred: bool,
+    /// No event lies between the stored offset and this LSN, so the WAL before it is no lag.
+    idle_lsn: Option<Lsn>,
     pub(in crate::observability) delivery_progress: DeliveryProgress,
     /// The highest LSN that was ever delivered. Delivering earlier records again after a retry does
     /// not count as progress.
@@ -128,6 +132,8 @@ impl SourceBoard {
             unreached: VecDeque::new(),
             horizon_us: None,
             storing: StallTimer::default(),
+            is_offset_deferred: false,
+            idle_lsn: None,
             delivery_progress: DeliveryProgress::default(),
             delivered_max: None,
             received_at: now.monotonic,
@@ -183,7 +189,16 @@ impl SourceBoard {
             State::Snapshotting | State::Streaming | State::Paused => self.is_capturing = true,
             _ => {}
         }
+        if !matches!(next, State::Streaming | State::Paused | State::Stopping) {
+            self.is_offset_deferred = false;
+            self.idle_lsn = None;
+        }
         self.storing.pause(now);
+    }
+
+    pub(in crate::observability) fn set_idle_lsn(&mut self, lsn: Option<Lsn>) {
+        self.is_offset_deferred = lsn.is_some();
+        self.idle_lsn = lsn.or(self.idle_lsn);
     }
 
     /// Records a source's WAL positions, and returns whether the delivered LSN is higher than ever.
@@ -204,7 +219,7 @@ impl SourceBoard {
             .positions(progress, moved, is_reading, now);
         self.delivered_max = self.delivered_max.max(progress.delivered);
         self.storing.observe(
-            progress.delivered > progress.stored,
+            progress.delivered > progress.stored && !self.is_offset_deferred,
             progress.stored > last.stored,
             now,
         );
@@ -343,9 +358,10 @@ impl SourceBoard {
             _ => None,
         };
         let pending = stage.pending_since_us(&self.progress).map(age);
+        let position = stage.position(&self.progress);
         Lag {
             bytes: server
-                .zip(stage.position(&self.progress))
+                .zip(position.and(position.max(self.idle_lsn)))
                 .map(|(server, position)| server.bytes_since(position)),
             // Commits arrive in their order, so one that is known is older than all that are not.
             seconds: pending.or(receiving),

@@ -30,6 +30,8 @@ struct TrackerState {
     /// Kafka has acknowledged or committed all events up to this LSN.
     stored: Option<Lsn>,
     changed: bool,
+    /// The horizon has made routine progress, which need not be stored before the next idle offset.
+    advanced: bool,
     /// The connector's Postgres role cannot compare all outbox tables with Kafka, so it cannot
     /// recover skipped events from the tables.
     cannot_recover: bool,
@@ -83,7 +85,8 @@ impl HorizonTracker {
         (state.offset, state.horizon.clone())
     }
 
-    /// The LSN at which the stream has started, or the last one that it has stored.
+    /// The LSN at which the stream has started, or the last one that it has stored. An idle offset counts
+    /// before it is written, since it adds no event.
     pub(crate) fn stored(&self) -> Option<Lsn> {
         self.state().stored
     }
@@ -99,6 +102,14 @@ impl HorizonTracker {
         let before = state.horizon.clone();
         change(&mut state.horizon);
         state.changed |= state.horizon != before;
+    }
+
+    /// Records that the rows of all transactions before the sample at `lsn` are marked as sent.
+    pub(crate) fn set_marked_through(&self, lsn: Lsn) {
+        let state = &mut *self.state();
+        if let Some(sample) = state.horizon.sample_at(lsn) {
+            state.advanced |= state.horizon.marked_below.replace(sample.xmin) != Some(sample.xmin);
+        }
     }
 
     pub(crate) fn add_sample(&self, sample: XminSample) {
@@ -164,7 +175,11 @@ impl HorizonTracker {
         if let Some(compared) = compared {
             state.delivered.remove(compared);
         }
-        state.changed |= state.horizon.verified != position;
+        match (&state.horizon.verified, &position) {
+            (before, after) if before == after => {}
+            (Some(before), Some(after)) if after.only_advances(before) => state.advanced = true,
+            _ => state.changed = true,
+        }
         state.horizon.verified = position;
         state.horizon.missing_since_ms = None;
     }
@@ -192,7 +207,13 @@ impl HorizonTracker {
     pub(crate) fn has_unstored_changes(&self) -> bool {
         let state = self.state();
         let is_reached = |sample: &XminSample| state.offset >= Some(sample.lsn);
-        state.changed || state.samples.front().is_some_and(is_reached)
+        state.changed || state.advanced || state.samples.front().is_some_and(is_reached)
+    }
+
+    /// Whether an offset at `at` would store more than samples and routine progress.
+    pub(crate) fn has_urgent_changes(&self, at: Lsn) -> bool {
+        let state = self.state();
+        state.changed || state.events.front().is_some_and(|(end, _)| *end <= at)
     }
 
     /// Adds the queued samples and events up to the LSN `at` to the delivery history, and encodes
@@ -216,6 +237,7 @@ impl HorizonTracker {
         recovered.retain(|(_, until)| *until > at.as_u64());
         state.offset = Some(at);
         state.changed = false;
+        state.advanced = false;
         (state.horizon != Horizon::default()).then(|| state.horizon.encode())
     }
 
@@ -247,5 +269,34 @@ mod tests {
         assert!(tracker.needs_sample());
         tracker.add_sample(at_second(6).0);
         assert!(!tracker.needs_sample() && tracker.has_unstored_changes());
+    }
+
+    #[test]
+    fn samples_and_runs_without_a_row_can_wait_for_the_next_offset() {
+        let tracker = HorizonTracker::default();
+        let sample = at_second(5).0;
+        let store = || {
+            let changes = (
+                tracker.has_unstored_changes(),
+                tracker.has_urgent_changes(sample.lsn),
+            );
+            tracker.encode_for_offset(sample.lsn);
+            changes
+        };
+        let mut position = VerifiedPosition::default();
+        tracker.begin_verifying(position.clone());
+        assert_eq!(store(), (true, true));
+        tracker.add_sample(sample);
+        assert_eq!(store(), (true, false));
+        for is_new in [true, false] {
+            tracker.set_marked_through(sample.lsn);
+            assert_eq!(store(), (is_new, false));
+        }
+        position.through_ms += 1;
+        tracker.set_verified(Some(position.clone()), None, || true);
+        assert_eq!(store(), (true, false));
+        position.events += 1;
+        tracker.set_verified(Some(position), None, || true);
+        assert_eq!(store(), (true, true));
     }
 }

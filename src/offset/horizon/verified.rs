@@ -191,6 +191,20 @@ impl MissingEvents {
 }
 
 impl VerifiedPosition {
+    /// Whether the runs since `before` have compared no row and found nothing, so that losing them only repeats
+    /// them.
+    pub(super) fn only_advances(&self, before: &Self) -> bool {
+        let rewound = Self {
+            below: before.below,
+            through_ms: before.through_ms,
+            baseline: before.baseline,
+            renewals: before.renewals,
+            newest_rows: before.newest_rows.clone(),
+            ..self.clone()
+        };
+        rewound == *before
+    }
+
     pub(crate) fn has_run(&self) -> bool {
         !self.members.is_empty()
     }

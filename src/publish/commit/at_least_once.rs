@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::idle_schedule::IdleSchedule;
 use super::store_schedule::{StoreSchedule, Unstored};
 use super::{Committer, Position, Write};
 use crate::common::error::Failure;
@@ -20,6 +21,7 @@ use crate::publish::timer::Timer;
 pub(super) struct AtLeastOnce {
     store: Arc<OffsetStore>,
     schedule: StoreSchedule,
+    idle_schedule: IdleSchedule,
     flush_interval: Duration,
     /// When the last write ended, with or without a new LSN.
     written_at: Option<Instant>,
@@ -38,6 +40,7 @@ impl AtLeastOnce {
         Self {
             store,
             schedule: StoreSchedule::new(flush_interval),
+            idle_schedule: IdleSchedule::new(),
             flush_interval,
             written_at: None,
             waiting: None,
@@ -61,7 +64,20 @@ impl AtLeastOnce {
         }
     }
 
-    /// The earliest time to write the waiting offset.
+    /// See [`Committer::idle_lsn`].
+    fn deferred_lsn(&self, position: &Position) -> Option<Lsn> {
+        let unstored = self.since_write;
+        if self.in_progress.is_some() || unstored.records > 0 || unstored.has_new_state {
+            return None;
+        }
+        let lsn = match &self.waiting {
+            Some((delivered, _)) => delivered.resume_point().lsn(),
+            None => position.stored?.0.lsn(),
+        };
+        position.may_defer(lsn, &self.store).then_some(lsn)
+    }
+
+    /// The earliest time to write the waiting offset, unless it is an idle one.
     fn due_at(&self, position: &Position) -> Option<Instant> {
         let (delivered, _) = self.waiting.as_ref()?;
         self.schedule.due_at(self.unstored(delivered, position))
@@ -80,6 +96,8 @@ impl AtLeastOnce {
         if let Some((delivered, partial)) = self.waiting.take() {
             let written = self.unstored(&delivered, position);
             self.schedule.on_write(written, Instant::now());
+            self.idle_schedule
+                .on_write(written.records > 0, Instant::now());
             self.since_write = Unstored::default();
             position.stored = Some((delivered.resume_point(), partial));
             let store = Arc::clone(&self.store);
@@ -90,6 +108,7 @@ impl AtLeastOnce {
         let (at, partial) = position
             .stored
             .filter(|_| self.store.has_unstored_metadata())?;
+        self.idle_schedule.on_write(false, Instant::now());
         let store = Arc::clone(&self.store);
         Some(Box::pin(async move {
             store.store_tables(at, partial).await.map(|()| None)
@@ -143,11 +162,21 @@ impl Committer for AtLeastOnce {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Stored>, Failure>> {
         if self.in_progress.is_none() {
-            let due = self.due_at(position).max(self.load_due_at(position));
+            let is_idle = self.deferred_lsn(position).is_some();
+            let due = if is_idle {
+                self.idle_schedule.due_at(position.has_waiting_command)
+            } else {
+                self.due_at(position)
+            };
+            let due = due.max(self.load_due_at(position));
             if let Some(due) = due.filter(|_| !position.closing) {
                 ready!(self.timer.poll_until(due, cx));
             }
             self.in_progress = self.start_write(position);
+            if is_idle && self.in_progress.is_some() {
+                // Lets the stream report that the offset now waits for the store.
+                return Poll::Ready(Ok(None));
+            }
         }
         let Some(write) = &mut self.in_progress else {
             return Poll::Pending;
@@ -159,6 +188,10 @@ impl Committer for AtLeastOnce {
             self.store.on_stored();
         }
         Poll::Ready(written)
+    }
+
+    fn idle_lsn(&self, position: &Position, _producer: &Producer) -> Option<Lsn> {
+        self.deferred_lsn(position)
     }
 
     fn is_flushed(&self, _position: &Position, producer: Option<&Producer>) -> bool {

@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 
 use tokio::time::Instant;
 
+use super::idle_schedule::IdleSchedule;
 use super::schedule::CommitSchedule;
 use super::{Committer, Position, Write};
 use crate::common::error::Failure;
@@ -18,6 +19,7 @@ use crate::publish::forced_commits::{Aborted, ForcedCommits};
 pub(super) struct ExactlyOnce {
     store: Arc<OffsetStore>,
     schedule: CommitSchedule,
+    idle_schedule: IdleSchedule,
     forced_commits: ForcedCommits,
     /// The end of the last complete transaction or non-transactional message.
     last_complete: Option<Lsn>,
@@ -38,6 +40,7 @@ impl ExactlyOnce {
         Self {
             store,
             schedule: CommitSchedule::new(options),
+            idle_schedule: IdleSchedule::new(),
             forced_commits,
             last_complete: None,
             committing: None,
@@ -112,6 +115,17 @@ impl Committer for ExactlyOnce {
         }
     }
 
+    fn idle_lsn(&self, position: &Position, producer: &Producer) -> Option<Lsn> {
+        let is_idle = producer.is_sound()
+            && producer.uncommitted() == 0
+            && !producer.is_committing()
+            && !self.schedule.has_records()
+            && self.stored.is_none();
+        position
+            .lsn()
+            .filter(|lsn| is_idle && position.may_defer(*lsn, &self.store))
+    }
+
     fn is_flushed(&self, position: &Position, producer: Option<&Producer>) -> bool {
         let Some(producer) = producer.filter(|producer| producer.is_sound()) else {
             return true;
@@ -153,6 +167,10 @@ impl Committer for ExactlyOnce {
         if position.closing {
             return (has_unstored || self.schedule.has_records()).then(Instant::now);
         }
+        if has_unstored && self.idle_lsn(position, producer).is_some() {
+            let due = self.idle_schedule.due_at(position.has_waiting_command);
+            return Some(due.unwrap_or_else(Instant::now));
+        }
         self.schedule.due_at(has_unstored)
     }
 
@@ -180,6 +198,8 @@ impl Committer for ExactlyOnce {
             }
         };
         self.schedule.on_commit_started();
+        self.idle_schedule
+            .on_write(producer.uncommitted() > 0, Instant::now());
         self.tables = offset.tables;
         producer.commit_records(&offset.records)
     }

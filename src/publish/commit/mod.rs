@@ -4,6 +4,7 @@
 
 mod at_least_once;
 mod exactly_once;
+mod idle_schedule;
 mod schedule;
 mod store_schedule;
 
@@ -25,7 +26,7 @@ use at_least_once::AtLeastOnce;
 use exactly_once::ExactlyOnce;
 pub(super) use schedule::Backlog;
 
-/// How often to store an offset that advanced without a commit, as on an idle table.
+/// The shortest time between offsets that advance without a commit. See also [`idle_schedule`].
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An offset write in progress.
@@ -50,12 +51,19 @@ pub(super) struct Position {
     pub(super) is_checkpoint_due: bool,
     /// The application's commits, or the server's shutdown, may be waiting for a confirmed offset.
     pub(super) is_confirmation_awaited: bool,
+    /// A command, such as `verify`, waits for the slot to advance.
+    pub(super) has_waiting_command: bool,
 }
 
 impl Position {
     /// Whether the stream has started and is not closing.
     pub(super) fn is_streaming(&self) -> bool {
         self.reached.is_some() && !self.closing
+    }
+
+    /// Whether an offset at `lsn` that follows no record is an idle one.
+    fn may_defer(&self, lsn: Lsn, store: &OffsetStore) -> bool {
+        self.is_streaming() && !self.is_confirmation_awaited && !store.has_urgent_metadata(lsn)
     }
 
     pub(super) fn lsn(&self) -> Option<Lsn> {
@@ -79,12 +87,17 @@ pub(super) trait Committer {
         producer: &Producer,
     ) -> Option<Lsn>;
 
-    /// Ready when an offset is durable; with `None` if only the outbox tables were updated.
+    /// Ready when an offset is durable; with `None` if only the outbox tables were updated, or the write of an idle
+    /// offset has begun.
     fn poll_stored(
         &mut self,
         position: &mut Position,
         cx: &mut task::Context<'_>,
     ) -> Poll<Result<Option<Stored>, Failure>>;
+
+    /// The LSN of the next offset, if that is an idle one and no write is in progress. The stored offset then
+    /// covers every event before this LSN.
+    fn idle_lsn(&self, position: &Position, producer: &Producer) -> Option<Lsn>;
 
     /// Whether nothing more can become durable without reading further. `producer` is `None` if it
     /// has failed.

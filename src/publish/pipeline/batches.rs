@@ -133,6 +133,16 @@ impl Pipeline {
         self.position.is_confirmation_awaited = is_awaited;
     }
 
+    pub(in crate::publish) fn set_waiting_command(&mut self, is_waiting: bool) {
+        self.position.has_waiting_command = is_waiting;
+    }
+
+    /// The LSN of an idle offset that is not due yet. The stored offset covers every event before it.
+    pub(in crate::publish) fn idle_lsn(&self) -> Option<Lsn> {
+        self.committer
+            .idle_lsn(&self.position, &self.sender.producer)
+    }
+
     /// The last resume point read; `None` during the snapshot.
     pub(in crate::publish) fn resume_lsn(&self) -> Option<Lsn> {
         self.position.lsn()

@@ -51,7 +51,17 @@ pub(super) struct MonitorHandle {
     attempt: watch::Sender<AttemptState>,
     shared_session: SharedSession,
     stopping: Arc<Notify>,
-    synchronous: Arc<AtomicBool>,
+    waiters: Arc<Waiters>,
+}
+
+/// What waited for the slot at the last sample.
+#[derive(Default)]
+struct Waiters {
+    /// walpost counted as a synchronous standby.
+    commits: AtomicBool,
+    command: AtomicBool,
+    /// Notified when either begins to wait.
+    began: Notify,
 }
 
 /// The attempt's SQL session, until the monitor takes it.
@@ -89,7 +99,17 @@ impl MonitorHandle {
 
     /// Whether walpost counted as a synchronous standby at the last sample.
     pub(super) fn is_synchronous(&self) -> bool {
-        self.synchronous.load(Ordering::Relaxed)
+        self.waiters.commits.load(Ordering::Relaxed)
+    }
+
+    /// Whether a command waited for the slot at the last sample.
+    pub(super) fn has_waiting_command(&self) -> bool {
+        self.waiters.command.load(Ordering::Relaxed)
+    }
+
+    /// Resolves when commits or a command have begun to wait for the slot.
+    pub(super) async fn offset_awaited(&self) {
+        self.waiters.began.notified().await;
     }
 
     /// Resolves when the server is shutting down and waits for the stream to be closed.
@@ -116,8 +136,7 @@ pub(super) struct SlotMonitor {
     last_warning: Option<&'static str>,
     /// The walsender that was streaming when the last sample failed.
     failed_beside: Option<i32>,
-    /// At the last sample, walpost counted as a synchronous standby.
-    synchronous: Arc<AtomicBool>,
+    waiters: Arc<Waiters>,
     /// At the last sample, why the stream waited for a standby.
     standby_wait: Option<String>,
 }
@@ -154,14 +173,14 @@ impl SlotMonitor {
             kept_until: None,
             last_warning: None,
             failed_beside: None,
-            synchronous: Arc::default(),
+            waiters: Arc::default(),
             standby_wait: None,
         };
         let handle = MonitorHandle {
             attempt: sender,
             shared_session,
             stopping,
-            synchronous: Arc::clone(&monitor.synchronous),
+            waiters: Arc::clone(&monitor.waiters),
         };
         (monitor, handle)
     }
@@ -312,9 +331,10 @@ impl SlotMonitor {
     /// Queries the server and the slot, and warns if walpost has become a synchronous standby, or waits for one.
     async fn sample(&mut self, connector: &Arc<SourceConnector>) -> Result<ServerSample, Failure> {
         let session = self.session(connector).await?;
-        let (sample, synchronous) = ReplicationSlot::of(session, connector)
+        let found = ReplicationSlot::of(session, connector)
             .monitor_sample()
             .await?;
+        let (sample, synchronous) = (found.server, found.is_synchronous);
         let standby_wait = match sample.slot.as_ref().and_then(|slot| slot.failover) {
             Some(true) => Server::new(session).inactive_standby_slots().await?,
             _ => None,
@@ -327,8 +347,16 @@ impl SlotMonitor {
         }
         self.standby_wait.clone_from(&standby_wait);
         self.telemetry.standby_wait(standby_wait);
-        let was_synchronous = self.synchronous.swap(synchronous, Ordering::Relaxed);
+        let waiters = &self.waiters;
+        let had_command = waiters
+            .command
+            .swap(found.has_waiting_command, Ordering::Relaxed);
+        if found.has_waiting_command && !had_command {
+            waiters.began.notify_one();
+        }
+        let was_synchronous = waiters.commits.swap(synchronous, Ordering::Relaxed);
         if synchronous && !was_synchronous {
+            waiters.began.notify_one();
             warn!(LogCode::SynchronousStandbyMatched, "{SYNCHRONOUS_STANDBY}");
         }
         self.telemetry

@@ -65,6 +65,7 @@ impl RunningStream<'_> {
         let mut control = context.control.clone();
         let mut stop = pin!(context.control.stop.cancelled());
         let mut server_stopping = pin!(context.monitor.server_stopping());
+        let mut offset_awaited = pin!(context.monitor.offset_awaited());
         let mut status = Timer::new();
         let mut credential_checks = interval(credentials::POLL_INTERVAL);
         credential_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -89,6 +90,7 @@ impl RunningStream<'_> {
                     let failure = Failure::retriable("the server is shutting down");
                     return Err(failure.coded(LogCode::PostgresUnreachable));
                 }
+                () = &mut offset_awaited => offset_awaited.set(context.monitor.offset_awaited()),
                 input = IncrementalSnapshots::next_input(&mut self.snapshots), if has_snapshots => {
                     if let (Some(snapshots), Some(at)) = (&mut self.snapshots, self.pipeline.resume_lsn()) {
                         snapshots.on_input(input, at)?;
@@ -109,6 +111,8 @@ impl RunningStream<'_> {
         source.set_read_hints(self.pipeline.read_hints());
         let is_awaited = self.context.monitor.is_synchronous() || source.is_reply_requested();
         self.pipeline.set_confirmation_awaited(is_awaited);
+        self.pipeline
+            .set_waiting_command(self.context.monitor.has_waiting_command());
         let has_reached = |until: Lsn| !source.in_transaction() && source.received() >= until;
         if let Some((until, failure)) = self.outdated.take_if(|(until, _)| has_reached(*until)) {
             if failure.code() == LogCode::TableMissing {
@@ -182,6 +186,7 @@ impl RunningStream<'_> {
     }
 
     fn update_metrics(&mut self) {
+        self.reader.set_idle_lsn(self.pipeline.idle_lsn());
         self.reader.update_metrics();
         self.pipeline.update_metrics();
     }
