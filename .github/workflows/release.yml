@@ -1,3 +1,6 @@
+# Fails if a dependency has a known advisory (`make advisories`), or if Compose does not deliver the README's event.
+# Otherwise it attaches the files of `make release` to a GitHub release, and pushes both images to the repository's
+# container registry.
 name: Release
 
 on:

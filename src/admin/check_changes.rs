@@ -1,4 +1,15 @@
 //! The part of `walpost check` that finds what would surprise the consumers of change events.
+//!
+//! What the warnings about a table's definition mean for its records:
+//!
+//! | Warning | Effect |
+//! |---|---|
+//! | `REPLICA IDENTITY FULL` on a partitioned table alone | `before` still lacks the old values. Set it on each partition, also on new ones |
+//! | A key outside the replica identity | Deletes and tombstones get an invented key, such as `0` or `""` |
+//! | A deferrable key | In `UPDATE t SET id = id + 1`, one row's delete removes its successor from consumers |
+//! | Generated columns | A snapshot has them, but inserts and updates do not. Exclude or publish them |
+//! | Truncates in a compacted topic | A truncate has no key, so it is poison |
+//! | No key | Null keys have no order across partitions, and a compacted topic rejects them |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

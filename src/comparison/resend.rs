@@ -1,6 +1,11 @@
 //! Finds the rows that `walpost resend` names, and decides whether they may be published again.
 //!
 //! Keys and topics are those of the routed records. Kafka is read from the time of the oldest named row on.
+//!
+//! Nothing is published if an id has no row within the publication's row filter, or several; if an event is
+//! pending, dropped by a transform, dead-lettered, blocked by a dead letter, or poison; or if the slot has a gap.
+//! For a compacted topic, the same holds if the connector runs, two ids share a key, or the key provably has a
+//! later record.
 
 use std::collections::{HashMap, HashSet};
 

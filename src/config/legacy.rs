@@ -2,6 +2,17 @@
 //!
 //! Debezium 2.0 made `topic.prefix` mandatory and stopped reading the 1.x names. In a file with
 //! `topic.prefix` they are therefore leftovers, and honoring them would change the records.
+//!
+//! These names apply in a file without `topic.prefix`:
+//!
+//! | Old | Read as |
+//! |---|---|
+//! | `database.server.name` | `topic.prefix`; `schema.name.adjustment.mode` then defaults to `avro` |
+//! | `*.whitelist`, `*.blacklist` | `*.include.list`, `*.exclude.list` |
+//! | `heartbeat.topics.prefix` | `topic.heartbeat.prefix` |
+//! | `toasted.value.placeholder` | `unavailable.value.placeholder` |
+//! | `sanitize.field.names=true` | `field.name.adjustment.mode=avro` |
+//! | `debezium.op.invalid.behavior` | `table.op.invalid.behavior` |
 
 use super::connector::{is_reconciliation, is_sink};
 use super::problem::Findings;

@@ -1,4 +1,7 @@
 //! What was done with dead letters: one record an action, in the audit topic.
+//!
+//! The members of an audit record are `action` (`replayed`, `discarded`, `hold` or `released`), `letter` (the id of
+//! the dead-letter record), `event_id`, `table`, `lsn`, `aggregate`, `outcome` (the topic), `by` and `time_ms`.
 
 use std::borrow::Cow;
 

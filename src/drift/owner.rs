@@ -3,6 +3,8 @@
 //!
 //! A record has the prefix in its envelope, in its context headers, in the field of `add.fields=name`, or in
 //! the key field of `ByLogicalTableRouter`.
+//!
+//! Deletes also need `--max-deletes` if several publications have a row filter for the table.
 
 use crate::common::record::Record;
 

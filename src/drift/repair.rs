@@ -1,4 +1,8 @@
 //! Decides what the connector is asked for. It publishes nothing.
+//!
+//! An orphaned key is refused if its delete would have other key bytes or another partition than its record,
+//! because compaction would keep the record; if equal keys can have different texts, as with `citext`; or if the
+//! topic has a key in the state `foreign`.
 
 use std::time::Duration;
 

@@ -1,4 +1,11 @@
 //! Prepares the units of a comparison, and refuses those that cannot be compared.
+//!
+//! A table is refused if it has no usable key, or the key of its records may not identify a row; if its inserts,
+//! updates or deletes are not published, or are routed by content or time; if an Event Router takes its rows, or
+//! its value is neither JSON nor Avro; or if a transform flattens the envelope, drops fields from some records, or
+//! leaves no row or no sign of a delete. So is one that the publication lacks, that has a statement in
+//! `snapshot.select.statement.overrides` or a lost mask or filter, or that was altered, rewritten or truncated
+//! during each of three tries.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

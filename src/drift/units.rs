@@ -3,6 +3,9 @@
 //! The name of a topic shows neither, because a transform can choose any, and so can another producer.
 //!
 //! Without any table or schema list, a publication that walpost does not extend is the selection.
+//!
+//! The offset records the last 250 tables that are no longer published. If more partitions are removed, their root
+//! is only partly verified until the next `--dismiss`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

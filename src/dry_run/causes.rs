@@ -1,4 +1,7 @@
 //! Why two records differ, and the property that removes the difference.
+//!
+//! Without `table.field.event.timestamp`, the live timestamp may be the commit time or any later processing time,
+//! with a tolerance of one minute for clock skew.
 
 use super::fingerprint::{Encoding, Fingerprint};
 use super::{Prediction, poison_reason};

@@ -6,6 +6,10 @@
 //! The table's new rows are then looked up in the `id` headers of live records. A header with the row's id
 //! counts as `different`. One with another of the row's values counts as `not_compared`, because the row may
 //! only refer to that event. A new table that a stalled live walpost has not stored yet is missed.
+//!
+//! A live walpost's offset lists up to 250 tables and 1,000 partitions. Beyond that, or beside Debezium, shadow
+//! finds only a table that gets a row during the window. An outbox must also exist before the window, and its
+//! records' `id` header must be a column's value.
 
 use std::collections::BTreeSet;
 

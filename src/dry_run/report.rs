@@ -3,6 +3,8 @@
 //! An event counts as `not_compared` if it was read at the memory limit while the live connector was stalled,
 //! or if walpost would not publish it and either the event or the live records have no id. So does a live
 //! record that may belong to an omitted table.
+//!
+//! `--show-values` prints one event per cause, and only if its record is at most 1 MiB.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,8 @@
 //!
 //! The delay between retries grows to 2 s for a locked row, and to 5 minutes for a row that the server
 //! rejects.
+//!
+//! Beyond 16 MiB of ids, rows are marked as after a crash.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,4 +1,6 @@
 //! The marking thread: runs the statement batch by batch, and sweeps in between.
+//!
+//! If more than 4,096 rows are locked or rejected, the other rows of their batches stay unsent too.
 
 use std::time::Duration;
 

@@ -14,6 +14,16 @@
 //!
 //! For that reason, 0.6.0 also ignores the offset record when it looks for the owner of a slot. It finds
 //! the owner in the tables record instead, whose key has `server`, and whose `walpost_tables` is a list.
+//!
+//! | Newest offset record | The stored offset |
+//! |---|---|
+//! | None, a tombstone, or without a hash | As that record says; a tables record is ignored |
+//! | A retained tables record has its hash | Both, joined |
+//! | None has, after compaction and a crash or a frozen process | The newest tables record alone, which is checked against the slot as usual |
+//! | The tables record is missing or damaged | An error; only an operator replaces such an offset |
+//!
+//! A rare case reports a false gap: with at-least-once delivery, a frozen process overwrites the tables record, the
+//! active process crashes within five minutes, and Kafka then compacts the topic.
 
 use std::sync::Arc;
 use std::time::Duration;

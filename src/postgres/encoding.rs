@@ -1,4 +1,7 @@
 //! Converts text that the server passes on in its own encoding, as it does for logical messages.
+//!
+//! A logical message that is not UTF-8 is converted from the database's encoding if that has one byte per
+//! character, and is poison otherwise.
 
 use encoding_rs::Encoding;
 

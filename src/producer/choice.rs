@@ -2,6 +2,8 @@
 //!
 //! `auto` means batching until a setting or a broker rules it out. Settings are judged for each
 //! producer, because key stores change. A broker's verdict lasts until the connector restarts.
+//!
+//! After a broker's verdict, the connector resumes from its offset without using a retry.
 
 use std::fmt;
 use std::time::Duration;

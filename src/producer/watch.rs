@@ -9,6 +9,9 @@
 //! Produce requests name a topic, not its id. Busy topics are described every 125 ms, in one
 //! request, and metadata counts as fresh for 250 ms. A missing topic or a new topic id ends the
 //! attempt.
+//!
+//! A recreated topic does not know the producer's sequence numbers, so it can store a later event before an earlier
+//! one.
 
 use std::collections::BTreeSet;
 use std::future::pending;

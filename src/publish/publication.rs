@@ -1,5 +1,8 @@
 //! Keeps the publication in sync with the outbox tables, and reports tables whose events are not
 //! published.
+//!
+//! A table is reported, but not fixed, if it is unlogged or foreign, or has such a partition or child; if it lacks
+//! a column that its router needs; or if the publication excludes it or does not publish inserts.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -2,6 +2,10 @@
 //!
 //! Consumers may keep the record with the highest `source.ts_ms`, so such a row must rank neither below an earlier
 //! change nor above a later one. This process's clock cannot be compared with commit times, and is never used.
+//!
+//! The server's time raises the offset's source time before an initial snapshot, after a gap, and if the offset
+//! lacks one. The envelope's time and Kafka's timestamp do come from this process's clock, so retention does not
+//! take such rows for old.
 
 use super::startup::Prepared;
 use crate::common::error::Failure;

@@ -1,5 +1,8 @@
 //! How far back the log is complete. Before the cutoff, an absent event may have been deleted by the outbox
 //! cleanup, so it proves nothing.
+//!
+//! If the queries also read another outbox table, the cutoff applies to all keys, because nothing shows which table
+//! an absent event belongs to.
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Fetches the schema ids that the records of a source wait for.
+//!
+//! Before it rejects an event or omits a field, walpost asks for the latest version again, about once per second at
+//! most.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! The key is compared through the separate column `key_hash`, because digests never change. A
 //! `:type` from the record's name is digested only with `delta`, where events wait.
+//!
+//! A record without an id header has the id `topic-partition-offset`, followed by `@` and the topic id if the topic
+//! was replaced, and by `#` and the leader epoch if the log was truncated.
 
 use std::borrow::Cow;
 

@@ -1,6 +1,9 @@
 //! A record's headers and undecoded value, for the parameters `:headers` and `:value`.
 //!
 //! They are not part of an event's digest: a duplicate may have another trace header, or other white space.
+//!
+//! An event that began to wait before the statement used `:headers` or `:value` is poison, and `check` warns of it.
+//! Its replay has only normalized JSON and the id, type and version headers.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

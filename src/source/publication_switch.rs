@@ -6,6 +6,9 @@
 //!
 //! The error names the publication to return to. An offset of Debezium or an earlier release does not
 //! record it, so the error then names the older publications of the connector's tables.
+//!
+//! A switch can be too early even after `check` has passed, if that ran on a replica, or a transaction first wrote
+//! while the publication was being created. The start then exits.
 
 use super::catalog::{Catalog, Publication, Table};
 use super::publication::{SWITCH_GUIDE, WAIT_FOR_SLOT};

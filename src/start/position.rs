@@ -1,6 +1,10 @@
 //! Corrects the stored position and timeline by what the evidence proves about this server. No I/O.
 //!
 //! A position only moves back, and never behind the slot's confirmed LSN, so no event is skipped.
+//!
+//! An heir's position is rewound to the slot's confirmed LSN, unless the server has its last commit. Any position
+//! is rewound to a fork that lost only idle WAL. A matching later commit, or a slot that is confirmed up to the
+//! position, overrides a fork.
 
 use super::StartupFacts;
 use crate::common::lsn::{Lsn, ResumePoint};

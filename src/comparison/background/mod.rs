@@ -26,6 +26,9 @@
 //!
 //! `walpost verify` judges rows of any age and therefore needs clocks, so the two share only the rules for dead
 //! letters and dropped events.
+//!
+//! The offset stores up to 64 missing events, and a process remembers 450,000. Further ones become
+//! `not_found_again` unless they are repaired within the topic's retention.
 
 mod absence;
 mod beginning;

@@ -5,6 +5,8 @@
 //! A file has at most 500,000 JSON or YAML keys and values, and a YAML value at most 250,000 punctuation
 //! characters. All files together have at most 200,000 list items, and 10,000 regular expressions of up to 64
 //! KiB, which may compile to 128 MiB. There are at most 100,000 placeholders, with 32 MiB of values.
+//!
+//! In JSON and YAML, a key may be repeated only with the same value.
 
 mod documents;
 mod quarkus;

@@ -4,6 +4,10 @@
 //! transform has put them, and a column named `version` or `ts_ms` is still compared.
 //!
 //! The same places are cut from the live record, so Avro needs no decoding.
+//!
+//! These are not compared, also where a transform has copied or renamed them: the envelope's `ts_ms`, `ts_us` and
+//! `ts_ns`, `source.version`, the run id, the first element of `source.sequence`, and the position in
+//! `transaction.id`. A time that TimestampConverter formats counts as a difference.
 
 use std::borrow::Cow;
 

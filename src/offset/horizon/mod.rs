@@ -3,6 +3,9 @@
 //! Older samples, witnesses and checkpoints are spaced exponentially, because the offset is written
 //! many times a second. The encoded horizon is near 1 kB, and checkpoints and verification add at most
 //! about 4 kB and 10 kB.
+//!
+//! The horizon also has the topics' end offsets and checksums of the routing, which show whether an absent record
+//! may have been deleted or routed elsewhere. `walpost offsets set` keeps these two.
 
 mod cause;
 mod checkpoints;

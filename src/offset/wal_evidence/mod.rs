@@ -7,6 +7,9 @@
 //!
 //! Only commits for which `pgoutput` sends a row, a truncate or a logical message count. Whether it
 //! sends an empty transaction depends on the server's version and on the protocol.
+//!
+//! An offset that walpost has not reached by reading is not checked. A false alarm is possible if the last
+//! transaction was open while its table entered or left the publication.
 
 mod log;
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! The background runtime, and the cache of what issuers returned.
+//!
+//! Temporary AWS keys are renewed at half their lifetime, and used until they expire if STS is unavailable; after
+//! that, connectors retry.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

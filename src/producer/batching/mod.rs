@@ -3,6 +3,9 @@
 //! `wire` encodes the messages, `machine` decides what to send, `link` has the connections, and
 //! `driver` runs them on a thread. This file adapts the driver to the records and delivery reports
 //! of the producer.
+//!
+//! A frozen broker closes no connection. So the transport follows the leaders that `watch` finds, polls the
+//! metadata while a broker is silent, and disconnects from one that is no longer listed.
 
 mod driver;
 mod link;

@@ -3,6 +3,8 @@
 //! Nothing is read during a commit. While events are waiting, a transaction therefore stays open for a multiple of the
 //! last commit's duration, so that commits take a small share of the time, whatever the events' size or the cluster's
 //! speed.
+//!
+//! A transaction also stays open between the chunks of an initial load.
 
 use std::time::Duration;
 

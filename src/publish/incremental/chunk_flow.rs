@@ -4,6 +4,10 @@
 //! while Kafka acknowledges each. Beside a quiet stream they are long, and one is converted while the previous one is
 //! in flight. The same holds during the initial load, whose consumers need all rows more than a prompt change.
 //! The reader thread also limits a chunk's bytes.
+//!
+//! A chunk exceeds 1,024 rows only if Kafka takes it within 25 ms. With exactly-once
+//! delivery, a chunk ends a Kafka transaction. During the initial load, and while nothing changes, a chunk may take
+//! 250 ms, and chunks share a transaction for up to 500 ms.
 
 use std::collections::VecDeque;
 use std::time::Duration;

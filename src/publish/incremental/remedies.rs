@@ -1,5 +1,14 @@
 //! Reports the tables whose topics are marked as outdated, and clears their marks through an automatic snapshot,
 //! a result of `walpost verify` or a dismissal by an operator.
+//!
+//! Adding or clearing a mark rewrites the offset's tables record. With over 32 queued or 100 automatic snapshots,
+//! their results are therefore stored once for each tenth of the tables, and a restart repeats the automatic ones
+//! since then.
+//!
+//! A table gets no automatic snapshot if it hides a column, because the migration may have added another secret or
+//! defeated a mask. Nor does it if it has a nullable column with a default while the connector publishes defaults
+//! for NULL, if its key has changed, if it is configured without snapshots, if a comparison has found differing
+//! rows, or above `migration.snapshot.max.rows`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,11 @@
 //! Whether a record's topic and key stand for exactly one row. Only then may walpost publish a delete that it
 //! has not read from the WAL.
+//!
+//! A table is refused if its records have another key than its usable key, as by `message.key.columns` or
+//! `ValueToKey`; if equal keys can differ in their text, as with `citext`, floats, a `numeric` without scale or a
+//! nondeterministic collation; or if different keys can have one encoding. So is a table that shares its topic with
+//! another table of the connector, whose records are routed by content or time, whose deletes are skipped or
+//! dropped, or whose rows an Event Router takes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

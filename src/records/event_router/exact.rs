@@ -1,5 +1,7 @@
 //! Key, payload and envelope columns for a registered Avro schema. `decimal.handling.mode=double` and
 //! `time.precision.mode=connect` drop digits before the encoder could notice.
+//!
+//! With a registered schema, a `numeric` column is poison for `bytes` without a scale.
 
 use crate::avro::Digits;
 use crate::config::{DecimalMode, TimeMode};

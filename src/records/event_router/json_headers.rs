@@ -1,4 +1,7 @@
 //! `table.field.event.headers`: one header for each member of a JSON object.
+//!
+//! A logical message gets these headers only from a member with the column's name, which holds the object or its
+//! text. `walpost_emit` writes no such member.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};

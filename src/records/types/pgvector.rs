@@ -1,4 +1,11 @@
 //! pgvector's `vector`, `halfvec` and `sparsevec`.
+//!
+//! The values in JSON, and those that are invented for a NOT NULL column in a delete:
+//!
+//! | Column | Value in JSON | Invented value |
+//! |---|---|---|
+//! | `vector`, `halfvec` | `[1.0,0.5]` | `[]` |
+//! | `sparsevec`, up to 32,767 dimensions | `{"dimensions":5,"vector":[[1,1.0],[3,0.5]]}` | 0 dimensions |
 
 use std::sync::Arc;
 

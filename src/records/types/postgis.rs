@@ -1,4 +1,7 @@
 //! PostGIS's `geometry` and `geography`. Their text is extended WKB in hex.
+//!
+//! In JSON, a value is `{"wkb":"AQEAACDmEAAAAAAAAAAA8D8AAAAAAAAAQA==","srid":4326}`. The invented value of a NOT
+//! NULL column in a delete is an empty collection.
 
 use std::sync::Arc;
 

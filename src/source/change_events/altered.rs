@@ -11,6 +11,9 @@
 //!
 //! For a truncated or rewritten partition, the incremental snapshot has only that partition's rows. A table
 //! gets none without a key, or with `snapshot.mode=initial_only`.
+//!
+//! A table is postponed if a migration truncates, rewrites or renames it, drops or renames a column, or narrows a
+//! row-level policy before the table is read.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 

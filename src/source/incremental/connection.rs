@@ -3,6 +3,8 @@
 //! If the key of an unread row with TOAST values has changed, the last chunk's transaction waits up to 30 s for
 //! the stream, unless it blocks another session. A row whose key keeps changing delays completion while the
 //! stream lags by more than that, or by more than 16 MB of the table's changes.
+//!
+//! More than about 64 kB of such keys at once restart the snapshot.
 
 use std::time::Duration;
 

@@ -6,6 +6,8 @@
 //! | `known` | [`KnownTables`], the state that the offset keeps, with one entry for each table |
 //! | `comparison` | Compares the two, without I/O. It returns the next state, and what the caller must do or log |
 //! | `codec` | Converts that state to and from the text in the offset |
+//! | `detached` | Tells a detached partition from a new table, for the publication, snapshots and `verify` |
+//! | `switch` | Compares both publications after a change of `publication.name`, so that an unchanged table needs no snapshot |
 //!
 //! `restrictions` has the rules for masks, filters and exclusions, which the checks of the publication use too.
 

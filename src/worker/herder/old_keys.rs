@@ -1,6 +1,9 @@
 //! Publishes tombstones for the old record keys of a table. A client names only the table. The
 //! connector's process compares the table with its topic again, using its own configuration, so no
 //! request can choose the bytes of a tombstone or skip a guard.
+//!
+//! Nothing is deleted if the warning was dismissed, a row or its schema cannot be published, another snapshot is
+//! unfinished, or `--max-deletes` or the limits of a repair forbid it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};

@@ -2,6 +2,9 @@
 //!
 //! The CLI may be newer than the process. A request therefore omits what it does not use, since the
 //! process rejects unknown members, and a response has defaults for the members that were added later.
+//!
+//! A repair sets `pin_to_partition`, which deletes keys of other partitions, or of none, under the named partition,
+//! unless another partition's records could have the same keys.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,9 @@
 //! Finds the causes that connectors share, such as a stopped broker, so that the status shows each
 //! once and without its consequences. Codes and servers decide; no message is interpreted.
+//!
+//! Problems are grouped by code and server, and each outage lists the codes of its consequences. Any other problem
+//! stays visible, as does a failed connector. A background task's error counts by its own code, and is no evidence
+//! of an outage, because it may be old.
 
 use super::note::ProblemNote;
 use super::words::sentence;

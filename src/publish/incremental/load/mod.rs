@@ -2,6 +2,15 @@
 //!
 //! Its tables are ordinary jobs, which are stored with the offset that ends the transactional part. A job can leave
 //! the load in three ways: it completes, its table is no longer captured, or it raises [`Doubt::IncompleteLoad`].
+//!
+//! With many tables, status reports are spaced. An offsets file has all tables in each write, so the load spaces
+//! its writes by 1 s per 200 kB, up to 15 s or `offset.flush.interval.ms`. A write that Postgres, a chunk, a client
+//! or a shutdown waits for is not delayed.
+//!
+//! The successor of a renamed or replaced table joins the load. The doubt follows if a table's snapshot fails or is
+//! stopped, if the table loses a mask, or if a setting now excludes it. It is raised before the offset that lacks
+//! the table, and whole snapshots of up to 100 such tables clear it. If another initial snapshot begins, as with
+//! `snapshot.mode=always`, its tables start over.
 
 mod progress;
 #[cfg(test)]

@@ -1,4 +1,6 @@
 //! The stored facts of a table that its records depend on.
+//!
+//! The offset has only a short hash of each column's name, so one in 65,536 renames goes unnoticed.
 
 use crate::common::hash::fnv1a;
 use crate::config::internal::SourceConnector;

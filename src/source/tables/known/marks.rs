@@ -8,6 +8,8 @@
 //! - A whole snapshot flags the mark with its first chunk, and each new cause of stale values removes that flag.
 //! - A comparison brings a checksum of the definition that it began with, and the LSN of that time. The first
 //!   must match a new listing, and the second must follow each cause that the stream has shown.
+//!
+//! Only the stream shows a truncate. A table's new file proves nothing, because `VACUUM FULL` creates one too.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,8 @@
 //! The tables whose changes the stream has, as one snapshot of the catalog shows them.
+//!
+//! The listing's transaction locks no table of the application, so a query that needs a lock runs after it. Catalog
+//! functions bypass the snapshot. The listing therefore derives partition trees and persistence from catalog rows,
+//! and starts over if `pg_get_expr` fails on a dropped object.
 
 mod attached;
 mod definition;

@@ -2,6 +2,9 @@
 //!
 //! Marking sets every status, flag and time of sending that the table has. The user is asked if the table has
 //! both a status and a flag, or if its rows show that the columns disagree.
+//!
+//! If the table does not show the value that marks a row as sent, `init` asks, also with `--yes`: with a wrong
+//! value, a rollback to the old relay would not work.
 
 use super::RelayOptions;
 use super::catalog::{Column, Kind, Table, among, any, count, names};

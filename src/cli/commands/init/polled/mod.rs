@@ -1,6 +1,14 @@
 //! The outbox table of a polling relay: what its columns mean, and the properties that replace the relay.
 //!
 //! Only reads. Whatever neither the catalog nor the rows settle is asked.
+//!
+//! The table is one named like `outbox`, or with a topic and a payload column. The id is the primary key. The
+//! payload, key, topic, headers, partition and sent marker are found by their columns' names, and the key falls
+//! back to the id. A serial column, a version or the creation time orders the snapshot. A status like `SENT` or
+//! `DONE` means sent; the default and values like `PENDING` or `PROCESSING`, but not `FAILED`, mean unsent.
+//!
+//! A payload of type `oid`, a topic column of type `char(n)`, and a table that is partitioned by its marker are
+//! rejected.
 
 mod catalog;
 mod columns;
