@@ -24,7 +24,13 @@ use crate::transports::Transports;
 use crate::verification;
 
 /// Settings that let faults pass quickly.
-const SETTINGS: &[(&str, &str)] = &[("wal_sender_timeout", "3s"), ("deadlock_timeout", "100ms")];
+const SETTINGS: &[(&str, &str)] = &[
+    ("wal_sender_timeout", "3s"),
+    ("deadlock_timeout", "100ms"),
+    // Before Postgres 18, crash recovery waits this long for a connection that has sent no startup packet.
+    // A frozen walpost or a silent link leaves such a connection.
+    ("authentication_timeout", "3s"),
+];
 
 /// How long a look at servers that are well may take on a busy machine.
 pub(crate) const LOOK: Duration = Duration::from_secs(10);
