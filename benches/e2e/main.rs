@@ -26,6 +26,7 @@ mod contender;
 mod counts;
 mod drift;
 mod fleet;
+mod footprint;
 mod guards;
 mod latency;
 mod marking;
@@ -78,6 +79,7 @@ fn main() {
         "tables",
         "catalog",
         "offsets",
+        "footprint",
         "changes",
         "incremental",
     ]) && stage.brokers == 1
@@ -132,6 +134,9 @@ fn main() {
     }
     if options.part("offsets") {
         offsets::measure(&stage, &options);
+    }
+    if options.part("footprint") {
+        footprint::measure(&stage);
     }
     if options.part("recovery") {
         recovery::compare(&stage, &options);

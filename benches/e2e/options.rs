@@ -24,6 +24,7 @@ const PARTS: &[&str] = &[
     "scale",
     "catalog",
     "offsets",
+    "footprint",
     "recovery",
     "read-back",
     "reconcile",
@@ -95,7 +96,7 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn from_environment() -> Self {
         let parts = text("BENCH_PARTS").unwrap_or_else(|| {
-            "throughput,counts,formats,avro,computed,latency,cluster,marking,verify,memory,drift,tables,catalog,offsets"
+            "throughput,counts,formats,avro,computed,latency,cluster,marking,verify,memory,drift,tables,catalog,offsets,footprint"
                 .to_owned()
         });
         let parts: Vec<String> = parts
