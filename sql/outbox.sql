@@ -122,9 +122,10 @@ $$;
 
 COMMENT ON TABLE outbox IS 'Events to publish to Kafka. Insert only; see cleanup.sql.';
 
--- Indexes: none but the primary key. walpost reads the write-ahead log, never this table (the
--- initial snapshot reads all of it once), so an index would only slow your inserts down. The index
--- on created_at that deleting in batches needs comes with cleanup.sql.
+-- Indexes: none but the primary key. walpost delivers from the write-ahead log, so an index would
+-- only slow your inserts down. The initial snapshot, a recovery and each background verification read
+-- every page of this table, and no index replaces that scan. Keep the table small with cleanup.sql,
+-- which adds the index on created_at that deleting in batches needs.
 
 -- Rows are never updated, so pages are filled completely. Autovacuum is triggered by a fixed row
 -- count instead of a scale factor, and runs without a cost delay because the table stays small.

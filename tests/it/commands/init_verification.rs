@@ -26,7 +26,8 @@ fn verification_needs_every_row_to_be_visible_and_kept() {
     scene.sql("alter table outbox disable row level security");
     init(&scene, &["--yes", "--force"])
         .expect(0)
-        .says(&["verify.interval.ms=60000 compares", "Read ACL"]);
+        .says(&["verify.interval.ms=60000 compares", "Read ACL"])
+        .says(&["reads every page of the outbox", "delete old rows"]);
     assert!(verifies(&scene));
 
     init(&scene, &["--yes", "--force", "--delete-sent"])

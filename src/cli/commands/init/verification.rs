@@ -44,7 +44,9 @@ pub(super) async fn add(
     pairs.push((PROPERTY.to_owned(), INTERVAL_MS.to_owned()));
     format!(
         "{PROPERTY}={INTERVAL_MS} compares new rows with Kafka every minute; it needs SELECT on the \
-         outbox and the Read ACL on its topics"
+         outbox and the Read ACL on its topics\n\
+         each comparison reads every page of the outbox and fetches the new records back; delete old \
+         rows to keep that scan short"
     )
 }
 
