@@ -41,14 +41,14 @@ pub(super) async fn check_change_events(
 ) -> Result<BTreeSet<String>, Failure> {
     let catalog = Catalog::new(session);
     let publications = catalog.publications(None).await?;
-    let mut tables = with_planned_identities(session, connector).await?;
+    let mut tables = with_planned_identities(catalog, connector).await?;
     let partitions = &earlier.partitions;
     if !partitions.is_empty()
         && let Some(publication) = catalog.publication(&connector.publication.name).await?
     {
         partitions.remove_detached(&mut tables, &publication, &connector.tables);
     }
-    let selected = SelectedTables::of(session, connector, tables).await?;
+    let selected = SelectedTables::of(catalog, connector, tables).await?;
     let SelectedTables {
         publication,
         tables,

@@ -54,7 +54,7 @@ use crate::offset::Horizon;
 use crate::postgres::Session;
 use crate::records::router_of;
 use crate::source::{
-    ComparedTable, Condition, OutboxReader, RowFilters, RowId, Selection, TableSummary,
+    Catalog, ComparedTable, Condition, OutboxReader, RowFilters, RowId, Selection, TableSummary,
 };
 pub(crate) use background::{
     FinishedRun, LOG_LOST, TableDoubts, Verification, VerificationRequest, begin_with_snapshot,
@@ -105,19 +105,27 @@ pub(crate) async fn outbox_tables(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<Vec<ComparedTable>, Failure> {
-    routed_tables(session, connector, RowFilters::Read).await
+    listed_outbox_tables(Catalog::new(session), connector).await
+}
+
+/// [`outbox_tables`] from a `catalog` that may have a listing.
+pub(crate) async fn listed_outbox_tables(
+    catalog: Catalog<'_>,
+    connector: &SourceConnector,
+) -> Result<Vec<ComparedTable>, Failure> {
+    routed_tables(catalog, connector, RowFilters::Read).await
 }
 
 /// Lists the connector's outbox tables to which an outbox event router applies, with or without the
 /// publication's row filters.
 async fn routed_tables(
-    session: &Session,
+    catalog: Catalog<'_>,
     connector: &SourceConnector,
     row_filters: RowFilters,
 ) -> Result<Vec<ComparedTable>, Failure> {
     let router =
         |schema: &str, table: &str| Some(router_of(connector, schema, table).ok()?.options);
-    ComparedTable::read_all(session, connector, router, row_filters).await
+    ComparedTable::read_all(catalog, connector, router, row_filters).await
 }
 
 /// Fails unless every table can be compared with Kafka.

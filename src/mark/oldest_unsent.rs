@@ -13,10 +13,10 @@ use super::queue::MarkQueue;
 use super::tables::with_descendants;
 use super::{MarkerOptions, Target};
 use crate::common::error::Failure;
-use crate::comparison::outbox_tables;
+use crate::comparison::listed_outbox_tables;
 use crate::config::mentions;
 use crate::postgres::{LockTimeout, Session, identifier};
-use crate::source::ComparedTable;
+use crate::source::{Catalog, ComparedTable};
 
 const ATTEMPT: &str = "find the oldest unsent row";
 
@@ -68,11 +68,12 @@ async fn measure_in_session(
     queue: &MarkQueue,
     target: &Target,
 ) -> Result<(), Failure> {
-    let (session, connector) = options
+    let (session, connector, listing) = options
         .sessions
-        .connect(&target.connector, "unsent")
+        .connect_and_list(&target.connector, "unsent")
         .await?;
-    let tables = outbox_tables(&session, &connector).await?;
+    let tables = listed_outbox_tables(Catalog::listed(&session, &listing), &connector).await?;
+    drop(listing);
     for table in &tables {
         table.check(&connector.database.user, &connector.recovery)?;
     }

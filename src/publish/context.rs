@@ -3,9 +3,9 @@
 use std::sync::atomic::AtomicI32;
 use std::sync::{Arc, Once, OnceLock};
 
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::catalog_change::CatalogChange;
 use super::incremental::{FinishedSnapshots, SnapshotHandover};
 use super::observers::Observers;
 use super::publication::TableLog;
@@ -52,7 +52,7 @@ pub(crate) struct Context {
     pub(super) ownership: Ownership,
     pub(super) table_log: TableLog,
     /// Notified when the selected or published tables may have changed.
-    pub(super) catalog_change: Arc<Notify>,
+    pub(super) catalog_change: Arc<CatalogChange>,
     pub(super) snapshot_handover: SnapshotHandover,
     pub(super) finished_snapshots: FinishedSnapshots,
     pub(super) observers: Observers,
@@ -73,6 +73,8 @@ pub(super) struct Learned {
     pub(super) dropped_tables: DroppedTables,
     /// An attempt has found an offset in the store.
     pub(super) has_loaded_offset: bool,
+    /// An attempt has warned of the entries that match nothing in the catalog.
+    pub(super) has_looked_up_names: bool,
     /// The newest stored offset.
     pub(super) stored: Option<Lsn>,
     /// The largest batch that the brokers accept.
@@ -99,6 +101,7 @@ impl Context {
             unstored_wait: None,
             dropped_tables: DroppedTables::None,
             has_loaded_offset: false,
+            has_looked_up_names: false,
             stored: None,
             batch_size: BatchSize::default(),
             transport_fallback: Fallback::default(),

@@ -5,6 +5,7 @@
 //! startup to its first error; `retry` decides what follows, and the `supervisor` carries that out.
 
 mod attempt;
+mod catalog_change;
 mod catch_up;
 pub(crate) mod check;
 mod claim;

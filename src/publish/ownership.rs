@@ -10,26 +10,27 @@ use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
 use crate::observability::Telemetry;
-use crate::offset::{ModeMismatch, OffsetStore, Ownership};
+use crate::offset::{ModeMismatch, OffsetStore, OwnTables, Ownership};
 use crate::postgres::Session;
 use crate::records::route_table;
 use crate::source::{
-    Deselected, Inventory, LastListing, Preflight, ReplicationSlot, Server, follow_outboxes,
+    Catalog, Deselected, Inventory, LastListing, Preflight, ReplicationSlot, Server,
+    follow_outboxes,
 };
 use crate::start::{Inheritance, identity};
 
 /// Updates `ownership` from the catalog and logs renamed tables. Returns the connector with the
-/// current table names.
+/// current table names. `known` is what `ownership` had before the catalog was listed.
 pub(super) async fn track_renames(
-    session: &Session,
+    catalog: Catalog<'_>,
     connector: &SourceConnector,
+    known: &OwnTables,
     ownership: &Ownership,
     telemetry: &Telemetry,
 ) -> Result<SourceConnector, Failure> {
-    let known = ownership.all();
-    let (found, ordinary, until) = Inventory::read_with_kinds(session, connector, &known).await?;
+    let (found, ordinary, until) = Inventory::read_with_kinds(catalog, connector, known).await?;
     ownership.add_unpartitioned(ordinary);
-    ownership.settle(&known, found.own, found.former, until);
+    ownership.settle(known, found.own, found.former, until);
     let following = follow_outboxes(connector, route_table, found.renamed.clone());
     telemetry.renamed_tables(following.tables.renamed.len());
     for (schema, table) in &found.given_up {
@@ -57,15 +58,15 @@ pub(super) async fn track_renames(
 
 /// Reports the tables whose change events have ended with a rename. Returns the problems among them.
 pub(super) async fn report_deselected(
-    session: &Session,
+    catalog: Catalog<'_>,
     connector: &SourceConnector,
-    ownership: &Ownership,
+    known: &OwnTables,
     log: &TableLog,
 ) -> Result<Vec<String>, Failure> {
     if connector.change_events.is_none() {
         return Ok(Vec::new());
     }
-    let (inventory, _) = Inventory::read(session, connector, &ownership.all()).await?;
+    let inventory = Inventory::of(catalog, connector, known).await?;
     let found = Deselected::find(connector, route_table, &inventory);
     for text in &found.warnings {
         log.warn_once(LogCode::TableRenamed, text);

@@ -8,10 +8,10 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::info;
 
+use super::catalog_change::CatalogChange;
 use super::context::Context;
 use super::heartbeat::LastWarning;
 use super::incremental::stored_listing;
@@ -29,8 +29,8 @@ use crate::outbound::credentials::CredentialSource;
 use crate::postgres::{Session, SessionPermits};
 use crate::records::route_table;
 use crate::source::{
-    Catalog, Coverage, LateTable, PublicationReport, prepare_publication, read_coverage,
-    set_identities,
+    Catalog, Coverage, LateTable, PublicationReport, list_catalog, prepare_publication,
+    read_coverage, set_identities,
 };
 
 /// How often the publication is checked.
@@ -85,11 +85,11 @@ impl TableLog {
 
     async fn report_records(
         &self,
-        session: &Session,
+        catalog: Catalog<'_>,
         connector: &SourceConnector,
         telemetry: &Telemetry,
     ) -> Result<(), Failure> {
-        let findings = TableFindings::read(session, connector).await?;
+        let findings = TableFindings::read(catalog, connector).await?;
         for text in &findings.shared_topics {
             self.warn_once(LogCode::TablesShareTopic, text);
         }
@@ -160,7 +160,7 @@ impl TableLog {
     /// Counts each outbox table that has entered the publication late, also if an operator added it.
     async fn report_late(
         &self,
-        session: &Session,
+        catalog: Catalog<'_>,
         connector: &SourceConnector,
         ownership: &Ownership,
         telemetry: &Telemetry,
@@ -170,7 +170,6 @@ impl TableLog {
             return Ok(());
         }
         let key = |table: &LateTable| (table.membership, table.oid);
-        let catalog = Catalog::new(session);
         let tables = catalog.late_tables(connector).await?;
         let is_settled = |table: &&LateTable| !table.recent || self.causes.is_dismissed(table);
         let earlier = tables.iter().filter(is_settled).map(key);
@@ -224,13 +223,14 @@ pub(super) async fn prepare(
     let connector = &context.connector;
     let horizon = &context.observers.horizon;
     context.telemetry.startup_reached("tables checked");
+    let catalog = Catalog::new(session);
+    let known = context.ownership.all();
     // First, because the next step may remove these tables from the publication.
-    let deselected =
-        report_deselected(session, connector, &context.ownership, &context.table_log).await?;
+    let deselected = report_deselected(catalog, connector, &known, &context.table_log).await?;
     let earlier = stored_listing(&ready.store);
     let (report, mut coverage) =
         prepare_publication(session, connector, route_table, &earlier).await?;
-    coverage.add_problems(postpone_recovery(session, connector, horizon).await?);
+    coverage.add_problems(postpone_recovery(catalog, connector, horizon).await?);
     let log = &context.table_log;
     let telemetry = &context.telemetry;
     coverage.add_problems(deselected);
@@ -240,9 +240,9 @@ pub(super) async fn prepare(
     }
     log.causes.recall();
     log.report(&coverage, telemetry);
-    log.report_late(session, &context.connector, &context.ownership, telemetry)
+    log.report_late(catalog, &context.connector, &context.ownership, telemetry)
         .await?;
-    log.report_records(session, connector, telemetry).await?;
+    log.report_records(catalog, connector, telemetry).await?;
     telemetry.startup_reached("publication prepared");
     Ok(report)
 }
@@ -260,7 +260,7 @@ pub(super) struct PublicationCheck {
     shared_session: Session,
     /// The catalog version at the last check, if that found no problem.
     verified_catalog: Option<String>,
-    catalog_change: Arc<Notify>,
+    catalog_change: Arc<CatalogChange>,
 }
 
 impl PublicationCheck {
@@ -311,26 +311,45 @@ impl PublicationCheck {
         Ok(())
     }
 
-    /// Returns whether no problem is left.
+    /// Returns whether no problem is left. It lists the catalog once, and again after statements of its own.
     async fn check(&self, session: &Session) -> Result<bool, Failure> {
         let ownership = &self.ownership;
         let telemetry = &self.telemetry;
-        let connector = track_renames(session, &self.connector, ownership, telemetry).await?;
-        let identity_problems = set_identities(session, &connector).await?;
-        let earlier = stored_listing(&self.store);
-        let mut coverage = read_coverage(session, &connector, route_table, &earlier).await?;
-        coverage.add_problems(report_deselected(session, &connector, ownership, &self.log).await?);
-        coverage.add_problems(identity_problems);
-        coverage.add_problems(postpone_recovery(session, &connector, &self.horizon).await?);
+        // Neither may be newer than the listing, or its tables would seem to have changed back.
+        let known = ownership.all();
+        let mut earlier = stored_listing(&self.store);
+        let mut listing = list_catalog(session, &self.connector, &known).await?;
+        let catalog = Catalog::listed(session, &listing);
+        let connector =
+            track_renames(catalog, &self.connector, &known, ownership, telemetry).await?;
+        let identities = set_identities(catalog, &connector).await?;
+        if identities.has_run {
+            earlier = stored_listing(&self.store);
+            listing = list_catalog(session, &self.connector, &known).await?;
+        }
+        let catalog = Catalog::listed(session, &listing);
+        let mut coverage = read_coverage(catalog, &connector, route_table, &earlier).await?;
+        coverage.add_problems(report_deselected(catalog, &connector, &known, &self.log).await?);
+        coverage.add_problems(identities.problems);
+        coverage.add_problems(postpone_recovery(catalog, &connector, &self.horizon).await?);
+        let has_changes = coverage.has_changes();
         let altered = coverage.alter_publication(session).await;
         self.log.report(&coverage, telemetry);
-        self.catalog_change.notify_one();
-        altered?;
+        let listing = match altered {
+            Ok(_) if has_changes => list_catalog(session, &self.connector, &known).await,
+            Ok(_) => Ok(listing),
+            Err(failure) => Err(failure),
+        };
+        if connector.change_events.is_some() {
+            self.catalog_change.announce(listing.as_ref().ok().cloned());
+        }
+        let listing = listing?;
+        let catalog = Catalog::listed(session, &listing);
         self.log
-            .report_late(session, &connector, ownership, telemetry)
+            .report_late(catalog, &connector, ownership, telemetry)
             .await?;
         self.log
-            .report_records(session, &connector, telemetry)
+            .report_records(catalog, &connector, telemetry)
             .await?;
         Ok(coverage.problems().is_empty())
     }

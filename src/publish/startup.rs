@@ -31,8 +31,8 @@ use crate::offset::{
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, probe_transport_at_start};
 use crate::source::{
-    Catalog, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock, SlotState,
-    unmatched_entries,
+    Catalog, CatalogListing, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock,
+    SlotState, unmatched_entries,
 };
 use crate::start::slot_owner::OwnerWarning;
 use crate::start::{
@@ -179,13 +179,18 @@ pub(super) async fn prepare(
     };
     let ownership = &context.ownership;
     let telemetry = &context.telemetry;
-    let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
+    let known = ownership.all();
+    let listing = CatalogListing::read(&session, connector).await?;
+    let catalog = Catalog::listed(&session, &listing);
+    let following =
+        ownership::track_renames(catalog, connector, &known, ownership, telemetry).await?;
     slot_wait.stop_waiting();
-    if !learned.has_streamed {
+    if !learned.has_looked_up_names {
         let is_wanted = |entry: &NamedEntry| !(entry.may_be_old && learned.has_loaded_offset);
-        for text in unmatched_entries(&session, &following, is_wanted).await? {
+        for text in unmatched_entries(catalog, &following, is_wanted).await? {
             context.table_log.warn_once(LogCode::NameUnmatched, &text);
         }
+        learned.has_looked_up_names = true;
     }
     observed.owner_warnings.iter().for_each(OwnerWarning::log);
     if let Some(from) = &observed.inheritance.predecessor {

@@ -35,7 +35,7 @@ pub(crate) struct TableFindings {
 
 impl TableFindings {
     pub(crate) async fn read(
-        session: &Session,
+        catalog: Catalog<'_>,
         connector: &SourceConnector,
     ) -> Result<Self, Failure> {
         let mut findings = Self::default();
@@ -43,7 +43,7 @@ impl TableFindings {
         if connector.change_events.is_none() && !rules.can_hide() {
             return Ok(findings);
         }
-        let selected = SelectedTables::read(session, connector).await?;
+        let selected = SelectedTables::read(catalog, connector).await?;
         let mut names = Vec::new();
         let mut unqualified = UnqualifiedRules::default();
         for table in &selected.tables {
@@ -57,7 +57,7 @@ impl TableFindings {
                     columns.map(|it| rule_names.rule(rules, &it.name)),
                 )) {
                     let (relation, mut resolved) = selected.resolve(table, sender)?;
-                    let found = unqualified.find(session, connector, &relation, &resolved);
+                    let found = unqualified.find(catalog, connector, &relation, &resolved);
                     resolved.unqualified_rules = found.await?;
                     let key =
                         (seen.len() == 1).then(|| incomplete_key(connector, &relation, &resolved));
@@ -78,22 +78,24 @@ impl TableFindings {
         if connector.change_events.is_some() {
             findings.shared_topics = shared_topics(connector, names.into_iter());
         }
-        findings.unskipped = unskipped(session, connector).await?;
+        findings.unskipped = unskipped(catalog, connector).await?;
         Ok(findings)
     }
 }
 
 /// Only a full replica identity gives an update the old values, from which it could differ.
-async fn unskipped(session: &Session, connector: &SourceConnector) -> Result<Vec<String>, Failure> {
+async fn unskipped(
+    catalog: Catalog<'_>,
+    connector: &SourceConnector,
+) -> Result<Vec<String>, Failure> {
     let options = connector.change_events.as_ref();
     if !options.is_some_and(|it| it.skips_unchanged) || !connector.routing.update_events {
         return Ok(Vec::new());
     }
-    let catalog = Catalog::new(session);
     let own = catalog.publication_of(connector).await?;
     let publications = catalog.publications(None).await?;
     let mut by_conflict = BTreeMap::<_, Vec<String>>::new();
-    for table in with_planned_identities(session, connector).await? {
+    for table in with_planned_identities(catalog, connector).await? {
         let mut senders = table.selected_senders(&connector.tables, own.via_root);
         senders.retain(|it| publishes_changes(connector, &it.name.0, &it.name.1));
         let parts = senders.iter().flat_map(|it| it.published_as(false));
@@ -133,7 +135,7 @@ pub(super) async fn verify_first_start(
     if connector.change_events.is_none() && !connector.column_mismatch.fails {
         return Ok(());
     }
-    let findings = TableFindings::read(session, connector).await;
+    let findings = TableFindings::read(Catalog::new(session), connector).await;
     let findings = findings.map_err(|failure| vec![failure])?;
     let keys = findings.incomplete_keys.into_iter();
     let mut failures =

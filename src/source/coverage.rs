@@ -84,6 +84,11 @@ impl Coverage {
         self.problems.extend(texts);
     }
 
+    /// Whether [`Self::alter_publication`] has statements to run.
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
     pub(crate) fn unpublished(&self) -> &[u32] {
         &self.unpublished
     }

@@ -18,6 +18,7 @@ mod coverage;
 mod existing_rows;
 mod holder;
 pub(crate) mod incremental;
+mod listing;
 mod lock;
 mod messages;
 mod named;
@@ -55,15 +56,16 @@ mod transaction;
 pub(crate) use awaited_tables::{
     TableWrites, find_table_wait, has_waited_for_tables, state_at_registration,
 };
-pub(crate) use catalog::{Catalog, LateTable};
+pub(crate) use catalog::{Catalog, CatalogListing, LateTable};
 pub(crate) use change_events::{
     ChangeSnapshot, ChangedTables, Deselected, follow_outboxes, is_change_table,
 };
 pub(crate) use coverage::Coverage;
 pub(crate) use existing_rows::may_have_rows;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
+pub(crate) use listing::list_catalog;
 pub use lock::SetupLock;
-pub(crate) use named::{UnqualifiedRules, include_list_warning, unmatched_entries};
+pub(crate) use named::{UnqualifiedRules, name_warnings, unmatched_entries};
 pub(crate) use outbox_rows::{
     BlockRange, CleanupSigns, ComparedTable, Condition, FoundRow, KeyNumbers, OutboxReader,
     RowColumns, RowDetails, RowEvent, RowFilters, RowId, RowPlace, Selection, TableActivity,

@@ -35,28 +35,39 @@ impl Inventory {
         connector: &SourceConnector,
         known: &OwnTables,
     ) -> Result<(Self, Lsn), Failure> {
-        let (inventory, _, until) = Self::read_with_kinds(session, connector, known).await?;
+        let (inventory, _, until) =
+            Self::read_with_kinds(Catalog::new(session), connector, known).await?;
         Ok((inventory, until))
+    }
+
+    /// [`Inventory::read`] without the position. `known` must not be newer than a listing in `catalog`.
+    pub(crate) async fn of(
+        catalog: Catalog<'_>,
+        connector: &SourceConnector,
+        known: &OwnTables,
+    ) -> Result<Self, Failure> {
+        Ok(Self::read_with_kinds(catalog, connector, known).await?.0)
     }
 
     /// [`Inventory::read`], and which of our tables are not partitioned.
     pub(crate) async fn read_with_kinds(
-        session: &Session,
+        catalog: Catalog<'_>,
         connector: &SourceConnector,
         known: &OwnTables,
     ) -> Result<(Self, BTreeSet<u32>, Lsn), Failure> {
-        let mut catalog = Catalog::new(session).all_tables().await?;
-        catalog.retain(|table| !table.is_unpublishable);
-        let mut publication = Catalog::new(session).publication_of(connector).await?;
+        let mut tables = catalog.all_tables().await?;
+        tables.retain(|table| !table.is_unpublishable);
+        let mut publication = catalog.publication_of(connector).await?;
         // A start may remove a renamed table of change events from the publication, which must not end
         // the report of its rename.
         let mut transforms = connector.routing.transforms.iter();
         publication.all_tables |= connector.change_events.is_some()
             && !transforms.any(|it| matches!(it.kind, TransformKind::EventRouter(_)));
         // After the catalog: what it no longer shows was committed before.
+        let session = catalog.session();
         let until = session.number("read the server's position", END).await?;
-        let inventory = take_inventory(&connector.tables, known, &catalog, &publication);
-        let ordinary = catalog.iter().filter(|table| !table.partitioned);
+        let inventory = take_inventory(&connector.tables, known, &tables, &publication);
+        let ordinary = tables.iter().filter(|table| !table.partitioned);
         let ordinary = ordinary.map(|table| table.oid);
         let ordinary = ordinary
             .filter(|oid| inventory.own.contains_key(oid))

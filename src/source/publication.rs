@@ -58,7 +58,7 @@ pub(crate) async fn prepare_publication(
     earlier: &LastListing,
 ) -> Result<(PublicationReport, Coverage), Failure> {
     // First, because an identity may be what lets a table into the publication.
-    let identity_problems = set_identities(session, connector).await?;
+    let identities = set_identities(Catalog::new(session), connector).await?;
     let creation = match Catalog::new(session)
         .publication(&connector.publication.name)
         .await?
@@ -67,7 +67,7 @@ pub(crate) async fn prepare_publication(
         None => Box::pin(create_publication(session, connector, routing, earlier)).await?,
     };
     let mut coverage = coverage_at_start(session, connector, routing, earlier).await?;
-    coverage.add_problems(identity_problems);
+    coverage.add_problems(identities.problems);
     let changes = coverage.alter_publication(session).await?;
     let report = PublicationReport {
         created: creation.is_some(),

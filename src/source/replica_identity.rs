@@ -236,7 +236,7 @@ pub(super) struct Autoset<'c> {
 impl<'c> Autoset<'c> {
     /// `None` if the property is not set.
     pub(super) async fn read(
-        session: &Session,
+        catalog: Catalog<'_>,
         connector: &'c SourceConnector,
     ) -> Result<Option<Self>, Failure> {
         if connector
@@ -246,7 +246,6 @@ impl<'c> Autoset<'c> {
         {
             return Ok(None);
         }
-        let catalog = Catalog::new(session);
         let mut publications = catalog.publications(None).await?;
         publications.retain(|publication| publication.needs_identity);
         let mut own = catalog.publication_of(connector).await?;
@@ -355,11 +354,11 @@ impl<'c> Autoset<'c> {
 
 /// The selected tables as they will be after [`set_identities`].
 pub(crate) async fn with_planned_identities(
-    session: &Session,
+    catalog: Catalog<'_>,
     connector: &SourceConnector,
 ) -> Result<Vec<Table>, Failure> {
-    let (_, mut tables) = Catalog::new(session).own_tables(&connector.tables).await?;
-    if let Some(autoset) = Autoset::read(session, connector).await? {
+    let (_, mut tables) = catalog.own_tables(&connector.tables).await?;
+    if let Some(autoset) = Autoset::read(catalog, connector).await? {
         for table in &mut tables {
             for change in autoset.plan(table).unwrap_or_default() {
                 change.assume(table);
@@ -369,25 +368,34 @@ pub(crate) async fn with_planned_identities(
     Ok(tables)
 }
 
-/// Applies `replica.identity.autoset.values`, and returns why statements failed. The preflight check
-/// reports the changes that are not attempted.
+#[derive(Default)]
+pub(crate) struct SetIdentities {
+    /// Statements were run, so a listing from before them is outdated.
+    pub(crate) has_run: bool,
+    /// Why statements failed.
+    pub(crate) problems: Vec<String>,
+}
+
+/// Applies `replica.identity.autoset.values`. The preflight check reports the changes that are not attempted.
 ///
 /// # Errors
 /// The connection broke, or there is no slot yet and a statement failed.
 pub(crate) async fn set_identities(
-    session: &Session,
+    catalog: Catalog<'_>,
     connector: &SourceConnector,
-) -> Result<Vec<String>, Failure> {
-    let Some(autoset) = Autoset::read(session, connector).await? else {
-        return Ok(Vec::new());
+) -> Result<SetIdentities, Failure> {
+    let Some(autoset) = Autoset::read(catalog, connector).await? else {
+        return Ok(SetIdentities::default());
     };
+    let session = catalog.session();
     let slot = ReplicationSlot::of(session, connector).state().await?;
-    let (_, tables) = Catalog::new(session).own_tables(&connector.tables).await?;
+    let (_, tables) = catalog.own_tables(&connector.tables).await?;
     let changes: Vec<_> = tables
         .iter()
         .flat_map(|it| autoset.plan(it))
         .flatten()
         .collect();
+    let has_run = !changes.is_empty();
     let mut problems = Vec::new();
     for IdentityChange {
         statement, table, ..
@@ -406,5 +414,5 @@ pub(crate) async fn set_identities(
             Err(failure) => return Err(failure),
         }
     }
-    Ok(problems)
+    Ok(SetIdentities { has_run, problems })
 }

@@ -159,7 +159,9 @@ impl ResolvedTable {
         relation: &Relation,
     ) -> Result<Self, Failure> {
         let mut rules = UnqualifiedRules::default();
-        self.unqualified_rules = rules.find(session, connector, relation, &self).await?;
+        self.unqualified_rules = rules
+            .find(Catalog::new(session), connector, relation, &self)
+            .await?;
         Ok(self)
     }
 

@@ -7,7 +7,6 @@ use super::resolved::{ResolvedTable, RuleNames, expected_relation};
 use super::row::Relation;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
-use crate::postgres::Session;
 
 pub(crate) struct SelectedTables<'c> {
     connector: &'c SourceConnector,
@@ -19,20 +18,19 @@ pub(crate) struct SelectedTables<'c> {
 
 impl<'c> SelectedTables<'c> {
     pub(crate) async fn read(
-        session: &Session,
+        catalog: Catalog<'_>,
         connector: &'c SourceConnector,
     ) -> Result<Self, Failure> {
-        let tables = Catalog::new(session).selected_tables(&connector.tables);
-        Self::of(session, connector, tables.await?).await
+        let tables = catalog.selected_tables(&connector.tables);
+        Self::of(catalog, connector, tables.await?).await
     }
 
     /// For tables that were read already.
     pub(crate) async fn of(
-        session: &Session,
+        catalog: Catalog<'_>,
         connector: &'c SourceConnector,
         mut tables: Vec<Table>,
     ) -> Result<Self, Failure> {
-        let catalog = Catalog::new(session);
         let publication = catalog.publication_of(connector).await?;
         let types = catalog.types_of(&tables).await?;
         if !publication.via_root {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Inventory;
+use super::{Catalog, CatalogListing, Inventory, list_catalog};
 use crate::common::error::Failure;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
@@ -25,6 +25,31 @@ impl SessionFactory {
         pinned: &Arc<SourceConnector>,
         purpose: &str,
     ) -> Result<(Session, SourceConnector), Failure> {
+        let (session, connector) = self.open(pinned, purpose).await?;
+        let (inventory, _) = Inventory::read(&session, &connector, &self.ownership.all()).await?;
+        Ok((session, connector.following(inventory.renamed)))
+    }
+
+    /// [`Self::connect`] for work that also needs the selected tables, with the listing that has shown their names.
+    pub(crate) async fn connect_and_list(
+        &self,
+        pinned: &Arc<SourceConnector>,
+        purpose: &str,
+    ) -> Result<(Session, SourceConnector, CatalogListing), Failure> {
+        let (session, connector) = self.open(pinned, purpose).await?;
+        let known = self.ownership.all();
+        let listing = list_catalog(&session, &connector, &known).await?;
+        let catalog = Catalog::listed(&session, &listing);
+        let inventory = Inventory::of(catalog, &connector, &known).await?;
+        Ok((session, connector.following(inventory.renamed), listing))
+    }
+
+    /// [`Self::connect`] with the table names of `pinned`.
+    pub(super) async fn open(
+        &self,
+        pinned: &Arc<SourceConnector>,
+        purpose: &str,
+    ) -> Result<(Session, SourceConnector), Failure> {
         let mut worker = Arc::clone(&self.worker);
         let mut connector = Arc::clone(pinned);
         self.credentials
@@ -35,7 +60,6 @@ impl SessionFactory {
             ..Arc::unwrap_or_clone(connector)
         };
         let session = Session::open(&connector.database, purpose).await?;
-        let (inventory, _) = Inventory::read(&session, &connector, &self.ownership.all()).await?;
-        Ok((session, connector.following(inventory.renamed)))
+        Ok((session, connector))
     }
 }

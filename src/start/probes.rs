@@ -10,7 +10,7 @@ use crate::comparison::recovery::lacks_transactions;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Doubt, Horizon, Policy};
 use crate::postgres::Session;
-use crate::source::{Server, may_have_rows};
+use crate::source::{Catalog, Server, may_have_rows};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Probe {
@@ -76,7 +76,9 @@ impl Answers {
             }
             Probe::LateTables => {
                 late_tables.find(session).await?;
-                let postponed = postpone_recovery(session, connector, &late_tables.horizon).await?;
+                let postponed =
+                    postpone_recovery(Catalog::new(session), connector, &late_tables.horizon)
+                        .await?;
                 self.late_tables = Some(Box::new(FoundLateTables {
                     horizon: late_tables.horizon.current().1,
                     is_postponed: postponed.is_some(),

@@ -167,7 +167,8 @@ impl Installation {
             .batch_execute("create table elsewhere (n int)")
             .unwrap();
         let mut scene = Scene::bare("footprint", postgres, Arc::clone(kafka));
-        scene.sql("create schema statistics; create extension pg_stat_statements schema statistics");
+        scene
+            .sql("create schema statistics; create extension pg_stat_statements schema statistics");
         scene.sql(&setup.schema());
 
         let port = scene.postgres.port();
@@ -215,7 +216,8 @@ impl Installation {
 
     pub(super) fn table_blocks(&mut self) -> i64 {
         let table = self.setup.table();
-        let sql = format!("select pg_relation_size('{table}') / current_setting('block_size')::int");
+        let sql =
+            format!("select pg_relation_size('{table}') / current_setting('block_size')::int");
         self.scene.number(&sql).unwrap()
     }
 

@@ -63,6 +63,7 @@ use crate::common::xid::{FullXid, XidTime};
 use crate::config::internal::SourceConnector;
 use crate::offset::{ComparedEvents, HorizonTracker, VerifiedPosition};
 use crate::postgres::Session;
+use crate::source::CatalogListing;
 pub(crate) use beginning::{begin_with_snapshot, begin_with_stream};
 use log_reader::Anchors;
 use logs::Follower;
@@ -94,6 +95,8 @@ pub(super) fn known_missing(stored: Option<&VerifiedPosition>) -> HashSet<Finger
 pub(crate) struct VerificationRequest<'a> {
     pub(crate) session: &'a Session,
     pub(crate) connector: &'a SourceConnector,
+    /// The catalog when `session` was opened.
+    pub(crate) listing: &'a CatalogListing,
     pub(crate) horizon: &'a HorizonTracker,
     /// Limits the run to the tables with these OIDs, and to those that earlier runs have compared.
     pub(crate) tables: Option<&'a [u32]>,

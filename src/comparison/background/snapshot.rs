@@ -16,13 +16,16 @@ use crate::common::xid::{FullXid, XidTime};
 use crate::comparison::decision::MAX_ZONE_OFFSET_MS;
 use crate::comparison::recovery::horizon::ServerReading;
 use crate::comparison::rows::RowRouter;
-use crate::comparison::{check_tables, id_header, no_table, outbox_tables, wait_for_connector};
+use crate::comparison::{
+    check_tables, id_header, listed_outbox_tables, no_table, outbox_tables, wait_for_connector,
+};
 use crate::config::Autocreate;
 use crate::config::internal::SourceConnector;
 use crate::offset::{ChangeCounts, Horizon, NewestRow, VerifiedPosition, Witness};
 use crate::postgres::Session;
 use crate::source::{
-    ComparedTable, Condition, OutboxReader, Server, TableActivity, TableSurvey, counted_changes,
+    Catalog, ComparedTable, Condition, OutboxReader, Server, TableActivity, TableSurvey,
+    counted_changes,
 };
 
 /// How long to wait for the stored offset before asking Postgres to flush its WAL. A connector with events
@@ -86,7 +89,8 @@ impl Snapshot {
         let session = request.session;
         let connector = Arc::new(request.connector.at(session.host()));
         let header = id_header(&connector)?;
-        let tables = outbox_tables(session, &connector).await?;
+        let catalog = Catalog::listed(session, request.listing);
+        let tables = listed_outbox_tables(catalog, &connector).await?;
         let routed_members = members(&tables);
         let tables = compared_tables(tables, &connector, request.tables, &previous.members)?;
         let server_start_ms = Server::new(session).start_ms().await?;
@@ -95,8 +99,10 @@ impl Snapshot {
         let (_, horizon_before) = request.horizon.current();
         let before = read_server(session, &connector).await?;
         // The run proves the time of `before`, so it must not lack a table that existed by then.
-        let current_members = members(&outbox_tables(session, &connector).await?);
-        verify_no_new_member(&routed_members, &current_members)?;
+        if !request.listing.is_current(session).await? {
+            let current_members = members(&outbox_tables(session, &connector).await?);
+            verify_no_new_member(&routed_members, &current_members)?;
+        }
         #[cfg(debug_assertions)]
         crate::common::pause::at("verification_before_snapshot").await;
         let mut reader =

@@ -22,10 +22,9 @@ use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits, probe_transport};
 use crate::records::{route_table, verify_hidden};
 use crate::source::{
-    Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
+    Catalog, Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot,
-    check_snapshot_and_partitions, find_table_wait, follow_outboxes, include_list_warning,
-    unmatched_entries,
+    check_snapshot_and_partitions, find_table_wait, follow_outboxes, name_warnings,
 };
 use crate::start::{Gatherer, Purpose, Request, Start, StartupFacts, Step, plan_with_probes};
 use broker::{check_transaction_timeout, topic_creation_warning};
@@ -245,10 +244,13 @@ fn check_hidden_columns(
 }
 
 async fn check_names(session: &Session, connector: &SourceConnector, checks: &mut Checks) {
-    match unmatched_entries(session, connector, |_| true).await {
-        Ok(warnings) => {
-            for text in warnings {
+    match name_warnings(Catalog::new(session), connector).await {
+        Ok((unmatched, include_list)) => {
+            for text in unmatched {
                 checks.warn(Subject::DatabaseObjects, text);
+            }
+            if let Some(text) = include_list {
+                checks.warn(Subject::Records, text);
             }
         }
         Err(failure) => checks.add(
@@ -256,8 +258,6 @@ async fn check_names(session: &Session, connector: &SourceConnector, checks: &mu
             Outcome::NotChecked(failure.to_string()),
         ),
     }
-    let warning = include_list_warning(session, connector).await;
-    checks.warn_if_found(Subject::Records, warning);
 }
 
 /// Checks the tables, the publication, and walpost's own topics.
@@ -273,7 +273,7 @@ async fn check_objects(
         checks.add(Subject::DatabaseObjects, outcome);
     }
     check_names(session, connector, checks).await;
-    match TableFindings::read(session, connector).await {
+    match TableFindings::read(Catalog::new(session), connector).await {
         Ok(findings) => {
             for text in &findings.incomplete_keys {
                 let failure = Failure::config(text);

@@ -59,8 +59,9 @@ impl IncrementalSnapshots {
             let calls = self.calls.waiting.len();
             self.begin_listing();
             let known = self.queue.listed_oids.clone();
+            let checked = self.catalog.changed.take_listing().map(Box::new);
             (
-                Some(Command::List { known }),
+                Some(Command::List { known, checked }),
                 ReaderState::Listing(WaitingRequests { signals, calls }),
             )
         } else if let Some(probe) = self.probe_command() {

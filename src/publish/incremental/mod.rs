@@ -40,10 +40,11 @@ mod waits;
 
 use std::sync::Arc;
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::catalog_change::CatalogChange;
 use super::context::Context;
 use super::drift;
 use super::heartbeat::LastWarning;
@@ -105,7 +106,7 @@ pub(super) enum SnapshotInput {
 
 /// The captured tables as last listed from the catalog, and the notification that the catalog has changed.
 struct CatalogWatch {
-    changed: Arc<Notify>,
+    changed: Arc<CatalogChange>,
     /// The captured tables as last listed from the catalog; `None` before the first listing.
     listed: Option<Arc<CapturedTables>>,
     /// The losses of that listing, until the pipeline has taken it.

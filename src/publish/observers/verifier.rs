@@ -180,10 +180,12 @@ impl Verifier {
         wait_timer: WaitTimer,
     ) -> Result<Option<FinishedRun>, Failure> {
         let tables = self.causes.due_tables().filter(|_| self.interval.is_none());
-        let (session, connector) = self.sessions.connect(&self.connector, "verify").await?;
+        let connecting = self.sessions.connect_and_list(&self.connector, "verify");
+        let (session, connector, listing) = connecting.await?;
         let request = VerificationRequest {
             session: &session,
             connector: &connector,
+            listing: &listing,
             horizon: &self.horizon,
             tables: tables.as_deref(),
             rechecks: is_requested,

@@ -195,7 +195,7 @@ pub(super) async fn table_problem(
 ) -> Result<Option<String>, Failure> {
     let found = Preflight::table_problems(session, connector, route_table).await;
     let mut problems = found.map_err(combine_failures)?;
-    let findings = TableFindings::read(session, connector).await?;
+    let findings = TableFindings::read(Catalog::new(session), connector).await?;
     problems.extend(findings.incomplete_keys);
     Ok((!problems.is_empty()).then(|| problems.join("; ")))
 }

@@ -6,9 +6,16 @@ use crate::common::error::Failure;
 use crate::postgres::literal;
 use crate::source::StartOptions;
 
+/// What the checks read from the `pg_class` row of another table. It has no file, which `TRUNCATE`, `VACUUM FULL` and
+/// `CLUSTER` replace.
+const OTHER_TABLE: &str = "ROW(c.oid, relname, relnamespace, relkind, relpersistence, relowner, \
+    relispartition, relhassubclass, relreplident, relnatts)";
+
 impl Catalog<'_> {
-    /// A value that changes with every table, schema, enum and publication, and with the columns and keys of
-    /// `tables`. It costs the server far less than a [`Coverage`](crate::source::Coverage).
+    /// A value that changes with every schema, enum, publication and partitioned table, with the columns and keys of
+    /// `tables`, and with any DDL on their `pg_class` rows or those of their partitions and children. Of the other
+    /// tables it has [`OTHER_TABLE`], and nothing of temporary ones. It costs the server far less than a
+    /// [`Coverage`](crate::source::Coverage).
     pub(crate) async fn version(
         self,
         tables: impl Iterator<Item = u32>,
@@ -17,9 +24,9 @@ impl Catalog<'_> {
         let columns = format!("pg_attribute WHERE attrelid = ANY ({tables}) AND attnum > 0");
         let keys = format!("pg_index WHERE indrelid = ANY ({tables}) AND indisunique");
         let mut catalogs = vec![
-            "pg_class WHERE relkind IN ('r', 'p', 'f') AND relpersistence <> 't'",
-            "pg_namespace",
-            "pg_inherits",
+            "pg_namespace WHERE nspname !~ '^pg_(toast_)?temp_'",
+            // It also has rows for temporary tables and for the partitions of indexes.
+            "pg_inherits WHERE inhrelid IN (SELECT oid FROM tables)",
             "pg_enum",
             "pg_publication",
             "pg_publication_rel",
@@ -29,12 +36,21 @@ impl Catalog<'_> {
         if self.session.version().await? / 10_000 >= SCHEMAS_SINCE {
             catalogs.push("pg_publication_namespace");
         }
-        // DDL writes a new row version with a new `xmin`, or deletes one.
-        let sum = |rows: &&str| {
-            format!("(SELECT count(*) || ':' || sum(hashtext(xmin::text)) FROM {rows})")
+        let sum = |state: &str, rows: &str| {
+            format!("(SELECT count(*) || ':' || sum(hashtext({state})) FROM {rows})")
         };
-        let sums: Vec<String> = catalogs.iter().map(sum).collect();
-        let sql = format!("SET LOCAL jit = off; SELECT ARRAY[{}]", sums.join(", "));
+        let mut sums = vec![sum("state", "tables")];
+        // DDL writes a new row version with a new `xmin`, or deletes one.
+        sums.extend(catalogs.iter().map(|rows| sum("xmin::text", rows)));
+        // Unlike `with_descendants`, the join needs no index lookup for each of thousands of tables.
+        let sql = format!(
+            "SET LOCAL jit = off; WITH RECURSIVE own (id) AS (SELECT unnest({tables}) \
+             UNION SELECT inhrelid FROM pg_inherits JOIN own ON inhparent = id), \
+             tables (oid, state) AS (SELECT c.oid, CASE WHEN id IS NOT NULL OR relkind = 'p' \
+             THEN c.xmin::text ELSE {OTHER_TABLE}::text END FROM pg_class c LEFT JOIN own ON id = c.oid \
+             WHERE relkind IN ('r', 'p', 'f') AND relpersistence <> 't') SELECT ARRAY[{}]",
+            sums.join(", ")
+        );
         let row = self
             .session
             .row("look for changes in the catalog", &sql)

@@ -13,6 +13,7 @@ mod deleted_rows;
 mod facts;
 mod former_roots;
 mod late_tables;
+mod listing;
 pub(crate) mod locked;
 mod names;
 mod publication;
@@ -35,6 +36,7 @@ use crate::postgres::{LockWait, Session, literal};
 pub(crate) use changes::members_checksum;
 pub(super) use facts::{Description, Hints};
 pub(crate) use late_tables::LateTable;
+pub(crate) use listing::CatalogListing;
 pub(super) use names::CatalogNames;
 pub(crate) use publication::{Member, Publication, SCHEMAS_SINCE};
 pub(super) use selection::Selection;
@@ -100,11 +102,27 @@ const NO_PARTITION: &str = "c.relkind <> 'f' AND NOT c.relispartition";
 #[derive(Clone, Copy)]
 pub(crate) struct Catalog<'a> {
     session: &'a Session,
+    listing: Option<&'a CatalogListing>,
 }
 
 impl<'a> Catalog<'a> {
     pub(crate) fn new(session: &'a Session) -> Self {
-        Self { session }
+        Self {
+            session,
+            listing: None,
+        }
+    }
+
+    /// Takes the tables and publications from `listing`, so it does not see later changes, not even our own.
+    pub(crate) fn listed(session: &'a Session, listing: &'a CatalogListing) -> Self {
+        Self {
+            session,
+            listing: Some(listing),
+        }
+    }
+
+    pub(crate) fn session(self) -> &'a Session {
+        self.session
     }
 
     /// Every table of the database that is neither temporary nor foreign, by name. None is described.
@@ -115,7 +133,10 @@ impl<'a> Catalog<'a> {
     }
 
     async fn all_tables_with_foreign(self) -> Result<Vec<Table>, Failure> {
-        self.read_tables(&select(LISTED, "true")).await
+        match self.listing {
+            Some(listing) => Ok(listing.tables.clone()),
+            None => self.read_tables(&select(LISTED, "true")).await,
+        }
     }
 
     /// A table, followed by those that it is a partition or child of, highest OID first. None is described.
@@ -128,13 +149,25 @@ impl<'a> Catalog<'a> {
 
     /// Describes these tables in this order, without those that are gone.
     pub(crate) async fn tables(self, oids: &[u32]) -> Result<Vec<Table>, Failure> {
-        let condition = is_in(&format!(
-            "SELECT unnest({})",
-            oid_array(oids.iter().copied())
-        ));
-        let tables = self.describe(&condition).await?.into_iter();
-        let mut tables: HashMap<u32, Table> = tables.map(|table| (table.oid, table)).collect();
+        let mut tables = HashMap::new();
+        let mut unlisted = Vec::new();
+        for &oid in oids {
+            if let Some(table) = self.listed_table(oid) {
+                tables.insert(oid, table.clone());
+            } else {
+                unlisted.push(oid);
+            }
+        }
+        if !unlisted.is_empty() {
+            let condition = is_in(&format!("SELECT unnest({})", oid_array(unlisted)));
+            let described = self.describe(&condition).await?;
+            tables.extend(described.into_iter().map(|table| (table.oid, table)));
+        }
         Ok(oids.iter().filter_map(|oid| tables.remove(oid)).collect())
+    }
+
+    fn listed_table(self, oid: u32) -> Option<&'a Table> {
+        self.listing?.described.get(&oid)
     }
 
     /// Describes `schema.table`, or `table` in the search path, unless it is a partition.

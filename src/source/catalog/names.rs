@@ -1,7 +1,13 @@
-//! The names of all schemas, tables and columns of the database, from one query.
+//! The names of all schemas, tables and columns of the database.
 
-use super::{Catalog, TableName};
+use std::collections::HashMap;
+
+use super::{Catalog, Table, TableName, oid_array};
 use crate::common::error::Failure;
+
+const ATTEMPT: &str = "list the names of all tables";
+
+const SCHEMAS: &str = "SELECT to_json(nspname) FROM pg_namespace ORDER BY nspname";
 
 #[derive(Debug, Default)]
 pub(in crate::source) struct CatalogNames {
@@ -25,24 +31,41 @@ impl Catalog<'_> {
         self,
         with_columns: bool,
     ) -> Result<CatalogNames, Failure> {
-        let sql = format!(
-            "SELECT json_build_array(n.nspname, c.relname, ARRAY(SELECT attname FROM pg_attribute \
-             WHERE {with_columns} AND attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum)) \
-             FROM pg_namespace n LEFT JOIN pg_class c ON c.relnamespace = n.oid \
-             AND c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' \
-             AND n.nspname NOT IN ('pg_catalog', 'information_schema') ORDER BY n.nspname, c.relname"
-        );
-        let rows: Vec<(String, Option<String>, Vec<String>)> =
-            self.json("list the names of all tables", &sql).await?;
-        let mut names = CatalogNames::default();
-        for (schema, table, columns) in rows {
-            if names.schemas.last() != Some(&schema) {
-                names.schemas.push(schema.clone());
+        let schemas = self.json(ATTEMPT, SCHEMAS).await?;
+        let tables = self.all_tables_with_foreign().await?;
+        let mut columns = if with_columns {
+            self.column_names(&tables).await?
+        } else {
+            HashMap::new()
+        };
+        let tables = tables
+            .into_iter()
+            .map(|table| (table.name, columns.remove(&table.oid).unwrap_or_default()));
+        Ok(CatalogNames {
+            schemas,
+            tables: tables.collect(),
+        })
+    }
+
+    /// The columns of these tables, by OID.
+    async fn column_names(self, tables: &[Table]) -> Result<HashMap<u32, Vec<String>>, Failure> {
+        let mut names = HashMap::new();
+        let mut unlisted = Vec::new();
+        for table in tables {
+            if let Some(listed) = self.listed_table(table.oid) {
+                let columns = listed.columns.iter().map(|column| column.name.clone());
+                names.insert(table.oid, Vec::from_iter(columns));
+            } else {
+                unlisted.push(table.oid);
             }
-            names
-                .tables
-                .extend(table.map(|table| ((schema, table), columns)));
         }
+        let sql = format!(
+            "SELECT json_build_array(attrelid::bigint, array_agg(attname ORDER BY attnum)) FROM pg_attribute \
+             WHERE attrelid = ANY ({}) AND attnum > 0 AND NOT attisdropped GROUP BY attrelid",
+            oid_array(unlisted)
+        );
+        let rows: Vec<(u32, Vec<String>)> = self.json(ATTEMPT, &sql).await?;
+        names.extend(rows);
         Ok(names)
     }
 }

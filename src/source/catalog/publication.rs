@@ -186,7 +186,10 @@ impl Catalog<'_> {
         self,
         name: Option<&str>,
     ) -> Result<Vec<Publication>, Failure> {
-        self.publications_with(name, "true", "true").await
+        match self.listing.and_then(|listing| listing.publications(name)) {
+            Some(publications) => Ok(publications),
+            None => self.publications_with(name, "true", "true").await,
+        }
     }
 
     /// With only the member tables and schemas that meet these SQL conditions.

@@ -16,8 +16,10 @@ use crate::common::error::Failure;
 use crate::common::xid::Xid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
-use crate::source::tables::{CapturedTables, ShapeOf, captured_tables};
-use crate::source::{RouteTable, SessionFactory, follow_outboxes};
+use crate::source::tables::{CapturedTables, ShapeOf, StreamTables, streamed_tables};
+use crate::source::{CatalogListing, RouteTable, SessionFactory, follow_outboxes};
+
+const PURPOSE: &str = "snapshot catalog";
 
 /// A connection is closed after this time without use.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,8 +34,12 @@ const NEXT_XID: &str = "SELECT (x + age((x % 4294967296)::text::xid)) % 42949672
     FROM txid_snapshot_xmax(txid_current_snapshot()) x";
 
 pub(crate) enum Command {
-    /// `known` has the OIDs that the offset lists, if it has a list.
-    List { known: Option<BTreeSet<u32>> },
+    /// `known` has the OIDs that the offset lists, if it has a list. `checked` is the listing of the publication's
+    /// last check.
+    List {
+        known: Option<BTreeSet<u32>>,
+        checked: Option<Box<CatalogListing>>,
+    },
     /// For a table of the last list.
     Plan { table: String, wanted: Wanted },
     /// Tests whether a table of the last list can be read, by a query that sees the transactions `must_see`.
@@ -137,10 +143,7 @@ impl ChunkReader {
 
     /// A session for the catalog, and the connector with the table names that the stream uses.
     async fn session(&self) -> Result<(Session, SourceConnector), Failure> {
-        let (session, connector) = self
-            .sessions
-            .connect(&self.connector, "snapshot catalog")
-            .await?;
+        let (session, connector) = self.sessions.connect(&self.connector, PURPOSE).await?;
         let renamed = connector.tables.renamed.clone();
         Ok((session, follow_outboxes(&connector, self.routing, renamed)))
     }
@@ -194,12 +197,17 @@ impl ChunkReader {
 
     async fn run(&mut self, command: Command) -> Result<Answer, Failure> {
         match command {
-            Command::List { known } => {
+            Command::List { known, checked } => {
                 // Its table names must not be older than the list.
                 self.planning = None;
-                let (session, connector) = self.session().await?;
+                let (session, connector) = self.sessions.open(&self.connector, PURPOSE).await?;
+                let stream = StreamTables {
+                    own: self.sessions.ownership.all(),
+                    checked: checked.as_deref(),
+                };
                 let mut captured =
-                    captured_tables(&session, &connector, self.routing, self.shape_of).await?;
+                    streamed_tables(&session, &connector, self.routing, self.shape_of, &stream)
+                        .await?;
                 let next_xid = session
                     .number("read the next transaction id", NEXT_XID)
                     .await?;

@@ -6,9 +6,28 @@ mod tests;
 mod unmatched;
 mod unqualified;
 
-pub(crate) use new_tables::include_list_warning;
+use super::catalog::Catalog;
+use crate::common::error::Failure;
+use crate::config::internal::SourceConnector;
+use new_tables::{include_list_warning, stops_at_unlisted_tables};
 pub(crate) use unmatched::unmatched_entries;
 pub(crate) use unqualified::{UnqualifiedRule, UnqualifiedRules};
 
 /// Stands for a table or column that does not exist yet. Only a wildcard matches it.
 const NEW_NAME: &str = "q7_new_z";
+
+/// Returns the warnings for all unmatched entries, and the warning for an include list that lacks new tables.
+pub(crate) async fn name_warnings(
+    catalog: Catalog<'_>,
+    connector: &SourceConnector,
+) -> Result<(Vec<String>, Option<String>), Failure> {
+    if !stops_at_unlisted_tables(connector) {
+        let unmatched = unmatched_entries(catalog, connector, |_| true).await?;
+        return Ok((unmatched, None));
+    }
+    let names = catalog.names(true).await?;
+    let include_list = include_list_warning(connector, &names);
+    let entries = Vec::from_iter(connector.named.iter());
+    let unmatched = unmatched::warnings(&entries, &connector.tables, names);
+    Ok((unmatched, include_list))
+}

@@ -1,30 +1,29 @@
 //! Finds out whether the table lists select new tables that `column.include.list` leaves without columns.
 
 use super::NEW_NAME;
-use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::config::{ColumnMismatch, Pattern};
-use crate::postgres::Session;
-use crate::source::catalog::{Catalog, CatalogNames};
+use crate::source::catalog::CatalogNames;
 
-/// Returns a warning if the first row of a new table would stop the connector.
-pub(crate) async fn include_list_warning(
-    session: &Session,
-    connector: &SourceConnector,
-) -> Result<Option<String>, Failure> {
+/// Whether a table without a column in `column.include.list` stops the connector.
+pub(super) fn stops_at_unlisted_tables(connector: &SourceConnector) -> bool {
     let has_list = !connector.routing.columns.filter.include.is_empty();
-    if !has_list || !connector.column_mismatch.fails || connector.change_events.is_none() {
-        return Ok(None);
-    }
-    let catalog = Catalog::new(session).names(true).await?;
-    Ok(selects_unlisted_tables(connector, &catalog).then(|| {
+    has_list && connector.column_mismatch.fails && connector.change_events.is_some()
+}
+
+/// For such a connector, returns a warning if the first row of a new table would stop it.
+pub(super) fn include_list_warning(
+    connector: &SourceConnector,
+    catalog: &CatalogNames,
+) -> Option<String> {
+    selects_unlisted_tables(connector, catalog).then(|| {
         format!(
             "the table lists also select new tables, whose columns are not in column.include.list; the key is \
              always published, so with {}=fail the first row of a new table stops the connector; name each \
              table in table.include.list, or use column.exclude.list",
             ColumnMismatch::STRATEGY
         )
-    }))
+    })
 }
 
 /// Tries a new table in each schema, and copies of each table under a longer name and in a new schema.

@@ -6,7 +6,6 @@ use super::NEW_NAME;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::config::{Matching, NamedEntry, NamedObject, Pattern, TableFilter};
-use crate::postgres::Session;
 use crate::source::catalog::{Catalog, CatalogNames};
 
 /// How many entries get the nearest name, whose search may compare an entry with every column.
@@ -14,7 +13,7 @@ const WITH_NEAREST: usize = 50;
 
 /// Returns a warning for each of the wanted entries that matches nothing in the database.
 pub(crate) async fn unmatched_entries(
-    session: &Session,
+    catalog: Catalog<'_>,
     connector: &SourceConnector,
     is_wanted: impl Fn(&NamedEntry) -> bool,
 ) -> Result<Vec<String>, Failure> {
@@ -25,8 +24,8 @@ pub(crate) async fn unmatched_entries(
     let with_columns = entries
         .iter()
         .any(|it| !matches!(it.object, NamedObject::Schema | NamedObject::Table));
-    let catalog = Catalog::new(session).names(with_columns).await?;
-    Ok(warnings(&entries, &connector.tables, catalog))
+    let names = catalog.names(with_columns).await?;
+    Ok(warnings(&entries, &connector.tables, names))
 }
 
 pub(super) fn warnings(

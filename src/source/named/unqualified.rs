@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::config::{ColumnMismatch, ColumnRules, Pattern};
-use crate::postgres::Session;
 use crate::source::Hiding;
 use crate::source::catalog::Catalog;
 use crate::source::resolved::ResolvedTable;
@@ -47,7 +46,7 @@ pub(crate) struct UnqualifiedRules {
 impl UnqualifiedRules {
     pub(crate) async fn find(
         &mut self,
-        session: &Session,
+        catalog: Catalog<'_>,
         connector: &SourceConnector,
         relation: &Relation,
         table: &ResolvedTable,
@@ -63,7 +62,7 @@ impl UnqualifiedRules {
             );
             suspects.retain(|_| !connector.column_mismatch.accepts(tables, &column.name));
             for suspect in suspects {
-                if !self.has_match(session, &suspect.entry).await? {
+                if !self.has_match(catalog, &suspect.entry).await? {
                     found.push(suspect);
                     break;
                 }
@@ -73,9 +72,9 @@ impl UnqualifiedRules {
     }
 
     /// A rule for the schema `audit` also fits a table of that name, but is no mistake.
-    async fn has_match(&mut self, session: &Session, entry: &Pattern) -> Result<bool, Failure> {
+    async fn has_match(&mut self, catalog: Catalog<'_>, entry: &Pattern) -> Result<bool, Failure> {
         if self.all_columns.is_none() {
-            let names = Catalog::new(session).names(true).await?;
+            let names = catalog.names(true).await?;
             self.all_columns = Some(names.column_paths().collect());
         }
         let mut columns = self.all_columns.iter().flatten();

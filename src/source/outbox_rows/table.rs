@@ -152,12 +152,11 @@ impl ComparedTable {
     /// Lists the connector's outbox tables that have a router. `router_of` finds a table's router by schema
     /// and name.
     pub(crate) async fn read_all<'c>(
-        session: &Session,
+        catalog: Catalog<'_>,
         connector: &SourceConnector,
         router_of: impl Fn(&str, &str) -> Option<&'c Router>,
         row_filters: RowFilters,
     ) -> Result<Vec<Self>, Failure> {
-        let catalog = Catalog::new(session);
         let publication = catalog.publication_of(connector).await?;
         let (_, tables) = catalog.own_tables(&connector.tables).await?;
         let filtered: &[Table] = match row_filters {

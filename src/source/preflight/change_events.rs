@@ -6,7 +6,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::Autocreate;
 use crate::postgres::identifier;
-use crate::source::catalog::{Catalog, Publication, Table};
+use crate::source::catalog::{Publication, Table};
 use crate::source::change_events::publication::{Operations, is_left_out, needs_identity};
 use crate::source::is_change_table;
 use crate::source::publication::switch_steps;
@@ -39,7 +39,7 @@ impl Check<'_> {
 
     /// Reports what `replica.identity.autoset.values` will do, and what it cannot.
     pub(super) async fn plan_identities(&mut self, tables: &mut [Table]) -> Result<(), Failure> {
-        let Some(autoset) = Autoset::read(self.session, self.connector).await? else {
+        let Some(autoset) = Autoset::read(self.catalog, self.connector).await? else {
             return Ok(());
         };
         for table in tables {
@@ -197,7 +197,7 @@ impl Check<'_> {
         }
         let mut oids: Vec<u32> = publication.tables.keys().copied().collect();
         oids.sort_unstable();
-        let members = Catalog::new(self.session).tables(&oids).await?;
+        let members = self.catalog.tables(&oids).await?;
         let harmed = members
             .iter()
             .filter(|table| may_reject_writes(table, publication));

@@ -3,7 +3,7 @@
 
 use super::Check;
 use crate::common::error::Failure;
-use crate::source::catalog::{Catalog, Publication, Selection, Table};
+use crate::source::catalog::{Publication, Selection, Table};
 use crate::source::tables::{LostRestriction, Restrictions};
 
 impl Check<'_> {
@@ -17,7 +17,7 @@ impl Check<'_> {
             let connector = self.connector;
             let planned = Publication::planned(connector);
             let publication = publication.unwrap_or(&planned);
-            let catalog = Catalog::new(self.session);
+            let catalog = self.catalog;
             let selected = (selection, tables);
             let now = Restrictions::of(catalog, connector, self.routing, selected, publication);
             self.losses = now.await?.losses(&connector.routing.columns, self.earlier);

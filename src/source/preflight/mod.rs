@@ -164,7 +164,7 @@ pub(crate) async fn publication_problems(
     if connector.publication.tolerate_mismatch {
         return Ok(None);
     }
-    let problems = read_coverage(session, connector, routing, earlier)
+    let problems = read_coverage(Catalog::new(session), connector, routing, earlier)
         .await?
         .problems();
     Ok((!problems.is_empty()).then(|| problems.join("; ")))
@@ -173,15 +173,16 @@ pub(crate) async fn publication_problems(
 /// Compares the publication with the outbox tables while the slot is in use. It plans no addition of a table
 /// that has lost one of the `earlier` restrictions.
 pub(crate) async fn read_coverage(
-    session: &Session,
+    catalog: Catalog<'_>,
     connector: &SourceConnector,
     routing: RouteTable,
     earlier: &LastListing,
 ) -> Result<Coverage, Failure> {
     let mut check = Check {
+        catalog,
         streaming: true,
         has_backlog: true,
-        ..Check::new(session, connector, routing, earlier)
+        ..Check::new(catalog.session(), connector, routing, earlier)
     };
     check.tables().await?;
     let fatal = check.problems.iter().chain(&check.outdated);
@@ -211,6 +212,7 @@ pub(super) async fn coverage_at_start(
 
 struct Check<'a> {
     session: &'a Session,
+    catalog: Catalog<'a>,
     connector: &'a SourceConnector,
     routing: RouteTable,
     /// The restrictions in the offset, and those of them that tables have lost.
@@ -271,6 +273,7 @@ impl<'a> Check<'a> {
     ) -> Self {
         Self {
             session,
+            catalog: Catalog::new(session),
             connector,
             routing,
             earlier,
@@ -344,7 +347,7 @@ impl<'a> Check<'a> {
 
     /// Checks the connector's tables and their publication; having no table is a problem.
     async fn tables(&mut self) -> Result<Vec<Table>, Failure> {
-        let catalog = Catalog::new(self.session);
+        let catalog = self.catalog;
         let (selection, mut tables) = catalog.own_tables(&self.connector.tables).await?;
         self.reject_children(&mut tables);
         self.plan_identities(&mut tables).await?;
@@ -585,7 +588,7 @@ impl<'a> Check<'a> {
                     "schema.include.list" | "table.include.list"
                 )
             };
-            let entries = unmatched_entries(self.session, self.connector, selects).await?;
+            let entries = unmatched_entries(self.catalog, self.connector, selects).await?;
             for text in entries.iter().take(20) {
                 unmatched.push_str(&format!("; {text}"));
             }

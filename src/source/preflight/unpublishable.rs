@@ -3,7 +3,7 @@
 use super::{Check, TableRouting};
 use crate::common::error::Failure;
 use crate::config::Autocreate;
-use crate::source::catalog::{Catalog, Publication, Selection, Table};
+use crate::source::catalog::{Publication, Selection, Table};
 
 impl Check<'_> {
     /// Reports them beside the publishable `tables`. If there are none, it returns the explanation instead.
@@ -19,7 +19,7 @@ impl Check<'_> {
         }
         let in_use = publication.is_none_or(|it| tables.iter().any(|one| it.sender(one).is_some()));
         let mut explanations = Vec::new();
-        for table in Catalog::new(self.session).tables(&oids).await? {
+        for table in self.catalog.tables(&oids).await? {
             let outbox = selection.unpublishable.get(&table.oid).copied().flatten();
             let is_outbox = self.is_chosen(&table, publication)
                 && (outbox.is_some() || self.has_router_columns(&table));

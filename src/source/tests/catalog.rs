@@ -107,9 +107,14 @@ async fn reading_the_catalog_does_not_wait_for_a_migration() {
     migration.execute(lock).await.unwrap();
 
     let connector = connector(server.database(), "public.outbox");
-    let coverage = read_coverage(&sql, &connector, route_table, &Default::default())
-        .await
-        .unwrap();
+    let coverage = read_coverage(
+        Catalog::new(&sql),
+        &connector,
+        route_table,
+        &Default::default(),
+    )
+    .await
+    .unwrap();
     assert_eq!(coverage.problems(), [""; 0]);
     let (inventory, _) = Inventory::read(&sql, &connector, &OwnTables::new())
         .await

@@ -5,8 +5,10 @@ use std::time::Duration;
 use super::connectors::{connector, route_table};
 use super::server::Server;
 use crate::common::error::Failure;
+use crate::offset::OwnTables;
 use crate::postgres::{Session, sqlstate};
-use crate::source::tables::{RecordShape, captured_tables};
+use crate::source::list_catalog;
+use crate::source::tables::{RecordShape, ShapeOf, StreamTables, captured_tables, streamed_tables};
 
 const TABLES: &str = "CREATE TYPE mood AS ENUM ('good'); \
     CREATE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT 1'; \
@@ -132,4 +134,31 @@ async fn a_listing_locks_no_table_and_leaves_no_transaction_open() {
     let failure = database.list().await.unwrap_err();
     assert_eq!(sqlstate(&failure), Some("55P03"));
     database.assert_no_transaction().await;
+}
+
+#[tokio::test]
+async fn an_earlier_listing_gives_the_same_tables_as_a_new_one() {
+    let database = Database::start().await;
+    let session = &database.listing;
+    let connector = connector(database.server.database(), "public.*");
+    let shape_of: ShapeOf = |_, _, _, _| RecordShape::default();
+    for (sql, is_current) in [
+        ("TRUNCATE scratch", true),
+        ("ALTER TABLE plain RENAME mood TO state", false),
+        ("ALTER TABLE plain ALTER id SET DEFAULT 2", false),
+        ("CREATE UNIQUE INDEX ON leaf (id)", false),
+        ("CREATE TABLE newer (id int)", false),
+    ] {
+        let own = OwnTables::new();
+        let earlier = list_catalog(session, &connector, &own).await.unwrap();
+        database.migration.execute(sql).await.unwrap();
+        let found = earlier.is_current(session).await.unwrap();
+        assert_eq!(found, is_current, "{sql}");
+        let checked = Some(&earlier);
+        let stream = StreamTables { own, checked };
+        let listing = streamed_tables(session, &connector, route_table, shape_of, &stream);
+        let it = listing.await.unwrap();
+        let tables = format!("{:?}", (it.tables, it.partitioned, it.enum_labels));
+        assert_eq!(tables, database.list().await.unwrap(), "{sql}");
+    }
 }

@@ -212,7 +212,7 @@ async fn what_a_start_would_mend_is_trouble_while_streaming() {
 }
 
 #[tokio::test]
-async fn the_catalog_version_changes_with_ddl_only() {
+async fn the_catalog_version_changes_only_with_ddl_that_can_concern_the_connector() {
     let server = Server::start(&[]);
     let sql = server.session().await;
     sql.execute(OUTBOX).await.unwrap();
@@ -234,6 +234,32 @@ async fn the_catalog_version_changes_with_ddl_only() {
             false,
         ),
         ("VACUUM t1.events", false),
+        ("TRUNCATE t1.events", true),
+        ("GRANT SELECT ON t1.events TO PUBLIC", true),
+        ("ALTER TABLE t1.child INHERIT t1.events", true),
+        ("VACUUM FULL t1.child", true),
+        ("CREATE TABLE t1.other (id int PRIMARY KEY)", true),
+        ("TRUNCATE t1.other", false),
+        ("VACUUM (FULL, ANALYZE) t1.other", false),
+        ("CREATE UNIQUE INDEX CONCURRENTLY ON t1.other (id)", false),
+        ("ALTER TABLE t1.other SET UNLOGGED", true),
+        ("ALTER TABLE t1.other REPLICA IDENTITY NOTHING", true),
+        ("ALTER TABLE t1.other ADD note text", true),
+        ("ALTER TABLE t1.other RENAME TO outbox", true),
+        ("DROP TABLE t1.outbox", true),
+        (
+            "CREATE TABLE t1.root (id int) PARTITION BY LIST (id); \
+             CREATE TABLE t1.leaf PARTITION OF t1.root DEFAULT",
+            true,
+        ),
+        ("CREATE INDEX ON t1.root (id); TRUNCATE t1.root", false),
+        ("ALTER TABLE t1.root DETACH PARTITION t1.leaf", true),
+        (
+            "CREATE TEMP TABLE brief (); CREATE TEMP TABLE heir () INHERITS (brief)",
+            false,
+        ),
+        ("CREATE MATERIALIZED VIEW t1.sums AS SELECT 1 AS n", false),
+        ("REFRESH MATERIALIZED VIEW t1.sums", false),
     ] {
         let before = version().await;
         sql.execute(statement).await.unwrap();

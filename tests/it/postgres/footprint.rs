@@ -117,7 +117,8 @@ fn new_rows_all_over_a_large_outbox_do_not_evict_a_cached_table() {
                 from outbox where aggregateid <> 'old'";
     assert!(outbox.scene.number(span) > Some(3_000));
 
-    let cached = "select count(*) from pg_buffercache where relfilenode = pg_relation_filenode('hot')";
+    let cached =
+        "select count(*) from pg_buffercache where relfilenode = pg_relation_filenode('hot')";
     for _ in 0..5 {
         outbox.scene.sql("select count(*) from hot");
     }
@@ -156,7 +157,9 @@ fn verification_commands_and_a_stop_leave_no_line_in_the_log_of_a_server_with_tl
 
     // Postgres logs the start of every logical decoding.
     let is_unexpected = |line: &&str| match line.strip_prefix("walpost stream: ") {
-        Some(text) => ["ERROR", "EOF", "could not"].iter().any(|it| text.contains(it)),
+        Some(text) => ["ERROR", "EOF", "could not"]
+            .iter()
+            .any(|it| text.contains(it)),
         None => line.starts_with("walpost"),
     };
     let log = postgres.log();

@@ -3,6 +3,7 @@
 mod connections;
 pub(crate) mod failover;
 mod footprint;
+mod listings;
 pub(crate) mod managed;
 mod oldest;
 mod timelines;

@@ -25,7 +25,7 @@ use crate::kafka::WrittenEnds;
 use crate::offset::{Horizon, HorizonTracker, LateJoin, Ownership, RowScope, XminSample};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::{Session, SessionPermits};
-use crate::source::{Catalog, ComparedTable, LateTable, RowFilters, Server};
+use crate::source::{Catalog, CatalogListing, ComparedTable, LateTable, RowFilters, Server};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -90,7 +90,8 @@ impl LateTables {
         };
         // Whether the transaction may have ended after the sample.
         let is_new = |xid: Xid| xid.is_at_or_soon_after(newest.xmin.without_epoch());
-        let catalog = Catalog::new(session);
+        let listing = CatalogListing::read(session, &self.connector).await?;
+        let catalog = Catalog::listed(session, &listing);
         let mut added = Vec::new();
         for table in catalog.late_tables(&self.connector).await? {
             // A sample between the two transaction ids proves that they are not one transaction.
@@ -100,7 +101,7 @@ impl LateTables {
                 added.push(table);
             }
         }
-        let tables = routed_tables(session, &self.connector, RowFilters::Skip).await?;
+        let tables = routed_tables(catalog, &self.connector, RowFilters::Skip).await?;
         if self.connector.recovery.recovers_gaps {
             let can_recover = check_tables(&self.connector, &tables).is_ok();
             self.horizon.set_can_recover(can_recover);
@@ -125,7 +126,7 @@ impl LateTables {
 /// publication, if anything prevents that. The stream continues meanwhile, because one table must
 /// not stop the others.
 pub(crate) async fn postpone_recovery(
-    session: &Session,
+    catalog: Catalog<'_>,
     connector: &SourceConnector,
     horizon: &HorizonTracker,
 ) -> Result<Option<String>, Failure> {
@@ -134,7 +135,7 @@ pub(crate) async fn postpone_recovery(
     }
     let checked = check_tables(
         connector,
-        &routed_tables(session, connector, RowFilters::Skip).await?,
+        &routed_tables(catalog, connector, RowFilters::Skip).await?,
     );
     horizon.set_can_recover(checked.is_ok());
     Ok(checked.err().map(|failure| {

@@ -25,7 +25,7 @@ pub(crate) use definition::{RecordShape, ShapeOf};
 pub(crate) use key::usable_key;
 pub(super) use origin::{Additions, Origin};
 pub(crate) use partitioned::PartitionedTable;
-pub(crate) use read::captured_tables;
+pub(crate) use read::{StreamTables, captured_tables, streamed_tables};
 
 /// A selected table, or a partition of one, under whose name the publication sends rows.
 #[derive(Debug, Clone)]

@@ -15,17 +15,18 @@ use super::partitioned::PartitionedTable;
 use super::{CapturedTable, CapturedTables, Exposure};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
-use crate::postgres::{ReadTransaction, Session, sqlstate};
-use crate::source::catalog::{Catalog, Publication, Selection, Table, TableName};
+use crate::offset::OwnTables;
+use crate::postgres::{ReadTransaction, Session};
+use crate::source::catalog::{Catalog, CatalogListing, Publication, Selection, Table, TableName};
 use crate::source::change_events::publication::takes_every_table;
+use crate::source::listing::Restarts;
 use crate::source::tables::detached::UnpublishedTable;
 use crate::source::tables::restrictions::{RestrictionRows, Restrictions};
-use crate::source::{RouteTable, Server, TableRouting, is_change_table};
+use crate::source::{
+    Inventory, RouteTable, Server, TableRouting, follow_outboxes, is_change_table,
+};
 
 const ATTEMPT: &str = "look for new tables";
-
-/// How often a listing starts over because an object was dropped while it was read.
-const MAX_RESTARTS: usize = 3;
 
 const NEWEST_OID: &str =
     "SELECT max(oid)::bigint FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't'";
@@ -38,25 +39,48 @@ pub(crate) async fn captured_tables(
     routing: RouteTable,
     shape_of: ShapeOf,
 ) -> Result<CapturedTables, Failure> {
-    let mut restarts = 0;
-    let mut rows = loop {
-        match Box::pin(CatalogRows::read(session, connector)).await {
-            Err(failure) if is_dropped_object(&failure) && restarts < MAX_RESTARTS => restarts += 1,
+    list(session, connector, routing, shape_of, None).await
+}
+
+/// What a running connector knows of its tables before it lists them.
+pub(crate) struct StreamTables<'a> {
+    /// Those of them that were renamed stay selected, if they are outboxes.
+    pub(crate) own: OwnTables,
+    /// An earlier listing, which is used if the catalog has not changed since.
+    pub(crate) checked: Option<&'a CatalogListing>,
+}
+
+/// [`captured_tables`] with the table names that the stream uses.
+pub(crate) async fn streamed_tables(
+    session: &Session,
+    connector: &SourceConnector,
+    routing: RouteTable,
+    shape_of: ShapeOf,
+    stream: &StreamTables<'_>,
+) -> Result<CapturedTables, Failure> {
+    list(session, connector, routing, shape_of, Some(stream)).await
+}
+
+async fn list(
+    session: &Session,
+    connector: &SourceConnector,
+    routing: RouteTable,
+    shape_of: ShapeOf,
+    stream: Option<&StreamTables<'_>>,
+) -> Result<CapturedTables, Failure> {
+    let mut restarts = Restarts::default();
+    let (mut rows, connector) = loop {
+        match Box::pin(CatalogRows::read(session, connector, routing, stream)).await {
+            Err(failure) if restarts.allow(&failure) => {}
             result => break result?,
         }
     };
     rows.attached.complete(session).await?;
-    let mut listing = rows.into_listing(connector, routing, shape_of)?;
+    let mut listing = rows.into_listing(&connector, routing, shape_of)?;
     if connector.hides_columns() {
         listing.position = Some(Server::new(session).flushed_position().await?);
     }
     Ok(listing)
-}
-
-/// `pg_get_expr` bypasses the snapshot. It fails with these codes if a column's default names a function, a type or an
-/// enum label that was dropped since.
-fn is_dropped_object(failure: &Failure) -> bool {
-    matches!(sqlstate(failure), Some("XX000" | "22P03"))
 }
 
 /// The results of all queries of a listing.
@@ -74,10 +98,33 @@ struct CatalogRows {
 }
 
 impl CatalogRows {
-    async fn read(session: &Session, connector: &SourceConnector) -> Result<Self, Failure> {
+    /// Also returns the connector with the table names of the `stream`.
+    async fn read(
+        session: &Session,
+        connector: &SourceConnector,
+        routing: RouteTable,
+        stream: Option<&StreamTables<'_>>,
+    ) -> Result<(Self, Box<SourceConnector>), Failure> {
         let transaction = ReadTransaction::begin(session, ATTEMPT).await?;
-        let catalog = Catalog::new(session);
         let newest_oid = session.number(ATTEMPT, NEWEST_OID).await?;
+        let fresh;
+        let listing = if let Some(checked) = stream.and_then(|it| it.checked)
+            && checked.is_current(session).await?
+        {
+            checked
+        } else {
+            fresh = CatalogListing::read(session, connector).await?;
+            &fresh
+        };
+        let catalog = Catalog::listed(session, listing);
+        let following = Box::new(match stream {
+            Some(stream) => {
+                let inventory = Inventory::of(catalog, connector, &stream.own).await?;
+                follow_outboxes(connector, routing, inventory.renamed)
+            }
+            None => connector.clone(),
+        });
+        let connector = &*following;
         let publication = catalog.publication_of(connector).await?;
         let (selection, selected) = catalog.own_tables(&connector.tables).await?;
         let senders = Senders::read(catalog, connector, &publication, &selected).await?;
@@ -97,7 +144,7 @@ impl CatalogRows {
             senders,
         };
         transaction.end(ATTEMPT).await?;
-        Ok(rows)
+        Ok((rows, following))
     }
 
     fn into_listing(
