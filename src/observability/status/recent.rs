@@ -57,7 +57,10 @@ impl ActivityLog {
         proof: &Result<VerificationReport, &Failure>,
     ) {
         let (text, runbook) = match proof.as_ref().map(|proof| proof.missing) {
-            Ok(0) => ("no event is missing".to_owned(), "docs/verification.md"),
+            Ok(0) => (
+                "no event is missing".to_owned(),
+                "docs/verification.md#in-the-background",
+            ),
             Ok(events) => (
                 format!("missing events: {events}"),
                 "docs/alerts.md#walposteventsmissing",
