@@ -4,54 +4,28 @@ use tracing_subscriber::filter::{EnvFilter, ParseError};
 
 /// Pairs of a module's path in an earlier release and its current path, so that existing log
 /// filters keep working. A module that has also moved within its parent needs its own entry.
+#[rustfmt::skip] // one row per module
 const MOVED: &[(&str, &str)] = &[
     ("walpost::cluster", "walpost::worker::cluster"),
     ("walpost::commands", "walpost::cli::commands"),
-    (
-        "walpost::comparison::recovery::plan",
-        "walpost::start::recovery",
-    ),
-    (
-        "walpost::comparison::recovery::wal_check",
-        "walpost::start::wal_check",
-    ),
+    ("walpost::comparison::recovery::plan", "walpost::start::recovery"),
+    ("walpost::comparison::recovery::wal_check", "walpost::start::wal_check"),
     ("walpost::credentials", "walpost::outbound::credentials"),
     ("walpost::fleet", "walpost::worker::fleet"),
     ("walpost::herder", "walpost::worker::herder"),
     ("walpost::http", "walpost::worker::http"),
-    (
-        "walpost::observability::log_queue",
-        "walpost::observability::logs::queue",
-    ),
+    ("walpost::observability::log_queue", "walpost::observability::logs::queue"),
     ("walpost::offset::takeover", "walpost::start::takeover"),
     ("walpost::outbox", "walpost::records"),
-    (
-        "walpost::outbox::json_headers",
-        "walpost::records::event_router::json_headers",
-    ),
-    (
-        "walpost::publish::incremental::migrations::listing",
-        "walpost::publish::incremental::findings",
-    ),
+    ("walpost::outbox::json_headers", "walpost::records::event_router::json_headers"),
+    ("walpost::publish::incremental::migrations::listing", "walpost::publish::incremental::findings"),
     ("walpost::publish::slot_owner", "walpost::start::slot_owner"),
     ("walpost::recovery", "walpost::comparison"),
-    (
-        "walpost::recovery::continuous",
-        "walpost::comparison::background",
-    ),
-    (
-        "walpost::recovery::gap",
-        "walpost::comparison::recovery::gap",
-    ),
-    (
-        "walpost::recovery::horizon",
-        "walpost::comparison::recovery::horizon",
-    ),
+    ("walpost::recovery::continuous", "walpost::comparison::background"),
+    ("walpost::recovery::gap", "walpost::comparison::recovery::gap"),
+    ("walpost::recovery::horizon", "walpost::comparison::recovery::horizon"),
     ("walpost::recovery::plan", "walpost::start::recovery"),
-    (
-        "walpost::source::changed_tables",
-        "walpost::source::change_events::altered",
-    ),
+    ("walpost::source::changed_tables", "walpost::source::change_events::altered"),
     ("walpost::systemd", "walpost::worker::systemd"),
     ("walpost::traces", "walpost::outbound::traces"),
 ];
@@ -83,7 +57,11 @@ fn split_target(directive: &str) -> (&str, &str) {
 }
 
 fn current_path(target: &str) -> String {
-    let parents = MOVED.iter().filter(|it| target.starts_with(it.0));
+    let is_within = |module: &str| {
+        let rest = target.strip_prefix(module);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+    };
+    let parents = MOVED.iter().filter(|it| is_within(it.0));
     match parents.max_by_key(|it| it.0.len()) {
         Some((released, current)) => target.replacen(released, current, 1),
         None => target.to_owned(),
@@ -92,6 +70,8 @@ fn current_path(target: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
     use std::path::Path;
 
     use tracing::Level;
@@ -173,6 +153,68 @@ mod tests {
         for first in &targets {
             for second in &targets {
                 assert_same_selection(&format!("warn,{first}=debug,{second}=off"));
+            }
+        }
+    }
+
+    /// The modules that logged in 0.7.0.
+    const RELEASED: &str = include_str!("../../../tests/releases/76b6e06f/log-targets.txt");
+
+    fn selects(filter: &str, module: &str) -> bool {
+        let targets: Targets = parse_filter(filter).unwrap().to_string().parse().unwrap();
+        targets.would_enable(module, &Level::DEBUG)
+    }
+
+    fn source_of(module: &str) -> Option<String> {
+        let path = module.replacen("walpost", "src", 1).replace("::", "/");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+        let files = [path.with_extension("rs"), path.join("mod.rs")];
+        files.iter().find_map(|file| fs::read_to_string(file).ok())
+    }
+
+    #[test]
+    fn every_module_that_logged_in_a_release_is_selected_by_its_old_path_and_parents() {
+        assert!(RELEASED.lines().count() > 150);
+        for released in RELEASED.lines() {
+            let current = current_path(released);
+            let source = source_of(&current).unwrap_or_default();
+            let macros = [
+                "trace", "debug", "info", "warn", "error", "note", "progress", "span",
+            ];
+            assert!(
+                macros
+                    .iter()
+                    .any(|name| source.contains(&format!("{name}!("))),
+                "{released} leads to {current}, which logs nothing; add its new path to MOVED"
+            );
+            for path in [released, &current] {
+                assert!(selects(&format!("off,{path}=debug"), &current), "{path}");
+                assert!(!selects(&format!("debug,{path}=off"), &current), "{path}");
+            }
+            for (end, _) in released.match_indices("::") {
+                let parent = &released[..end];
+                for (filter, expected) in [
+                    (format!("off,{parent}=debug"), true),
+                    (format!("debug,{parent}=off"), false),
+                    (format!("{parent}=debug,{released}=off"), false),
+                    (format!("{parent}=off,{released}=debug"), true),
+                ] {
+                    assert_eq!(selects(&filter, &current), expected, "{filter}: {current}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_released_top_level_module_selects_no_other() {
+        let top_level = |module: &'static str| module.split("::").nth(1).unwrap();
+        for name in BTreeSet::from_iter(RELEASED.lines().map(top_level)) {
+            let filter = format!("off,walpost::{name}=debug");
+            for released in RELEASED.lines().filter(|it| top_level(it) != name) {
+                assert!(
+                    !selects(&filter, &current_path(released)),
+                    "{filter}: {released}"
+                );
             }
         }
     }
