@@ -40,6 +40,7 @@ pub mod source;
 
 // Layer 4, connectors: the three types, and a source's start, marking, recovery and verification.
 mod comparison;
+mod drift;
 mod mark;
 pub mod publish;
 pub mod reconcile;
@@ -48,7 +49,6 @@ mod start;
 
 // Layer 5, operations: what an operator asks for, through the CLI or the REST API.
 mod admin;
-mod drift;
 pub mod dry_run;
 
 // Layer 6, interfaces: the server, the command line and the Rust API.

@@ -19,8 +19,9 @@ use crate::kafka::sample::Samples;
 use crate::kafka::{Inspector, KeyPartitioner};
 use crate::postgres::{Transactional, is_missing_publication};
 use crate::publish::check::{check_dead_letters, check_startup, probe};
-use crate::publish::{listing_in, tombstone_warnings};
+use crate::publish::tombstone_warnings;
 use crate::sink;
+use crate::start::listing_in;
 
 /// One line of the report.
 #[derive(Debug)]

@@ -13,9 +13,8 @@ use crate::kafka::{
     Inspector, KeyPartitioner, Leaders, RequestError, TransportKind, TransportMode, spawn_detached,
 };
 use crate::postgres::Session;
-use crate::producer::{BatchSize, probe_transport};
+use crate::producer::{BatchSize, probe_transport, producer_options};
 use crate::publish::check::broker::{check_creation_allowed, settings, topic_creation_warning};
-use crate::publish::producer_options;
 use crate::records::{routed_topic, router_of};
 use crate::source::ComparedTable;
 

@@ -12,11 +12,10 @@ use crate::config::SnapshotRequest;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::key_list::{KeyColumn, KeyGroup, KeyTerms, NamedKeys, key_from_json};
 use crate::postgres::Session;
-use crate::publish::known_in;
 use crate::records::{KeyOverlap, delete_refusal, record_shape, route_table, shares_keys};
 use crate::source::incremental::{Key, KeySpeller, LocatedKey, Plan, Spelling};
 use crate::source::tables::{CapturedTable, CapturedTables, captured_tables};
-use crate::start::StartupFacts;
+use crate::start::{StartupFacts, known_in};
 
 const NO_ROOT_KEY: &str =
     "it has no usable key that is unique across its partitions; name one partition";

@@ -11,8 +11,7 @@ use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Doubt, DriftCause, OffsetStore, Ownership, SnapshotState, StoredOffset};
 use crate::postgres::Session;
-use crate::producer::{BatchSize, Producer};
-use crate::publish::producer_options;
+use crate::producer::{BatchSize, Producer, producer_options};
 use crate::source::{ReplicationSlot, Server, SetupLock, SlotState, may_have_rows};
 use crate::start::{Inheritance, identity, slot_owner};
 

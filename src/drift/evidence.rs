@@ -3,8 +3,9 @@
 use super::report::{KeyStatus, Report, TableReport};
 use super::units::Unit;
 use crate::common::lsn::Lsn;
-use crate::publish::requests::{Evidence, TableResult, TableVersion};
-use crate::source::tables::{CapturedTables, PartitionedTable};
+use crate::source::tables::{
+    CapturedTables, Evidence, PartitionedTable, TableResult, TableVersion,
+};
 
 /// A partitioned table none of whose former partitions has left a topic behind.
 #[derive(Debug)]

@@ -49,6 +49,7 @@ use std::sync::Arc;
 pub use decoder::check_change_keys;
 use evidence::ComparedRoot;
 use key_shape::RegistryAccess;
+pub(crate) use old_keys::OldKeyDeletion;
 pub(crate) use report::{KeyStatus, Report, TableKey, TableReport};
 use round::{Round, blocking};
 use sizes::SizeLimits;
@@ -65,10 +66,9 @@ pub(crate) use crate::observability::ComparisonVerdict as Verdict;
 use crate::observability::MarkedTable;
 use crate::offset::{Doubt, Policy, SnapshotState};
 use crate::postgres::Session;
-use crate::publish::{known_in, queued_tables};
 use crate::records::{record_shape, route_table};
 use crate::source::tables::{captured_tables, changed_keys};
-use crate::start::{Purpose, StartupFacts, gather};
+use crate::start::{Purpose, StartupFacts, gather, known_in};
 
 /// How often a table is compared if its definition keeps changing.
 const MAX_ROUNDS: usize = 3;
@@ -207,7 +207,7 @@ impl<'w> Comparison<'w> {
             partitions: &listing.partitions,
         };
         let scope = all.select(selection)?;
-        for label in queued_tables(facts.snapshots.work.as_deref()) {
+        for label in facts.snapshots.queued_tables() {
             if scope.units.iter().any(|unit| unit.includes(&label)) {
                 return Err(Failure::retriable(format!(
                     "the connector is taking a snapshot of {label}; try again once it is complete"

@@ -18,7 +18,7 @@ use crate::common::error::Failure;
 use crate::common::record::{Header, Record};
 use crate::config::key_list::DEFAULT_MAX_DELETES;
 use crate::kafka::{ScanStart, TopicReader};
-use crate::publish::requests::OldKeyDeletion;
+use crate::source::tables::TableVersion;
 
 /// How many tombstones may wait for the stream.
 const BUFFERED_TOMBSTONES: usize = 1_024;
@@ -84,6 +84,18 @@ impl TableReport {
             Ok(())
         }
     }
+}
+
+/// A request to publish tombstones for the keys that remain in a topic from before its table's key
+/// was changed.
+#[derive(Debug)]
+pub(crate) struct OldKeyDeletion {
+    /// The table whose old keys are deleted, or its partitions if they share the topic.
+    pub(crate) tables: Vec<TableVersion>,
+    pub(crate) has_several_partitions: bool,
+    /// The tombstones for the old keys. Once this channel is closed, a snapshot publishes the
+    /// table's rows again.
+    pub(crate) tombstones: mpsc::Receiver<Record<'static>>,
 }
 
 /// Feeds an [`OldKeyDeletion`] from the topic, so that no more than a few keys are in memory.

@@ -7,8 +7,8 @@ use super::old_keys::OldKeys;
 use super::risks::{Risk, Risks};
 use super::subjects::Subject;
 use crate::observability::ComparisonVerdict as Verdict;
-use crate::publish::requests::TableVersion;
 use crate::source::incremental::Key;
+use crate::source::tables::TableVersion;
 
 /// How many keys of each state a table's report lists.
 pub(super) const LISTED_KEYS: usize = 1_000;

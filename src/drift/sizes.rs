@@ -8,8 +8,7 @@ use super::Comparison;
 use crate::common::error::Failure;
 use crate::common::record::Record;
 use crate::kafka::Offsets;
-use crate::producer::{BatchSize, RecordLimits};
-use crate::publish::producer_options;
+use crate::producer::{BatchSize, RecordLimits, producer_options};
 
 pub(super) struct SizeLimits(RecordLimits);
 

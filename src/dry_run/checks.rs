@@ -11,9 +11,8 @@ use crate::common::log::{LogCode, warn};
 use crate::common::record::{Now, Origin, Record, wall_clock_ms};
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, TopicCreation, Worker};
-use crate::producer::{BatchSize, Producer};
+use crate::producer::{BatchSize, Producer, producer_options};
 use crate::publish::check::{check_source, probe};
-use crate::publish::producer_options;
 use crate::records::{Poison, RecordBuilder};
 
 /// Well below the timeout of the temporary slot's walsender, which gets no status updates meanwhile.

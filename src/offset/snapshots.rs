@@ -35,6 +35,15 @@ impl SnapshotMembers {
             .is_some_and(|work| work["load"]["is_unfinished"] == true)
     }
 
+    /// The `schema.table` of each unfinished snapshot in a loaded offset.
+    pub(crate) fn queued_tables(&self) -> Vec<String> {
+        let text = self.work.as_deref().unwrap_or_default();
+        let work: Value = serde_json::from_str(text).unwrap_or_default();
+        let jobs = work["jobs"].as_array().into_iter().flatten();
+        jobs.filter_map(|job| job["table"].as_str().map(str::to_owned))
+            .collect()
+    }
+
     /// Returns `work` with its backlog.
     pub(crate) fn whole_work(&self) -> Option<Arc<str>> {
         let work = self.work.as_ref()?;

@@ -79,7 +79,8 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError};
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
-use crate::config::{Delivery, KafkaProperties};
+use crate::config::internal::SourceConnector;
+use crate::config::{Delivery, KafkaProperties, Worker};
 use crate::kafka::{self, Fallback, Role, Settings};
 
 /// Proof that Kafka has acknowledged every record up to a resume point. Only this module creates
@@ -105,6 +106,19 @@ pub struct ProducerOptions {
     pub client_id: String,
     /// The limits that earlier producers have learned. Reuse it for the next producer.
     pub batch_size: BatchSize,
+}
+
+pub(crate) fn producer_options(
+    worker: &Worker,
+    connector: &SourceConnector,
+    batch_size: BatchSize,
+) -> ProducerOptions {
+    ProducerOptions {
+        delivery: connector.delivery.clone(),
+        admin: worker.client.clone(),
+        batch_size,
+        client_id: format!("connector-producer-{}-0", connector.name),
+    }
 }
 
 /// The progress that [`Producer::progressed`] reports.

@@ -26,15 +26,14 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::{
     begin_with_snapshot, begin_with_stream, last_routing_change, note_routing,
 };
-use crate::config::internal::SourceConnector;
-use crate::config::{Slot, SnapshotMode, Worker};
+use crate::config::{Slot, SnapshotMode};
 use crate::observability::TransportStatus;
 use crate::offset::{
     Decision, DecodingOptions, DriftCause, Horizon, MUST_VERIFY, Mode, Partial, RowScope, SlotFate,
     Stored,
 };
 use crate::postgres::{ServerIdentity, is_missing_publication};
-use crate::producer::{BatchSize, Producer, ProducerOptions};
+use crate::producer::{Producer, producer_options};
 use crate::records::route_table;
 use crate::source::{
     CreatedSlot, Foreign, ProtocolSwitch, Replication, ReplicationSlot, SlotState, StartOptions,
@@ -620,19 +619,6 @@ fn log_stream_start(slot: &Slot, at: Lsn, state: Option<SlotState>) {
             "slot.drop.on.stop is true: the slot is dropped at every clean shutdown, and events written \
              until the next start are lost"
         );
-    }
-}
-
-pub(crate) fn producer_options(
-    worker: &Worker,
-    connector: &SourceConnector,
-    batch_size: BatchSize,
-) -> ProducerOptions {
-    ProducerOptions {
-        delivery: connector.delivery.clone(),
-        admin: worker.client.clone(),
-        batch_size,
-        client_id: format!("connector-producer-{}-0", connector.name),
     }
 }
 

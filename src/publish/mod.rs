@@ -42,11 +42,8 @@ mod timer;
 mod tombstones;
 mod wal_check;
 
-pub(crate) use attempt::producer_options;
 pub(crate) use counters::announce_change_events;
-pub(crate) use incremental::{
-    FinishedSnapshots, known_in, listing_in, load_obstacle, queued_tables,
-};
+pub(crate) use incremental::{FinishedSnapshots, load_obstacle};
 pub(crate) use recovery::Recovered;
 pub(crate) use slot_monitor::monitor_failed_source;
 pub(crate) use startup::combine_failures;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::producer_options;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
@@ -12,7 +11,7 @@ use crate::common::record::{Origin, Record, TableIndex};
 use crate::common::text::counted;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
-use crate::producer::{BatchSize, Producer};
+use crate::producer::{BatchSize, Producer, producer_options};
 
 /// How long a command waits for Kafka's acknowledgements.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);

@@ -6,10 +6,10 @@ use serde::Serialize;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::common::record::Record;
 use crate::config::SnapshotRequest;
+use crate::drift::OldKeyDeletion;
 use crate::observability::{MarkedTable, StreamingGuard};
-pub(crate) use crate::source::tables::{ComparisonResult, Evidence, TableResult, TableVersion};
+use crate::source::tables::ComparisonResult;
 
 /// The number of requests that can wait for a stream before their senders have to wait too.
 const QUEUED_CALLS: usize = 16;
@@ -131,18 +131,6 @@ pub(crate) struct SnapshotReceipt {
     pub(crate) refused: Vec<String>,
     /// The tables that may still differ from their topics, in the reply to a comparison's result.
     pub(crate) marked: Vec<MarkedTable>,
-}
-
-/// A request to publish tombstones for the keys that remain in a topic from before its table's key
-/// was changed.
-#[derive(Debug)]
-pub(crate) struct OldKeyDeletion {
-    /// The table whose old keys are deleted, or its partitions if they share the topic.
-    pub(crate) tables: Vec<TableVersion>,
-    pub(crate) has_several_partitions: bool,
-    /// The tombstones for the old keys. Once this channel is closed, a snapshot publishes the
-    /// table's rows again.
-    pub(crate) tombstones: mpsc::Receiver<Record<'static>>,
 }
 
 #[cfg(test)]

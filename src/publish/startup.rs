@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tracing::info;
 
-use super::attempt::{open_producer, producer_options};
+use super::attempt::open_producer;
 use super::claim::{Claim, ClaimOutcome, SlotWait};
 use super::context::{Context, Learned};
 use super::drift;
@@ -29,7 +29,7 @@ use crate::offset::{
     SnapshotState, StoredOffset,
 };
 use crate::postgres::{ServerIdentity, Session};
-use crate::producer::{BatchSize, probe_transport_at_start};
+use crate::producer::{BatchSize, probe_transport_at_start, producer_options};
 use crate::source::{
     Catalog, CatalogListing, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock,
     SlotState, unmatched_entries,

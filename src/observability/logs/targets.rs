@@ -3,7 +3,8 @@
 use tracing_subscriber::filter::{EnvFilter, ParseError};
 
 /// Pairs of a module's path in an earlier release and its current path, so that existing log
-/// filters keep working. A module that has also moved within its parent needs its own entry.
+/// filters keep working. A module that has also moved within its parent needs its own entry. A module
+/// that was split has an entry for each part, and the last is the main part.
 #[rustfmt::skip] // one row per module
 const MOVED: &[(&str, &str)] = &[
     ("walpost::cluster", "walpost::worker::cluster"),
@@ -19,6 +20,8 @@ const MOVED: &[(&str, &str)] = &[
     ("walpost::outbox", "walpost::records"),
     ("walpost::outbox::json_headers", "walpost::records::event_router::json_headers"),
     ("walpost::publish::incremental::migrations::listing", "walpost::publish::incremental::findings"),
+    ("walpost::publish::incremental::queue", "walpost::start::known_tables"),
+    ("walpost::publish::incremental::queue", "walpost::publish::incremental::queue"),
     ("walpost::publish::slot_owner", "walpost::start::slot_owner"),
     ("walpost::recovery", "walpost::comparison"),
     ("walpost::recovery::continuous", "walpost::comparison::background"),

@@ -4,9 +4,7 @@ pub(crate) mod broker;
 
 use std::sync::Arc;
 
-use super::incremental::{known_in, listing_in};
 use super::ownership;
-use super::producer_options;
 use super::table_findings::TableFindings;
 use super::table_wait::{are_stored_tables_dropped, table_problem};
 use crate::common::check_result::{Checks, Outcome, Subject};
@@ -19,14 +17,16 @@ use crate::deadletter::Log;
 use crate::kafka::{Inspector, TransportMode};
 use crate::offset::{Decision, OffsetStore};
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
-use crate::producer::{BatchSize, RecordLimits, probe_transport};
+use crate::producer::{BatchSize, RecordLimits, probe_transport, producer_options};
 use crate::records::{route_table, verify_hidden};
 use crate::source::{
     Catalog, Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot,
     check_snapshot_and_partitions, find_table_wait, follow_outboxes, name_warnings,
 };
-use crate::start::{Gatherer, Purpose, Request, Start, StartupFacts, Step, plan_with_probes};
+use crate::start::{
+    Gatherer, Purpose, Request, Start, StartupFacts, Step, known_in, listing_in, plan_with_probes,
+};
 use broker::{check_transaction_timeout, topic_creation_warning};
 
 /// Checks all that a source needs. `checks` already has the result of [`probe`]. Returns what

@@ -72,26 +72,19 @@ pub(super) use handover::SnapshotHandover;
 pub(crate) use load::load_obstacle;
 pub(super) use load::plan_load;
 use old_keys::OldKeyDeletions;
-use queue::{Queue, StoredQueue, decode};
+use queue::Queue;
 use remedies::Remedies;
 use status::ReportSchedule;
 pub(super) use stored_tables::{
     StreamStart, adopt_tables, automatic_tables, detached_partitions, follow_publication,
     forget_tables, mark_truncates, stored_listing, upgrade_listing,
 };
-pub(crate) use stored_tables::{known_in, listing_in};
 use waits::Waits;
 
 /// How many client requests may wait for the tables to be listed from the catalog.
 const MAX_CALLS: usize = 16;
 
 type SnapshotCall = (SnapshotRequest, oneshot::Sender<SnapshotReceipt>);
-
-/// The `schema.table` of each unfinished snapshot in an offset.
-pub(crate) fn queued_tables(work: Option<&str>) -> Vec<String> {
-    let jobs = decode::<StoredQueue>(work).unwrap_or_default().jobs;
-    jobs.iter().map(|job| job.table.clone()).collect()
-}
 
 /// An event that incremental snapshots react to, such as a query result, a client's request or a timer.
 pub(super) enum SnapshotInput {

@@ -10,16 +10,17 @@ use super::IncrementalSnapshots;
 use super::cycle::Publishing;
 use crate::common::error::Failure;
 use crate::common::record::Record;
+use crate::drift::OldKeyDeletion;
 use crate::observability::MarkKind;
 use crate::postgres::Session;
 use crate::publish::commit::Backlog;
 use crate::publish::pipeline::{EventSource, Exclusion, Pipeline};
-use crate::publish::requests::{OldKeyDeletion, SnapshotReceipt, TableVersion};
+use crate::publish::requests::SnapshotReceipt;
 use crate::publish::slot_reader::SlotReader;
 use crate::source::Unfinished;
 use crate::source::incremental::Wanted;
 use crate::source::row::{Details, Event};
-use crate::source::tables::{CapturedTable, CapturedTables};
+use crate::source::tables::{CapturedTable, CapturedTables, TableVersion};
 
 struct Call {
     request: OldKeyDeletion,

@@ -25,6 +25,7 @@ use crate::source::incremental::{Scan, Wanted};
 use crate::source::tables::{
     CapturedTable, CapturedTables, KnownTables, MissingRows, UnsentRows, compare_while_streaming,
 };
+use crate::start::{decode_tables, warn_if_invalid};
 
 /// How many failed snapshots the offset keeps, so that the status still shows them after a restart.
 const STORED_FAILURES: usize = 20;
@@ -80,21 +81,6 @@ impl StoredQueue {
 
 pub(super) fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
     warn_if_invalid(serde_json::from_str(text?).ok())
-}
-
-pub(super) fn decode_tables(text: Option<&str>) -> KnownTables {
-    let known = text.and_then(|text| warn_if_invalid(KnownTables::decode(text)));
-    known.unwrap_or_default()
-}
-
-fn warn_if_invalid<T>(decoded: Option<T>) -> Option<T> {
-    if decoded.is_none() {
-        warn!(
-            LogCode::OffsetInvalid,
-            "the offset has an invalid state of incremental snapshots; request unfinished ones again"
-        );
-    }
-    decoded
 }
 
 /// How a listing of the captured tables from the catalog differs from the previous listing.

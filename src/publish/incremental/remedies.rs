@@ -23,11 +23,11 @@ use super::jobs::Job;
 use crate::config::internal::SourceConnector;
 use crate::config::{MigrationStrategy, SnapshotRequest};
 use crate::observability::{MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
-use crate::publish::requests::{ComparisonResult, SnapshotReceipt};
+use crate::publish::requests::SnapshotReceipt;
 use crate::records::record_shape;
 use crate::source::incremental::{Range, Wanted};
 use crate::source::row::Change;
-use crate::source::tables::{CapturedTables, LayoutEffect};
+use crate::source::tables::{CapturedTables, ComparisonResult, LayoutEffect};
 
 /// How long the catalog must show no further schema change before automatic snapshots are queued.
 const QUIET: Duration = Duration::from_secs(10);

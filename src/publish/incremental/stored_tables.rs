@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use tracing::info;
 
 use super::findings::log_findings;
-use super::queue::decode_tables;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
@@ -17,7 +16,7 @@ use crate::records::{record_shape, route_table};
 use crate::source::tables::{
     CapturedTables, KnownTables, LastListing, captured_tables, compare_at_start, snapshot_exclusion,
 };
-use crate::start::StartupFacts;
+use crate::start::decode_tables;
 
 /// Whether the stream starts from an existing slot, from a new slot, or after an initial snapshot.
 #[derive(Clone, Copy, PartialEq)]
@@ -169,19 +168,6 @@ pub(in crate::publish) fn stored_listing(store: &OffsetStore) -> LastListing {
 /// Returns the OIDs of the detached partitions that the lists still select, but that are no longer published.
 pub(in crate::publish) fn detached_partitions(store: &OffsetStore) -> Vec<u32> {
     load(store).detached().iter().copied().collect()
-}
-
-/// Returns the known tables of the stored offset in `facts`.
-pub(crate) fn known_in(facts: &StartupFacts) -> KnownTables {
-    let mut known = decode_tables(facts.known_tables());
-    known.note_loss(facts.drift.as_ref());
-    known.upgrade(&facts.stored_tables().all());
-    known
-}
-
-/// Returns the published tables, and the masks and filters of each, from the stored offset in `facts`.
-pub(crate) fn listing_in(facts: &StartupFacts) -> LastListing {
-    known_in(facts).last_listing()
 }
 
 /// Lists the tables on a new session. The periodic check of the publication shares the attempt's session, and must not

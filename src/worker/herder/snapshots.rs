@@ -11,7 +11,8 @@ use crate::admin::named_keys::{KeyOptions, Lookup, look_up};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Connector;
 use crate::observability::MarkedTable;
-use crate::publish::requests::{ComparisonResult, SnapshotReceipt, StreamCall, StreamRequest};
+use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamRequest};
+use crate::source::tables::ComparisonResult;
 
 impl Herder {
     /// Returns the id of the worker that runs connector `name`, or `None` if this worker runs it.

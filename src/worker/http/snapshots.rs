@@ -23,7 +23,8 @@ use crate::config::key_list::{
     DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
 };
 use crate::observability::{ConcernKind, MarkedTable};
-use crate::publish::requests::{ComparisonResult, SnapshotReceipt};
+use crate::publish::requests::SnapshotReceipt;
+use crate::source::tables::ComparisonResult;
 use crate::worker::herder::{Herder, Refusal};
 
 const TOO_MANY_KEYS: &str = "it has more than 1,000 keys, or more than 48 KiB of them";

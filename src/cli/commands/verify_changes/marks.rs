@@ -9,7 +9,7 @@ use crate::config::MigrationStrategy;
 use crate::config::internal::SourceConnector;
 use crate::drift::{Comparison, Report};
 use crate::observability::{LastComparison, MarkedTable};
-use crate::publish::requests::ComparisonResult;
+use crate::source::tables::ComparisonResult;
 use crate::worker::http::snapshot_bodies::RemainingMarks;
 
 /// The connector's marks after a comparison.

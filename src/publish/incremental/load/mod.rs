@@ -22,7 +22,7 @@ use tracing::info;
 
 use super::IncrementalSnapshots;
 use super::jobs::Job;
-use super::queue::{Queue, StoredQueue, decode, decode_tables, index_by_oid};
+use super::queue::{Queue, StoredQueue, decode, index_by_oid};
 use super::stored_tables::list_tables;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
@@ -36,6 +36,7 @@ use crate::source::incremental::Wanted;
 use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::{CapturedTable, snapshot_exclusion};
 use crate::source::{RuleNames, omits_generated_column};
+use crate::start::decode_tables;
 pub(super) use progress::LoadProgress;
 
 /// Queues incremental snapshots for those of the initial snapshot's `tables` that can have one, and returns their

@@ -1,0 +1,33 @@
+//! Decodes the known tables of a stored offset.
+
+use super::StartupFacts;
+use crate::common::log::{LogCode, warn};
+use crate::source::tables::{KnownTables, LastListing};
+
+/// Returns the known tables of the stored offset in `facts`.
+pub(crate) fn known_in(facts: &StartupFacts) -> KnownTables {
+    let mut known = decode_tables(facts.known_tables());
+    known.note_loss(facts.drift.as_ref());
+    known.upgrade(&facts.stored_tables().all());
+    known
+}
+
+/// Returns the published tables, and the masks and filters of each, from the stored offset in `facts`.
+pub(crate) fn listing_in(facts: &StartupFacts) -> LastListing {
+    known_in(facts).last_listing()
+}
+
+pub(crate) fn decode_tables(text: Option<&str>) -> KnownTables {
+    let known = text.and_then(|text| warn_if_invalid(KnownTables::decode(text)));
+    known.unwrap_or_default()
+}
+
+pub(crate) fn warn_if_invalid<T>(decoded: Option<T>) -> Option<T> {
+    if decoded.is_none() {
+        warn!(
+            LogCode::OffsetInvalid,
+            "the offset has an invalid state of incremental snapshots; request unfinished ones again"
+        );
+    }
+    decoded
+}
