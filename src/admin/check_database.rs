@@ -2,11 +2,10 @@
 
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
-use crate::comparison::id_header;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal};
-use crate::records::router_of;
+use crate::records::{id_header, router_of};
 use crate::source::{CleanupSigns, ComparedTable, Server};
 
 const TIMESTAMP: u32 = 1114;

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use crate::common::error::Failure;
+use crate::comparison::recovery::plan_with_probes;
 use crate::config::internal::{Config, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::postgres::Session;
 use crate::publish::ownership::resolve_stored_renames;
 use crate::publish::{self, Recovered};
-use crate::start::{Purpose, RecoverOptions, Request, Start, gather, plan_with_probes};
+use crate::start::{Purpose, RecoverOptions, Request, Start, gather};
 
 /// Closes the gap of a stopped source, and stores the offset from which it continues.
 pub(crate) async fn recover(
@@ -45,7 +46,7 @@ pub(super) async fn connect(
     purpose: &str,
 ) -> Result<(Session, Arc<SourceConnector>), Failure> {
     connector.require_outbox(purpose)?;
-    crate::comparison::id_header(connector)?;
+    crate::records::id_header(connector)?;
     let session = Session::open(&connector.database, purpose).await?;
     let pinned = connector.at(session.host());
     let following =

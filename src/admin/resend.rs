@@ -10,11 +10,12 @@ use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot, repair};
 use crate::common::error::Failure;
 use crate::common::log::note;
-use crate::comparison::{Comparison, Refusal, id_header, plan_resend};
+use crate::comparison::{Comparison, Refusal, plan_resend};
 use crate::config::Worker;
 use crate::config::internal::{Config, SourceConnector};
 use crate::dry_run::backlog::Backlog;
 use crate::postgres::Session;
+use crate::records::id_header;
 use crate::source::{ReplicationSlot, SetupLock};
 use crate::start::StartupFacts;
 

@@ -52,7 +52,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
-use crate::records::router_of;
+use crate::records::{id_header, router_of};
 use crate::source::{
     Catalog, ComparedTable, Condition, OutboxReader, RowFilters, RowId, Selection, TableSummary,
 };
@@ -69,7 +69,6 @@ pub(crate) use progress::{log_progress, log_reading};
 pub(crate) use report::ComparisonReport;
 pub(crate) use resend::{Refusal, plan_resend};
 pub(crate) use routing::{last_routing_change, note_routing};
-pub(crate) use rows::id_header;
 use rows::{Routed, Row, RowForm, RowRouter};
 pub(crate) use state::{AbsenceReason, RowState};
 use topics::Topics;

@@ -21,6 +21,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::HorizonSampler;
+use crate::comparison::recovery::plan_with_probes;
 use crate::config::internal::SourceConnector;
 use crate::config::{NamedEntry, OffsetStorage};
 use crate::observability::{Awaited, ConcernKind};
@@ -37,7 +38,7 @@ use crate::source::{
 use crate::start::slot_owner::OwnerWarning;
 use crate::start::{
     Gatherer, Inheritance, Purpose, Request, Start, StartupFacts, Step, SwitchCheck,
-    decide_in_mode, identity, plan_with_probes, server_facts, slot_facts,
+    decide_in_mode, identity, server_facts, slot_facts,
 };
 
 /// The connections and state that startup hands to the attempt.
@@ -79,7 +80,7 @@ pub(super) async fn prepare(
 ) -> Result<Option<(Prepared, Start)>, Failure> {
     context.refresh_credentials();
     if context.connector.recovery.reads_topics() || context.recover_once.is_some() {
-        crate::comparison::id_header(&context.configured)?;
+        crate::records::id_header(&context.configured)?;
     }
     if !learned.has_streamed {
         crate::registry::verify_access(&context.configured.routing.converters).await?;

@@ -57,6 +57,7 @@ pub(crate) use columns::UnchangedToast;
 #[cfg(feature = "fuzzing")]
 pub(crate) use computed::fixture::check_template;
 pub(crate) use convert::avro::{Pending, SchemaRequest};
+pub(crate) use event_router::id_header;
 pub(crate) use expand::Form;
 pub(crate) use exposed::{exposed_columns, verify_hidden};
 pub(crate) use names::{field_name, is_topic};

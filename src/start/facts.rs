@@ -1,7 +1,5 @@
 //! What the plan of a start is based on.
 
-use std::sync::Arc;
-
 use super::Inheritance;
 use super::slot_owner::OwnerWarning;
 use super::takeover::verify_takeover;
@@ -9,13 +7,12 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
-use crate::comparison::recovery::horizon::LateTables;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
-    Doubt, DriftMark, Horizon, HorizonTracker, Mode, Offset, OffsetIdentity, OffsetStore,
-    OtherOffset, Ownership, Policy, PublicationNames, ServerFacts, SlotFacts, SnapshotMembers,
-    SnapshotState, StoredOffset, TableWait, WalEvidence,
+    Doubt, DriftMark, Horizon, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, Ownership,
+    Policy, PublicationNames, ServerFacts, SlotFacts, SnapshotMembers, SnapshotState, StoredOffset,
+    TableWait, WalEvidence,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{Replication, ReplicationSlot, Server, SlotState, has_waited_for_tables};
@@ -105,7 +102,7 @@ impl StartupFacts {
         let metadata = loaded.map(|it| &it.metadata);
         let mut facts = Self {
             mode: Mode::of(connector),
-            is_comparable: crate::comparison::id_header(connector).is_ok(),
+            is_comparable: crate::records::id_header(connector).is_ok(),
             stored,
             horizon: loaded.map(Offset::horizon).unwrap_or_default(),
             wal_evidence: loaded.and_then(Offset::wal_evidence),
@@ -301,19 +298,6 @@ impl StartupFacts {
         match self.horizon.samples.last() {
             Some(sample) => Ok(sample.xmin),
             None => ReplicationSlot::of(session, connector).catalog_xmin().await,
-        }
-    }
-
-    /// Creates a search for tables that were newly added to the publication, for commands that run
-    /// outside the connector. It works on a copy of the stored offset's state.
-    pub(crate) fn late_tables(&self, connector: &Arc<SourceConnector>) -> LateTables {
-        let horizon = HorizonTracker::default();
-        horizon.reset(self.horizon.clone(), self.offset());
-        LateTables {
-            connector: Arc::clone(connector),
-            horizon,
-            ownership: self.stored_tables(),
-            version: self.server.version,
         }
     }
 

@@ -5,11 +5,12 @@
 //! 2. `gather` runs the checks that the caller's purpose needs, in one order.
 //! 3. `plan` is pure. It combines `decision`, `recovery` and `doubt`, and may ask for one of the `probes`.
 //!
-//! A new rule belongs in step 3, and any query for it in step 2 or in `probes`.
+//! A new rule belongs in step 3, and any query for it in step 2 or in `comparison/recovery/probes`.
 
 mod decision;
 mod doubt;
 mod facts;
+mod gap_request;
 mod gather;
 mod inheritance;
 mod known_tables;
@@ -24,11 +25,12 @@ mod takeover;
 mod wal_check;
 
 pub(crate) use facts::{StartupFacts, identity, server_facts, slot_facts};
+pub(crate) use gap_request::{GapRequest, WalHistory};
 pub(crate) use gather::{Gatherer, Purpose, Step, gather};
 pub(crate) use inheritance::Inheritance;
 pub(crate) use known_tables::{decode_tables, known_in, listing_in, warn_if_invalid};
-pub(crate) use plan::{Request, Start};
-pub(crate) use probes::plan_with_probes;
+pub(crate) use plan::{NoPlan, Plan, Request, Start, plan};
+pub(crate) use probes::{Answers, FoundLateTables, Probe};
 pub(crate) use publication::SwitchCheck;
 pub(crate) use recovery::{RecoverOptions, Recovery, RecoveryCause};
 pub(crate) use rules::decide_in_mode;

@@ -61,7 +61,7 @@ impl Start {
 
 /// Why [`plan`] has no result.
 #[derive(Debug)]
-pub(super) enum NoPlan {
+pub(crate) enum NoPlan {
     /// Call it again with the answer.
     Needs(Probe),
     /// The command or `offset.gap.strategy` asks for a recovery that is not possible.
@@ -74,7 +74,7 @@ impl From<Failure> for NoPlan {
     }
 }
 
-pub(super) fn plan(
+pub(crate) fn plan(
     facts: &StartupFacts,
     request: &Request<'_>,
     answers: &Answers,

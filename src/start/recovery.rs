@@ -1,12 +1,11 @@
 //! Decides whether a start begins with a recovery, and of which kind. No I/O.
 
-use super::StartupFacts;
 use super::plan::{NoPlan, Request};
 use super::probes::Answers;
+use super::{GapRequest, StartupFacts, WalHistory};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
-use crate::comparison::recovery::{GapRequest, WalHistory};
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Decision, Gap, Horizon, NextStep, Partial, RecoveryMark, SlotFate};
@@ -201,7 +200,7 @@ impl Recovery {
         }
     }
 
-    pub(super) fn log_warning(&self) {
+    pub(crate) fn log_warning(&self) {
         if self.completes_snapshot {
             warn!(
                 LogCode::SnapshotRepeated,

@@ -53,16 +53,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::WaitTimer;
 use super::fingerprints::Fingerprint;
 use super::rows::RowForm;
 use super::topics::Topics;
-use super::{WaitTimer, id_header};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::xid::{FullXid, XidTime};
 use crate::config::internal::SourceConnector;
 use crate::offset::{ComparedEvents, HorizonTracker, VerifiedPosition};
 use crate::postgres::Session;
+use crate::records::id_header;
 use crate::source::CatalogListing;
 pub(crate) use beginning::{begin_with_snapshot, begin_with_stream};
 use log_reader::Anchors;

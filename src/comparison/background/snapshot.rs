@@ -17,12 +17,13 @@ use crate::comparison::decision::MAX_ZONE_OFFSET_MS;
 use crate::comparison::recovery::horizon::ServerReading;
 use crate::comparison::rows::RowRouter;
 use crate::comparison::{
-    check_tables, id_header, listed_outbox_tables, no_table, outbox_tables, wait_for_connector,
+    check_tables, listed_outbox_tables, no_table, outbox_tables, wait_for_connector,
 };
 use crate::config::Autocreate;
 use crate::config::internal::SourceConnector;
 use crate::offset::{ChangeCounts, Horizon, NewestRow, VerifiedPosition, Witness};
 use crate::postgres::Session;
+use crate::records::id_header;
 use crate::source::{
     Catalog, ComparedTable, Condition, OutboxReader, Server, TableActivity, TableSurvey,
     counted_changes,

@@ -13,5 +13,7 @@
 
 mod gap;
 pub(crate) mod horizon;
+mod probes;
 
-pub(crate) use gap::{GapRequest, GapSearch, WalHistory, lacks_transactions};
+pub(crate) use gap::GapSearch;
+pub(crate) use probes::plan_with_probes;

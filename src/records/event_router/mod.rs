@@ -5,6 +5,7 @@
 mod envelope;
 mod event_time;
 mod exact;
+mod id_header;
 pub(super) mod json_headers;
 pub(super) mod plain;
 mod trace;
@@ -28,6 +29,7 @@ use crate::avro::Side;
 use crate::config::internal::Router;
 use crate::config::{InvalidOp, Place};
 use envelope::{Envelopes, Members};
+pub(crate) use id_header::id_header;
 use json_headers::JsonHeaders;
 
 /// What a router looks up: columns of a table or members of a decoded message.

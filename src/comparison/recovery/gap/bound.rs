@@ -1,6 +1,6 @@
 //! Looks up what the stored horizon says about one table.
 
-use super::{GapRequest, WalHistory, is_same_row};
+use super::is_same_row;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
@@ -8,6 +8,7 @@ use crate::comparison::Comparison;
 use crate::comparison::decision::{Gap, TableRules};
 use crate::offset::{LateJoin, RowScope, XminSample};
 use crate::source::{ComparedTable, Condition};
+use crate::start::{GapRequest, WalHistory};
 
 /// Returns SQL conditions for the rows of `table` that the stream may have skipped, and the rules
 /// for deciding which of those rows to publish.

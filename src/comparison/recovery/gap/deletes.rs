@@ -17,7 +17,6 @@ use std::time::Duration;
 use rdkafka::Message as _;
 use tokio::time::{Instant, sleep_until};
 
-use super::{GapRequest, WalHistory};
 use crate::common::error::Failure;
 use crate::comparison::Comparison;
 use crate::comparison::decision::{TableRules, UNEXPLAINED_DELETES};
@@ -27,6 +26,7 @@ use crate::comparison::rows::Routed;
 use crate::offset::DeleteStatistics;
 use crate::postgres::Session;
 use crate::source::{Catalog, ComparedTable, Condition, TableWrites, counted_changes};
+use crate::start::{GapRequest, WalHistory};
 
 /// An idle session reports its deletes to the statistics after ten seconds.
 const STATISTICS_DELAY: Duration = Duration::from_secs(11);

@@ -1,0 +1,41 @@
+//! What a planned recovery knows about its gap. `comparison/recovery` chooses the rows from it.
+
+use crate::common::lsn::Lsn;
+use crate::common::xid::FullXid;
+use crate::offset::{Horizon, NextStep};
+
+/// How the server's WAL relates to the WAL that the stored offset refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WalHistory {
+    Same,
+    /// The server's WAL agrees with that of the stored offset up to this LSN, at which the timeline forked.
+    Forked(Lsn),
+    /// The server was restored, so its WAL agrees with that of the stored offset only up to an unknown LSN.
+    Restored,
+    /// The stored offset is from another cluster, database or slot, so neither LSNs nor transaction ids are
+    /// comparable.
+    OtherCluster,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct GapRequest {
+    pub(crate) history: WalHistory,
+    pub(crate) horizon: Horizon,
+    pub(crate) has_offset: bool,
+    /// Nothing suggests that events after the stored offset were delivered.
+    pub(crate) offset_is_newest: bool,
+    /// When the offset's transaction was committed, if it has one.
+    pub(crate) offset_time_ms: Option<i64>,
+    /// Set if the replication slot is intact: it will deliver the rows of this transaction and
+    /// later ones, except for rows written before their table was added to the publication.
+    pub(crate) slot_provides_from: Option<FullXid>,
+    /// Whether a recovery also compares with Kafka the tables of which the stream has skipped no
+    /// rows.
+    pub(crate) all_tables: bool,
+    /// A recovery also compares the rows written since this time with Kafka, even if the stored
+    /// offset says that they were delivered.
+    pub(crate) since_ms: Option<i64>,
+    pub(crate) force: bool,
+    /// What to advise if the tables may lack events of the gap.
+    pub(crate) if_rows_are_gone: NextStep,
+}
