@@ -3,10 +3,10 @@
 use crate::avro::{Digits, TimeUnit, number};
 use crate::config::key_list::{self, KeyColumn};
 use crate::config::{DatePattern, SnapshotRequest};
-pub use crate::drift::check_change_keys;
 pub use crate::offset::check_tables_record;
 pub use crate::sink::check_commit_metadata;
 use crate::source::pgoutput::streamed::{self, StreamMessage};
+pub use crate::verify::changes::check_change_keys;
 
 pub fn is_same_number(one: &str, other: &str) -> bool {
     Digits::parse(one).is_some_and(|digits| digits.equals(other))

@@ -1,10 +1,10 @@
 //! walpost publishes outbox rows or change events from Postgres to Kafka, and applies events to read models.
 //!
 //! - A *source* ([`publish`]) streams a Postgres replication slot to Kafka, in one of two modes.
-//!   - With an *outbox*, each row becomes the record of Debezium's Outbox Event Router. `comparison` verifies
+//!   - With an *outbox*, each row becomes the record of Debezium's Outbox Event Router. `verify` checks
 //!     that Kafka has these events, and recovers them from the table if the slot is lost.
 //!   - With *change events*, the inserts, updates and deletes of ordinary tables become Debezium's envelopes.
-//!     Incremental snapshots publish a table's rows again while the stream continues, and `drift` compares
+//!     Incremental snapshots publish a table's rows again while the stream continues, and `verify` compares
 //!     the topics with the tables.
 //! - A *sink* applies each event from Kafka once to a read model in Postgres, through an inbox table.
 //! - A *reconciliation* ([`reconcile`]) compares business rows, events and the read model.
@@ -39,13 +39,12 @@ mod registry;
 pub mod source;
 
 // Layer 4, connectors: the three types, and a source's start, marking, recovery and verification.
-mod comparison;
-mod drift;
 mod mark;
 pub mod publish;
 pub mod reconcile;
 mod sink;
 mod start;
+mod verify;
 
 // Layer 5, operations: what an operator asks for, through the CLI or the REST API.
 mod admin;

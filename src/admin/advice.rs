@@ -2,10 +2,10 @@
 
 use super::locate::Located;
 use super::shell;
-use crate::comparison::{LocatedEvent, RowState};
 use crate::config::internal::{Config, Connector};
 use crate::config::printable;
 use crate::sink::{REPLAY_CAVEAT, SinkState, replay_may_reorder};
+use crate::verify::outbox::{LocatedEvent, RowState};
 
 /// What follows the state of the source and of each sink: nothing, or "; " and the next step.
 pub(crate) fn advice(config: &Config, located: &Located) -> (String, Vec<String>) {

@@ -9,7 +9,6 @@ use super::check_topics::{check_topics, topics_of_rows};
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
-use crate::comparison::outbox_tables;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::config::{OffsetStorage, Worker};
 use crate::deadletter::Log;
@@ -22,6 +21,7 @@ use crate::publish::check::{check_dead_letters, check_startup, probe};
 use crate::publish::tombstone_warnings;
 use crate::sink;
 use crate::start::listing_in;
+use crate::verify::outbox::outbox_tables;
 
 /// One line of the report.
 #[derive(Debug)]

@@ -4,11 +4,11 @@
 
 use crate::common::check_result::{Checks, Subject};
 use crate::common::error::Failure;
-use crate::comparison::sample_versions;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal, qualified};
 use crate::source::ComparedTable;
+use crate::verify::outbox::sample_versions;
 
 pub(crate) async fn check_recovery_order(
     session: &Session,

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::common::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::common::error::Failure;
 use crate::common::text::counted;
-use crate::comparison::{may_publish_to, sample_routing_values};
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{ChangeTransform, OffsetStorage, Place, Worker};
 use crate::kafka::sample::{Evidence, KeySample, Samples, sample_keys};
@@ -17,6 +16,7 @@ use crate::producer::{BatchSize, probe_transport, producer_options};
 use crate::publish::check::broker::{check_creation_allowed, settings, topic_creation_warning};
 use crate::records::{routed_topic, router_of};
 use crate::source::ComparedTable;
+use crate::verify::outbox::{may_publish_to, sample_routing_values};
 
 const MAX_SAMPLED_TOPICS: usize = 20;
 /// Beyond this, librdkafka's requests to one broker dominate the latency.

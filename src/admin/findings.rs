@@ -2,7 +2,7 @@
 
 use super::verify::Verified;
 use crate::common::text::counted;
-use crate::comparison::RowState;
+use crate::verify::outbox::RowState;
 
 /// The numbers of a verification that decide its conclusion.
 #[derive(Debug, Default)]

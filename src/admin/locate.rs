@@ -4,12 +4,14 @@ use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;
 use crate::common::log::note;
-use crate::comparison::{Comparison, EventQuery, LocateRequest, LocatedEvent, Locator, RowState};
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::dry_run::backlog::Backlog;
 use crate::sink::{self, SinkState};
 use crate::start::StartupFacts;
+use crate::verify::outbox::{
+    Comparison, EventQuery, LocateRequest, LocatedEvent, Locator, RowState,
+};
 
 pub(crate) struct Located {
     pub(crate) event: LocatedEvent,

@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
 use crate::common::record::Record;
-use crate::comparison::may_publish_to;
 use crate::config::internal::SourceConnector;
 use crate::kafka::{Offsets, ScanStart, TopicReader, spawn_detached};
 use crate::records::id_header;
+use crate::verify::outbox::may_publish_to;
 
 /// A long repair reads a topic's end again after this time.
 const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);

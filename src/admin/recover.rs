@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use crate::common::error::Failure;
-use crate::comparison::recovery::plan_with_probes;
 use crate::config::internal::{Config, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::postgres::Session;
 use crate::publish::ownership::resolve_stored_renames;
 use crate::publish::{self, Recovered};
 use crate::start::{Purpose, RecoverOptions, Request, Start, gather};
+use crate::verify::outbox::recovery::plan_with_probes;
 
 /// Closes the gap of a stopped source, and stores the offset from which it continues.
 pub(crate) async fn recover(

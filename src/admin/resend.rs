@@ -10,7 +10,6 @@ use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot, repair};
 use crate::common::error::Failure;
 use crate::common::log::note;
-use crate::comparison::{Comparison, Refusal, plan_resend};
 use crate::config::Worker;
 use crate::config::internal::{Config, SourceConnector};
 use crate::dry_run::backlog::Backlog;
@@ -18,6 +17,7 @@ use crate::postgres::Session;
 use crate::records::id_header;
 use crate::source::{ReplicationSlot, SetupLock};
 use crate::start::StartupFacts;
+use crate::verify::outbox::{Comparison, Refusal, plan_resend};
 
 /// The most ids that an error lists for each reason.
 const SHOWN_IDS: usize = 20;

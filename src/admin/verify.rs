@@ -12,11 +12,6 @@ use crate::common::log::{LogCode, error, progress};
 use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::common::xid::{FullXid, XidTime};
-use crate::comparison::recovery::horizon::ServerReading;
-use crate::comparison::{
-    Comparison, ComparisonReport, Verifier, VerifyRequest, blocked_aggregates, log_progress,
-    wait_for_connector,
-};
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::{SnapshotMode, Worker};
 use crate::offset::{Gap, Own, Policy, RowScope, SlotFate, SnapshotState};
@@ -27,6 +22,11 @@ use crate::registry::Resolver;
 use crate::source::row::Event;
 use crate::source::{OutboxReader, ReplicationSlot, ResolvedTable, SetupLock, TableSummary};
 use crate::start::{Purpose, StartupFacts, gather};
+use crate::verify::outbox::recovery::horizon::ServerReading;
+use crate::verify::outbox::{
+    Comparison, ComparisonReport, Verifier, VerifyRequest, blocked_aggregates, log_progress,
+    wait_for_connector,
+};
 
 const RESEND_HEADER: &str = "resend";
 

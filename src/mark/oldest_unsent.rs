@@ -13,10 +13,10 @@ use super::queue::MarkQueue;
 use super::tables::with_descendants;
 use super::{MarkerOptions, Target};
 use crate::common::error::Failure;
-use crate::comparison::listed_outbox_tables;
 use crate::config::mentions;
 use crate::postgres::{LockTimeout, Session, identifier};
 use crate::source::{Catalog, ComparedTable};
+use crate::verify::outbox::listed_outbox_tables;
 
 const ATTEMPT: &str = "find the oldest unsent row";
 

@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep};
 
 use super::tables::with_descendants;
 use crate::common::error::Failure;
-use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
+use crate::verify::outbox::outbox_tables;
 
 /// Ordinary transactions end within this time, and then need no second sweep.
 const GRACE: Duration = Duration::from_secs(1);

@@ -9,11 +9,11 @@ use super::{Ids, MAX_BYTES};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::xid::FullXid;
-use crate::comparison::PublishedRows;
 use crate::config::internal::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
 use crate::source::{Condition, Server};
+use crate::verify::outbox::PublishedRows;
 
 /// Without an unsent condition: the transactions whose rows may be unmarked. Marking gives a row a
 /// newer transaction id, which takes it out of the range.

@@ -1,12 +1,12 @@
 //! What marking requires of the outbox tables.
 
 use crate::common::error::Failure;
-use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
 use crate::config::mentions;
 use crate::postgres::{LockWait, Session};
 use crate::source::ComparedTable;
 use crate::source::catalog::{self, oid_array};
+use crate::verify::outbox::outbox_tables;
 
 /// The outbox tables, if the unsent condition is valid for each.
 pub(crate) async fn checked_tables(

@@ -23,9 +23,6 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::losses;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::comparison::{
-    begin_with_snapshot, begin_with_stream, last_routing_change, note_routing,
-};
 use crate::config::{Slot, SnapshotMode};
 use crate::observability::TransportStatus;
 use crate::offset::{
@@ -40,6 +37,9 @@ use crate::source::{
     check_snapshot,
 };
 use crate::start::Start;
+use crate::verify::outbox::{
+    begin_with_snapshot, begin_with_stream, last_routing_change, note_routing,
+};
 
 /// How an attempt has ended.
 pub(super) enum AttemptEnd {

@@ -15,7 +15,6 @@ use super::slot_monitor::{MonitorHandle, SlotMonitor};
 use super::table_wait::DroppedTables;
 use crate::common::control::Control;
 use crate::common::lsn::Lsn;
-use crate::comparison::recovery::horizon::LateTables;
 use crate::config::Worker;
 use crate::config::internal::{Definition, SourceConnector};
 use crate::kafka::Fallback;
@@ -26,6 +25,7 @@ use crate::producer::BatchSize;
 use crate::source::SessionFactory;
 use crate::source::Streaming;
 use crate::start::RecoverOptions;
+use crate::verify::outbox::recovery::horizon::LateTables;
 
 /// A connector's configuration and handles. Only the startup of an attempt changes it.
 pub(crate) struct Context {

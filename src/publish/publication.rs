@@ -21,7 +21,6 @@ use super::startup::Prepared;
 use super::table_findings::TableFindings;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::comparison::recovery::horizon::postpone_recovery;
 use crate::config::internal::SourceConnector;
 use crate::observability::{ConcernKind, Telemetry, Trouble};
 use crate::offset::{HorizonTracker, OffsetStore, Ownership};
@@ -32,6 +31,7 @@ use crate::source::{
     Catalog, Coverage, LateTable, PublicationReport, list_catalog, prepare_publication,
     read_coverage, set_identities,
 };
+use crate::verify::outbox::recovery::horizon::postpone_recovery;
 
 /// How often the publication is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

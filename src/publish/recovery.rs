@@ -22,13 +22,13 @@ use super::{publication, snapshot, wal_check};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::comparison::recovery::GapSearch;
-use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::{AbsenceReason, Comparison, ComparisonReport, RowState};
 use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::{Session, SessionPermits};
 use crate::source::{CreatedSlot, Replication, ReplicationSlot, TableSummary};
 use crate::start::{Recovery, RecoveryCause, WalHistory};
+use crate::verify::outbox::recovery::GapSearch;
+use crate::verify::outbox::recovery::horizon::LateTables;
+use crate::verify::outbox::{AbsenceReason, Comparison, ComparisonReport, RowState};
 
 /// A finished recovery, or one that a dry run would make.
 #[derive(Debug)]

@@ -7,9 +7,9 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::config::SnapshotRequest;
-use crate::drift::OldKeyDeletion;
 use crate::observability::{MarkedTable, StreamingGuard};
 use crate::source::tables::ComparisonResult;
+use crate::verify::changes::OldKeyDeletion;
 
 /// The number of requests that can wait for a stream before their senders have to wait too.
 const QUEUED_CALLS: usize = 16;

@@ -20,8 +20,6 @@ use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::comparison::recovery::horizon::HorizonSampler;
-use crate::comparison::recovery::plan_with_probes;
 use crate::config::internal::SourceConnector;
 use crate::config::{NamedEntry, OffsetStorage};
 use crate::observability::{Awaited, ConcernKind};
@@ -40,6 +38,8 @@ use crate::start::{
     Gatherer, Inheritance, Purpose, Request, Start, StartupFacts, Step, SwitchCheck,
     decide_in_mode, identity, server_facts, slot_facts,
 };
+use crate::verify::outbox::recovery::horizon::HorizonSampler;
+use crate::verify::outbox::recovery::plan_with_probes;
 
 /// The connections and state that startup hands to the attempt.
 pub(super) struct Prepared {

@@ -13,10 +13,10 @@ use super::offsets::{PartitionLag, partition_lags};
 use super::resent;
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
-use crate::comparison::{LocatedEvent, RowState};
 use crate::config::internal::SinkConnector;
 use crate::deadletter::{Action, FoundLetter, Log};
 use crate::postgres::Transactional;
+use crate::verify::outbox::{LocatedEvent, RowState};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SinkState {

@@ -1,4 +1,4 @@
-//! What a planned recovery knows about its gap. `comparison/recovery` chooses the rows from it.
+//! What a planned recovery knows about its gap. `verify/outbox/recovery` chooses the rows from it.
 
 use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;

@@ -5,7 +5,7 @@
 //! 2. `gather` runs the checks that the caller's purpose needs, in one order.
 //! 3. `plan` is pure. It combines `decision`, `recovery` and `doubt`, and may ask for one of the `probes`.
 //!
-//! A new rule belongs in step 3, and any query for it in step 2 or in `comparison/recovery/probes`.
+//! A new rule belongs in step 3, and any query for it in step 2 or in `verify/outbox/recovery/probes`.
 
 mod decision;
 mod doubt;

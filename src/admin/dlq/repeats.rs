@@ -12,13 +12,13 @@ use sha2::{Digest as _, Sha256};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::record::Record;
-use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
 use crate::deadletter::{Body, Letter, LetterId, RowOperation};
 use crate::mark::find_table_without_unique_ids;
 use crate::postgres::row::Cell;
 use crate::postgres::{Session, array};
 use crate::source::ComparedTable;
+use crate::verify::outbox::outbox_tables;
 
 pub(super) struct Repeats {
     /// The [`streamed_id`] of each event that this replay has published, by its fingerprint.

@@ -11,12 +11,12 @@ use crate::admin::verify::Verified;
 use crate::common::error::{Class, Failure};
 use crate::common::shell::HOW_TO_RESEND;
 use crate::common::text::counted;
-use crate::comparison::{AbsenceReason, ComparisonReport, RowState};
 use crate::config::internal::Config;
 use crate::config::printable;
 use crate::offset::{Doubt, SlotFate};
 use crate::source::{TableSummary, rfc3339};
 use crate::start::{RecoverOptions, RecoveryCause};
+use crate::verify::outbox::{AbsenceReason, ComparisonReport, RowState};
 
 /// The most ids in a text result.
 const SHOWN_IDS: usize = 20;

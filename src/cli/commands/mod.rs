@@ -32,7 +32,7 @@ pub use init::{InitRequest, init};
 
 // Released as hidden items, when the binary needed them.
 #[doc(hidden)]
-pub use crate::comparison::Target;
+pub use crate::verify::outbox::Target;
 #[doc(hidden)]
 pub use {
     crate::compat::functions::{

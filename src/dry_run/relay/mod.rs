@@ -25,7 +25,6 @@ use self::poison::PoisonRows;
 use super::{Prediction, Router};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
 use crate::kafka::KeyPartitioner;
 use crate::kafka::sample::{KeySample, Samples, sample_records, topic_names};
@@ -33,6 +32,7 @@ use crate::postgres::row::Cell;
 use crate::records::{Item, Poison};
 use crate::source::row::{Change, Details, Event, Operation};
 use crate::source::{OutboxReader, ReplicationSlot, RowEvent};
+use crate::verify::outbox::outbox_tables;
 
 /// Of the sent and of the unsent rows of each table.
 const ROWS: usize = 200;

@@ -177,7 +177,10 @@ mod tests {
         change(&mut set, "walpost::recovery::continuous", "DEBUG", 1);
         let start = parse_filter("walpost::recovery::continuous=off").unwrap();
         let filter = parse_filter(&with(&start.to_string(), &set)).unwrap();
-        assert_eq!(filter.to_string(), "walpost::comparison::background=debug");
+        assert_eq!(
+            filter.to_string(),
+            "walpost::verify::outbox::background=debug"
+        );
     }
 
     #[test]

@@ -10,8 +10,6 @@ use super::table_wait::{are_stored_tables_dropped, table_problem};
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
-use crate::comparison::recovery::plan_with_probes;
-use crate::comparison::{Comparison, RowState};
 use crate::config::internal::SourceConnector;
 use crate::config::{DeadLetters, SnapshotMode, Worker};
 use crate::deadletter::Log;
@@ -26,6 +24,8 @@ use crate::source::{
     check_snapshot_and_partitions, find_table_wait, follow_outboxes, name_warnings,
 };
 use crate::start::{Gatherer, Purpose, Request, Start, StartupFacts, Step, known_in, listing_in};
+use crate::verify::outbox::recovery::plan_with_probes;
+use crate::verify::outbox::{Comparison, RowState};
 use broker::{check_transaction_timeout, topic_creation_warning};
 
 /// Checks all that a source needs. `checks` already has the result of [`probe`]. Returns what

@@ -10,7 +10,6 @@ use super::IncrementalSnapshots;
 use super::cycle::Publishing;
 use crate::common::error::Failure;
 use crate::common::record::Record;
-use crate::drift::OldKeyDeletion;
 use crate::observability::MarkKind;
 use crate::postgres::Session;
 use crate::publish::commit::Backlog;
@@ -21,6 +20,7 @@ use crate::source::Unfinished;
 use crate::source::incremental::Wanted;
 use crate::source::row::{Details, Event};
 use crate::source::tables::{CapturedTable, CapturedTables, TableVersion};
+use crate::verify::changes::OldKeyDeletion;
 
 struct Call {
     request: OldKeyDeletion,

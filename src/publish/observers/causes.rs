@@ -10,11 +10,11 @@ use tracing::info;
 
 use crate::common::error::{Class, Failure};
 use crate::common::xid::{FullXid, XidTime};
-use crate::comparison::{FinishedRun, TableDoubts};
 use crate::observability::{LossCause, Telemetry};
 use crate::offset::{CauseOfLoss, HorizonTracker, OpenCause};
 use crate::publish::requests::SourceRequests;
 use crate::source::{Coverage, LateTable};
+use crate::verify::outbox::{FinishedRun, TableDoubts};
 
 /// How many tables the text of an ended cause names.
 const NAMED_TABLES: usize = 5;

@@ -4,11 +4,11 @@ use super::streamed::StreamedEvents;
 use super::unmarked::UndeliveredRows;
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::comparison::recovery::horizon::{LateTables, WitnessCollector};
 use crate::postgres::Session;
 use crate::publish::context::Context;
 use crate::records::Item;
 use crate::source::row::Relation;
+use crate::verify::outbox::recovery::horizon::{LateTables, WitnessCollector};
 
 /// Observes the pipeline of one attempt.
 pub(in crate::publish) struct EventObserver {

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::comparison::WaitTimer;
 use crate::postgres::{SessionPermit, SessionPermits};
+use crate::verify::outbox::WaitTimer;
 
 /// A single wait of this length makes a run slow.
 const SLOW_WAIT: Duration = Duration::from_millis(2_500);

@@ -2,9 +2,9 @@
 
 use crate::common::lsn::Lsn;
 use crate::common::xid::Xid;
-use crate::comparison::recovery::horizon::WitnessCollector;
 use crate::offset::{EventBatch, HorizonTracker};
 use crate::source::row::Change;
+use crate::verify::outbox::recovery::horizon::WitnessCollector;
 
 pub(super) struct StreamedEvents {
     horizon: HorizonTracker,

@@ -12,11 +12,11 @@ use super::clearances::Clearances;
 use super::verifier;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::comparison::recovery::horizon::{HorizonSampler, SamplerTask};
 use crate::kafka::WrittenEnds;
 use crate::offset::OffsetStore;
 use crate::postgres::Session;
 use crate::publish::context::Context;
+use crate::verify::outbox::recovery::horizon::{HorizonSampler, SamplerTask};
 
 /// How long a clean stop reads on to reach a last sample of the horizon. By default, Postgres flushes
 /// an asynchronous commit within 600 ms.

@@ -5,9 +5,9 @@ use std::collections::{HashSet, VecDeque};
 
 use crate::common::lsn::Lsn;
 use crate::common::xid::Xid;
-use crate::comparison::recovery::horizon::WitnessCollector;
 use crate::mark::{Ids, MAX_BYTES, MarkQueue};
 use crate::records::Item;
+use crate::verify::outbox::recovery::horizon::WitnessCollector;
 
 /// The rows up to one resume point.
 #[derive(Default)]

@@ -20,9 +20,6 @@ use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, error, warn};
 use crate::common::xid::FullXid;
-use crate::comparison::{
-    FinishedRun, LOG_LOST, Verification, VerificationRequest, WaitTimer, explain_unverified,
-};
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, UnverifiedReport, VerificationReport};
 use crate::offset::{HorizonTracker, UnverifiedPeriod, VerifiedPosition};
@@ -30,6 +27,9 @@ use crate::postgres::{Session, SessionPermits, is_any_locked};
 use crate::publish::context::Context;
 use crate::publish::requests::SourceRequests;
 use crate::source::SessionFactory;
+use crate::verify::outbox::{
+    FinishedRun, LOG_LOST, Verification, VerificationRequest, WaitTimer, explain_unverified,
+};
 
 /// The longest delay of the first run, so that restarts do not postpone it forever.
 const FIRST_RUN_WITHIN: Duration = Duration::from_secs(60);

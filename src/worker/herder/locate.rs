@@ -14,9 +14,9 @@ use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::locate::{Located, locate};
 use crate::admin::verify::SlotUse;
 use crate::common::error::Failure;
-use crate::comparison::{EventQuery, may_publish_to};
 use crate::config::Topics;
 use crate::config::internal::{Config, Connector, Definition, SinkConnector, SourceConnector};
+use crate::verify::outbox::{EventQuery, may_publish_to};
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 

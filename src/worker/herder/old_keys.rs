@@ -19,8 +19,8 @@ use super::snapshots::call;
 use super::{Herder, Refusal};
 use crate::common::error::Failure;
 use crate::config::internal::Definition;
-use crate::drift::Comparison;
 use crate::publish::requests::{StreamCall, StreamRequest};
+use crate::verify::changes::Comparison;
 
 /// The most recent deletion of old record keys, by connector name. Finding the keys can take hours,
 /// so the client polls for the result.

@@ -8,10 +8,10 @@ use super::dialogue::Dialogue;
 use crate::admin::check_order::check_recovery_order;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::{Class, Failure};
-use crate::comparison::outbox_tables;
 use crate::config::Worker;
 use crate::config::internal::{Connector, SourceConnector, load};
 use crate::publish::check::{check_source, probe};
+use crate::verify::outbox::outbox_tables;
 
 /// A broker that is there answers much sooner.
 const KAFKA: Duration = Duration::from_secs(5);

@@ -7,9 +7,9 @@ use super::files::Pairs;
 use super::server::Login;
 use super::{InitRequest, Probe, probe_kafka};
 use crate::common::error::{Class, Failure};
-use crate::comparison::Comparison;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
+use crate::verify::outbox::Comparison;
 
 const PROPERTY: &str = "verify.interval.ms";
 const INTERVAL_MS: &str = "60000";

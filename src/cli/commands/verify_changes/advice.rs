@@ -11,9 +11,9 @@ use crate::common::text::counted;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::key_list::DEFAULT_MAX_DELETES;
 use crate::config::{printable, table_expression};
-use crate::drift::{KeyStatus, SnapshotEffect, TableReport, Verdict};
 use crate::observability::{MarkKind, MarkedTable};
 use crate::records::null_defaults;
+use crate::verify::changes::{KeyStatus, SnapshotEffect, TableReport, Verdict};
 
 const SHARED_TOPIC: &str = "some records could be another connector's, and a repair or a tombstone would then \
     delete or overwrite its live rows";

@@ -7,9 +7,9 @@ use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
 use crate::config::MigrationStrategy;
 use crate::config::internal::SourceConnector;
-use crate::drift::{Comparison, Report};
 use crate::observability::{LastComparison, MarkedTable};
 use crate::source::tables::ComparisonResult;
+use crate::verify::changes::{Comparison, Report};
 use crate::worker::http::snapshot_bodies::RemainingMarks;
 
 /// The connector's marks after a comparison.

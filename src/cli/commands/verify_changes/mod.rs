@@ -14,7 +14,7 @@ use crate::cli::delivery::VerifyChanges;
 use crate::common::error::{Class, Failure};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Config;
-use crate::drift::{Comparison, Report, Selection, Verdict};
+use crate::verify::changes::{Comparison, Report, Selection, Verdict};
 use crate::worker::http::snapshot_bodies::KeyLookup;
 use advice::Advice;
 use marks::Marks;

@@ -15,7 +15,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::printable;
-use crate::drift::{KeyStatus, Report, TableReport, Verdict};
+use crate::verify::changes::{KeyStatus, Report, TableReport, Verdict};
 
 /// The states whose keys are listed.
 const LISTED: [KeyStatus; 5] = [

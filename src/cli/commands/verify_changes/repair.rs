@@ -13,8 +13,8 @@ use crate::common::log::progress;
 use crate::common::text::escape_line;
 use crate::config::key_list::{DEFAULT_MAX_DELETES, ListedKey};
 use crate::config::table_expression;
-use crate::drift::{Comparison, KeyStatus, Report, Selection, TableKey, TableReport};
 use crate::observability::SnapshotPhase;
+use crate::verify::changes::{Comparison, KeyStatus, Report, Selection, TableKey, TableReport};
 use crate::worker::herder::DeletedOldKeys;
 use crate::worker::http::snapshot_bodies::{OldKeysRequest, Receipt};
 

@@ -1,0 +1,213 @@
+//! Which of two rows of a key is the later event, and which of a key's rows a compacted topic must keep.
+//!
+//! Commit timestamps, the statements of one transaction and samples prove an order. A sequence does not,
+//! since it is drawn before the commit. Nor do versions, which start again when an aggregate is recreated,
+//! and may be those of the payload's schema. Versions that agree with the order of the inserts choose among
+//! rows that are all published, but never leave a row out.
+//!
+//! Without commit timestamps, distinct versions that rise with each insert of a key are assumed to be in commit
+//! order. That holds if the application locks the aggregate, unless a version drops while two transactions or
+//! subtransactions of the key overlap. The versions must be in one table, and agree with its sequence column, or
+//! without one, with its time column and transaction ids.
+//!
+//! Commit timestamps and statements prove nothing once rows of the table were updated or rewritten, or if the
+//! offset is Debezium's. An update can go unnoticed if the table has no time column and Postgres has reset its
+//! statistics.
+
+use std::cmp::Ordering::{self, Equal};
+use std::collections::{HashMap, HashSet};
+
+use super::{Evidence, Rules, TableRules};
+use crate::source::{RowId, UNKNOWN_COMMAND};
+use crate::verify::outbox::rows::{Order, Row, TableRow, compare};
+use crate::verify::outbox::state::{AbsenceReason, RowDecision};
+
+/// Which of two outbox rows is the later event, according to each kind of evidence; `Equal` if that
+/// kind cannot tell.
+pub(crate) struct Precedence {
+    pub(super) by_commit: Ordering,
+    /// The order of two rows by their ranges of possible commit times; `Equal` if the ranges
+    /// overlap.
+    pub(super) by_dates: Ordering,
+    /// The order of two rows by their version column, if the order of their inserts agrees.
+    pub(super) by_versions: Ordering,
+}
+
+impl Precedence {
+    pub(crate) fn of(tables: &[TableRules], one: &TableRow, other: &TableRow) -> Self {
+        let table = one.table;
+        let row = &one.order;
+        let other_table = other.table;
+        let other_row = &other.order;
+        let in_table = |order: Ordering| if table == other_table { order } else { Equal };
+        let version = in_table(compare(row.version, other_row.version));
+        let sequence = in_table(compare(row.sequence, other_row.sequence));
+        let by_time = compare(row.time_us, other_row.time_us);
+        // A crash resets the statistics that show an update, but the row keeps its sequence value and time.
+        let seems_updated = sequence.is_ne()
+            && by_time != sequence.reverse()
+            && row.xid.cmp(&other_row.xid) == sequence.reverse()
+            && compare(row.commit_us, other_row.commit_us) == sequence.reverse();
+        let has_xids = !seems_updated
+            && tables[table].has_original_xid(row)
+            && tables[other_table].has_original_xid(other_row);
+        let command = |row: &Order| {
+            (row.place.command != UNKNOWN_COMMAND).then_some(row.place.command.into())
+        };
+        let by_command = compare(command(row), command(other_row));
+        // Subtransactions have their own ids, but share the commit timestamp and the count of statements.
+        let is_one_transaction = row.xid == other_row.xid
+            || (row.commit_us.is_some() && row.commit_us == other_row.commit_us);
+        let by_commit = if !has_xids {
+            Equal
+        } else if !is_one_transaction {
+            compare(row.commit_us, other_row.commit_us)
+        } else if version == sequence.reverse() {
+            by_command
+        } else {
+            by_command.then(sequence)
+        };
+        let by_place = by_command.then(row.place.tid.cmp(&other_row.place.tid));
+        let by_xid = match (has_xids, row.xid.cmp(&other_row.xid)) {
+            (false, _) => Equal,
+            // The same time suggests one transaction, whose own id is below those of its subtransactions.
+            (true, xid) if by_time.is_eq() && row.time_us.is_some() => agreed(xid, by_place),
+            (true, xid) => xid.then(by_place),
+        };
+        let by_insert = sequence.then(agreed(by_time, by_xid));
+        let precedes = |first: &TableRow, second: &TableRow| {
+            let committed_ms = tables[first.table].committed_by_ms(&first.order);
+            !seems_updated
+                && committed_ms.is_some()
+                && committed_ms < tables[second.table].committed_from_ms(&second.order)
+        };
+        Self {
+            by_commit,
+            by_dates: precedes(other, one).cmp(&precedes(one, other)),
+            by_versions: if version == by_insert { version } else { Equal },
+        }
+    }
+
+    pub(crate) fn known(&self) -> Ordering {
+        self.by_commit.then(agreed(self.by_dates, self.by_versions))
+    }
+}
+
+/// Combines two orderings, in which `Equal` means unknown. Returns `Equal` if they contradict each
+/// other.
+pub(super) fn agreed(one: Ordering, other: Ordering) -> Ordering {
+    if one == other.reverse() {
+        Equal
+    } else {
+        one.then(other)
+    }
+}
+
+/// The last event of each key that has rows to publish to a compacted topic. These rows are passed to
+/// [`LastEvents::propose`], and then again to [`LastEvents::confirm`], so that only one per key is kept.
+#[derive(Default)]
+pub(crate) struct LastEvents {
+    keys: HashMap<u64, Candidate>,
+    versions: HashSet<KeyVersion>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct KeyVersion {
+    key: u64,
+    version: i64,
+}
+
+struct Candidate {
+    id: RowId,
+    row: TableRow,
+    is_only_row: bool,
+    /// No version occurs twice among the key's rows. Otherwise versions do not order the key's events.
+    has_distinct_versions: bool,
+    /// The row that was chosen as its key's last event provably follows every other row to publish
+    /// with that key.
+    is_last: bool,
+}
+
+impl Evidence {
+    /// Whether the order in which rows are published can decide what a topic keeps.
+    pub(crate) fn has_compacted_topic(&self) -> bool {
+        self.topics.iter().any(|topic| topic.keeps_last_record())
+    }
+
+    /// The hash of the row's record key, if the row goes to a compacted topic.
+    pub(crate) fn compacted_key(&self, row: &Row) -> Option<u64> {
+        let record = row.record()?;
+        record
+            .key
+            .filter(|_| self.topics[record.topic].keeps_last_record())
+    }
+}
+
+impl LastEvents {
+    /// Makes `row` the candidate for the last event of `key`, if it seems to follow the current candidate.
+    pub(crate) fn propose(&mut self, key: u64, row: &Row, tables: &[TableRules]) {
+        let known = self.keys.entry(key).or_insert(Candidate {
+            id: row.id,
+            row: row.in_table(),
+            is_only_row: true,
+            has_distinct_versions: true,
+            is_last: true,
+        });
+        known.is_only_row &= known.id == row.id;
+        known.has_distinct_versions &= row
+            .order
+            .version
+            .is_none_or(|version| self.versions.insert(KeyVersion { key, version }));
+        let order = Precedence::of(tables, &row.in_table(), &known.row);
+        // The sequence is the best guess, should the operator force one.
+        let guess = compare(row.order.sequence, known.row.order.sequence);
+        if order.known().then(guess).is_gt() {
+            known.id = row.id;
+            known.row = row.in_table();
+        }
+    }
+
+    pub(crate) fn has_key_with_several_rows(&self) -> bool {
+        self.keys.values().any(|known| !known.is_only_row)
+    }
+
+    pub(crate) fn confirm(&mut self, key: u64, row: &Row, tables: &[TableRules]) {
+        let Some(known) = self.keys.get_mut(&key).filter(|known| known.id != row.id) else {
+            return;
+        };
+        let mut order = Precedence::of(tables, &known.row, &row.in_table());
+        if !known.has_distinct_versions {
+            order.by_versions = Equal;
+        }
+        known.is_last &= order.known().is_gt();
+    }
+
+    /// Adjusts `decision` for a row that would be published to a compacted topic, if it is unknown
+    /// which row of its key is the last. A recovery then needs `--force`, and a repair leaves the
+    /// row out.
+    pub(crate) fn judge(&self, row: &Row, decision: RowDecision, rules: &Rules) -> RowDecision {
+        let known = row.record().and_then(|record| self.keys.get(&record.key?));
+        if !decision.is_to_be_published() || known.is_none_or(|known| known.is_last) {
+            decision
+        } else if rules.is_recovery && !rules.force {
+            RowDecision::needing_force(AbsenceReason::UnknownOrder)
+        } else {
+            RowDecision {
+                is_unordered: true,
+                is_superseded: !rules.is_recovery,
+                ..decision
+            }
+        }
+    }
+
+    /// The rows to publish after all others: for each key with several rows to publish to a
+    /// compacted topic, the row that was chosen as its last event. A choice without proof counts
+    /// only if the row has a sequence number.
+    pub(crate) fn deferred(&self) -> HashSet<RowId> {
+        let is_chosen = |known: &&Candidate| {
+            !known.is_only_row && (known.is_last || known.row.order.sequence.is_some())
+        };
+        let chosen = self.keys.values().filter(is_chosen);
+        chosen.map(|known| known.id).collect()
+    }
+}

@@ -1,0 +1,234 @@
+//! Chooses the rows that close a gap, if there is evidence that they do.
+
+mod bound;
+mod deletes;
+mod restore;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
+use crate::common::xid::{FullXid, XidTime};
+use crate::offset::Checkpoint;
+use crate::offset::{Mode, RowScope, Witness};
+use crate::source::{ComparedTable, Condition, FoundRow, Selection};
+use crate::start::{GapRequest, WalHistory};
+use crate::verify::outbox::decision::Rules;
+use crate::verify::outbox::fingerprints::is_uuid;
+use crate::verify::outbox::judge::compare;
+use crate::verify::outbox::{AbsenceReason, Comparison, ComparisonReport, last_routing_change};
+use bound::select_gap;
+use deletes::{CleanedTable, count_records_without_row, find_deletes, lacks_row_of_newest_record};
+pub(crate) use restore::lacks_transactions;
+
+const FORCE: &str = "\"walpost recover --force\"";
+
+/// Finds the outbox rows that a recovery must publish, because Kafka lacks them and the replication
+/// slot cannot deliver them.
+pub(crate) struct GapSearch<'a> {
+    comparison: &'a mut Comparison,
+}
+
+impl<'a> GapSearch<'a> {
+    pub(crate) fn new(comparison: &'a mut Comparison) -> Self {
+        Self { comparison }
+    }
+
+    /// Limits the recovery to the tables that are in the publication. Any other table is recovered
+    /// once it is added.
+    pub(crate) fn keep_published_tables(&mut self) {
+        self.comparison
+            .tables
+            .retain_mut(ComparedTable::keep_published);
+    }
+
+    /// Chooses the outbox rows that a recovery publishes. Also returns each table's last delivered
+    /// event whose row still exists, updated from that row.
+    ///
+    /// # Errors
+    /// `Gap` without evidence that the tables still have the skipped rows and that Kafka never had
+    /// them.
+    pub(crate) async fn find_gap(
+        &mut self,
+        request: &GapRequest,
+    ) -> Result<(ComparisonReport, BTreeMap<String, Witness>), Failure> {
+        let has_slot = request.slot_provides_from.is_some();
+        if self.comparison.connector.wants_messages() && !has_slot {
+            let reason = "logical messages exist only in the WAL, so those of the gap are lost";
+            refuse_unless_forced(request, reason)?;
+        }
+        // An unsent row is still in its table, so that needs no evidence.
+        let needs_evidence = self
+            .comparison
+            .tables
+            .iter()
+            .any(|table| table.unsent_condition.is_none());
+        if request.horizon.samples.is_empty() && !has_slot && needs_evidence {
+            warn!(
+                LogCode::RecoveryMayBeIncomplete,
+                "the offset does not record the delivered rows, so rows that were deleted from the gap may \
+                 go unnoticed"
+            );
+        }
+        let mut tables = Vec::new();
+        let mut witnesses = BTreeMap::new();
+        let mut from_ms = i64::MAX;
+        let mut unless_published = Vec::new();
+        let mut cleaned = Vec::new();
+        let began = Instant::now();
+        for table in self.comparison.tables.clone() {
+            let (conditions, mut rules) = select_gap(self.comparison, &table, request).await?;
+            let has_gap = !has_slot || rules.gap.is_late;
+            if has_gap && needs_evidence {
+                match find_deletes(self.comparison, &table, &rules, request, began).await? {
+                    Some(reason) if rules.gap.has_horizon || has_slot => {
+                        refuse_unless_forced(request, &may_lack_rows(&table.label, &reason))?;
+                    }
+                    Some(reason) => {
+                        unless_published.push((tables.len(), may_lack_rows(&table.label, &reason)));
+                    }
+                    None => cleaned.extend(CleanedTable::of(&table, &rules, request)),
+                }
+            }
+            if let Some((witness, row)) = rules.gap.witness.clone().zip(rules.gap.row) {
+                let xid = row.xid.without_epoch();
+                witnesses.insert(table.label.clone(), Witness { xid, ..witness });
+            }
+            from_ms = from_ms.min(rules.gap.sample.map_or(0, |sample| sample.began_ms));
+            if has_gap || request.all_tables {
+                rules.pending_from = request.slot_provides_from.filter(|_| !has_gap);
+                let table = Arc::new(table);
+                tables.push((Selection { table, conditions }, rules));
+            }
+        }
+        let has_lost_commits = matches!(
+            request.history,
+            WalHistory::Forked(_) | WalHistory::Restored
+        ) && self.keeps_sent_rows().await?;
+        if has_lost_commits {
+            self.comparison.find_all_topics().await?;
+        }
+        let rules = Rules {
+            scope: request.scope(),
+            rerouted: last_routing_change(&self.comparison.connector, &request.horizon),
+            checkpoints: request.checkpoints().to_vec(),
+            publishes: true,
+            is_recovery: true,
+            force: request.force,
+            ids_are_stable: request.history == WalHistory::Same,
+            unmatched_from_ms: has_lost_commits.then_some(from_ms),
+            ..Rules::default()
+        };
+        let mut report = compare(self.comparison, tables, &rules).await?;
+        let session = &self.comparison.router.session;
+        for (table, reason) in CleanedTable::find_other_deletes(&cleaned, session, began).await? {
+            refuse_unless_forced(request, &may_lack_rows(&table.label, &reason))?;
+        }
+        // Without a horizon, a published row of the table serves as the witness, unless a later one is gone.
+        let lacks_last =
+            !unless_published.is_empty() && lacks_row_of_newest_record(self.comparison).await?;
+        for (index, reason) in unless_published {
+            if lacks_last || report.tables_with_published.get(index) != Some(&true) {
+                refuse_unless_forced(request, &reason)?;
+            }
+        }
+        refuse_doubtful_rows(&report)?;
+        let unmatched = self.comparison.topics.take_unmatched();
+        report.removed_rows = count_records_without_row(self.comparison, unmatched).await?;
+        Ok((report, witnesses))
+    }
+
+    /// Whether every table with `mark.unsent.condition` has a row that is marked as sent. If sent
+    /// rows are deleted instead, a Kafka record without a row does not show that Postgres has lost
+    /// a commit.
+    async fn keeps_sent_rows(&mut self) -> Result<bool, Failure> {
+        for table in self
+            .comparison
+            .tables
+            .iter()
+            .filter(|table| table.unsent_condition.is_some())
+        {
+            if !self
+                .comparison
+                .router
+                .reader
+                .has_row(table, &Condition::Sent)
+                .await?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl GapRequest {
+    /// The earlier end offsets of the topics that the stored offset lists, unless their transaction
+    /// ids are those of another Postgres cluster.
+    pub(crate) fn checkpoints(&self) -> &[Checkpoint] {
+        match self.history {
+            WalHistory::OtherCluster => &[],
+            _ => &self.horizon.checkpoints,
+        }
+    }
+
+    /// Which rows the connector is responsible for, without a transaction id from another cluster.
+    pub(crate) fn scope(&self) -> RowScope {
+        match (self.horizon.scope, self.history) {
+            (RowScope::From(start), WalHistory::OtherCluster) => {
+                RowScope::From(XidTime::new(FullXid::ZERO, start.time_ms))
+            }
+            (scope, _) => scope,
+        }
+    }
+}
+
+/// Fails if the report has rows that a recovery may publish only with `--force`.
+fn refuse_doubtful_rows(report: &ComparisonReport) -> Result<(), Failure> {
+    let Some(worst) = report.needing_force.keys().next() else {
+        return Ok(());
+    };
+    let doubts = report.needing_force.iter().map(|(reason, doubtful)| {
+        let rows = reason.describe_rows(doubtful.count);
+        let id = &doubtful.example_id;
+        format!("{rows}, such as event {id:?}")
+    });
+    let afterwards = match worst {
+        AbsenceReason::MayOverwrite | AbsenceReason::UnknownOrder => {
+            " and lists them; then resend the newest event of their keys"
+        }
+        _ => "",
+    };
+    Err(Failure::gap(format!(
+        "Kafka lacks {}; {FORCE} publishes them{afterwards}",
+        Vec::from_iter(doubts).join(", and ")
+    ))
+    .coded(LogCode::RecoveryRejected))
+}
+
+/// Whether `row` is certainly the row of the delivered event `witness`. An equal id proves that
+/// only for a UUID, because a restored sequence reuses its ids; otherwise the time column must
+/// match.
+fn is_same_row(witness: &Witness, row: Option<FoundRow>) -> bool {
+    let has_same_time = |row: FoundRow| row.time_us.is_some() && row.time_us == witness.row_time_us;
+    row.is_some_and(|row| is_uuid(&witness.id) || has_same_time(row))
+}
+
+fn may_lack_rows(table: &str, reason: &str) -> String {
+    format!("table {table} may lack rows of the gap: {reason}")
+}
+
+fn refuse_unless_forced(request: &GapRequest, reason: &str) -> Result<(), Failure> {
+    if !request.force {
+        let advice = request.if_rows_are_gone.advice(Mode::Outbox);
+        return Err(Failure::gap(format!("{reason}; {advice}")).coded(LogCode::RecoveryRejected));
+    }
+    warn!(
+        LogCode::RecoveryMayBeIncomplete,
+        "events may be lost: {reason}"
+    );
+    Ok(())
+}

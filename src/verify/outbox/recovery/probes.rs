@@ -1,0 +1,116 @@
+//! Runs the costly queries that the plan of a start asks for. All but one serve a recovery.
+
+use std::sync::Arc;
+
+use super::gap::lacks_transactions;
+use super::horizon::{LateTables, postpone_recovery};
+use crate::common::error::{Class, Failure};
+use crate::config::internal::SourceConnector;
+use crate::offset::HorizonTracker;
+use crate::postgres::Session;
+use crate::source::{Catalog, Server, may_have_rows};
+use crate::start::{
+    Answers, FoundLateTables, NoPlan, Plan, Probe, Request, Start, StartupFacts, plan,
+};
+use crate::verify::outbox::Comparison;
+
+impl StartupFacts {
+    /// Creates a search for tables that were newly added to the publication, for commands that run
+    /// outside the connector. It works on a copy of the stored offset's state.
+    pub(crate) fn late_tables(&self, connector: &Arc<SourceConnector>) -> LateTables {
+        let horizon = HorizonTracker::default();
+        horizon.reset(self.horizon.clone(), self.offset());
+        LateTables {
+            connector: Arc::clone(connector),
+            horizon,
+            ownership: self.stored_tables(),
+            version: self.server.version,
+        }
+    }
+}
+
+impl Answers {
+    async fn add(
+        &mut self,
+        probe: Probe,
+        session: &Session,
+        facts: &StartupFacts,
+        late_tables: &LateTables,
+    ) -> Result<(), Failure> {
+        let connector = &late_tables.connector;
+        match probe {
+            Probe::Restore { has_slot } => {
+                self.was_restored = Some(was_restored(session, facts, connector, has_slot).await?);
+            }
+            Probe::LateTables => {
+                late_tables.find(session).await?;
+                let postponed =
+                    postpone_recovery(Catalog::new(session), connector, &late_tables.horizon)
+                        .await?;
+                self.late_tables = Some(Box::new(FoundLateTables {
+                    horizon: late_tables.horizon.current().1,
+                    is_postponed: postponed.is_some(),
+                }));
+            }
+            Probe::OldestUnreadXid => {
+                self.oldest_unread_xid = Some(facts.oldest_unread_xid(connector, session).await?);
+            }
+            Probe::Rows => self.has_rows = Some(Box::pin(may_have_rows(session, connector)).await?),
+        }
+        Ok(())
+    }
+}
+
+/// Plans the start, and runs the probes that the plan asks for. `late_tables` must have been initialized
+/// from the stored offset.
+pub(crate) async fn plan_with_probes(
+    session: &Session,
+    facts: &StartupFacts,
+    request: &Request<'_>,
+    late_tables: &LateTables,
+) -> Result<Plan, Failure> {
+    let mut answers = Answers::default();
+    let plan = loop {
+        let probe = match plan(facts, request, &answers) {
+            Ok(plan) => break plan,
+            Err(NoPlan::Needs(probe)) => probe,
+            Err(NoPlan::Rejected(failure)) => return Err(failure),
+        };
+        Box::pin(answers.add(probe, session, facts, late_tables)).await?;
+    };
+    if let Start::Recover(recovery) = &plan.start {
+        recovery.log_warning();
+    }
+    Ok(plan)
+}
+
+/// Whether Postgres has restarted since the connector last sampled its transaction ids, and lacks
+/// transactions that it had then. A slot that is exactly at the stored offset rules out a restore.
+async fn was_restored(
+    session: &Session,
+    facts: &StartupFacts,
+    connector: &SourceConnector,
+    has_slot: bool,
+) -> Result<bool, Failure> {
+    let confirmed = facts.slot.as_ref().and_then(|slot| slot.confirmed);
+    let Some(sample) = facts
+        .horizon
+        .samples
+        .last()
+        .filter(|_| confirmed != facts.offset())
+    else {
+        return Ok(false);
+    };
+    let started_ms = Server::new(session).start_ms().await?;
+    if started_ms <= sample.time_ms {
+        return Ok(false);
+    }
+    match Comparison::open(session, connector, None).await {
+        Ok(mut comparison) => {
+            lacks_transactions(&mut comparison, &facts.horizon, started_ms, has_slot).await
+        }
+        // Streaming needs none of what a comparison needs.
+        Err(failure) if failure.class() == Class::Config => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
