@@ -1,7 +1,7 @@
 //! The private parsers that the targets in `fuzz/` call. It is no part of the API.
 
 use crate::avro::{Digits, TimeUnit, number};
-use crate::config::key_list::{self, KeyColumn};
+use crate::config::syntax::key_list::{self, KeyColumn};
 use crate::config::{DatePattern, SnapshotRequest};
 pub use crate::offset::check_tables_record;
 pub use crate::sink::check_commit_metadata;

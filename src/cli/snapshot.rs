@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::{LetterFormat, ListenerOptions};
-use crate::config::key_list::DEFAULT_MAX_DELETES;
+use crate::config::syntax::key_list::DEFAULT_MAX_DELETES;
 
 pub(super) const CODES: &str = "\
 Exit codes:

@@ -2,7 +2,7 @@
 //!
 //! Only those properties are resolved, so a client needs none of the connectors' secrets.
 
-use super::definition::{Definition, LoadRequest};
+use super::loading::definition::{Definition, LoadRequest};
 use super::problem::{Findings, Problem};
 use super::rest::BASIC_AUTH;
 use super::settings::{Setting, Settings};

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use super::connector::BUSINESS;
+use super::database::{self, connection};
 use super::problem::Findings;
 use super::properties::{CONNECTOR, RECONCILE, SINK};
 use super::settings::{Settings, View};
-use super::statement::{Parameter, SqlType, Statement};
+use super::syntax::statement::{Parameter, SqlType, Statement};
 use super::validated::{Query, ReadModel, Reconciliation, Worker};
-use super::{connection, connector, database, kafka, sink};
+use super::{connector, kafka, sink};
 
 /// What a statement that repairs may name.
 const PARAMETERS: [Parameter; 4] = [

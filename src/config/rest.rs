@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::definition::Definition;
+use super::loading::definition::Definition;
 use super::problem::Findings;
 use super::properties::WORKER;
 use super::secret::Secret;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use super::loading::written::contains_secret;
 use super::problem::Findings;
 use super::properties::{Family, Kind, Property};
 use super::validated::{NameFilter, Pattern};
 use super::value;
-use super::written::contains_secret;
 
 /// One property as it stands in a file.
 #[derive(Clone)]

@@ -2,12 +2,14 @@
 
 use std::collections::HashSet;
 
+use super::database::connection;
 use super::problem::Findings;
 use super::properties::SINK;
 use super::settings::{Settings, View};
-use super::statement::{Parameter, SqlType, Statement};
+use super::syntax::java;
+use super::syntax::statement::{Parameter, SqlType, Statement};
 use super::validated::{DeadLetters, EventHeaders, SinkConnector, Topics, Versions, Worker};
-use super::{connection, connector, converters, errors, java, kafka, value};
+use super::{connector, converters, errors, kafka, value};
 
 /// What `apply.statement` may name.
 const PARAMETERS: [Parameter; 8] = [

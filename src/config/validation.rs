@@ -5,12 +5,12 @@ use serde::Serialize;
 
 use super::check::{Scope, connector_scope};
 use super::connector::{is_reconciliation, is_sink};
+use super::loading::written::{Properties, conceals, hides};
 use super::problem::{Problem, printable};
 use super::properties::{
     CONNECTOR, DATABASE, FRAMEWORK, Family, Kind, OWN, Property, RECONCILE, SINK, Status,
 };
 use super::settings::{Setting, Settings};
-use super::written::{Properties, conceals, hides};
 
 /// A property as a form shows it.
 #[derive(Debug, Clone, Serialize)]

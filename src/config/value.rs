@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::date_pattern::DatePattern;
-use super::java;
+use super::syntax::date_pattern::DatePattern;
+use super::syntax::java;
 use super::validated::{Listener, Pattern, Place, Placement};
 
 /// The type of a property.

@@ -75,7 +75,8 @@ pub(crate) use unreachable::fail_fast_if_unreachable;
 pub(crate) use written_ends::{TopicEnds, WrittenEnds, short_topic_id};
 
 use crate::common::error::Failure;
-use crate::config::{KafkaProperties, jaas};
+use crate::config::KafkaProperties;
+use crate::config::syntax::jaas;
 
 /// The kind of client. Some properties apply to only one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use super::connector_api::{Answer, ConnectorApi, TableSelection};
 use super::snapshot::{Outcome, render};
 use crate::cli::snapshot::Snapshot;
 use crate::common::error::Failure;
-use crate::config::key_list::{self, ListedKey, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS};
+use crate::config::syntax::key_list::{self, ListedKey, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS};
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::worker::http::snapshot_bodies::{InvalidKey, KeyLookup, Receipt};
 

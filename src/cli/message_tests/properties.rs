@@ -144,7 +144,7 @@ fn faults(text: &str) -> Vec<String> {
 fn every_property_in_a_message_exists() {
     let mut messages = messages();
     // It lists mistaken names.
-    messages.retain(|it| it.origin != "src/config/suggestion.rs");
+    messages.retain(|it| it.origin != "src/config/check/suggestion.rs");
     assert_no_faults(&messages, faults);
 }
 

@@ -9,7 +9,7 @@ pub(crate) use template::{ComputedColumn, ComputedKind, Context, Reference, Segm
 use super::problem::Findings;
 use super::properties::ROUTER;
 use super::settings::{Settings, View};
-use super::statement::mentions;
+use super::syntax::statement::mentions;
 use super::validated::{Converter, Place, Router, SourceConnector, TransformKind};
 
 const HEADERS: &str = "table.field.event.headers";

@@ -4,10 +4,10 @@ mod apicurio;
 mod confluent;
 mod registry;
 
+use super::check::unknown::is_registry_option;
 use super::problem::Findings;
 use super::properties::{APICURIO_AVRO, AVRO, CONFLUENT_AVRO, CONVERTER, FRAMEWORK, Family};
 use super::settings::Settings;
-use super::unknown::is_registry_option;
 use super::validated::{Converter, Converters, JsonConverter};
 
 /// The three converter properties.

@@ -19,8 +19,8 @@ use std::path::Path;
 pub(super) use text::{Pairs, decode, limit, properties};
 
 use super::connector::{POSTGRES_CLASSES, is_connector_property};
+use super::loading::written::Properties;
 use super::problem::Findings;
-use super::written::Properties;
 use documents::Entry;
 
 const MAX_CONNECTORS: usize = 1000;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::quarkus::{ExpansionError, Sources};
 use super::text::Pairs;
+use crate::config::loading::written::conceals;
 use crate::config::problem::Findings;
-use crate::config::written::conceals;
 
 type Map = BTreeMap<String, String>;
 

@@ -3,10 +3,10 @@
 use super::offered::{Offered, is_of_key};
 use super::router::{adjustment, rewriter};
 use super::unwrap;
-use crate::config::date_pattern::DatePattern;
 use crate::config::problem::Findings;
 use crate::config::properties::transforms as options;
 use crate::config::settings::{Settings, View};
+use crate::config::syntax::date_pattern::DatePattern;
 use crate::config::validated::{
     ChangeTransform, FieldAction, Flatten, HashFunction, LogicalTable, Mask, PartitionRouting,
     TimestampConversion, TimestampTarget, Transform, TransformKind, ValueToKey,

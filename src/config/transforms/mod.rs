@@ -12,8 +12,9 @@ use super::connector::{is_debezium, is_reconciliation, is_sink};
 use super::problem::Findings;
 use super::properties::{PREDICATE, TRANSFORM};
 use super::settings::{Settings, View};
+use super::syntax::java;
 use super::validated::{Predicate, PredicateTest, Transform};
-use super::{ChangeEvents, java, value};
+use super::{ChangeEvents, value};
 
 /// The transforms of a connector, in order.
 pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transform> {

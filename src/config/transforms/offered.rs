@@ -3,10 +3,10 @@
 use super::changes::FOR_CHANGE_EVENTS;
 use super::router::{self, rewriter};
 use super::unwrap;
-use crate::config::date_pattern::DatePattern;
 use crate::config::problem::Findings;
 use crate::config::properties::{CONNECTOR, Family, ROUTER, transforms as options};
 use crate::config::settings::View;
+use crate::config::syntax::date_pattern::DatePattern;
 use crate::config::validated::{FieldAction, FieldTransform, TransformKind};
 
 /// A transform that works.

@@ -2,10 +2,11 @@
 
 use crate::config::problem::Findings;
 use crate::config::properties::OWN;
-use crate::config::rewriter::TopicRewriter;
 use crate::config::settings::View;
+use crate::config::syntax::java;
+use crate::config::syntax::rewriter::TopicRewriter;
 use crate::config::validated::{Expand, InvalidOp, NameAdjustment, Place, Placement, Router};
-use crate::config::{computed, java, value};
+use crate::config::{computed, value};
 
 /// What the options mean.
 pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {

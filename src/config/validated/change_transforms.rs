@@ -1,8 +1,8 @@
 //! The transforms that need `change.events=true`.
 
 use super::NameAdjustment;
-use crate::config::date_pattern::DatePattern;
-use crate::config::rewriter::TopicRewriter;
+use crate::config::syntax::date_pattern::DatePattern;
+use crate::config::syntax::rewriter::TopicRewriter;
 
 /// A transform that only a connector with change events has.
 #[derive(Debug, Clone)]

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::config::java;
-use crate::config::java::RegexError;
+use crate::config::syntax::java;
+use crate::config::syntax::java::RegexError;
 
 /// A Java regular expression list, matched against whole names without regard to case.
 #[derive(Debug, Clone, Default)]

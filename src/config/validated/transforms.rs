@@ -2,8 +2,8 @@
 
 use super::{ChangeTransform, NameAdjustment};
 use crate::config::computed::ComputedColumn;
-use crate::config::date_pattern::DatePattern;
-use crate::config::rewriter::TopicRewriter;
+use crate::config::syntax::date_pattern::DatePattern;
+use crate::config::syntax::rewriter::TopicRewriter;
 
 /// One entry of `transforms`.
 #[derive(Debug, Clone)]

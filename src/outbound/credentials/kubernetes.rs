@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::common::error::Failure;
 use crate::common::keystore;
-use crate::config::remote::{Reference, Resource, Service};
+use crate::config::placeholder::remote::{Reference, Resource, Service};
 use crate::outbound::http_client::{HttpClient, HttpOptions, encode_component, is_transient};
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

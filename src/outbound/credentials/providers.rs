@@ -13,7 +13,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::config::Secret;
 use crate::config::internal::Definition;
-use crate::config::remote::{Reference, Resource, Service};
+use crate::config::placeholder::remote::{Reference, Resource, Service};
 
 /// How long a response is reused. Values are only requested when a connection is opened or fails.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(5);

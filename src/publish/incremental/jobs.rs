@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::waits::JobObstacle;
 use crate::common::redact::redact;
-use crate::config::key_list::KeyGroup;
+use crate::config::syntax::key_list::KeyGroup;
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::Backlog;
 use crate::source::incremental::{Scan, Wanted};

@@ -17,7 +17,7 @@ use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
-use crate::config::key_list::NamedKeys;
+use crate::config::syntax::key_list::NamedKeys;
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::{Backlog, SnapshotMembers};
 use crate::source::LostRestriction;

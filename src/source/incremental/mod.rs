@@ -47,7 +47,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::common::lsn::Lsn;
-use crate::config::key_list::KeyTerms;
+use crate::config::syntax::key_list::KeyTerms;
 use crate::postgres::row::{Cell, OwnedTuple, Tuple};
 use visibility::Visibility;
 

@@ -9,7 +9,7 @@ use super::plan::Plan;
 use super::{Key, Wanted};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
-use crate::config::key_list::{KeyColumn, KeyTerms};
+use crate::config::syntax::key_list::{KeyColumn, KeyTerms};
 use crate::postgres::{Connection, Doing, Session, literal, number, sqlstate};
 use crate::source::replication::first;
 use crate::source::tables::CapturedTable;

@@ -16,7 +16,7 @@ use super::round::blocking;
 use super::{Comparison, Selection};
 use crate::common::error::Failure;
 use crate::common::record::{Header, Record};
-use crate::config::key_list::DEFAULT_MAX_DELETES;
+use crate::config::syntax::key_list::DEFAULT_MAX_DELETES;
 use crate::kafka::{ScanStart, TopicReader};
 use crate::source::tables::TableVersion;
 

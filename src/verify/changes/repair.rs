@@ -15,7 +15,7 @@ use super::tally::MAX_SUSPECTS;
 use crate::common::error::{Class, Failure};
 use crate::common::record::FastMap;
 use crate::config::internal::SourceConnector;
-use crate::config::key_list::MAX_REQUEST_KEYS;
+use crate::config::syntax::key_list::MAX_REQUEST_KEYS;
 use crate::config::{Converter, JsonConverter};
 use crate::kafka::{Role, Settings};
 use crate::postgres::Session;

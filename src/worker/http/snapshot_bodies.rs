@@ -9,7 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::admin::named_keys::OmittedKeys;
-use crate::config::key_list::KeyColumn;
+use crate::config::syntax::key_list::KeyColumn;
 use crate::observability::{InitialLoad, MarkedTable, TableSnapshot};
 
 /// The body of `POST …/snapshots` and `…/snapshots/stop`. `K` is one key.

@@ -19,7 +19,7 @@ use super::snapshot_bodies::{
 use super::users::AuthenticatedUser;
 use crate::admin::named_keys::{KeyOptions, Lookup, OmittedKeys};
 use crate::config::SnapshotRequest;
-use crate::config::key_list::{
+use crate::config::syntax::key_list::{
     DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
 };
 use crate::observability::{ConcernKind, MarkedTable};

@@ -9,7 +9,7 @@ use crate::cli::delivery::VerifyChanges;
 use crate::common::shell::quoted;
 use crate::common::text::counted;
 use crate::config::internal::{Config, SourceConnector};
-use crate::config::key_list::DEFAULT_MAX_DELETES;
+use crate::config::syntax::key_list::DEFAULT_MAX_DELETES;
 use crate::config::{printable, table_expression};
 use crate::observability::{MarkKind, MarkedTable};
 use crate::records::null_defaults;

@@ -11,7 +11,7 @@ use crate::cli::delivery::VerifyChanges;
 use crate::common::error::Failure;
 use crate::common::log::progress;
 use crate::common::text::escape_line;
-use crate::config::key_list::{DEFAULT_MAX_DELETES, ListedKey};
+use crate::config::syntax::key_list::{DEFAULT_MAX_DELETES, ListedKey};
 use crate::config::table_expression;
 use crate::observability::SnapshotPhase;
 use crate::verify::changes::{Comparison, KeyStatus, Report, Selection, TableKey, TableReport};

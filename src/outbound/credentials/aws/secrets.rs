@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::context::{context, failure};
 use super::{AwsIdentity, signer};
 use crate::common::error::Failure;
-use crate::config::remote::{Reference, Resource, Service};
+use crate::config::placeholder::remote::{Reference, Resource, Service};
 
 /// The response for a secret or parameter, if it exists.
 pub(in crate::outbound::credentials) async fn get(

@@ -1,0 +1,10 @@
+//! Combines the files and the environment into the properties of a worker and its connectors.
+
+pub(super) mod assemble;
+pub(super) mod definition;
+pub(super) mod effective;
+pub(super) mod environment;
+pub(super) mod legacy;
+mod precedence;
+mod worker_switch;
+pub(super) mod written;

@@ -1,0 +1,194 @@
+//! A connector's properties as somebody wrote them, for those who pass them on.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
+use crate::config::properties::{Kind, families};
+
+/// What stands before the settings of Kafka producers and consumers in a connector's file.
+pub(in crate::config) const CLIENT_PREFIXES: [&str; 4] = [
+    "producer.override.",
+    "producer.",
+    "consumer.override.",
+    "consumer.",
+];
+
+/// What stands for a secret; Connect's tools write it, too.
+pub(in crate::config) const MASK: &str = "******";
+
+/// Names and values, placeholders unresolved.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Properties(pub BTreeMap<String, String>);
+
+impl Properties {
+    /// `name`.
+    pub fn name(&self) -> &str {
+        self.0.get("name").map_or("", String::as_str)
+    }
+
+    /// `connector.class`.
+    pub fn class(&self) -> &str {
+        self.0.get("connector.class").map_or("", String::as_str)
+    }
+
+    /// Whether it is one of walpost's own classes, or Debezium's Postgres connector with the Event Router.
+    pub(crate) fn is_supported(&self) -> bool {
+        let get = |name: &str| self.0.get(name).map_or("", |value| value.trim());
+        let routes = get("transforms").split(',').any(|alias| {
+            let class = get(&format!("transforms.{}.type", alias.trim()));
+            class.rsplit('.').next() == Some("EventRouter")
+        });
+        let class = self.class().trim();
+        [SINK_CLASS, RECONCILIATION_CLASS].contains(&class)
+            || (routes && POSTGRES_CLASSES.contains(&class))
+    }
+
+    /// Hides the secrets.
+    pub fn mask(&mut self) {
+        for (name, value) in &mut self.0 {
+            if hides(name, value) {
+                MASK.clone_into(value);
+            }
+        }
+    }
+
+    /// Puts the `stored` values back where a mask has come back, whoever put it there: tools mask by rules
+    /// of their own.
+    pub fn unmask(&mut self, stored: &Properties) {
+        for (name, value) in &mut self.0 {
+            if value == MASK
+                && let Some(known) = stored.0.get(name)
+            {
+                value.clone_from(known);
+            }
+        }
+    }
+}
+
+/// Only the names: what is written may be a secret.
+impl fmt::Debug for Properties {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+/// Whether the property called `name` is a secret.
+pub(super) fn is_secret(name: &str) -> bool {
+    let name = CLIENT_PREFIXES
+        .iter()
+        .find_map(|prefix| name.strip_prefix(prefix))
+        .unwrap_or(name);
+    let name = name.rsplit(".converter.").next().unwrap_or(name);
+    let name = name.strip_prefix("type.").unwrap_or(name);
+    families()
+        .filter_map(|family| family.find(name))
+        .any(|property| property.kind == Kind::Secret)
+}
+
+/// Whether what stands under `name` is not for everybody: it is a secret, or sounds like one that nobody
+/// here knows.
+pub(in crate::config) fn conceals(name: &str) -> bool {
+    let lower = name.to_ascii_lowercase();
+    let words = [
+        "password",
+        "secret",
+        "token",
+        "credential",
+        "jaas",
+        "private",
+        "passphrase",
+        "user.info",
+        "api.key",
+        "access.key",
+        "keystore.key",
+    ];
+    is_secret(name) || words.iter().any(|word| lower.contains(word))
+}
+
+/// Whether `value`, which stands under `name`, is not for everybody.
+pub(in crate::config) fn hides(name: &str, value: &str) -> bool {
+    conceals(name) || contains_secret(value)
+}
+
+/// Whether `value` is a secret under any name.
+pub(in crate::config) fn contains_secret(value: &str) -> bool {
+    has_login(value) || has_private_key(value) || value.to_ascii_lowercase().contains("password=")
+}
+
+pub(super) fn has_private_key(value: &str) -> bool {
+    value.contains("PRIVATE KEY-----")
+}
+
+/// Whether `value` names an address together with a login for it.
+fn has_login(value: &str) -> bool {
+    value.match_indices("://").any(|(at, _)| {
+        let scheme = &value[..at];
+        let rest = &value[at + 3..];
+        // The password in a database URL may contain any of the delimiters.
+        let authority = if scheme.ends_with("postgresql") || scheme.ends_with("postgres") {
+            rest
+        } else {
+            rest.split(['/', '?', '#', ',']).next().unwrap_or_default()
+        };
+        authority
+            .rsplit_once('@')
+            .is_some_and(|(login, _)| login.contains(':'))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(pairs: &[(&str, &str)]) -> Properties {
+        let pairs = pairs
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Properties(pairs.collect())
+    }
+
+    #[test]
+    fn secrets_of_other_connector_classes_are_hidden() {
+        assert!(hides(
+            "database.url",
+            "jdbc:postgresql://db/l?user=u&Password=p"
+        ));
+        assert!(hides(
+            "schema.history.internal.producer.ssl.keystore.key",
+            "0a1b"
+        ));
+        assert!(hides("database.url", "postgres://u:a?b/c#d@db/l"));
+        assert!(!hides("database.url", "jdbc:postgresql://db/l?user=u"));
+    }
+
+    #[test]
+    fn secrets_are_masked_and_a_mask_that_comes_back_is_the_secret() {
+        let stored = config(&[
+            ("database.password", "p"),
+            ("producer.override.sasl.jaas.config", "j"),
+            ("my.vault.token", "t"),
+            ("value.converter.basic.auth.user.info", "u:p"),
+            (
+                "value.converter.schema.registry.url",
+                "http://u:p@registry:8081",
+            ),
+            ("transforms.other.link", "http://registry:8081/@a:b"),
+            ("transforms.outbox.table.field.event.key", "k"),
+            ("topic.prefix", "orders"),
+        ]);
+        let mut shown = stored.clone();
+        shown.mask();
+        let masked = shown.0.values().filter(|value| *value == MASK).count();
+        assert_eq!((masked, &*shown.0["topic.prefix"]), (5, "orders"));
+        // One of these tools masks whatever ends in "key".
+        let key = "transforms.outbox.table.field.event.key".to_owned();
+        shown.0.insert(key, MASK.to_owned());
+        shown.unmask(&stored);
+        assert_eq!(shown, stored);
+        assert!(!format!("{stored:?}").contains("orders"));
+    }
+}

@@ -1,0 +1,118 @@
+//! The options of a source that compare its tables with Kafka.
+
+use std::time::Duration;
+
+use super::marking;
+use crate::common::hash::fnv1a;
+use crate::config::Host;
+use crate::config::properties::OWN;
+use crate::config::settings::Settings;
+use crate::config::syntax::statement::Statement;
+
+#[derive(Debug, Clone)]
+pub(crate) struct RecoveryOptions {
+    /// `offset.gap.strategy` is `recover`.
+    pub(crate) recovers_gaps: bool,
+    pub(crate) verify_interval: Option<Duration>,
+    /// Changes with the properties that decide whether a row has a record, and what identifies that record.
+    pub(crate) routing_checksum: u32,
+    /// The checksum of the transforms and their predicates alone.
+    pub(crate) transforms_checksum: u32,
+    /// The checksum of the configured hosts and ports. `None` if the connector was not read from properties.
+    pub(crate) host_checksum: Option<u32>,
+    pub(crate) version_column: Option<String>,
+    pub(crate) sequence_column: Option<String>,
+    pub(crate) time_column: Option<String>,
+    pub(crate) mark_statement: Option<Statement>,
+    /// `mark.unsent.condition`, in parentheses.
+    pub(crate) unsent_condition: Option<String>,
+}
+
+impl RecoveryOptions {
+    pub(super) fn read(settings: &Settings, hosts: &[Host]) -> Self {
+        let own = settings.view("", &OWN);
+        let column = |property| own.optional(property).map(|name| name.trim().to_owned());
+        Self {
+            recovers_gaps: own.choice("offset.gap.strategy") == "recover",
+            verify_interval: Some(own.millis("verify.interval.ms")).filter(|time| !time.is_zero()),
+            routing_checksum: routing_checksum(settings),
+            transforms_checksum: transforms_checksum(settings),
+            host_checksum: Some(host_checksum(hosts)),
+            version_column: column("outbox.version.column"),
+            sequence_column: column("outbox.sequence.column"),
+            time_column: column("outbox.time.column"),
+            // Both are validated with the other properties of the source.
+            mark_statement: marking::statement(&own).unwrap_or_default(),
+            unsent_condition: marking::unsent_condition(&own).unwrap_or_default(),
+        }
+    }
+
+    /// Whether `mark.sent.statement` deletes the delivered rows.
+    pub(crate) fn deletes_sent_rows(&self) -> bool {
+        let statement = self.mark_statement.as_ref();
+        let verb = statement.and_then(|statement| statement.sql.split_whitespace().next());
+        verb.is_some_and(|verb| verb.eq_ignore_ascii_case("delete"))
+    }
+
+    /// Whether `run` reads the connector's topics.
+    pub(crate) fn reads_topics(&self) -> bool {
+        self.recovers_gaps || self.verify_interval.is_some() || self.mark_statement.is_some()
+    }
+}
+
+/// The options of converters are left out, since they include secrets.
+fn routing_checksum(settings: &Settings) -> u32 {
+    const PREFIXES: [&str; 3] = ["transforms", "predicates", "column."];
+    const NAMES: [&str; 3] = ["topic.prefix", "skipped.operations", "header.converter"];
+    checksum(settings, &NAMES, &PREFIXES)
+}
+
+fn transforms_checksum(settings: &Settings) -> u32 {
+    checksum(settings, &[], &["transforms", "predicates"])
+}
+
+/// FNV-1a of the sorted, comma-separated `host:port` pairs, in lower case. Offsets store it.
+fn host_checksum(hosts: &[Host]) -> u32 {
+    let pair = |host: &Host| format!("{}:{}", host.name.to_ascii_lowercase(), host.port);
+    let mut pairs = Vec::from_iter(hosts.iter().map(pair));
+    pairs.sort();
+    fnv1a(pairs.join(",").as_bytes())
+}
+
+fn checksum(settings: &Settings, names: &[&str], prefixes: &[&str]) -> u32 {
+    let selected = settings.iter().filter(|setting| {
+        let name = setting.name.as_str();
+        names.contains(&name) || prefixes.iter().any(|prefix| name.starts_with(prefix))
+    });
+    let bytes = selected.flat_map(|setting| setting.name.bytes().chain(setting.value.bytes()));
+    fnv1a(&Vec::from_iter(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::settings::Setting;
+
+    #[test]
+    fn the_host_checksum_ignores_order_and_case() {
+        let hosts = [Host::new("DB2", 5433), Host::new("db1", 5432)];
+        assert_eq!(host_checksum(&hosts), fnv1a(b"db1:5432,db2:5433"));
+    }
+
+    #[test]
+    fn the_routing_checksum_has_its_released_value() {
+        let mut settings = Settings::new("test");
+        for name in [
+            "transforms",
+            "predicates",
+            "column.exclude.list",
+            "topic.prefix",
+            "skipped.operations",
+            "header.converter",
+            "slot.name",
+        ] {
+            settings.put(Setting::plain("test", name.to_owned(), "x".to_owned()));
+        }
+        assert_eq!(routing_checksum(&settings), 0x1055_93ec);
+    }
+}
