@@ -14,28 +14,14 @@
 mod awaited_tables;
 pub(crate) mod catalog;
 mod change_events;
-mod coverage;
-mod existing_rows;
-mod holder;
 pub(crate) mod incremental;
 mod listing;
-mod lock;
-mod messages;
 mod named;
-mod outbox_rows;
-mod outboxes;
+mod outbox;
 mod ownership;
-mod partitions;
 pub mod pgoutput;
 mod preflight;
-mod projection;
 mod publication;
-mod publication_draft;
-mod publication_probe;
-mod publication_switch;
-mod relation;
-mod replica_identity;
-mod replication;
 mod resolved;
 pub mod row;
 mod selected;
@@ -43,15 +29,10 @@ mod server;
 mod session_factory;
 mod slot;
 mod snapshot;
-mod snapshot_locks;
 mod stream;
-mod stream_facts;
-mod streaming;
 pub(crate) mod tables;
-mod temporary;
 #[cfg(test)]
 mod tests;
-mod transaction;
 
 pub(crate) use awaited_tables::{
     TableWrites, find_table_wait, has_waited_for_tables, state_at_registration,
@@ -60,52 +41,52 @@ pub(crate) use catalog::{Catalog, CatalogListing, LateTable};
 pub(crate) use change_events::{
     ChangeSnapshot, ChangedTables, Deselected, follow_outboxes, is_change_table,
 };
-pub(crate) use coverage::Coverage;
-pub(crate) use existing_rows::may_have_rows;
-pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub(crate) use listing::list_catalog;
-pub use lock::SetupLock;
 pub(crate) use named::{UnqualifiedRules, name_warnings, unmatched_entries};
-pub(crate) use outbox_rows::{
+pub use outbox::discovery::{OutboxColumns, OutboxTable};
+pub(crate) use outbox::rows::{
     BlockRange, CleanupSigns, ComparedTable, Condition, FoundRow, KeyNumbers, OutboxReader,
     RowColumns, RowDetails, RowEvent, RowFilters, RowId, RowPlace, Selection, TableActivity,
     TableSummary, TableSurvey, UNKNOWN_COMMAND, VersionSample, counted_changes, counted_deletes,
     rfc3339,
 };
 #[cfg(test)]
-pub(crate) use outbox_rows::{CleanupRun, has_cutoff};
-pub use outboxes::{OutboxColumns, OutboxTable};
+pub(crate) use outbox::rows::{CleanupRun, has_cutoff};
 pub use ownership::Inventory;
 pub use preflight::Preflight;
 pub(crate) use preflight::{
     RouteTable, TableRouter, TableRouting, publication_problems, read_coverage,
 };
 pub use publication::PublicationReport;
+pub(crate) use publication::coverage::Coverage;
+pub(crate) use publication::draft::{TABLES_PER_TRANSACTION, create_in_batches};
 pub(crate) use publication::prepare_publication;
-pub(crate) use publication_draft::{TABLES_PER_TRANSACTION, create_in_batches};
-pub(crate) use publication_probe::{ProbedSlot, slot_lacks_publication};
-pub(crate) use publication_switch::PublicationSwitch;
-pub(crate) use replica_identity::{
+pub(crate) use publication::probe::{ProbedSlot, slot_lacks_publication};
+pub(crate) use publication::replica_identity::{
     full_identity_conflict, instead_of_full_identity, set_identities, toast_remedy,
     with_planned_identities,
 };
-pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
+pub(crate) use publication::switch::PublicationSwitch;
 pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames, omits_generated_column};
 pub(crate) use selected::SelectedTables;
 pub(crate) use server::Server;
 pub(crate) use server::synchronous::SYNCHRONOUS_STANDBY;
 pub(crate) use session_factory::SessionFactory;
 pub(crate) use slot::ReplicationSlot;
+pub(crate) use slot::holder::{SlotHolder, UNIDENTIFIED_HOLDER};
+pub use slot::lock::SetupLock;
+pub use slot::replication::{CreatedSlot, Foreign, Replication, StartOptions};
+pub(crate) use slot::temporary::TemporaryStream;
 pub use slot::{Holder, ServerSample, SlotState};
+pub(crate) use snapshot::existing_rows::may_have_rows;
 pub use snapshot::{SnapshotProgress, SnapshotReader};
 pub(crate) use snapshot::{check_snapshot, check_snapshot_and_partitions};
 pub use stream::Source;
+pub(crate) use stream::facts::StreamFacts;
+pub(crate) use stream::protocol_v2::{ProtocolSwitch, Streaming};
+pub use stream::transaction::Unfinished;
 pub(crate) use stream::{Replayed, WalReplay};
-pub(crate) use stream_facts::StreamFacts;
-pub(crate) use streaming::{ProtocolSwitch, Streaming};
 pub(crate) use tables::{Hiding, LastListing, LostRestriction};
-pub(crate) use temporary::TemporaryStream;
-pub use transaction::Unfinished;
 
 /// Prefix of logical messages that only mark a position. No source hands them on.
 pub(crate) const MARKER_PREFIX: &str = "walpost";

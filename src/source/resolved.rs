@@ -8,7 +8,7 @@
 use super::catalog::{Catalog, Description, Hints, Publication, Table, TableName, text_type};
 use super::named::{UnqualifiedRule, UnqualifiedRules};
 use super::row::{PgTypeKind, Relation, TableFacts};
-use super::stream_facts::StreamFacts;
+use super::stream::facts::StreamFacts;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::internal::SourceConnector;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::stream_facts::StreamFacts;
+use super::stream::facts::StreamFacts;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::common::xid::FullXid;
 use crate::postgres::row::{Cell, Column, Tuple};

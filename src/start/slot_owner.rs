@@ -3,7 +3,7 @@
 //! The *owner* of a slot is the connector whose offset, in the same store, names the slot. A connector that has
 //! the owner's mode and all its tables may be the owner under a new name, so it gets a warning, and
 //! inherits the offset (`offset/lineage`).
-//! `source/holder` identifies the connector of an active slot.
+//! `source/slot/holder` identifies the connector of an active slot.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

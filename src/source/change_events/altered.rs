@@ -25,9 +25,9 @@ use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal};
 use crate::source::RouteTable;
 use crate::source::catalog::{Catalog, Table};
-use crate::source::replication::first;
+use crate::source::slot::replication::first;
+use crate::source::snapshot::locks::{LockOutcome, SAVEPOINT};
 use crate::source::snapshot::{SnapshotReader, select_override, statements};
-use crate::source::snapshot_locks::{LockOutcome, SAVEPOINT};
 use crate::source::tables::LastListing;
 
 pub(crate) struct ChangedTables {

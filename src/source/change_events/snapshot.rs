@@ -9,8 +9,8 @@ use super::altered::ChangedTables;
 use crate::common::error::Failure;
 use crate::common::xid::FullXid;
 use crate::postgres::row::OwnedTuple;
-use crate::source::replication::first;
 use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
+use crate::source::slot::replication::first;
 use crate::source::snapshot::{SnapshotProgress, SnapshotReader, Step};
 
 pub(crate) struct ChangeSnapshot {

@@ -22,7 +22,7 @@ use crate::postgres::row::{OwnedTuple, Span, Tuple};
 use crate::postgres::{
     Connection, Doing, TextRow, condition_failure, is_unknown_table, number, sqlstate,
 };
-use crate::source::replication::first;
+use crate::source::slot::replication::first;
 
 /// A chunk ends with the row that reaches this size.
 const CHUNK_BYTES: usize = 4 << 20;

@@ -11,7 +11,7 @@ use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::config::syntax::key_list::{KeyColumn, KeyTerms};
 use crate::postgres::{Connection, Doing, Session, literal, number, sqlstate};
-use crate::source::replication::first;
+use crate::source::slot::replication::first;
 use crate::source::tables::CapturedTable;
 
 /// For the column `$2` of the table `$1`: its base type with and without the modifier, whether it is a string,

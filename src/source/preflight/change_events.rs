@@ -9,8 +9,10 @@ use crate::postgres::identifier;
 use crate::source::catalog::{Publication, Table};
 use crate::source::change_events::publication::{Operations, is_left_out, needs_identity};
 use crate::source::is_change_table;
+use crate::source::publication::replica_identity::{
+    Autoset, lacks_identity, may_reject_writes, remedy,
+};
 use crate::source::publication::switch_steps;
-use crate::source::replica_identity::{Autoset, lacks_identity, may_reject_writes, remedy};
 
 impl Check<'_> {
     /// Removes the tables that are selected only because they inherit from a table of change events. This

@@ -11,12 +11,12 @@ use crate::postgres::{identifier, qualified};
 use crate::source::ReplicationSlot;
 use crate::source::catalog::{Catalog, Publication, Table, TableName};
 use crate::source::change_events::publication::{replaces_all_tables, takes_every_table};
-use crate::source::coverage::{MissingTable, PublicationChange};
+use crate::source::publication::coverage::{MissingTable, PublicationChange};
+use crate::source::publication::replica_identity::lacks_identity;
 use crate::source::publication::{
     alter_statement, create_statement, identity_statements, inserts_only, may_be_empty,
     narrowing_steps, needs_updates, switch_steps, verify_mode,
 };
-use crate::source::replica_identity::lacks_identity;
 
 const NEEDS_IDENTITY: &str = "first give it a primary key as its replica identity, or let the \
     publication publish only inserts; otherwise Postgres will reject its updates and deletes";

@@ -6,7 +6,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::Database;
 use crate::postgres::{Doing, ServerIdentity, Session, number};
-use crate::source::replication::{Replication, first};
+use crate::source::slot::replication::{Replication, first};
 
 const ATTEMPT: &str = "identify the server";
 

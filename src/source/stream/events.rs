@@ -17,11 +17,11 @@ use crate::postgres::{Doing, Frame, to_utf8, unexpected_tag};
 use crate::source::MARKER_PREFIX;
 use crate::source::pgoutput;
 use crate::source::pgoutput::{Message, ParseError};
-use crate::source::relation::Described;
-use crate::source::replication::Foreign;
 use crate::source::row::Relation;
-use crate::source::streaming::{Fallback, Replay};
-use crate::source::transaction::ChangeAction;
+use crate::source::slot::replication::Foreign;
+use crate::source::stream::protocol_v2::{Fallback, Replay};
+use crate::source::stream::relation::Described;
+use crate::source::stream::transaction::ChangeAction;
 
 /// The result of handling one protocol message.
 pub(super) enum Handled {

@@ -1,5 +1,5 @@
 //! How a [`Source`] receives in-progress transactions, replays them at their commit, and changes
-//! its protocol. [`crate::source::streaming`] explains the design.
+//! its protocol. [`crate::source::stream::protocol_v2`] explains the design.
 //!
 //! Rows of other tables are discarded on arrival. That decision takes no table lock and stores
 //! nothing, since the transaction may hold locks or abort. The replay repeats it before the
@@ -18,12 +18,12 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::postgres::Connection;
 use crate::source::MARKER_PREFIX;
-use crate::source::partitions::{Ancestors, Partitions};
 use crate::source::pgoutput::streamed::{self, StreamMessage, Streamed};
 use crate::source::pgoutput::{self, Message};
-use crate::source::relation::Relations;
-use crate::source::replication::Foreign;
-use crate::source::streaming::{Fallback, InProgress, Protocol, ProtocolSwitch};
+use crate::source::slot::replication::Foreign;
+use crate::source::stream::partitions::{Ancestors, Partitions};
+use crate::source::stream::protocol_v2::{Fallback, InProgress, Protocol, ProtocolSwitch};
+use crate::source::stream::relation::Relations;
 
 /// The state of a source that may stream in-progress transactions.
 pub(super) struct StreamingState {

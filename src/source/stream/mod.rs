@@ -5,10 +5,16 @@
 //! and stored LSNs. Only [`Source::confirm`] advances `confirmed`, and it requires a [`Stored`].
 
 mod events;
+pub(super) mod facts;
 mod in_progress;
 mod last_commit;
+pub(super) mod messages;
+mod partitions;
 mod parts;
+pub(super) mod protocol_v2;
+mod relation;
 mod send_lag;
+pub(super) mod transaction;
 mod wal_replay;
 
 use std::collections::HashMap;
@@ -26,13 +32,8 @@ use self::parts::EventParts;
 use self::send_lag::SendLag;
 pub(crate) use self::wal_replay::{Replayed, WalReplay};
 use super::RouteTable;
-use super::partitions::Partitions;
-use super::relation::Relations;
-use super::replication::{Foreign, StartOptions, Walsender};
 use super::row::{Details, Event, Relation, ReplicationOrigin};
-use super::stream_facts::StreamFacts;
-use super::streaming::{ProtocolSwitch, Replay};
-use super::transaction::{TransactionState, Unfinished};
+use super::slot::replication::{Foreign, StartOptions, Walsender};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -42,6 +43,11 @@ use crate::offset::{CommitStamp, SeenCommits, Stored};
 use crate::postgres::protocol::status_update;
 use crate::postgres::row::Span;
 use crate::postgres::{Connection, ReadHints};
+use facts::StreamFacts;
+use partitions::Partitions;
+use protocol_v2::{ProtocolSwitch, Replay};
+use relation::Relations;
+use transaction::{TransactionState, Unfinished};
 
 /// The reply timeout if `wal_sender_timeout` is disabled: that setting's default.
 const DEFAULT_SENDER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,7 +3,7 @@
 //! No SQL expression is equivalent to a template. For example, `->>` fails the whole query on one row with
 //! invalid JSON, or with `\u0000` in another member.
 //!
-//! To order a recovery, this module numbers the rows' keys, and `source/outbox_rows/key_numbers` passes the numbers
+//! To order a recovery, this module numbers the rows' keys, and `source/outbox/rows/key_numbers` passes the numbers
 //! to the statement that sorts stored keys too. That statement thus grows with the rows to publish.
 
 use std::collections::{BTreeSet, HashMap, HashSet};

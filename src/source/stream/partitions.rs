@@ -5,14 +5,14 @@
 
 use std::pin::Pin;
 
-use super::catalog::Table;
-use super::row::Relation;
-use super::stream_facts::StreamFacts;
-use super::{Catalog, StartOptions};
+use super::facts::StreamFacts;
 use crate::common::error::Failure;
 use crate::config::internal::Database;
 use crate::offset::Ownership;
 use crate::postgres::Session;
+use crate::source::catalog::Table;
+use crate::source::row::Relation;
+use crate::source::{Catalog, StartOptions};
 
 type Lookup = Pin<Box<dyn Future<Output = Result<(Session, Ancestors), Failure>> + Send>>;
 

@@ -8,12 +8,12 @@ use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 
 /// First version whose `pgoutput` sends logical messages.
-pub(super) const MESSAGES_SINCE: u32 = 14;
+pub(in crate::source) const MESSAGES_SINCE: u32 = 14;
 
 /// Fails if the configuration asks for messages that a server with this `server_version_num` does not send.
 /// Change events include messages by default, also for the many applications that emit none, so those only get
 /// the returned warning.
-pub(super) fn check_messages(
+pub(in crate::source) fn check_messages(
     connector: &SourceConnector,
     version: u32,
 ) -> Result<Option<String>, Failure> {

@@ -1,4 +1,11 @@
 //! The replication slot as the server's catalog shows it.
+//!
+//! `replication` creates the slot and starts its stream, under `lock`. `holder` names the connector that uses it.
+
+pub(super) mod holder;
+pub(super) mod lock;
+pub(super) mod replication;
+pub(super) mod temporary;
 
 use std::fmt;
 use std::time::Duration;
@@ -8,13 +15,13 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::SimpleQueryRow;
 
 use super::SetupLock;
-use super::lock::holders_query;
 use super::server::synchronous::MATCHES;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Doing, Session, literal, number};
+use lock::holders_query;
 
 /// How often, and for how long, to check whether a walsender has released the slot.
 const RELEASE_POLL: Duration = Duration::from_millis(10);

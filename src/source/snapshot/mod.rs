@@ -4,6 +4,10 @@
 //! only cursor, so memory does not depend on the table's size, and rows have the stream's layout
 //! without being copied.
 
+pub(super) mod existing_rows;
+pub(super) mod locks;
+mod projection;
+
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::ops::Range;
@@ -11,12 +15,8 @@ use std::sync::Arc;
 
 use super::catalog::changes::rewritten;
 use super::catalog::{Catalog, Publication, Table};
-use super::projection::Projection;
-use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
-use super::snapshot_locks::{
-    LockOutcome, RELEASE_LOCKS, SAVEPOINT, SnapshotLocks, lock_for_override, lock_with_children,
-};
+use super::slot::replication::first;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::losses;
@@ -29,6 +29,10 @@ use crate::postgres::{
     BACKEND, BlockingWatch, Connection, Doing, NamedRow, Purpose, Session, TextRow, identifier,
     number, unexpected_tag,
 };
+use locks::{
+    LockOutcome, RELEASE_LOCKS, SAVEPOINT, SnapshotLocks, lock_for_override, lock_with_children,
+};
+use projection::Projection;
 
 /// The rows of all outbox tables at one moment.
 pub struct SnapshotReader {

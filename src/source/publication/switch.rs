@@ -10,10 +10,8 @@
 //! A switch can be too early even after `check` has passed, if that ran on a replica, or a transaction first wrote
 //! while the publication was being created. The start then exits.
 
-use super::catalog::{Catalog, Publication, Table};
-use super::publication::{SWITCH_GUIDE, WAIT_FOR_SLOT};
-use super::publication_probe::{ProbedSlot, slot_lacks_publication};
-use super::server::Server;
+use super::probe::{ProbedSlot, slot_lacks_publication};
+use super::{SWITCH_GUIDE, WAIT_FOR_SLOT};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
@@ -21,6 +19,8 @@ use crate::config::Autocreate;
 use crate::config::internal::SourceConnector;
 use crate::offset::PublicationNames;
 use crate::postgres::{Session, literal};
+use crate::source::catalog::{Catalog, Publication, Table};
+use crate::source::server::Server;
 
 const DRAIN_DROPPED: &str = "the old publication was dropped or renamed, so changes from a time with \
     neither are lost from the slot; to deliver the earlier ones, create it again, and let the connector run \

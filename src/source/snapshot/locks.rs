@@ -5,18 +5,18 @@
 
 use tokio::time::{Instant, sleep_until};
 
-use super::catalog::Table;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::postgres::{
     Connection, Doing, LockTimeout, LockWait, is_lock_conflict, literal, snapshot_holders, sqlstate,
 };
+use crate::source::catalog::Table;
 
-pub(super) const SAVEPOINT: &str = "SAVEPOINT unlocked";
+pub(in crate::source) const SAVEPOINT: &str = "SAVEPOINT unlocked";
 pub(super) const RELEASE_LOCKS: &str = "ROLLBACK TO unlocked";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LockOutcome {
+pub(in crate::source) enum LockOutcome {
     Locked,
     /// Another session has a conflicting lock. Retry after [`SnapshotLocks::pause`].
     Busy,

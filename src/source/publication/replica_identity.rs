@@ -5,15 +5,15 @@
 //! Only code that asks this module may advise `REPLICA IDENTITY FULL`. `records` cannot, so the pipeline logs
 //! that advice beside the error of `records`.
 
-use super::catalog::{Catalog, Key, Publication, Table};
-use super::change_events::publication::needs_identity;
 use super::coverage::lock_wait;
-use super::slot::ReplicationSlot;
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::config::ReplicaIdentity;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, identifier, is_refusal};
+use crate::source::catalog::{Catalog, Key, Publication, Table};
+use crate::source::change_events::publication::needs_identity;
+use crate::source::slot::ReplicationSlot;
 
 /// An identity that a table or partition could have.
 #[derive(Clone, Copy)]
@@ -92,7 +92,7 @@ impl<'t> Identity<'t> {
 }
 
 /// Whether Postgres may reject updates or deletes of the table if the publication publishes them.
-pub(super) fn may_reject_writes(table: &Table, publication: &Publication) -> bool {
+pub(in crate::source) fn may_reject_writes(table: &Table, publication: &Publication) -> bool {
     let conflicts = |part: &Table| {
         let identity = Identity::new(part, part.identity);
         !part.partitioned && identity.conflict(table, publication).is_some()
@@ -152,13 +152,17 @@ pub(crate) fn instead_of_full_identity(conflict: &str) -> String {
     )
 }
 
-pub(super) fn lacks_identity(table: &Table, publication: &Publication) -> bool {
+pub(in crate::source) fn lacks_identity(table: &Table, publication: &Publication) -> bool {
     let mut parts = table.parts_without_identity(publication.generated_columns);
     parts.next().is_some()
 }
 
 /// How to give an identity to a table that [lacks one](lacks_identity). Any statement comes last.
-pub(super) fn remedy(table: &Table, publication: &Publication, all: &[Publication]) -> String {
+pub(in crate::source) fn remedy(
+    table: &Table,
+    publication: &Publication,
+    all: &[Publication],
+) -> String {
     let allows_full = full_identity_conflict(table, publication, all).is_none();
     let cheapest = |part: &Table| {
         let indexes = part
@@ -200,8 +204,8 @@ pub(super) fn remedy(table: &Table, publication: &Publication, all: &[Publicatio
 }
 
 /// An `ALTER TABLE` for a table or partition whose identity differs from the configured one.
-pub(super) struct IdentityChange {
-    pub(super) statement: String,
+pub(in crate::source) struct IdentityChange {
+    pub(in crate::source) statement: String,
     oid: u32,
     /// Quoted for SQL.
     table: String,
@@ -211,7 +215,7 @@ pub(super) struct IdentityChange {
 
 impl IdentityChange {
     /// Makes the model of a selected table what it will be after the statement.
-    pub(super) fn assume(&self, table: &mut Table) {
+    pub(in crate::source) fn assume(&self, table: &mut Table) {
         if table.oid == self.oid {
             table.identity = self.setting;
             for key in &mut table.keys {
@@ -225,7 +229,7 @@ impl IdentityChange {
 }
 
 /// Finds the changes that `replica.identity.autoset.values` asks for.
-pub(super) struct Autoset<'c> {
+pub(in crate::source) struct Autoset<'c> {
     connector: &'c SourceConnector,
     /// Those that publish updates or deletes.
     publications: Vec<Publication>,
@@ -235,7 +239,7 @@ pub(super) struct Autoset<'c> {
 
 impl<'c> Autoset<'c> {
     /// `None` if the property is not set.
-    pub(super) async fn read(
+    pub(in crate::source) async fn read(
         catalog: Catalog<'_>,
         connector: &'c SourceConnector,
     ) -> Result<Option<Self>, Failure> {
@@ -258,7 +262,7 @@ impl<'c> Autoset<'c> {
     }
 
     /// The changes for a selected table and its partitions, or why none is made.
-    pub(super) fn plan(&self, root: &Table) -> Result<Vec<IdentityChange>, String> {
+    pub(in crate::source) fn plan(&self, root: &Table) -> Result<Vec<IdentityChange>, String> {
         let plan_part = |table: &Table| {
             self.plan_part(root, table).map_err(|reason| {
                 let label = table.label();

@@ -25,42 +25,42 @@ const DUPLICATE_OBJECT: &str = "42710";
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
     /// Why events are missing or cannot be published. Other tables may be unaffected.
-    pub(super) problems: Vec<String>,
+    pub(in crate::source) problems: Vec<String>,
     /// Probable mistakes that do not fail readiness.
-    pub(super) warnings: Vec<String>,
-    pub(super) changes: Vec<PublicationChange>,
+    pub(in crate::source) warnings: Vec<String>,
+    pub(in crate::source) changes: Vec<PublicationChange>,
     /// OIDs of the outbox tables that the publication lacked.
-    pub(super) unpublished: Vec<u32>,
+    pub(in crate::source) unpublished: Vec<u32>,
     /// The `schema.table` of those tables.
-    pub(super) unpublished_labels: Vec<String>,
-    pub(super) slot_exists: bool,
+    pub(in crate::source) unpublished_labels: Vec<String>,
+    pub(in crate::source) slot_exists: bool,
     /// The tables that were added although the slot already existed.
-    pub(super) added_late: Vec<String>,
+    pub(in crate::source) added_late: Vec<String>,
     /// Why tables are not added although they could be.
-    pub(super) withheld: BTreeSet<String>,
+    pub(in crate::source) withheld: BTreeSet<String>,
     /// Why Postgres rejects the updates and deletes of published tables. No event is missing for that.
-    pub(super) rejected_writes: BTreeSet<String>,
+    pub(in crate::source) rejected_writes: BTreeSet<String>,
 }
 
 /// An `ALTER PUBLICATION` for one table, which mode and role allow.
 #[derive(Debug)]
-pub(super) struct PublicationChange {
+pub(in crate::source) struct PublicationChange {
     /// The quoted name.
-    pub(super) table: String,
-    pub(super) statement: String,
+    pub(in crate::source) table: String,
+    pub(in crate::source) statement: String,
     /// Runs in the same transaction: gives the table a replica identity, or narrows the publication to
     /// inserts.
-    pub(super) safeguard: Option<String>,
+    pub(in crate::source) safeguard: Option<String>,
     /// `None` if the table's events arrive without the change.
-    pub(super) missing: Option<MissingTable>,
+    pub(in crate::source) missing: Option<MissingTable>,
 }
 
 /// An outbox table that the publication lacks.
 #[derive(Debug)]
-pub(super) struct MissingTable {
-    pub(super) label: String,
+pub(in crate::source) struct MissingTable {
+    pub(in crate::source) label: String,
     /// What to report until it is added.
-    pub(super) problem: String,
+    pub(in crate::source) problem: String,
 }
 
 /// The retries of a statement that changes one table. Without a slot, no event is waiting for it.

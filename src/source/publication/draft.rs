@@ -6,9 +6,9 @@
 
 use tracing::debug;
 
-use super::catalog::{Catalog, Publication};
 use crate::common::error::Failure;
 use crate::postgres::{LockWait, Session, identifier, qualified};
+use crate::source::catalog::{Catalog, Publication};
 
 /// Far below the size of the server's lock table, and locked in a fraction of `deadlock_timeout`.
 pub(crate) const TABLES_PER_TRANSACTION: usize = 200;

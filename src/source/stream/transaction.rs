@@ -1,11 +1,11 @@
 //! Begin to Commit as a state machine: which transaction a change belongs to, whether it was
 //! already delivered, and the only place where a commit becomes a resume point.
 
-use super::row::Boundary;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::common::xid::Xid;
 use crate::offset::{CommitStamp, Partial};
+use crate::source::row::Boundary;
 
 /// What is read of a transaction, or of the existing rows, that has not come to its end.
 #[derive(Debug, Clone, Copy, Default)]

@@ -1,9 +1,9 @@
 //! Which tables of a database look like an outbox, and which of their columns is which.
 
-use super::Catalog;
-use super::catalog::Table;
 use crate::common::error::Failure;
 use crate::postgres::{Session, qualified};
+use crate::source::Catalog;
+use crate::source::catalog::Table;
 
 /// Names of columns as people write them, in lower case and without `_`, the surest first.
 const ID: &[&str] = &["id", "eventid", "messageid", "outboxid", "uuid"];

@@ -6,12 +6,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::messages::check_messages;
-use super::row::{Details, Event};
-use super::{
-    Catalog, Foreign, LastListing, Replication, ReplicationSlot, RouteTable, SYNCHRONOUS_STANDBY,
-    Server, Source, StartOptions, publication_problems,
-};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -19,6 +13,12 @@ use crate::config::Slot;
 use crate::config::internal::SourceConnector;
 use crate::offset::{OwnTables, Ownership, Partial};
 use crate::postgres::{Doing, Session, literal};
+use crate::source::row::{Details, Event};
+use crate::source::stream::messages::check_messages;
+use crate::source::{
+    Catalog, Foreign, LastListing, Replication, ReplicationSlot, RouteTable, SYNCHRONOUS_STANDBY,
+    Server, Source, StartOptions, publication_problems,
+};
 
 /// No standby waits for this slot, so its reader may pause for longer than a connector.
 const SENDER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -186,7 +186,7 @@ impl TemporaryStream {
 }
 
 /// Returns a connection, and the name of a copy of the connector's slot that ends with it.
-pub(super) async fn copy_slot(
+pub(in crate::source) async fn copy_slot(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<(Replication, String), Failure> {

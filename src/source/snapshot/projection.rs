@@ -2,9 +2,9 @@
 //!
 //! A table's change events have one schema, whichever columns the statement selects.
 
-use super::catalog::Table;
 use crate::common::error::Failure;
 use crate::postgres::row::{Column, Span};
+use crate::source::catalog::Table;
 
 #[derive(Debug)]
 pub(super) struct Projection {

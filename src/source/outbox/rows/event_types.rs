@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use super::ComparedTable;
 use crate::common::error::Failure;
 use crate::postgres::{Session, identifier, literal, sample_rows};
-use crate::source::outboxes::event_type_column;
+use crate::source::outbox::discovery::event_type_column;
 
 impl ComparedTable {
     /// The types of the rows with these ids, by id. Empty if no column's name suggests a type.

@@ -19,9 +19,6 @@ use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::SnapshotProgress;
-use super::row::{Change, Event, Operation, Relation, TableFacts};
-use super::snapshot::{SnapshotReader, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -30,6 +27,9 @@ use crate::common::xid::{FullXid, Xid};
 use crate::config::internal::Database;
 use crate::postgres::Session;
 use crate::postgres::row::{Cell, Tuple};
+use crate::source::SnapshotProgress;
+use crate::source::row::{Change, Event, Operation, Relation, TableFacts};
+use crate::source::snapshot::{SnapshotReader, Step};
 pub(crate) use cleanup::CleanupSigns;
 #[cfg(test)]
 pub(crate) use cleanup::{CleanupRun, has_cutoff};

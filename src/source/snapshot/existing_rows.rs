@@ -1,6 +1,6 @@
 //! Whether a snapshot would have anything to read.
 
-use super::snapshot::tables_to_read;
+use super::tables_to_read;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;

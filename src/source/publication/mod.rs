@@ -11,18 +11,24 @@
 //! by its comment. If a table cannot get `REPLICA IDENTITY FULL`, a start in mode `filtered` narrows the
 //! publication to inserts, unless there is another logical slot or the connector needs updates.
 
+pub(super) mod coverage;
+pub(super) mod draft;
+pub(super) mod probe;
+pub(super) mod replica_identity;
+pub(super) mod switch;
+
 use super::catalog::{Catalog, Publication, Table, TableName};
 use super::change_events::publication::{Operations, comment_statement, is_left_out, members};
-use super::coverage::Coverage;
 use super::preflight::{RouteTable, coverage_at_start};
-use super::publication_draft::{TABLES_PER_TRANSACTION, create_in_batches};
-use super::replica_identity::set_identities;
 use super::tables::{LastListing, LostRestriction};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{Autocreate, InvalidOp};
 use crate::postgres::{LockWait, Session, identifier, is_unknown_table, qualified, try_with_locks};
+use coverage::Coverage;
+use draft::{TABLES_PER_TRANSACTION, create_in_batches};
+use replica_identity::set_identities;
 
 /// For statements that an operator runs. The application's statements queue behind an exclusive lock request.
 const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::pgoutput::TypeName;
-use super::row::Relation;
-use super::server::synchronous;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::xid::Xid;
 use crate::postgres::Session;
+use crate::source::pgoutput::TypeName;
+use crate::source::row::Relation;
+use crate::source::server::synchronous;
 
 const ATTEMPT: &str = "check whether a commit is visible";
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ impl StreamFacts {
         state.premature.remove(&oid);
     }
 
-    pub(super) fn type_names(&self, relation: &Relation) -> HashMap<u32, TypeName> {
+    pub(in crate::source) fn type_names(&self, relation: &Relation) -> HashMap<u32, TypeName> {
         let state = self.state();
         let columns = relation.columns.iter();
         let names = columns.filter_map(|column| state.type_names.get(&column.type_oid));
@@ -70,7 +70,7 @@ impl StreamFacts {
 
     /// Waits until the catalog shows what the transaction has done to the relation's table. Returns `false`
     /// after a timeout, and at once if the commit may be waiting for walpost.
-    pub(super) async fn wait_for_catalog(
+    pub(in crate::source) async fn wait_for_catalog(
         &self,
         session: &Session,
         relation: &Relation,

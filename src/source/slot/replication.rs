@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-use super::messages::MESSAGES_SINCE;
-use super::stream::Source;
-use super::streaming::{Protocol, ProtocolSwitch};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -14,6 +11,9 @@ use crate::offset::{Ownership, Partial};
 use crate::postgres::{
     Connection, Doing, Purpose, ServerIdentity, TextRow, identifier, is_refusal, unexpected_tag,
 };
+use crate::source::stream::Source;
+use crate::source::stream::messages::MESSAGES_SINCE;
+use crate::source::stream::protocol_v2::{Protocol, ProtocolSwitch};
 
 /// The default cap on `wal_sender_timeout`: a host that vanishes without a word must not keep
 /// the next one out. Lines that go on acknowledging for it do not matter to this clock.
@@ -24,7 +24,7 @@ const FAILOVER_SINCE: u32 = 17;
 
 /// A replication connection that does not stream yet.
 pub struct Replication {
-    pub(super) connection: Connection,
+    pub(in crate::source) connection: Connection,
     database: Database,
     /// Replaces both the server's `wal_sender_timeout` and our cap.
     pub(super) sender_timeout: Option<Duration>,
@@ -65,15 +65,15 @@ pub struct StartOptions {
 }
 
 /// The server's process that streams to us.
-pub(super) struct Walsender {
-    pub(super) pid: i32,
+pub(in crate::source) struct Walsender {
+    pub(in crate::source) pid: i32,
     /// `wal_sender_timeout` before our cap; `None` when it is off.
-    pub(super) configured: Option<Duration>,
+    pub(in crate::source) configured: Option<Duration>,
 }
 
 impl Walsender {
     /// The longest that we stay silent.
-    pub(super) fn timeout(&self) -> Duration {
+    pub(in crate::source) fn timeout(&self) -> Duration {
         self.configured
             .map_or(VANISHED_AFTER, |configured| configured.min(VANISHED_AFTER))
     }
@@ -271,7 +271,7 @@ impl Replication {
     }
 
     /// Runs START_REPLICATION.
-    pub(super) async fn start_replication(
+    pub(in crate::source) async fn start_replication(
         &mut self,
         options: &StartOptions,
         protocol: Protocol,
@@ -321,7 +321,7 @@ impl Replication {
     }
 }
 
-pub(super) fn first(rows: &[TextRow], column: usize) -> Option<&str> {
+pub(in crate::source) fn first(rows: &[TextRow], column: usize) -> Option<&str> {
     rows.first()?.get(column)?.as_deref()
 }
 

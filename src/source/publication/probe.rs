@@ -5,13 +5,13 @@ use std::ops::Range;
 
 use tokio::time::sleep_until;
 
-use super::temporary::copy_slot;
-use super::{Foreign, Replication, Source, StartOptions};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
 use crate::offset::Ownership;
 use crate::postgres::{Session, is_missing_publication, literal};
+use crate::source::slot::temporary::copy_slot;
+use crate::source::{Foreign, Replication, Source, StartOptions};
 
 /// The slot that a probe decodes.
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +24,7 @@ pub(crate) enum ProbedSlot {
 
 impl ProbedSlot {
     /// Returns a connection, and the name of the slot to stream from.
-    pub(super) async fn open(
+    pub(in crate::source) async fn open(
         self,
         session: &Session,
         connector: &SourceConnector,

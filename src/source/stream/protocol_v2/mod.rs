@@ -26,7 +26,7 @@ mod tests;
 
 pub(super) use buffer::{InProgress, Replay};
 pub(super) use commit_check::CommitCheck;
-pub(super) use switch::Protocol;
+pub(in crate::source) use switch::Protocol;
 pub(crate) use switch::{ProtocolSwitch, Streaming};
 
 /// Why a transaction must be read with protocol version 1.

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use super::catalog::{Table, TableName};
 use super::partitions::Ancestors;
-use super::row::Relation;
-use super::{RouteTable, is_change_table};
 use crate::common::error::Failure;
 use crate::common::record::FastMap;
 use crate::config::TableFilter;
 use crate::config::internal::SourceConnector;
 use crate::offset::{Own, Ownership};
+use crate::source::catalog::{Table, TableName};
+use crate::source::row::Relation;
+use crate::source::{RouteTable, is_change_table};
 
 /// The tables that the stream has described in this session.
 pub(super) struct Relations {
