@@ -5,20 +5,21 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::commit::forced_commits::Aborted;
 use super::context::{Context, Learned};
-use super::dead_letters::ReadFrom;
-use super::forced_commits::Aborted;
 use super::incremental::{IncrementalSnapshots, StreamStart, adopt_tables, follow_publication};
 use super::observers::ObserverTasks;
 use super::pipeline::EventSource as _;
+use super::pipeline::dead_letters::ReadFrom;
 use super::retry::Reason;
-use super::slot_reader::SlotReader;
-use super::startup::{Prepared, prepare};
-use super::stream::RunningStream;
-use super::table_wait::{self, deleted_rows};
-use super::{
-    Recovered, catch_up, drift, publication, slot_creation, snapshot, source_time, wal_check,
+use super::startup::table_wait::{self, deleted_rows};
+use super::startup::{
+    Prepared, catch_up, prepare, slot_creation, snapshot, source_time, wal_check,
 };
+use super::stream::RunningStream;
+use super::stream::slot_reader::SlotReader;
+use super::tasks::publication;
+use super::{Recovered, drift};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::losses;

@@ -3,7 +3,7 @@
 use tracing::info;
 
 use super::incremental::{stored_listing, upgrade_listing};
-use super::publication::TableLog;
+use super::tasks::publication::TableLog;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::Worker;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::forced_commits::{Aborted, ForcedCommits};
+use super::commit::forced_commits::{Aborted, ForcedCommits};
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::lsn::Lsn;
 use crate::postgres::is_refusal;

@@ -5,8 +5,8 @@ pub(crate) mod broker;
 use std::sync::Arc;
 
 use super::ownership;
+use super::startup::table_wait::{are_stored_tables_dropped, table_problem};
 use super::table_findings::TableFindings;
-use super::table_wait::{are_stored_tables_dropped, table_problem};
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;

@@ -14,7 +14,7 @@ use crate::common::lsn::Lsn;
 use crate::config;
 use crate::offset::{OffsetStore, Partial, Stored, TablesReceipt};
 use crate::producer::{Moved, PositionRecord, Producer};
-use crate::publish::forced_commits::{Aborted, ForcedCommits};
+use crate::publish::commit::forced_commits::{Aborted, ForcedCommits};
 
 pub(super) struct ExactlyOnce {
     store: Arc<OffsetStore>,

@@ -4,6 +4,7 @@
 
 mod at_least_once;
 mod exactly_once;
+pub(super) mod forced_commits;
 mod idle_schedule;
 mod schedule;
 mod store_schedule;
@@ -16,7 +17,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::context::Context;
-use super::forced_commits::{Aborted, ForcedCommits};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::offset::{OffsetStore, Partial, Stored};
@@ -24,6 +24,7 @@ use crate::producer::{Moved, PositionRecord, Producer};
 use crate::source::Unfinished;
 use at_least_once::AtLeastOnce;
 use exactly_once::ExactlyOnce;
+use forced_commits::{Aborted, ForcedCommits};
 pub(super) use schedule::Backlog;
 
 /// The shortest time between offsets that advance without a commit. See also [`idle_schedule`].

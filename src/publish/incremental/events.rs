@@ -18,7 +18,7 @@ use crate::observability::SnapshotPhase;
 use crate::postgres::Session;
 use crate::publish::commit::Backlog;
 use crate::publish::pipeline::{BatchEnd, EventSource, Exclusion, Pipeline};
-use crate::publish::slot_reader::SlotReader;
+use crate::publish::stream::slot_reader::SlotReader;
 use crate::records::{fixed_change_topic, publishes_changes, route_table};
 use crate::source::incremental::{Key, Publishable, RowChange, Scan, StreamedXids, Wanted};
 use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};

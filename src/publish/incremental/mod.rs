@@ -47,7 +47,7 @@ use tracing::info;
 use super::catalog_change::CatalogChange;
 use super::context::Context;
 use super::drift;
-use super::heartbeat::LastWarning;
+use super::tasks::heartbeat::LastWarning;
 use super::timer::Timer;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;

@@ -15,7 +15,7 @@ use crate::postgres::Session;
 use crate::publish::commit::Backlog;
 use crate::publish::pipeline::{EventSource, Exclusion, Pipeline};
 use crate::publish::requests::SnapshotReceipt;
-use crate::publish::slot_reader::SlotReader;
+use crate::publish::stream::slot_reader::SlotReader;
 use crate::source::Unfinished;
 use crate::source::incremental::Wanted;
 use crate::source::row::{Details, Event};

@@ -13,9 +13,9 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::observability::ConcernKind;
 use crate::offset::{Partial, Stored};
 use crate::postgres::{ReadHints, Session};
+use crate::publish::commit::forced_commits::Aborted;
 use crate::publish::commit::{Backlog, Position};
-use crate::publish::dead_letters::next_audit;
-use crate::publish::forced_commits::Aborted;
+use crate::publish::pipeline::dead_letters::next_audit;
 use crate::source::row::Relation;
 use crate::source::{ResolvedTable, Unfinished};
 

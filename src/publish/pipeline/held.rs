@@ -9,7 +9,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record, TableIndex};
 use crate::deadletter::Letter;
-use crate::publish::dead_letters::Unpublishable;
+use crate::publish::pipeline::dead_letters::Unpublishable;
 use crate::records::{Conversion, Item, Op, Pending, Poison};
 use crate::source::row::Boundary;
 

@@ -10,7 +10,7 @@ use crate::common::log::LogCode;
 use crate::common::record::FastMap;
 use crate::config::internal::SourceConnector;
 use crate::publish::context::Context;
-use crate::publish::publication::TableLog;
+use crate::publish::tasks::publication::TableLog;
 use crate::records::{exposed_columns, route_table, verify_hidden};
 use crate::source::row::{Event, Operation, Relation};
 use crate::source::tables::{CapturedTables, ColumnGuard, ExposedColumn, Review};

@@ -3,6 +3,8 @@
 mod batches;
 mod changes;
 mod columns;
+pub(super) mod counters;
+pub(super) mod dead_letters;
 mod held;
 mod hidden;
 mod late;
@@ -11,6 +13,7 @@ mod recheck;
 mod sender;
 mod slot_guard;
 mod table_names;
+pub(super) mod tombstones;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,14 +31,11 @@ use table_names::TableNames;
 
 use super::commit::{Backlog, Committer, Position, committer};
 use super::context::{Context, Learned};
-use super::counters::DropReporter;
-use super::dead_letters::Unpublishable;
 use super::drift;
 use super::observers::EventObserver;
 use super::progress::BatchCommits;
-use super::publication::TableLog;
+use super::tasks::publication::TableLog;
 use super::timer::Timer;
-use super::tombstones::TombstoneReporter;
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record, wall_clock_ms};
@@ -45,6 +45,9 @@ use crate::records::{Conversion, Item, Pending, RecordBuilder};
 use crate::registry::Resolver;
 use crate::source::row::{Change, Details, Event, Operation, Relation};
 use crate::source::{StreamFacts, Unfinished};
+use counters::DropReporter;
+use dead_letters::Unpublishable;
+use tombstones::TombstoneReporter;
 
 /// A buffered source of events: the slot or a snapshot.
 pub(super) trait EventSource {

@@ -15,7 +15,7 @@ use crate::common::record::{Now, Origin, Record, TableIndex};
 use crate::deadletter::{Audit, Letter};
 use crate::observability::{Awaited, Telemetry};
 use crate::publish::context::Context;
-use crate::publish::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
+use crate::publish::pipeline::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
 use crate::publish::retry::{RejectedEvent, RetryPlan};
 use crate::records::{Item, Poison, RecordBuilder};
 use crate::source::row::Operation;

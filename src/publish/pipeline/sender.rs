@@ -8,7 +8,7 @@ use crate::common::log::{LogCode, OngoingError, warn};
 use crate::common::record::{Now, Origin, Record};
 use crate::observability::{Queue, Telemetry, Trouble};
 use crate::producer::Producer;
-use crate::publish::counters::DeliveryCounters;
+use crate::publish::pipeline::counters::DeliveryCounters;
 use crate::records::Op;
 
 /// A topic that the producer has looked up.

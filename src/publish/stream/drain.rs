@@ -7,7 +7,7 @@ use super::RunningStream;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::observability::State;
-use crate::publish::forced_commits::Aborted;
+use crate::publish::commit::forced_commits::Aborted;
 use crate::source::ReplicationSlot;
 
 impl RunningStream<'_> {

@@ -1,6 +1,7 @@
 //! The loop of a running stream: read, deliver, store, confirm.
 
 mod drain;
+pub(super) mod slot_reader;
 
 use std::pin::pin;
 use std::time::Duration;
@@ -8,13 +9,12 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::info;
 
+use super::commit::forced_commits::Aborted;
 use super::context::Context;
-use super::forced_commits::Aborted;
-use super::heartbeat::HeartbeatTask;
 use super::incremental::IncrementalSnapshots;
 use super::observers::ObserverTasks;
 use super::pipeline::{OffsetProgress, Pipeline};
-use super::slot_reader::SlotReader;
+use super::tasks::heartbeat::HeartbeatTask;
 use super::timer::Timer;
 use crate::common::control::SlotPermit;
 use crate::common::error::Failure;
@@ -23,6 +23,7 @@ use crate::common::lsn::Lsn;
 use crate::observability::State;
 use crate::outbound::credentials;
 use crate::postgres::Session;
+use slot_reader::SlotReader;
 
 /// The shortest time between two updates of the metrics for acknowledgements that advance no offset.
 const METRICS_INTERVAL: Duration = Duration::from_millis(10);

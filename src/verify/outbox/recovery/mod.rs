@@ -1,4 +1,4 @@
-//! Recovery of outbox events that the slot can no longer deliver. `publish/recovery` publishes them.
+//! Recovery of outbox events that the slot can no longer deliver. `publish/startup/recovery` publishes them.
 //!
 //! `start/recovery` decides whether a start needs a recovery, and `gap` chooses its rows. `horizon`
 //! collects the evidence for that choice while the connector streams.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::context::Context;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, progress, warn};
 use crate::observability::Trouble;
 use crate::postgres::Session;
+use crate::publish::context::Context;
 use crate::source::{CreatedSlot, ReplicationSlot};
 
 /// How often to query which transactions block the creation.
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Awaits the `creation` of `slot`, and reports the transactions that block it.
-pub(super) async fn wait_and_log_blockers(
+pub(in crate::publish) async fn wait_and_log_blockers(
     context: &Context,
     session: &Session,
     slot: &str,

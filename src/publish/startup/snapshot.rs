@@ -8,12 +8,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, interval};
 use tracing::info;
 
-use super::context::{Context, Learned};
-use super::incremental::{
-    automatic_tables, detached_partitions, forget_tables, plan_load, stored_listing,
-};
-use super::pipeline::{EventSource, OffsetProgress};
-use super::startup::Prepared;
+use super::Prepared;
 use crate::common::error::Failure;
 use crate::common::foreign::release_free_memory;
 use crate::common::log::{LogCode, progress, warn};
@@ -23,6 +18,11 @@ use crate::mark::checked_tables;
 use crate::observability::{SnapshotView, State};
 use crate::offset::{OffsetStore, Partial, Stored};
 use crate::postgres::{LockWait, Session, SessionPermits};
+use crate::publish::context::{Context, Learned};
+use crate::publish::incremental::{
+    automatic_tables, detached_partitions, forget_tables, plan_load, stored_listing,
+};
+use crate::publish::pipeline::{EventSource, OffsetProgress};
 use crate::records::{fixed_change_topic, is_topic, route_table};
 use crate::source::catalog::{Catalog, Table};
 use crate::source::row::{Details, Event};
@@ -40,7 +40,7 @@ const METRICS_INTERVAL: Duration = Duration::from_millis(500);
 /// With exactly-once delivery, the rows and that offset are committed in one Kafka transaction if
 /// they fit. The tables with the OIDs `withheld` are left out, and so are those of the initial load, which that
 /// offset owes. `time_us` is the source time of change events.
-pub(super) async fn take(
+pub(in crate::publish) async fn take(
     context: &Context,
     learned: &mut Learned,
     ready: &mut Prepared,
@@ -123,7 +123,7 @@ async fn topics_of_rows(
 
 /// The connector as the snapshot applies it. Tables without a configured statement get one that follows
 /// `mark.unsent.condition`, and no table is left out after a wait.
-pub(super) async fn effective_connector(
+pub(in crate::publish) async fn effective_connector(
     context: &Context,
     ready: &Prepared,
 ) -> Result<SourceConnector, Failure> {
@@ -144,7 +144,7 @@ pub(super) async fn effective_connector(
 }
 
 /// Rows that were read from tables.
-pub(super) trait TableRows: EventSource {
+pub(in crate::publish) trait TableRows: EventSource {
     /// What logs call the operation.
     const NAME: &str;
 
@@ -164,7 +164,7 @@ pub(super) trait TableRows: EventSource {
 
 /// As [`take`], for any rows. `end` is the offset to store, with the delivered part of the next
 /// transaction.
-pub(super) async fn publish(
+pub(in crate::publish) async fn publish(
     context: &Context,
     learned: &mut Learned,
     ready: &mut Prepared,

@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use super::context::Context;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
@@ -21,6 +20,7 @@ use crate::deadletter::{
 use crate::observability::{Awaited, Telemetry};
 use crate::offset::Partial;
 use crate::postgres::row::{Cell, Tuple};
+use crate::publish::context::Context;
 use crate::records::{Item, Poison, RecordBuilder};
 use crate::source::row::{Change, Operation};
 
@@ -41,7 +41,7 @@ pub(super) enum Unpublishable {
 
 /// Where an attempt starts reading, which determines the events that it reads again.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum ReadFrom {
+pub(in crate::publish) enum ReadFrom {
     /// Every existing row.
     Snapshot(Lsn),
     /// The rows that have neither a record nor a dead letter, then every commit after this LSN.

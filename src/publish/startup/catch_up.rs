@@ -11,13 +11,13 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
-use super::context::Context;
-use super::incremental::mark_truncates;
-use super::pipeline::EventSource;
+use super::Prepared;
 use super::snapshot::report_state;
-use super::startup::Prepared;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::publish::context::Context;
+use crate::publish::incremental::mark_truncates;
+use crate::publish::pipeline::EventSource;
 use crate::source::Source;
 use crate::source::row::{Details, Event};
 
@@ -29,7 +29,7 @@ struct EarlierChanges {
 
 /// Enqueues the changes of `source` that were committed before `end`, and releases the slot. Returns `false`
 /// on a shutdown request.
-pub(super) async fn publish(
+pub(in crate::publish) async fn publish(
     context: &Context,
     ready: &mut Prepared,
     mut source: Source,

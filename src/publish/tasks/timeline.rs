@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::{debug, info};
 
-use super::context::Context;
 use crate::offset::OffsetStore;
 use crate::postgres::{ServerIdentity, Session};
+use crate::publish::context::Context;
 use crate::source::Server;
 
 /// Each poll opens a replication connection, because SQL shows a replica's timeline only after a restartpoint.

@@ -3,11 +3,11 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use super::context::Context;
 use crate::common::record::Record;
 use crate::config::ComputedColumn;
 use crate::config::internal::{Router, SourceConnector, TransformKind};
 use crate::observability::{ConcernKind, Telemetry};
+use crate::publish::context::Context;
 use crate::records::{Item, router_of};
 
 /// Returns a warning for each router whose events can become such tombstones.

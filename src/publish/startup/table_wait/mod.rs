@@ -4,7 +4,7 @@
 //! follows it in every `snapshot.mode`. Migrations build a table in steps, so the wait lasts until the table
 //! also has its columns, key, privileges and publication.
 
-pub(super) mod deleted_rows;
+pub(in crate::publish) mod deleted_rows;
 mod dropped;
 
 use std::time::Duration;
@@ -13,9 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
-use super::context::{Context, Learned};
-use super::startup::combine_failures;
-use super::table_findings::TableFindings;
+use super::combine_failures;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::internal::SourceConnector;
@@ -23,13 +21,17 @@ use crate::config::{SnapshotMode, Worker};
 use crate::observability::Awaited;
 use crate::offset::{OffsetStore, TableWait};
 use crate::postgres::Session;
+use crate::publish::context::{Context, Learned};
+use crate::publish::table_findings::TableFindings;
 use crate::records::route_table;
 use crate::source::{
     Catalog, Preflight, ReplicationSlot, Server, SetupLock, find_table_wait, has_waited_for_tables,
     state_at_registration,
 };
 use crate::start::slot_owner;
-pub(super) use dropped::{DroppedTables, are_stored_tables_dropped, wait_for_new_tables};
+pub(in crate::publish) use dropped::{
+    DroppedTables, are_stored_tables_dropped, wait_for_new_tables,
+};
 
 /// How often to look for changes in the catalog. Rows that are deleted before the slot exists are lost, so
 /// it is short.
@@ -74,7 +76,7 @@ pub(crate) async fn register_table_wait(
 
 /// Fails the attempt, so that the wait resumes, if the tables have got a problem since the preflight. One
 /// migration wakes all waiting connectors, and another one may have created the publication without them.
-pub(super) async fn verify_tables(
+pub(in crate::publish) async fn verify_tables(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<(), Failure> {
@@ -189,7 +191,7 @@ async fn is_slot_active(session: &Session, connector: &SourceConnector) -> Resul
 }
 
 /// Why the tables cannot be published yet. A problem that no migration solves is an error.
-pub(super) async fn table_problem(
+pub(in crate::publish) async fn table_problem(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<Option<String>, Failure> {

@@ -5,22 +5,22 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::sleep_until;
 
-use super::commit::Backlog;
-use super::context::Context;
-use super::pipeline::{BatchEnd, EventSource, Exclusion};
-use super::progress::StageProgress;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::observability::{self, Stage};
 use crate::offset::{EvidenceLog, Stored};
 use crate::postgres::Session;
+use crate::publish::commit::Backlog;
+use crate::publish::context::Context;
+use crate::publish::pipeline::{BatchEnd, EventSource, Exclusion};
+use crate::publish::progress::StageProgress;
 use crate::source::row::{Details, Event};
 use crate::source::{Source, Unfinished};
 
 /// A slot being read, and the LSN of each later stage.
-pub(super) struct SlotReader<'c> {
+pub(in crate::publish) struct SlotReader<'c> {
     context: &'c Context,
-    pub(super) source: Source,
+    pub(in crate::publish) source: Source,
     progress: StageProgress,
     evidence: EvidenceLog,
     /// The connector's newest stored offset.
@@ -30,7 +30,7 @@ pub(super) struct SlotReader<'c> {
 }
 
 impl<'c> SlotReader<'c> {
-    pub(super) fn new(
+    pub(in crate::publish) fn new(
         context: &'c Context,
         mut source: Source,
         at: Lsn,
@@ -72,7 +72,7 @@ impl<'c> SlotReader<'c> {
     }
 
     /// Records that Kafka has acknowledged everything up to `at`, and reports the delivery latency.
-    pub(super) fn delivered(&mut self, at: Lsn) -> Result<(), Failure> {
+    pub(in crate::publish) fn delivered(&mut self, at: Lsn) -> Result<(), Failure> {
         self.progress.delivered(at)?;
         self.context
             .telemetry
@@ -82,7 +82,7 @@ impl<'c> SlotReader<'c> {
 
     /// Records a stored offset and confirms it to the slot. This is the only place that confirms
     /// one.
-    pub(super) async fn confirm(&mut self, stored: Stored) -> Result<(), Failure> {
+    pub(in crate::publish) async fn confirm(&mut self, stored: Stored) -> Result<(), Failure> {
         let lsn = stored.resume_point().lsn();
         self.progress.stored(lsn)?;
         *self.stored = Some(lsn);
@@ -107,7 +107,7 @@ impl<'c> SlotReader<'c> {
         self.context.telemetry.set_idle_lsn(idle_lsn);
     }
 
-    pub(super) fn update_metrics(&self) {
+    pub(in crate::publish) fn update_metrics(&self) {
         // If confirming is disabled, there is no confirmation lag to report.
         let confirms = self.context.connector.confirm_to_slot;
         let at = |stage| Some(self.progress.at(stage));

@@ -11,16 +11,16 @@ use crate::common::lsn::Lsn;
 
 /// Complete Postgres transactions that were aborted with their Kafka transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Aborted {
+pub(in crate::publish) struct Aborted {
     /// The end of the last one.
-    pub(super) until: Lsn,
+    pub(in crate::publish) until: Lsn,
     /// Kafka failed, so one of them may be the cause. Otherwise the cause came after them.
-    pub(super) by_kafka: bool,
+    pub(in crate::publish) by_kafka: bool,
 }
 
 /// The Postgres transactions after which a commit is forced. Each attempt counts in its own copy.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ForcedCommits {
+pub(in crate::publish) struct ForcedCommits {
     /// The ends of the Postgres transactions that are counted.
     range: Option<RangeInclusive<Lsn>>,
     counted: u64,
@@ -30,7 +30,7 @@ pub(super) struct ForcedCommits {
 
 impl ForcedCommits {
     /// Plans the next attempt, and returns whether it can commit more than the last one did.
-    pub(super) fn plan(&mut self, aborted: Aborted, stored: Option<Lsn>) -> bool {
+    pub(in crate::publish) fn plan(&mut self, aborted: Aborted, stored: Option<Lsn>) -> bool {
         let first = if aborted.by_kafka {
             Lsn::MIN
         } else {
@@ -47,7 +47,7 @@ impl ForcedCommits {
     }
 
     /// Counts a Postgres transaction that ends at `end`, and returns whether to commit after it.
-    pub(super) fn is_due_after(&mut self, end: Lsn) -> bool {
+    pub(in crate::publish) fn is_due_after(&mut self, end: Lsn) -> bool {
         let Some(range) = self.range.as_ref().filter(|range| range.contains(&end)) else {
             return false;
         };

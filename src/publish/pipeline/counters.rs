@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::context::Context;
-use super::publication::TableLog;
 use crate::common::log::{LogCode, error, warn};
 use crate::common::lsn::Lsn;
 use crate::common::record::{FastMap, Record};
 use crate::config::InvalidOp;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, TopicCounter};
+use crate::publish::context::Context;
+use crate::publish::tasks::publication::TableLog;
 use crate::records::{
     Dropped, Item, Op, RecordBuilder, Replaced, publishes_changes, unrouted_warning,
 };

@@ -15,15 +15,15 @@
 
 use std::collections::BTreeMap;
 
-use super::attempt::{Attempt, Started};
-use super::dead_letters::ReadFrom;
-use super::startup::Prepared;
-use super::{publication, snapshot, wal_check};
+use super::{Prepared, snapshot, wal_check};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::{Session, SessionPermits};
+use crate::publish::attempt::{Attempt, Started};
+use crate::publish::pipeline::dead_letters::ReadFrom;
+use crate::publish::tasks::publication;
 use crate::source::{CreatedSlot, Replication, ReplicationSlot, TableSummary};
 use crate::start::{Recovery, RecoveryCause, WalHistory};
 use crate::verify::outbox::recovery::GapSearch;
@@ -47,7 +47,7 @@ pub(crate) struct Recovered {
 impl<'c> Attempt<'c> {
     /// Publishes the outbox rows that the stream has skipped, and then starts the stream, unless
     /// the recovery is run by `walpost recover`.
-    pub(super) async fn recover(
+    pub(in crate::publish) async fn recover(
         self,
         mut ready: Prepared,
         mut recovery: Recovery,

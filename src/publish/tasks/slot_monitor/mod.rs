@@ -47,7 +47,7 @@ pub(super) struct AttemptState {
 }
 
 /// Lets attempts report their state to the monitor, and learn of a server shutdown.
-pub(super) struct MonitorHandle {
+pub(in crate::publish) struct MonitorHandle {
     attempt: watch::Sender<AttemptState>,
     shared_session: SharedSession,
     stopping: Arc<Notify>,
@@ -69,7 +69,7 @@ type SharedSession = Arc<Mutex<Option<Session>>>;
 
 impl MonitorHandle {
     /// Sets the server that the attempt has connected to, and clears the standby flag.
-    pub(super) fn set_server(&self, connector: &Arc<SourceConnector>) {
+    pub(in crate::publish) fn set_server(&self, connector: &Arc<SourceConnector>) {
         self.attempt.send_modify(|attempt| {
             attempt.connector = Some(Arc::clone(connector));
             attempt.standby = false;
@@ -77,14 +77,14 @@ impl MonitorHandle {
     }
 
     /// Sets whether another process holds the slot.
-    pub(super) fn set_standby(&self, standby: bool) {
+    pub(in crate::publish) fn set_standby(&self, standby: bool) {
         self.attempt
             .send_modify(|attempt| attempt.standby = standby);
     }
 
     /// Reports that a stream has started, with its walsender's pid, or has ended (`None`). The
     /// monitor then shares the attempt's session, which runs no more long queries.
-    pub(super) fn set_stream(&self, begun: Option<(i32, &Session)>) {
+    pub(in crate::publish) fn set_stream(&self, begun: Option<(i32, &Session)>) {
         if let Some((_, session)) = begun {
             let mut shared_session = self
                 .shared_session
@@ -98,28 +98,28 @@ impl MonitorHandle {
     }
 
     /// Whether walpost counted as a synchronous standby at the last sample.
-    pub(super) fn is_synchronous(&self) -> bool {
+    pub(in crate::publish) fn is_synchronous(&self) -> bool {
         self.waiters.commits.load(Ordering::Relaxed)
     }
 
     /// Whether a command waited for the slot at the last sample.
-    pub(super) fn has_waiting_command(&self) -> bool {
+    pub(in crate::publish) fn has_waiting_command(&self) -> bool {
         self.waiters.command.load(Ordering::Relaxed)
     }
 
     /// Resolves when commits or a command have begun to wait for the slot.
-    pub(super) async fn offset_awaited(&self) {
+    pub(in crate::publish) async fn offset_awaited(&self) {
         self.waiters.began.notified().await;
     }
 
     /// Resolves when the server is shutting down and waits for the stream to be closed.
-    pub(super) async fn server_stopping(&self) {
+    pub(in crate::publish) async fn server_stopping(&self) {
         self.stopping.notified().await;
     }
 }
 
 /// Periodically samples the slot, updates its metrics, and decides when to drop it.
-pub(super) struct SlotMonitor {
+pub(in crate::publish) struct SlotMonitor {
     attempt: watch::Receiver<AttemptState>,
     stopping: Arc<Notify>,
     credential_source: Arc<CredentialSource>,
@@ -142,7 +142,7 @@ pub(super) struct SlotMonitor {
 }
 
 /// The result of trying to drop the slot.
-pub(super) enum DropOutcome {
+pub(in crate::publish) enum DropOutcome {
     /// The slot was dropped; the connector stops with this failure.
     Dropped(Failure),
     /// The slot was not dropped, for this reason.
@@ -151,7 +151,7 @@ pub(super) enum DropOutcome {
 
 impl SlotMonitor {
     /// Creates a monitor for `connector`, and the handle through which attempts report to it.
-    pub(super) fn new(
+    pub(in crate::publish) fn new(
         connector: &SourceConnector,
         credential_source: Arc<CredentialSource>,
         telemetry: Telemetry,
@@ -186,7 +186,7 @@ impl SlotMonitor {
     }
 
     /// Samples the slot until it has to be dropped, and returns the reason. Cancel-safe.
-    pub(super) async fn watch(&mut self) -> String {
+    pub(in crate::publish) async fn watch(&mut self) -> String {
         let mut ticks = interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -251,7 +251,7 @@ impl SlotMonitor {
     }
 
     /// Drops the slot, with retries while the walsender of the cancelled attempt still holds it.
-    pub(super) async fn drop_slot(
+    pub(in crate::publish) async fn drop_slot(
         &mut self,
         connector: &SourceConnector,
         reason: &str,

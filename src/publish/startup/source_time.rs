@@ -7,14 +7,16 @@
 //! lacks one. The envelope's time and Kafka's timestamp do come from this process's clock, so retention does not
 //! take such rows for old.
 
-use super::startup::Prepared;
+use super::Prepared;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::source::Server;
 
 /// Returns the time for the rows of a snapshot whose slot is about to be created, and counts it as published.
 /// `None` for an outbox.
-pub(super) async fn advance_to_server(ready: &Prepared) -> Result<Option<i64>, Failure> {
+pub(in crate::publish) async fn advance_to_server(
+    ready: &Prepared,
+) -> Result<Option<i64>, Failure> {
     if ready.connector.change_events.is_none() {
         return Ok(None);
     }
@@ -25,7 +27,7 @@ pub(super) async fn advance_to_server(ready: &Prepared) -> Result<Option<i64>, F
 
 /// Before a stream from `start` that follows no snapshot, substitutes the server's time if the offset does not show
 /// what was published. That is safe with a backlog too, because a chunk waits for all commits that precede its query.
-pub(super) async fn resume(ready: &Prepared, start: Lsn) -> Result<(), Failure> {
+pub(in crate::publish) async fn resume(ready: &Prepared, start: Lsn) -> Result<(), Failure> {
     if !ready.store.source_time().is_complete_from(start) {
         advance_to_server(ready).await?;
     }

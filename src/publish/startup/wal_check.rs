@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::startup::Prepared;
+use super::Prepared;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError, progress};
 use crate::common::lsn::Lsn;
@@ -67,7 +67,12 @@ pub(super) async fn report_if_slow<T>(telemetry: &Telemetry, replay: impl Future
 /// WAL. Without it, a clone's recovery would leave an offset that the original server accepts.
 ///
 /// The WAL may be undecodable, or no slot may be free. The offset then has no evidence.
-pub(super) async fn before_jump(connector: &SourceConnector, ready: &Prepared, from: Lsn, to: Lsn) {
+pub(in crate::publish) async fn before_jump(
+    connector: &SourceConnector,
+    ready: &Prepared,
+    from: Lsn,
+    to: Lsn,
+) {
     let options = DecodingOptions::of(connector);
     let at = to.as_u64();
     let replay = WalReplay {

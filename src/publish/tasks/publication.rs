@@ -11,14 +11,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::info;
 
-use super::catalog_change::CatalogChange;
-use super::context::Context;
 use super::heartbeat::LastWarning;
-use super::incremental::stored_listing;
-use super::observers::LossCauses;
-use super::ownership::{report_deselected, track_renames};
-use super::startup::Prepared;
-use super::table_findings::TableFindings;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::internal::SourceConnector;
@@ -26,6 +19,13 @@ use crate::observability::{ConcernKind, Telemetry, Trouble};
 use crate::offset::{HorizonTracker, OffsetStore, Ownership};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::{Session, SessionPermits};
+use crate::publish::catalog_change::CatalogChange;
+use crate::publish::context::Context;
+use crate::publish::incremental::stored_listing;
+use crate::publish::observers::LossCauses;
+use crate::publish::ownership::{report_deselected, track_renames};
+use crate::publish::startup::Prepared;
+use crate::publish::table_findings::TableFindings;
 use crate::records::route_table;
 use crate::source::{
     Catalog, Coverage, LateTable, PublicationReport, list_catalog, prepare_publication,
@@ -41,7 +41,7 @@ const LISTED_PROBLEMS: usize = 5;
 
 /// Logs each finding about a table once, across attempts. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct TableLog {
+pub(in crate::publish) struct TableLog {
     logged: Arc<Mutex<Logged>>,
     /// What becomes of the earlier events of a table that enters the publication late.
     earlier_events: &'static str,
@@ -62,7 +62,7 @@ struct Logged {
 }
 
 impl TableLog {
-    pub(super) fn new(connector: &SourceConnector, causes: LossCauses) -> Self {
+    pub(in crate::publish) fn new(connector: &SourceConnector, causes: LossCauses) -> Self {
         let has_change_events = connector.change_events.is_some();
         let earlier_events = if connector.recovery.recovers_gaps {
             "its earlier rows are recovered automatically (offset.gap.strategy=recover)"
@@ -77,7 +77,7 @@ impl TableLog {
         }
     }
 
-    pub(super) fn warn_once(&self, code: LogCode, text: &str) {
+    pub(in crate::publish) fn warn_once(&self, code: LogCode, text: &str) {
         if self.logged().warnings.insert(text.to_owned()) {
             warn!(code, "{text}");
         }
@@ -214,7 +214,7 @@ impl TableLog {
 }
 
 /// Creates or updates the publication before an attempt reads from it.
-pub(super) async fn prepare(
+pub(in crate::publish) async fn prepare(
     context: &Context,
     ready: &Prepared,
     with_snapshot: bool,

@@ -12,9 +12,8 @@ use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
-use super::context::Context;
 use super::publication::PublicationCheck;
-use super::{produce, timeline};
+use super::timeline;
 use crate::common::error::Failure;
 use crate::common::log::warn;
 use crate::common::record::{Record, wall_clock_ms};
@@ -25,6 +24,8 @@ use crate::offset::OffsetStore;
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::{LockTimeout, ServerIdentity, Session};
 use crate::producer::Producer;
+use crate::publish::context::Context;
+use crate::publish::produce;
 use crate::records::{Pending, RecordBuilder};
 use crate::registry::Resolver;
 
@@ -35,14 +36,14 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A handle to the task. Dropping it cancels the task.
-pub(super) struct HeartbeatTask {
+pub(in crate::publish) struct HeartbeatTask {
     /// Receiving a request admits its heartbeat.
     requests: mpsc::Receiver<Result<(), Failure>>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl HeartbeatTask {
-    pub(super) fn start(
+    pub(in crate::publish) fn start(
         context: &Context,
         session: &Session,
         store: &Arc<OffsetStore>,
@@ -77,7 +78,7 @@ impl HeartbeatTask {
     ///
     /// # Errors
     /// The converters cannot write a heartbeat, or the task has ended, which it never does by itself.
-    pub(super) async fn admit_next(&mut self) -> Result<(), Failure> {
+    pub(in crate::publish) async fn admit_next(&mut self) -> Result<(), Failure> {
         let ended = || Failure::internal("the database monitoring task has ended unexpectedly");
         self.requests.recv().await.ok_or_else(ended)?
     }
@@ -205,10 +206,10 @@ async fn run_action_query(connector: &SourceConnector, credentials: &Arc<Credent
 
 /// Logs a persistent failure of periodic work once.
 #[derive(Default)]
-pub(super) struct LastWarning(Option<String>);
+pub(in crate::publish) struct LastWarning(Option<String>);
 
 impl LastWarning {
-    pub(super) fn log_if_new(&mut self, outcome: Result<(), Failure>) {
+    pub(in crate::publish) fn log_if_new(&mut self, outcome: Result<(), Failure>) {
         let text = outcome.as_ref().err().map(ToString::to_string);
         if let Err(failure) = &outcome
             && text != self.0

@@ -1,21 +1,29 @@
 //! The startup of an attempt: connects, runs the checks and decides how to start.
+//!
+//! The submodules wait for the slot and the tables, and publish what precedes the stream.
+
+pub(super) mod catch_up;
+mod claim;
+pub(super) mod recovery;
+pub(super) mod slot_creation;
+pub(super) mod snapshot;
+pub(super) mod source_time;
+pub(super) mod table_wait;
+pub(super) mod wal_check;
 
 use std::sync::Arc;
 
 use tracing::info;
 
 use super::attempt::open_producer;
-use super::claim::{Claim, ClaimOutcome, SlotWait};
 use super::context::{Context, Learned};
 use super::drift;
-use super::heartbeat::HeartbeatTask;
 use super::incremental::upgrade_listing;
 use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
 use super::table_findings::verify_first_start;
-use super::table_wait;
-use super::wal_check;
+use super::tasks::heartbeat::HeartbeatTask;
 use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
@@ -40,6 +48,7 @@ use crate::start::{
 };
 use crate::verify::outbox::recovery::horizon::HorizonSampler;
 use crate::verify::outbox::recovery::plan_with_probes;
+use claim::{Claim, ClaimOutcome, SlotWait};
 
 /// The connections and state that startup hands to the attempt.
 pub(super) struct Prepared {

@@ -7,14 +7,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use super::attempt::open_producer;
-use super::context::{Context, Learned};
 use crate::common::control::SlotPermit;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError, warn};
 use crate::observability::{Awaited, State, Trouble};
 use crate::postgres::Session;
 use crate::producer::Producer;
+use crate::publish::attempt::open_producer;
+use crate::publish::context::{Context, Learned};
 use crate::source::{ReplicationSlot, SetupLock, SlotHolder, SlotState, UNIDENTIFIED_HOLDER};
 
 /// How often a waiting instance checks whether the slot is free. Each check is one query.
