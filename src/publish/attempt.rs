@@ -593,7 +593,7 @@ impl<'c> Attempt<'c> {
             ),
             pipeline: ready.pipeline,
             session: ready.session,
-            heartbeat: ready.heartbeat,
+            tasks: ready.tasks,
             _permit: ready.permit,
             outdated: ready.outdated,
             metrics_due: Instant::now(),

@@ -23,7 +23,7 @@ use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
 use super::table_findings::verify_first_start;
-use super::tasks::heartbeat::HeartbeatTask;
+use super::tasks::AttemptTasks;
 use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
@@ -56,7 +56,7 @@ pub(super) struct Prepared {
     pub(super) connector: Arc<SourceConnector>,
     pub(super) session: Session,
     pub(super) store: Arc<OffsetStore>,
-    pub(super) heartbeat: HeartbeatTask,
+    pub(super) tasks: AttemptTasks,
     pub(super) pipeline: Pipeline,
     /// Excludes other instances until the slot is active.
     pub(super) lock: Option<SetupLock>,
@@ -229,7 +229,7 @@ pub(super) async fn prepare(
     let following = Arc::new(following);
     let late_tables = context.late_tables(&following, observed.server.version);
     let ready = Prepared {
-        heartbeat: HeartbeatTask::start(context, &session, &store, &observed.server),
+        tasks: AttemptTasks::start(context, &session, &store, &observed.server),
         session,
         connector: following,
         pipeline: Pipeline::new(

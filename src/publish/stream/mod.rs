@@ -14,7 +14,7 @@ use super::context::Context;
 use super::incremental::IncrementalSnapshots;
 use super::observers::ObserverTasks;
 use super::pipeline::{OffsetProgress, Pipeline};
-use super::tasks::heartbeat::HeartbeatTask;
+use super::tasks::AttemptTasks;
 use super::timer::Timer;
 use crate::common::control::SlotPermit;
 use crate::common::error::Failure;
@@ -33,7 +33,7 @@ pub(super) struct RunningStream<'c> {
     pub(super) reader: SlotReader<'c>,
     pub(super) pipeline: Pipeline,
     pub(super) session: Session,
-    pub(super) heartbeat: HeartbeatTask,
+    pub(super) tasks: AttemptTasks,
     pub(super) observers: ObserverTasks,
     /// `None` without `change.events`.
     pub(super) snapshots: Option<Box<IncrementalSnapshots>>,
@@ -86,7 +86,7 @@ impl RunningStream<'_> {
                 () = status.until(Some(status_due)) => {}
                 changed = self.observers.changed() => changed?,
                 _ = credential_checks.tick(), if waits => self.reconnect_if_credentials_changed(),
-                admitted = self.heartbeat.admit_next(), if beats => admitted?,
+                admitted = self.tasks.admit_heartbeat(), if beats => admitted?,
                 () = &mut server_stopping => {
                     let failure = Failure::retriable("the server is shutting down");
                     return Err(failure.coded(LogCode::PostgresUnreachable));

@@ -1,5 +1,4 @@
-//! A background task beside the stream. It publishes heartbeats, runs their query, and checks the
-//! publication and a replica's timeline. It never advances an offset.
+//! Publishes heartbeats, and runs their query.
 //!
 //! Heartbeats have their own producer, so that a missing or offline topic delays no event. The stream's
 //! loop admits each one, so that they end when the loop is blocked.
@@ -9,20 +8,15 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
-use tokio_util::task::AbortOnDropHandle;
-use tracing::Instrument;
 
-use super::publication::PublicationCheck;
-use super::timeline;
 use crate::common::error::Failure;
 use crate::common::log::warn;
 use crate::common::record::{Record, wall_clock_ms};
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::observability::Telemetry;
-use crate::offset::OffsetStore;
 use crate::outbound::credentials::CredentialSource;
-use crate::postgres::{LockTimeout, ServerIdentity, Session};
+use crate::postgres::{LockTimeout, Session};
 use crate::producer::Producer;
 use crate::publish::context::Context;
 use crate::publish::produce;
@@ -35,59 +29,10 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failed heartbeat, because the next one opens new connections.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// A handle to the task. Dropping it cancels the task.
-pub(in crate::publish) struct HeartbeatTask {
-    /// Receiving a request admits its heartbeat.
-    requests: mpsc::Receiver<Result<(), Failure>>,
-    _task: AbortOnDropHandle<()>,
-}
-
-impl HeartbeatTask {
-    pub(in crate::publish) fn start(
-        context: &Context,
-        session: &Session,
-        store: &Arc<OffsetStore>,
-        server: &ServerIdentity,
-    ) -> Self {
-        let (sender, requests) = mpsc::channel(1);
-        let publisher = Publisher {
-            worker: Arc::clone(&context.worker),
-            connector: Arc::clone(&context.connector),
-            credentials: Arc::clone(&context.credential_source),
-            telemetry: context.telemetry.clone(),
-        };
-        let check = PublicationCheck::new(context, session, store);
-        let timeline =
-            timeline::follow(context, session.clone(), Arc::clone(store), server.clone());
-        let task = async move {
-            // Each may wait for a lock or for Kafka, which must not hold up the others.
-            tokio::join!(
-                publisher.run(&sender),
-                run_action_query(&publisher.connector, &publisher.credentials),
-                check.run(),
-                timeline
-            );
-        };
-        Self {
-            requests,
-            _task: AbortOnDropHandle::new(tokio::spawn(task.in_current_span())),
-        }
-    }
-
-    /// Waits until a heartbeat is due, and lets the task publish it. Cancel-safe.
-    ///
-    /// # Errors
-    /// The converters cannot write a heartbeat, or the task has ended, which it never does by itself.
-    pub(in crate::publish) async fn admit_next(&mut self) -> Result<(), Failure> {
-        let ended = || Failure::internal("the database monitoring task has ended unexpectedly");
-        self.requests.recv().await.ok_or_else(ended)?
-    }
-}
-
-struct Publisher {
+pub(super) struct Publisher {
     worker: Arc<Worker>,
-    connector: Arc<SourceConnector>,
-    credentials: Arc<CredentialSource>,
+    pub(super) connector: Arc<SourceConnector>,
+    pub(super) credentials: Arc<CredentialSource>,
     telemetry: Telemetry,
 }
 
@@ -98,7 +43,16 @@ struct Clients {
 }
 
 impl Publisher {
-    async fn run(&self, requests: &mpsc::Sender<Result<(), Failure>>) {
+    pub(super) fn new(context: &Context) -> Self {
+        Self {
+            worker: Arc::clone(&context.worker),
+            connector: Arc::clone(&context.connector),
+            credentials: Arc::clone(&context.credential_source),
+            telemetry: context.telemetry.clone(),
+        }
+    }
+
+    pub(super) async fn run(&self, requests: &mpsc::Sender<Result<(), Failure>>) {
         let Some(mut ticks) = heartbeat_ticks(&self.connector) else {
             return;
         };
@@ -174,7 +128,10 @@ fn heartbeat_ticks(connector: &SourceConnector) -> Option<Interval> {
 }
 
 /// Runs `heartbeat.action.query`, if it is set. It may take any length of time, so it has its own session.
-async fn run_action_query(connector: &SourceConnector, credentials: &Arc<CredentialSource>) {
+pub(super) async fn run_action_query(
+    connector: &SourceConnector,
+    credentials: &Arc<CredentialSource>,
+) {
     let (Some(query), Some(mut ticks)) = (
         &connector.heartbeat.action_query,
         heartbeat_ticks(connector),
