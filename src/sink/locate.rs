@@ -5,12 +5,12 @@ use std::collections::{HashMap, HashSet};
 use rdkafka::Message as _;
 use rdkafka::message::OwnedMessage;
 
+use super::apply::inbox::{self, ATTEMPT};
+use super::consume::event::{Decoder, Event};
+use super::consume::resent;
 use super::dlq::{SinkLetter, letters};
-use super::event::{Decoder, Event};
-use super::history::IdSuffix;
-use super::inbox::{self, ATTEMPT};
-use super::offsets::{PartitionLag, partition_lags};
-use super::resent;
+use super::position::history::IdSuffix;
+use super::position::offsets::{PartitionLag, partition_lags};
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
 use crate::config::internal::SinkConnector;

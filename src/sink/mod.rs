@@ -3,10 +3,9 @@
 //! Offsets, inbox rows and effects are written in one transaction. The consumer group has only a
 //! copy of the offsets, and the inbox recognises events that were published twice.
 //!
-//! `task` is the main loop. `position` decides where a partition resumes, with what `search` finds in a
-//! log that has changed. `assignment` buffers records, `event` decodes them, `read_model` applies them,
-//! and `dlq_writer` writes the rejected ones to the dead-letter topic. `blocks` has the keys that they block,
-//! and `dlq` replays them.
+//! `task` is the main loop. `position` decides where a partition resumes, `consume` fetches and decodes its
+//! records, and `apply` writes them to the read model. `dlq` has the rejected ones, with the keys that they
+//! block. `check` finds what would stop a sink, and `monitor` reports its lag.
 //!
 //! - Topic id and next offset commit conditionally on the offset at which the batch began. That fences a zombie
 //!   and detects a restore.
@@ -16,48 +15,15 @@
 //!   the database.
 //! - An event is poison only if it fails again alone.
 
-mod applied;
-mod assignment;
-mod bisector;
-mod blocks;
+mod apply;
 mod check;
+mod consume;
 mod credentials;
 mod dlq;
-mod dlq_writer;
-mod event;
-mod foreign_keys;
-mod group;
-mod group_monitor;
-mod history;
-mod id_header;
-mod inbox;
-mod jsonb;
-mod lag_monitor;
-mod late_commits;
-mod legacy_metadata;
 mod locate;
-mod membership;
-mod mismatch;
-mod needs;
-mod offset_client;
-mod offsets;
-mod original;
-mod placeholder;
+mod monitor;
 mod position;
-mod progress;
-mod read_model;
-mod rebuild;
-mod rename;
-mod resent;
-mod resume;
-mod retention;
-mod search;
-mod store;
-mod targets;
 mod task;
-mod topics;
-mod trial;
-mod waiting;
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -71,29 +37,29 @@ use crate::common::error::Failure;
 use crate::config::Worker;
 use crate::config::internal::{Definition, SinkConnector};
 use crate::observability::{About, Direction, State, Telemetry};
-pub(crate) use applied::{AppliedOffsets, is_sink_commit};
+pub(crate) use apply::retention::check_inbox_retention;
+use check::mismatch::Mismatches;
+pub(crate) use check::mismatch::check_records;
+pub(crate) use check::trial::check_backlog;
 pub(crate) use check::{check, check_topics};
+use consume::offset_client::SharedOffsetClient;
 use credentials::SinkCredentials;
 pub(crate) use dlq::{
     LostReplays, REPLAY_CAVEAT, Replayed, Selector, SinkLetter, decode as decode_letter, discard,
     letters, order_warning, replay, replay_may_reorder,
 };
-use lag_monitor::LagMonitor;
-use late_commits::LateCommits;
 pub(crate) use locate::{SinkState, locate};
-use mismatch::Mismatches;
-pub(crate) use mismatch::check_records;
-use offset_client::SharedOffsetClient;
-pub(crate) use offsets::{
-    NewOffset, PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets,
-};
+use monitor::lag_monitor::LagMonitor;
+use monitor::progress::Progress;
+pub(crate) use position::applied::{AppliedOffsets, is_sink_commit};
 #[cfg(feature = "fuzzing")]
 pub use position::check_commit_metadata;
-use progress::Progress;
-pub(crate) use rename::adopt as adopt_offsets;
-pub(crate) use retention::check_inbox_retention;
+use position::late_commits::LateCommits;
+pub(crate) use position::offsets::{
+    NewOffset, PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets,
+};
+pub(crate) use position::rename::adopt as adopt_offsets;
 use task::Task;
-pub(crate) use trial::check_backlog;
 
 /// What the tasks of a sink and its background jobs share.
 #[derive(Clone)]
@@ -160,7 +126,7 @@ pub(crate) async fn run(
         let span = Span::current();
         tasks.spawn_blocking(move || span.in_scope(|| task.run()));
     }
-    let mut cleanup = pin!(retention::run(context.clone()));
+    let mut cleanup = pin!(apply::retention::run(context.clone()));
     let mut lag_monitor = pin!(LagMonitor::new(context, progress).run());
     // A consumer cannot leave its group while the brokers are unavailable. That must not block
     // shutdown.

@@ -6,9 +6,11 @@
 //! A replay never applies an event that the sink will read again, because earlier events of its key may precede
 //! it.
 
+pub(super) mod blocks;
 mod overtaken;
 mod pending;
 mod replay;
+pub(super) mod writer;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -18,11 +20,10 @@ use std::time::{Duration, Instant};
 use rdkafka::message::{BorrowedMessage, Headers as _, Message, OwnedMessage};
 use tokio::time::timeout;
 
-use super::blocks::Aggregate;
-use super::dlq_writer::{DlqWriter, Origin, is_error_header};
-use super::event::{Decoder, Event};
-use super::history::IdSuffix;
-use super::{inbox, store};
+use super::apply::inbox;
+use super::consume::event::{Decoder, Event};
+use super::position::history::IdSuffix;
+use super::position::store;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::DeadLetters;
@@ -30,10 +31,12 @@ use crate::config::internal::SinkConnector;
 use crate::deadletter::{Action, Audit, FoundLetter, Ledger, LetterId, Log, Unlike};
 use crate::kafka::Offsets;
 use crate::postgres::Transactional;
+use blocks::Aggregate;
 pub(super) use overtaken::database_time_us;
 pub(crate) use overtaken::{REPLAY_CAVEAT, order_warning, replay_may_reorder};
 pub(super) use pending::reconcile_blocks;
 pub(crate) use replay::{Replayed, replay};
+use writer::{DlqWriter, Origin, is_error_header};
 
 /// Records per transaction and per wait for Kafka. After a crash the inbox discards those applied already.
 const BATCH_RECORDS: usize = 200;

@@ -11,8 +11,8 @@ use crate::common::error::Failure;
 use crate::config::internal::SinkConnector;
 use crate::config::{Parameter, SqlType, Statement, Versions};
 use crate::postgres::{Transactional, literal, number, sqlstate};
-use crate::sink::blocks::{self, Aggregate, LetterPosition};
-use crate::sink::event::Event;
+use crate::sink::consume::event::Event;
+use crate::sink::dlq::blocks::{self, Aggregate, LetterPosition};
 
 /// Accompanies any advice to replay, where [`replay_may_reorder`].
 pub(crate) const REPLAY_CAVEAT: &str = "a replay applies an event after the later events of its key, \

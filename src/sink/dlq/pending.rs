@@ -18,11 +18,11 @@ use crate::config::DeadLetters;
 use crate::config::internal::SinkConnector;
 use crate::deadletter::{Action, LetterId, Log};
 use crate::postgres::Transactional;
-use crate::sink::blocks::{self, Aggregate, Block, LetterPosition};
-use crate::sink::inbox;
-use crate::sink::offset_client::OffsetClient;
+use crate::sink::apply::inbox;
+use crate::sink::consume::offset_client::OffsetClient;
+use crate::sink::dlq::blocks::{self, Aggregate, Block, LetterPosition};
+use crate::sink::position::store::StoredOffsets;
 use crate::sink::position::{PartitionLog, TopicPartition};
-use crate::sink::store::StoredOffsets;
 
 /// A broker may call an existing topic unknown for a moment.
 const CONFIRM_MISSING_AFTER: Duration = Duration::from_secs(5);

@@ -18,12 +18,12 @@ use crate::config::internal::SinkConnector;
 use crate::config::{DeadLetters, Versions};
 use crate::deadletter::{Action, Cause};
 use crate::postgres::is_refusal;
-use crate::sink::assignment::BATCH_BYTES;
-use crate::sink::blocks::{self, Aggregate, Block, LetterPosition};
-use crate::sink::dlq_writer::{DlqWriter, LetterContent, RejectedEvent};
-use crate::sink::event::{Decoder, Event};
-use crate::sink::read_model::{ReadModel, Rejection};
-use crate::sink::store::OffsetChanges;
+use crate::sink::apply::read_model::{ReadModel, Rejection};
+use crate::sink::consume::assignment::BATCH_BYTES;
+use crate::sink::consume::event::{Decoder, Event};
+use crate::sink::dlq::blocks::{self, Aggregate, Block, LetterPosition};
+use crate::sink::dlq::writer::{DlqWriter, LetterContent, RejectedEvent};
+use crate::sink::position::store::OffsetChanges;
 
 /// Two suffice, unless reading the dead-letter topic takes longer than the sink's pause.
 const CATCH_UP_PASSES: usize = 5;

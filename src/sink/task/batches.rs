@@ -13,15 +13,15 @@ use crate::config::Versions;
 use crate::config::internal::SinkConnector;
 use crate::deadletter::Cause;
 use crate::outbound::traces;
-use crate::sink::assignment::{Assignment, PartitionBatch, Record};
-use crate::sink::bisector::BatchBisector;
-use crate::sink::blocks::{self, Aggregate, Block};
-use crate::sink::dlq_writer::{LetterContent, Origin, RejectedEvent};
-use crate::sink::event::Event;
-use crate::sink::history::History;
-use crate::sink::read_model::{Applied, Rejection};
-use crate::sink::store::OffsetChanges;
-use crate::sink::waiting;
+use crate::sink::apply::bisector::BatchBisector;
+use crate::sink::apply::read_model::{Applied, Rejection};
+use crate::sink::apply::waiting;
+use crate::sink::consume::assignment::{Assignment, PartitionBatch, Record};
+use crate::sink::consume::event::Event;
+use crate::sink::dlq::blocks::{self, Aggregate, Block};
+use crate::sink::dlq::writer::{LetterContent, Origin, RejectedEvent};
+use crate::sink::position::history::History;
+use crate::sink::position::store::OffsetChanges;
 
 /// Batches grow towards `batch.size` while a transaction, and so its locks, lasts less than this.
 const TRANSACTION_TIME: Duration = Duration::from_millis(400);

@@ -9,12 +9,12 @@ use super::Task;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error, warn};
 use crate::deadletter::Cause;
-use crate::sink::assignment::Record;
-use crate::sink::blocks::{self, Aggregate, Block};
+use crate::sink::apply::inbox;
+use crate::sink::apply::read_model::ReadModel;
+use crate::sink::consume::assignment::Record;
+use crate::sink::dlq::blocks::{self, Aggregate, Block};
+use crate::sink::dlq::writer::{DlqWriter, LetterContent, Origin, RejectedEvent};
 use crate::sink::dlq::{database_time_us, reconcile_blocks};
-use crate::sink::dlq_writer::{DlqWriter, LetterContent, Origin, RejectedEvent};
-use crate::sink::inbox;
-use crate::sink::read_model::ReadModel;
 
 /// How often a task that a replay has paused looks again.
 const PAUSE_POLL: Duration = Duration::from_millis(50);

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use super::Task;
 use crate::common::error::Failure;
 use crate::postgres::sqlstate;
-use crate::sink::assignment::PartitionBatch;
-use crate::sink::foreign_keys::{Barrier, Blocked, Resolution, Violation, token};
-use crate::sink::store::{OffsetChanges, StoredOffsets};
+use crate::sink::apply::foreign_keys::{Barrier, Blocked, Resolution, Violation, token};
+use crate::sink::consume::assignment::PartitionBatch;
+use crate::sink::position::store::{OffsetChanges, StoredOffsets};
 
 const FOREIGN_KEY_VIOLATION: &str = "23503";
 

@@ -10,11 +10,10 @@ use tracing::{debug, info};
 use super::Task;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{CodedMessage, LogCode, warn};
-use crate::sink::assignment::Assignment;
-use crate::sink::position::{Commit, TopicId};
-use crate::sink::read_model::Fenced;
-use crate::sink::store::{OffsetChanges, StoredOffsets};
-use crate::sink::{resume, search};
+use crate::sink::apply::read_model::Fenced;
+use crate::sink::consume::assignment::Assignment;
+use crate::sink::position::store::{OffsetChanges, StoredOffsets};
+use crate::sink::position::{Commit, TopicId, resume, search};
 
 /// For how long verified topic ids are trusted. Within this time a topic would have to be deleted,
 /// created, filled past our offset and found by the consumer.

@@ -8,10 +8,10 @@ use super::Task;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::postgres::{Transactional, is_refusal};
-use crate::sink::event::Event;
-use crate::sink::id_header;
-use crate::sink::mismatch::Mismatches;
-use crate::sink::targets::durability_warning;
+use crate::sink::apply::targets::durability_warning;
+use crate::sink::check::id_header;
+use crate::sink::check::mismatch::Mismatches;
+use crate::sink::consume::event::Event;
 
 impl Task {
     pub(super) fn warn_of_mismatches(&self, events: &[&Event<'_>]) {

@@ -1,0 +1,268 @@
+//! `walpost offsets` and the REST API for a sink: show, set and reset.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+
+use super::legacy_metadata::InboxEvidence;
+use super::store::{self, StoredOffsets};
+use super::{Commit, TopicPartition};
+use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
+use crate::common::text::counted;
+use crate::config::Versions;
+use crate::config::internal::SinkConnector;
+use crate::kafka::Inspector;
+use crate::postgres::{Transactional, literal};
+use crate::sink::check::rebuild;
+use crate::sink::consume::offset_client::OffsetClient;
+use crate::sink::dlq::blocks;
+use crate::sink::position;
+
+/// After this time without the database, the consumer group's copy of the offsets is shown.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The next record to apply in a partition, as an operator has chosen it.
+#[derive(Debug, Clone)]
+pub(crate) struct NewOffset {
+    pub(crate) topic: String,
+    /// `None` for all partitions.
+    pub(crate) partition: Option<i32>,
+    /// An absolute offset, the beginning or the end.
+    pub(crate) offset: Offset,
+}
+
+/// A partition's next offset to apply and its log offsets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PartitionLag {
+    pub(crate) topic: String,
+    pub(crate) partition: i32,
+    /// The next record to apply; `None` when nothing is stored.
+    pub(crate) next: Option<i64>,
+    /// The log start offset.
+    first: i64,
+    /// The high watermark.
+    pub(crate) end: i64,
+}
+
+impl PartitionLag {
+    /// How many records are left to apply, not counting deleted ones.
+    pub(crate) fn lag(&self) -> u64 {
+        (self.end - self.next.unwrap_or(0).max(self.first))
+            .max(0)
+            .unsigned_abs()
+    }
+}
+
+/// The offset at which the sink resumes in each existing partition, with the partition's log
+/// offsets.
+pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<PartitionLag>, Failure> {
+    let read = async {
+        StoredOffsets::read(
+            &Transactional::connect(&sink.database, "offsets").await?,
+            sink,
+        )
+        .await
+    };
+    let stored = tokio::time::timeout(DATABASE_TIMEOUT, read)
+        .await
+        .ok()
+        .and_then(Result::ok);
+    let logs = OffsetClient::new(sink)?
+        .run_once(sink, OffsetClient::all_logs)
+        .await?;
+    let all = logs.into_iter().map(|(topic_partition, log)| {
+        let row = stored
+            .as_ref()
+            .map(|stored| stored.get(&topic_partition))
+            .transpose()?;
+        let next = match (&log.commit, row) {
+            (None, Some(None)) => None,
+            (Some(Commit::Checkpointed(committed)), Some(None)) if !log.has_foreign_mark() => {
+                Some(committed.start.offset)
+            }
+            (commit, Some(row)) if !matches!(commit, Some(Commit::Legacy(..))) => {
+                let (checkpoint, _) =
+                    position::resume(row.as_ref(), &log, &InboxEvidence::default(), None, false);
+                Some(checkpoint.position.next)
+            }
+            (commit, _) => commit.as_ref().map(Commit::offset),
+        };
+        Ok(PartitionLag {
+            topic: topic_partition.0,
+            partition: topic_partition.1,
+            next,
+            first: log.first,
+            end: log.end,
+        })
+    });
+    all.collect()
+}
+
+/// Commits offsets to the consumer group, with metadata that makes the next start adopt them. The inbox
+/// keeps its rows, so a rewind alone applies nothing twice. Returns a line for each partition.
+///
+/// # Errors
+/// The group has members, a partition has no such offset, or Kafka cannot be reached.
+pub(crate) async fn set(sink: &SinkConnector, offsets: Vec<NewOffset>) -> Result<String, Failure> {
+    require_empty_group(sink, sink.group(), "set").await?;
+    let setting = move |offset_client: &OffsetClient, sink: &SinkConnector| {
+        let logs = offset_client.all_logs(sink)?;
+        let mut chosen = BTreeMap::new();
+        for NewOffset {
+            topic,
+            partition,
+            offset,
+        } in offsets
+        {
+            let invalid = |reason: String| {
+                Failure::config(format!(
+                    "set the offsets of {}: topic {topic:?}{reason}",
+                    sink.name
+                ))
+            };
+            let is_named = |(its_topic, number): &TopicPartition| {
+                *its_topic == topic && partition.is_none_or(|only| only == *number)
+            };
+            let mut named = logs
+                .iter()
+                .filter(|(topic_partition, _)| is_named(topic_partition))
+                .peekable();
+            if named.peek().is_none() {
+                let partition =
+                    partition.map_or_else(String::new, |number| format!(", partition {number}"));
+                return Err(invalid(format!(
+                    "{partition} does not exist, or the sink does not read it"
+                )));
+            }
+            for (topic_partition, log) in named {
+                let offset = match offset {
+                    Offset::Beginning => log.first,
+                    Offset::End => log.end,
+                    Offset::Offset(offset) if (0..=log.end).contains(&offset) => {
+                        offset.max(log.first)
+                    }
+                    _ => {
+                        let number = topic_partition.1;
+                        let end = log.end;
+                        return Err(invalid(format!(
+                            ", partition {number}: the offset is out of range; the log ends at {end}"
+                        )));
+                    }
+                };
+                chosen.insert(topic_partition, (offset, log.topic_id));
+            }
+        }
+        let mut list = TopicPartitionList::new();
+        let mut text = String::new();
+        for ((topic, partition), (offset, topic_id)) in chosen {
+            let mut at = list.add_partition(topic, *partition);
+            at.set_offset(Offset::Offset(offset))
+                .map_err(|error| Failure::internal("set an offset").caused_by(error))?;
+            at.set_metadata(topic_id.to_set_metadata());
+            // Writing to a String cannot fail.
+            let _ = writeln!(
+                text,
+                "{topic} {partition}: the next start resumes at {offset}"
+            );
+        }
+        offset_client.commit(&list).map(|()| text)
+    };
+    OffsetClient::new(sink)?.run_once(sink, setting).await
+}
+
+/// Fails if `group` has members, which could change its offsets. Returns the admin client. `verb` names
+/// the operation in the error.
+pub(super) async fn require_empty_group(
+    sink: &SinkConnector,
+    group: &str,
+    verb: &str,
+) -> Result<Inspector, Failure> {
+    let admin = Inspector::open(&sink.consumer)?;
+    let members = admin.group_members(group, "consumer").await?;
+    if members.is_empty() {
+        return Ok(admin);
+    }
+    Err(Failure::config(format!(
+        "{verb} the offsets of group {group:?}: it has {}; stop the sink first",
+        counted(members.len(), "member", "members")
+    )))
+}
+
+/// The tables that can have rows of the sink, `inbox` first. A sink without versions may have privileges on
+/// `inbox` alone.
+pub(super) async fn inbox_tables(
+    db: &Transactional,
+    sink: &SinkConnector,
+) -> Result<Vec<&'static str>, Failure> {
+    let mut tables = vec!["inbox"];
+    for table in ["inbox_waiting", "inbox_aggregate"] {
+        let allowed = format!("SELECT WHERE has_table_privilege('{table}', 'DELETE')");
+        if sink.versions != Versions::None
+            || !db
+                .rows("check the privileges on the inbox", &allowed)
+                .await?
+                .is_empty()
+        {
+            tables.push(table);
+        }
+    }
+    Ok(tables)
+}
+
+/// Deletes the sink's offsets and inbox rows, so that the next start applies everything again. First
+/// warns if that cannot rebuild the read model. A dry run only returns these warnings.
+///
+/// # Errors
+/// The group has members, or Postgres or Kafka cannot be reached.
+pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<String, Failure> {
+    const ATTEMPT: &str = "delete the sink's inbox rows";
+    let db = Transactional::connect(&sink.database, "offsets").await?;
+    let warnings = rebuild::warnings(sink, &StoredOffsets::read(&db, sink).await?).await;
+    if is_dry_run {
+        let warnings: String = warnings?
+            .iter()
+            .map(|warning| format!("warning: {warning}\n"))
+            .collect();
+        return Ok(format!(
+            "{warnings}would delete the offsets and inbox rows of {:?}\n",
+            sink.name
+        ));
+    }
+    let group = sink.group();
+    let admin = require_empty_group(sink, group, "reset").await?;
+    // A partition without a leader must not prevent the reset.
+    for warning in
+        warnings.unwrap_or_else(|failure| vec![format!("the topics were not checked: {failure}")])
+    {
+        warn!(LogCode::SinkResetIncomplete, "{warning}");
+    }
+    let consumer = literal(&sink.name);
+    let offsets = store::consumer(sink);
+    let originals = crate::sink::apply::waiting::consumer(sink);
+    let mut delete = format!(
+        "DELETE FROM inbox WHERE consumer IN ({offsets}, {originals}); \
+         WITH deleted AS (DELETE FROM inbox WHERE consumer = {consumer} RETURNING 1) SELECT count(*) FROM deleted;"
+    );
+    for table in &inbox_tables(&db, sink).await?[1..] {
+        let _ = write!(delete, "DELETE FROM {table} WHERE consumer = {consumer};");
+    }
+    delete += &blocks::delete_all(sink);
+    let deleted = db.transact(db.session().row(ATTEMPT, &delete)).await?;
+    let group_deleted = admin.delete_group(group).await;
+    group_deleted.map_err(|failure| {
+        failure.within("the inbox rows are deleted, but the consumer group is not")
+    })?;
+    Ok(format!(
+        "deleted the offsets of consumer group {group:?} and {} of {:?}; the next start applies \
+         every event still in the topics again (unless auto.offset.reset=latest), so empty the read model first\n",
+        counted(
+            deleted.get(0).unwrap_or_default(),
+            "inbox row",
+            "inbox rows"
+        ),
+        sink.name
+    ))
+}

@@ -1,0 +1,379 @@
+//! Carries out the decision of [`position::resume()`] for partitions that a task is about to read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tracing::info;
+
+use super::history::History;
+use super::legacy_metadata::LegacyCommitMetadata;
+use super::rename::{reject_if_renamed, shell_word};
+use super::search::{self, Finding, Search, Searches};
+use super::store::{self, OffsetChanges, StoredOffsets};
+use super::{Checkpoint, Commit, PartitionLog, Reason, TopicPartition};
+use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
+use crate::common::text::counted;
+use crate::config::internal::SinkConnector;
+use crate::sink::apply::read_model::ReadModel;
+use crate::sink::apply::retention::compacted_topics;
+use crate::sink::consume::offset_client::OffsetClient;
+use crate::sink::position;
+
+/// Gaps that one error message lists.
+const GAPS_SHOWN: usize = 20;
+
+/// Whether `auto.offset.reset` is set to `policy`.
+pub(in crate::sink) fn resets_to(sink: &SinkConnector, policy: &str) -> bool {
+    let configured = sink.consumer.get("auto.offset.reset");
+    configured.is_some_and(|it| it.trim().eq_ignore_ascii_case(policy))
+}
+
+/// With `auto.offset.reset=latest`, stores the end of every partition at the sink's very first start.
+/// Partitions that appear later are read from their beginning.
+pub(in crate::sink) async fn first_start(
+    sink: &Arc<SinkConnector>,
+    read_model: &ReadModel,
+) -> Result<(), Failure> {
+    if !resets_to(sink, "latest") {
+        return Ok(());
+    }
+    let stored = StoredOffsets::read(read_model.db(), sink).await?;
+    if !stored.is_empty() {
+        return Ok(());
+    }
+    let logs = OffsetClient::with_isolation(sink)?
+        .run_once(sink, OffsetClient::all_logs)
+        .await?;
+    reject_if_renamed(sink, read_model.db(), &stored, &logs).await?;
+    let mut changes = OffsetChanges::first_start();
+    for (topic_partition, log) in starting_at_end(sink, &stored, &logs) {
+        changes.replace(
+            &stored,
+            topic_partition,
+            &Checkpoint::new(log.topic_id, log.end),
+            &History::default(),
+        );
+    }
+    // A conflict means that another task was first.
+    read_model.store(&changes).await.map(drop)
+}
+
+/// The partitions whose records [`first_start`] skips.
+pub(in crate::sink) fn starting_at_end<'l>(
+    sink: &SinkConnector,
+    stored: &StoredOffsets,
+    logs: &'l BTreeMap<TopicPartition, PartitionLog>,
+) -> Vec<(&'l TopicPartition, &'l PartitionLog)> {
+    let has_run = logs.values().any(|log| {
+        matches!(
+            log.commit,
+            Some(Commit::Checkpointed(_) | Commit::Legacy(..))
+        )
+    });
+    if has_run || !stored.is_empty() || !resets_to(sink, "latest") {
+        return Vec::new();
+    }
+    logs.iter()
+        .filter(|(_, log)| log.commit.is_none())
+        .collect()
+}
+
+/// The partitions whose stored offset is in doubt, and that remember records to search for. The
+/// consumer has found `suspects` to differ from their history.
+pub(in crate::sink) fn searches(
+    stored: &StoredOffsets,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+    suspects: &BTreeSet<TopicPartition>,
+) -> Result<Searches, Failure> {
+    let mut searches = Searches::new();
+    for (topic_partition, log) in logs {
+        let (Some(row), history) = (
+            stored.get(topic_partition)?,
+            stored.history(topic_partition),
+        ) else {
+            continue;
+        };
+        let is_in_doubt = log.replaces(Some(&row))
+            || row.position.next > log.end
+            || suspects.contains(topic_partition);
+        if is_in_doubt && !history.records.is_empty() && log.deliberate_offset(Some(&row)).is_none()
+        {
+            searches.insert(
+                topic_partition.clone(),
+                Search::new(row, history, log.clone()),
+            );
+        }
+    }
+    Ok(searches)
+}
+
+/// Where a partition resumes.
+pub(in crate::sink) struct Resumption {
+    pub(in crate::sink) checkpoint: Checkpoint,
+    pub(in crate::sink) history: History,
+    /// The consumer first reads the last applied record again, to verify that the log still has it.
+    /// That also gives the client a leader epoch, with which it detects a later truncation.
+    pub(in crate::sink) rereads: bool,
+    reason: Reason,
+}
+
+pub(in crate::sink) type Resumptions = BTreeMap<TopicPartition, Resumption>;
+
+/// Decides where these partitions resume. `stored` must have been read before `logs`, so that an
+/// operator's offset is adopted only once.
+pub(in crate::sink) async fn decide(
+    sink: &SinkConnector,
+    read_model: &ReadModel,
+    stored: &StoredOffsets,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+    searches: Searches,
+) -> Result<Resumptions, Failure> {
+    let db = read_model.db();
+    store::ensure_no_restore_running(db).await?;
+    reject_if_renamed(sink, db, stored, logs).await?;
+    let legacy = logs
+        .values()
+        .filter_map(|log| log.commit.as_ref()?.legacy_metadata());
+    let evidence =
+        store::evidence(db, sink, legacy.flat_map(LegacyCommitMetadata::start_times)).await?;
+    let mut findings = search::conclude(sink, db, searches).await?;
+    let mut resumptions = Resumptions::new();
+    for (topic_partition, log) in logs {
+        let row = stored.get(topic_partition)?;
+        let (finding, found) = findings.remove(topic_partition).unzip();
+        let has_ids = stored.history(topic_partition).has_ids();
+        let (mut checkpoint, reason) =
+            position::resume(row.as_ref(), log, &evidence, finding, has_ids);
+        if reason == Reason::New && resets_to(sink, "none") {
+            return Err(Failure::config(format!(
+                "topic {:?}, partition {} has no stored offset, and auto.offset.reset=none; choose one \
+                 with `walpost offsets set`, or use earliest or latest",
+                topic_partition.0, topic_partition.1
+            ))
+            .coded(LogCode::SinkPositionAmbiguous));
+        }
+        if reason == Reason::New && stored.was_added(topic_partition, log) {
+            // Start at 0, so that records already deleted from the new partition count as a gap.
+            checkpoint.position.next = 0;
+        }
+        let history = match (found, &row) {
+            (Some(found), _) if matches!(finding, Some(Finding::At(_))) => found,
+            (found, Some(row))
+                if row.position == checkpoint.position && reason != Reason::Moved =>
+            {
+                found.unwrap_or_else(|| stored.history(topic_partition))
+            }
+            _ if log.replaces(row.as_ref()) => History::default(),
+            _ => stored.history(topic_partition).without_records(),
+        };
+        let rereads = finding != Some(Finding::Intact)
+            && history
+                .records
+                .last()
+                .is_some_and(|last| last.offset >= log.first);
+        resumptions.insert(
+            topic_partition.clone(),
+            Resumption {
+                checkpoint,
+                history,
+                rereads,
+                reason,
+            },
+        );
+    }
+    if has_reason(&resumptions, Reason::Restored) {
+        // A write fails in an inbox that is only half restored, whose missing rows would look like a gap.
+        read_model.store(&OffsetChanges::default()).await?;
+    }
+    fail_if_ambiguous(&resumptions)?;
+    skip_or_fail_on_gaps(sink, &mut resumptions, logs).await?;
+    Ok(resumptions)
+}
+
+fn has_reason(resumptions: &Resumptions, reason: Reason) -> bool {
+    resumptions.values().any(|it| it.reason == reason)
+}
+
+pub(in crate::sink) fn checkpoints(
+    resumptions: &Resumptions,
+) -> impl Iterator<Item = (&TopicPartition, &Checkpoint)> {
+    resumptions
+        .iter()
+        .map(|(topic_partition, it)| (topic_partition, &it.checkpoint))
+}
+
+/// Stores the checkpoints. Returns `false` if another task has written since `stored` was read.
+pub(in crate::sink) async fn store(
+    sink: &SinkConnector,
+    read_model: &ReadModel,
+    stored: &StoredOffsets,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+    resumptions: &Resumptions,
+) -> Result<bool, Failure> {
+    let mut changes = OffsetChanges::default();
+    changes.track_group(stored, sink.group());
+    changes.track_id_header(stored, &sink.headers.id);
+    for ((topic_partition, resumption), log) in resumptions.iter().zip(logs.values()) {
+        changes.track_topic(stored, topic_partition, log);
+        changes.replace(
+            stored,
+            topic_partition,
+            &resumption.checkpoint,
+            &resumption.history,
+        );
+    }
+    if !read_model.store(&changes).await? {
+        return Ok(false);
+    }
+    // The previous owner may have committed between the two reads.
+    if has_reason(resumptions, Reason::Restored) {
+        let now = StoredOffsets::read(read_model.db(), sink).await?;
+        if !is_stored(&now, checkpoints(resumptions))? {
+            return Ok(false);
+        }
+    }
+    for (topic_partition, it) in resumptions {
+        log_resume_reason(topic_partition, it.checkpoint.position.next, it.reason);
+    }
+    Ok(true)
+}
+
+/// Whether the database has exactly these offsets.
+pub(in crate::sink) fn is_stored<'c>(
+    stored: &StoredOffsets,
+    checkpoints: impl Iterator<Item = (&'c TopicPartition, &'c Checkpoint)>,
+) -> Result<bool, Failure> {
+    for (topic_partition, checkpoint) in checkpoints {
+        if stored
+            .get(topic_partition)?
+            .is_none_or(|row| row.position != checkpoint.position)
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn fail_if_ambiguous(resumptions: &Resumptions) -> Result<(), Failure> {
+    let ambiguous = resumptions
+        .iter()
+        .filter(|(_, it)| it.reason == Reason::Ambiguous);
+    let partitions: Vec<String> = ambiguous
+        .take(GAPS_SHOWN)
+        .map(|((topic, partition), _)| format!("{topic}:{partition}"))
+        .collect();
+    if partitions.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::gap(format!(
+        "the position is ambiguous in {}: the topic was replaced, and its records or the consumer \
+         group's offset suggest a copy, but it does not hold the last applied records exactly once; find \
+         the first record that was not applied, and run `walpost offsets set FILE {}=OFFSET`; if the \
+         topic is new, OFFSET is earliest",
+        partitions.join(", "),
+        partitions.join("=OFFSET ")
+    ))
+    .coded(LogCode::SinkPositionAmbiguous))
+}
+
+/// Moves checkpoints past deleted records where that is allowed, and fails otherwise.
+async fn skip_or_fail_on_gaps(
+    sink: &SinkConnector,
+    resumptions: &mut Resumptions,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> Result<(), Failure> {
+    let behind = resumptions
+        .values_mut()
+        .map(|it| &mut it.checkpoint)
+        .zip(logs);
+    let behind: Vec<_> = behind
+        .filter(|(it, (_, log))| it.position.next < log.first)
+        .collect();
+    if behind.is_empty() {
+        return Ok(());
+    }
+    let topics = behind
+        .iter()
+        .map(|(_, (topic_partition, _))| topic_partition.0.as_str());
+    let compacted = compacted_topics(sink, topics.collect()).await?;
+    let mut ranges = Vec::new();
+    let mut partitions = Vec::new();
+    let mut is_replaced = false;
+    for (checkpoint, ((topic, partition), log)) in behind {
+        let from = std::mem::replace(&mut checkpoint.position.next, log.first);
+        if !compacted.contains(topic.as_str()) {
+            let to = log.first - 1;
+            ranges.push(format!(
+                "topic {topic:?}, partition {partition}, offsets {from} to {to}"
+            ));
+            partitions.push(format!("{topic}:{partition}"));
+            is_replaced |= checkpoint.start.recreated;
+        }
+    }
+    if ranges.is_empty() || sink.skip_gaps {
+        for range in ranges {
+            warn!(
+                LogCode::SinkRecordsDeleted,
+                "skipping records that Kafka deleted before they were applied (offset.gap.strategy=skip): {range}"
+            );
+        }
+        return Ok(());
+    }
+    if ranges.len() > GAPS_SHOWN {
+        let more = ranges.split_off(GAPS_SHOWN).len();
+        ranges.push(counted(more, "more partition", "more partitions"));
+        partitions.truncate(GAPS_SHOWN);
+    }
+    // In a replaced topic, the sink may not trust an offset that another tool has set.
+    let with_kafka_tools = if is_replaced {
+        String::new()
+    } else {
+        format!(
+            " or `kafka-consumer-groups --bootstrap-server HOST:PORT --group {} --reset-offsets \
+             --to-earliest --execute --topic {}`",
+            shell_word(sink.group()),
+            partitions.join(" --topic ")
+        )
+    };
+    Err(Failure::gap(format!(
+        "Kafka deleted records before they were applied: {}; to continue without them, set \
+         offset.gap.strategy=skip, or run `walpost offsets set FILE {}=earliest`{with_kafka_tools}",
+        ranges.join("; "),
+        partitions.join("=earliest ")
+    ))
+    .coded(LogCode::SinkRecordsDeleted))
+}
+
+fn log_resume_reason((topic, partition): &TopicPartition, offset: i64, reason: Reason) {
+    match reason {
+        Reason::Stored | Reason::New | Reason::Ambiguous => {}
+        Reason::Moved => info!(
+            topic,
+            partition, offset, "adopted an offset that was set in the consumer group"
+        ),
+        Reason::Upgraded => info!(
+            topic,
+            partition, offset, "verified and adopted the offset of an older version"
+        ),
+        Reason::Restored => warn!(
+            LogCode::SinkDatabaseRestored,
+            topic, partition, offset, "the database has lost its latest commits; rewinding"
+        ),
+        Reason::Recreated => warn!(
+            LogCode::SinkTopicReplaced,
+            topic, partition, "the topic was recreated; reading it from the beginning"
+        ),
+        Reason::Mirrored => warn!(
+            LogCode::SinkTopicReplaced,
+            topic,
+            partition,
+            offset,
+            "the topic was replaced by a copy; resuming behind the applied records"
+        ),
+        Reason::Truncated => warn!(
+            LogCode::SinkTopicReplaced,
+            topic, partition, offset, "Kafka has truncated the log; rewinding"
+        ),
+    }
+}

@@ -1,0 +1,480 @@
+//! A sink's offsets in its database: rows of `inbox` under a reserved consumer name, so that they need
+//! neither a migration nor another privilege.
+//!
+//! `event_id` is the key and `digest` the value, as text. `topic:partition` holds a position and
+//! `topic:partition:start` its start. `applied_at` is far in the future, which spares them from any cleanup.
+//!
+//! The rows `topic:partition:history` and `topic:partition:blocked` begin with the position that they
+//! describe, because older versions advance the position without them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::history::History;
+use super::legacy_metadata::InboxEvidence;
+use super::{Checkpoint, PartitionLog, Position, TopicPartition};
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::config::internal::{EventHeaders, SinkConnector};
+use crate::config::{Parameter, SqlType, Statement, Versions};
+use crate::postgres::{Query, Transactional, literal, number};
+use crate::sink::apply::foreign_keys::Violation;
+use crate::sink::apply::retention::RETENTION_MARGIN;
+use crate::sink::dlq::blocks::BlockChanges;
+
+const READ: &str = "read the offsets from the inbox (see \"walpost sql inbox\")";
+
+/// The key of the row that records a first start, even one without partitions.
+const STARTED: &str = "started";
+
+/// The key of the row that names the sink's consumer group.
+const GROUP: &str = "group";
+
+/// The key of the row with the last `apply.id.header`. A sink that has only used the default has no such row.
+pub(in crate::sink) const ID_HEADER: &str = "id.header";
+
+/// Follows the position of a history with a custom id header. Versions without `apply.id.header` then take
+/// the history for outdated, instead of rewinding because no record matches it.
+const CUSTOM_IDS: &str = " custom-ids";
+
+const HISTORY: &str = ":history";
+const BLOCKED: &str = ":blocked";
+
+/// The consumer name of the sink's offsets, as an SQL literal.
+pub(in crate::sink) fn consumer(sink: &SinkConnector) -> String {
+    literal(&format!("{}{}", SinkConnector::OFFSETS_PREFIX, sink.name))
+}
+
+fn key((topic, partition): &TopicPartition) -> String {
+    format!("{topic}:{partition}")
+}
+
+fn start_key(topic_partition: &TopicPartition) -> String {
+    key(topic_partition) + ":start"
+}
+
+/// The key of the partition count with which a topic was first seen.
+fn count_key(topic_partition: &TopicPartition, log: &PartitionLog) -> String {
+    format!("{}:{}:partitions", topic_partition.0, log.topic_id)
+}
+
+/// The offset rows of one sink, by key.
+#[derive(Debug, Default)]
+pub(in crate::sink) struct StoredOffsets(BTreeMap<String, String>);
+
+impl FromIterator<(String, String)> for StoredOffsets {
+    fn from_iter<I: IntoIterator<Item = (String, String)>>(rows: I) -> Self {
+        Self(rows.into_iter().collect())
+    }
+}
+
+impl StoredOffsets {
+    pub(in crate::sink) async fn read(
+        db: &Transactional,
+        sink: &SinkConnector,
+    ) -> Result<Self, Failure> {
+        let sql = format!(
+            "SET LOCAL enable_seqscan = off; \
+             SELECT event_id, convert_from(digest, 'UTF8') FROM inbox WHERE consumer = {}",
+            consumer(sink)
+        );
+        let rows = db.rows(READ, &sql).await?;
+        let rows = rows
+            .iter()
+            .filter_map(|row| Some((row.get(0)?.to_owned(), row.get(1)?.to_owned())));
+        Ok(rows.collect())
+    }
+
+    /// The offsets of every sink in the database, by its name.
+    pub(super) async fn read_all(db: &Transactional) -> Result<BTreeMap<String, Self>, Failure> {
+        let prefix = SinkConnector::OFFSETS_PREFIX;
+        let sql = format!(
+            "SET LOCAL enable_seqscan = off; \
+             SELECT consumer, event_id, convert_from(digest, 'UTF8') FROM inbox \
+             WHERE consumer >= {} AND consumer < {}",
+            literal(prefix),
+            literal(&prefix.replace(':', ";"))
+        );
+        let mut all: BTreeMap<String, Self> = BTreeMap::new();
+        for row in db.rows(READ, &sql).await? {
+            let name = row
+                .get(0)
+                .and_then(|consumer| consumer.strip_prefix(prefix));
+            if let (Some(name), Some(key), Some(value)) = (name, row.get(1), row.get(2)) {
+                all.entry(name.to_owned())
+                    .or_default()
+                    .0
+                    .insert(key.to_owned(), value.to_owned());
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) fn has(&self, topic_partition: &TopicPartition) -> bool {
+        self.0.contains_key(&key(topic_partition))
+    }
+
+    /// `None` if only older versions have written these offsets.
+    pub(in crate::sink) fn group(&self) -> Option<&str> {
+        self.0.get(GROUP).map(String::as_str)
+    }
+
+    pub(in crate::sink) fn topics(&self) -> BTreeSet<&str> {
+        let topics = self.0.keys().filter_map(|key| key.split_once(':'));
+        topics.map(|(topic, _)| topic).collect()
+    }
+
+    /// The value of a row that begins with a position, and whether that is still the stored one.
+    fn annotation<T: DeserializeOwned>(
+        &self,
+        topic_partition: &TopicPartition,
+        suffix: &str,
+    ) -> Option<(T, bool)> {
+        let key = key(topic_partition);
+        let position = self.0.get(&key)?;
+        let text = self.0.get(&(key + suffix))?;
+        let (described, json) = text.split_at(text.find('{')?);
+        Some((
+            serde_json::from_str(json).ok()?,
+            described.trim_end().trim_end_matches(CUSTOM_IDS) == position,
+        ))
+    }
+
+    pub(in crate::sink) fn history(&self, topic_partition: &TopicPartition) -> History {
+        match self.annotation::<History>(topic_partition, HISTORY) {
+            Some((history, true)) => history,
+            Some((outdated, false)) => outdated.without_records(),
+            None => History::default(),
+        }
+    }
+
+    /// The foreign key violation of the record at the stored offset.
+    pub(in crate::sink) fn violation(&self, topic_partition: &TopicPartition) -> Option<Violation> {
+        let (violation, is_current) = self.annotation(topic_partition, BLOCKED)?;
+        is_current.then_some(violation)
+    }
+
+    pub(in crate::sink) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether a partition was added after the sink had begun to read its topic.
+    pub(in crate::sink) fn was_added(
+        &self,
+        topic_partition: &TopicPartition,
+        log: &PartitionLog,
+    ) -> bool {
+        let count = self.0.get(&count_key(topic_partition, log));
+        count.is_some_and(|count| {
+            count
+                .parse()
+                .is_ok_and(|count: i32| topic_partition.1 >= count)
+        })
+    }
+
+    pub(in crate::sink) fn get(
+        &self,
+        topic_partition: &TopicPartition,
+    ) -> Result<Option<Checkpoint>, Failure> {
+        let Some(position) = self.0.get(&key(topic_partition)) else {
+            return Ok(None);
+        };
+        let start = self.0.get(&start_key(topic_partition));
+        let parsed = start.and_then(|start| Checkpoint::parse(&format!("{position} {start}")));
+        parsed.map(Some).ok_or_else(|| {
+            Failure::config(format!(
+                "{READ}: the rows with event_id {:?} and {:?} are invalid; delete them, and choose the \
+                 offset at which to resume with `walpost offsets set`",
+                key(topic_partition),
+                start_key(topic_partition)
+            ))
+            .coded(LogCode::OffsetInvalid)
+        })
+    }
+}
+
+/// What commits with a batch's effects.
+#[derive(Default)]
+pub(in crate::sink) struct OffsetChanges {
+    /// By key: the value that a row must have, its new value, and whether any old value will do.
+    rows: BTreeMap<String, (Option<String>, String, bool)>,
+    pub(in crate::sink) blocks: BlockChanges,
+}
+
+impl OffsetChanges {
+    /// A write that records the sink's first start. It succeeds for only one task.
+    pub(super) fn first_start() -> Self {
+        Self {
+            rows: [(STARTED.to_owned(), (None, String::new(), false))].into(),
+            ..Self::default()
+        }
+    }
+
+    /// Changes a partition's stored offset to `next`, provided that its position is still `from`.
+    pub(in crate::sink) fn advance(
+        &mut self,
+        topic_partition: &TopicPartition,
+        from: Position,
+        next: i64,
+        history: &History,
+    ) {
+        let to = Position { next, ..from };
+        self.rows.insert(
+            key(topic_partition),
+            (Some(from.to_string()), to.to_string(), false),
+        );
+        self.set_history(topic_partition, to, history);
+    }
+
+    /// Tells other tasks that the record at `position` waits for its parent.
+    pub(in crate::sink) fn announce(
+        &mut self,
+        topic_partition: &TopicPartition,
+        position: Position,
+        violation: &Violation,
+    ) {
+        self.annotate(key(topic_partition) + BLOCKED, position, violation);
+    }
+
+    fn set_history(
+        &mut self,
+        topic_partition: &TopicPartition,
+        position: Position,
+        history: &History,
+    ) {
+        let marker = history.custom_id_header.as_ref().map_or("", |_| CUSTOM_IDS);
+        self.annotate(
+            key(topic_partition) + HISTORY,
+            format!("{position}{marker}"),
+            history,
+        );
+    }
+
+    fn annotate(&mut self, key: String, position: impl Display, value: &impl Serialize) {
+        let json = serde_json::to_string(value).unwrap_or_default();
+        self.rows
+            .insert(key, (None, format!("{position} {json}"), true));
+    }
+
+    pub(super) fn track_group(&mut self, stored: &StoredOffsets, group: &str) {
+        if stored.group() != Some(group) {
+            self.rows
+                .insert(GROUP.to_owned(), (None, group.to_owned(), true));
+        }
+    }
+
+    pub(super) fn track_id_header(&mut self, stored: &StoredOffsets, name: &str) {
+        let last = stored.0.get(ID_HEADER);
+        if last.map_or(EventHeaders::DEFAULT_ID, String::as_str) != name {
+            self.rows
+                .insert(ID_HEADER.to_owned(), (None, name.to_owned(), true));
+        }
+    }
+
+    /// Records what [`StoredOffsets::was_added`] needs, once for each topic.
+    pub(super) fn track_topic(
+        &mut self,
+        stored: &StoredOffsets,
+        topic_partition: &TopicPartition,
+        log: &PartitionLog,
+    ) {
+        let key = count_key(topic_partition, log);
+        if !stored.0.contains_key(&key) {
+            self.rows
+                .insert(key, (None, log.partitions.to_string(), false));
+        }
+    }
+
+    /// Replaces a partition's checkpoint, provided that its rows still have the values in `stored`.
+    pub(in crate::sink) fn replace(
+        &mut self,
+        stored: &StoredOffsets,
+        topic_partition: &TopicPartition,
+        with: &Checkpoint,
+        history: &History,
+    ) {
+        let is_moved = stored.0.get(&key(topic_partition)) != Some(&with.position.to_string());
+        if is_moved || stored.history(topic_partition) != *history {
+            // The position's row fences this write, also if it does not change.
+            self.rows.insert(
+                key(topic_partition),
+                (
+                    stored.0.get(&key(topic_partition)).cloned(),
+                    with.position.to_string(),
+                    false,
+                ),
+            );
+            self.set_history(topic_partition, with.position, history);
+        }
+        let key = start_key(topic_partition);
+        let start = with.start.to_string();
+        let old = stored.0.get(&key).cloned();
+        if old.as_ref() != Some(&start) {
+            self.rows.insert(key, (old, start, false));
+        }
+    }
+}
+
+/// Writes [`OffsetChanges`].
+pub(in crate::sink) struct OffsetWriter {
+    query: Query,
+    /// The table's OID when the statement was prepared.
+    inbox: i64,
+}
+
+const INBOX_OID: &str = "'inbox'::regclass::oid::bigint";
+
+impl OffsetWriter {
+    /// Prepares the compare-and-set statement for offsets.
+    ///
+    /// ON CONFLICT uses the primary key whatever the statistics say, and fails while a restore has
+    /// not rebuilt that key. A row that should exist and does not is inserted without a value, and
+    /// not counted.
+    pub(in crate::sink) async fn prepare(
+        db: &Transactional,
+        sink: &SinkConnector,
+    ) -> Result<Self, Failure> {
+        let sql = format!(
+            "WITH written AS (INSERT INTO inbox AS i (consumer, event_id, digest, applied_at) \
+             SELECT {}, key, CASE WHEN value ->> 0 IS NULL THEN convert_to(value ->> 1, 'UTF8') END, \
+             '9999-01-01' FROM jsonb_each($1) ON CONFLICT (consumer, event_id) \
+             DO UPDATE SET digest = convert_to($1 -> i.event_id ->> 1, 'UTF8') \
+             WHERE i.digest = convert_to($1 -> i.event_id ->> 0, 'UTF8') \
+             OR ($1 -> i.event_id -> 2)::boolean RETURNING digest) \
+             SELECT count(digest), {INBOX_OID} FROM written",
+            consumer(sink)
+        );
+        let parameters = vec![Parameter::new("changes", SqlType::Jsonb)];
+        let attempt = "store the offsets in the inbox (see \"walpost sql inbox\")";
+        let query = db.prepare(attempt, &Statement { sql, parameters }).await?;
+        let row = db
+            .transact(db.session().row(attempt, &format!("SELECT {INBOX_OID}")))
+            .await?;
+        let inbox = number(attempt, row.get(0).unwrap_or_default())?;
+        Ok(Self { query, inbox })
+    }
+
+    /// Writes the changes. Returns whether every row had the expected value; if not, the
+    /// transaction must be rolled back.
+    pub(in crate::sink) async fn write(&self, changes: &OffsetChanges) -> Result<bool, Failure> {
+        let json = serde_json::json!(changes.rows).to_string();
+        let rows =
+            self.query
+                .rows(&[Some(&json)])
+                .await
+                .map_err(|failure| match failure.class() {
+                    // A constraint or trigger that rejects offset rows is a configuration error, not a
+                    // poison event.
+                    crate::common::error::Class::Poison => {
+                        Failure::config(failure.to_string()).coded(LogCode::PostgresError)
+                    }
+                    _ => failure,
+                })?;
+        // A restore may have the same offsets, and may not have recreated the triggers yet.
+        if rows
+            .first()
+            .is_some_and(|row| row.get::<_, i64>(1) != self.inbox)
+        {
+            return Err(
+                Failure::retriable("the inbox was recreated, as by pg_restore")
+                    .coded(LogCode::SinkDatabaseRestored),
+            );
+        }
+        let written = rows.first().map_or(0, |row| row.get::<_, i64>(0));
+        Ok(usize::try_from(written) == Ok(changes.rows.len()))
+    }
+}
+
+/// Looks up which of the transactions that began at `times` have rows in the inbox.
+pub(super) async fn evidence(
+    db: &Transactional,
+    sink: &SinkConnector,
+    times: impl Iterator<Item = i64>,
+) -> Result<InboxEvidence, Failure> {
+    let times: Vec<String> = times.map(|time| time.to_string()).collect();
+    if times.is_empty() {
+        return Ok(InboxEvidence::default());
+    }
+    let sql = format!(
+        "SELECT began FROM unnest('{{{times}}}'::bigint[]) AS began WHERE EXISTS (SELECT FROM inbox WHERE \
+         consumer = {name} AND applied_at = timestamptz 'epoch' + began * interval '1 microsecond' OFFSET 0)",
+        name = literal(&sink.name),
+        times = times.join(","),
+    );
+    let rows = db.rows(READ, &sql).await?;
+    let known = rows
+        .iter()
+        .map(|row| number(READ, row.get(0).unwrap_or_default()));
+    Ok(InboxEvidence {
+        known: known.collect::<Result<_, _>>()?,
+        cleaned_before: cleaned_before_us(db, sink).await?,
+        has_waiting: sink.versions == Versions::Delta,
+    })
+}
+
+/// The time before which cleanup may have deleted inbox rows, in microseconds since the Unix epoch. It
+/// deletes the oldest rows first, and none that are younger than the inbox retention.
+pub(in crate::sink) async fn cleaned_before_us(
+    db: &Transactional,
+    sink: &SinkConnector,
+) -> Result<i64, Failure> {
+    let sql = format!(
+        "SELECT (extract(epoch FROM least(min(applied_at), now() - interval '1 ms' * {keep})) * 1000000)::bigint \
+         FROM inbox WHERE consumer = {name}",
+        keep = sink
+            .inbox_keep
+            .map_or(RETENTION_MARGIN, |keep| keep.min(RETENTION_MARGIN))
+            .as_millis(),
+        name = literal(&sink.name),
+    );
+    let row = db.transact(db.session().row(READ, &sql)).await?;
+    number(READ, row.get(0).unwrap_or_default())
+}
+
+/// Fails while `pg_restore` is connected: the inbox may be back before the read model's rows and triggers.
+pub(in crate::sink) async fn ensure_no_restore_running(db: &Transactional) -> Result<(), Failure> {
+    const RESTORING: &str = "SELECT pid FROM pg_catalog.pg_stat_activity \
+        WHERE datname = current_database() AND application_name = 'pg_restore'";
+    if db
+        .session()
+        .rows("look for pg_restore", RESTORING)
+        .await?
+        .is_empty()
+    {
+        Ok(())
+    } else {
+        Err(Failure::retriable("waiting for pg_restore to finish")
+            .coded(LogCode::SinkDatabaseRestored))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn the_history_and_group_of_release_8b0a05c_are_read_whole() {
+        let stored: Value =
+            serde_json::from_str(include_str!("../../../tests/releases/8b0a05c/stored.json"))
+                .unwrap();
+        let rows = stored["tables"]["inbox"].as_array().unwrap().iter();
+        let offsets: StoredOffsets = rows
+            .filter_map(|row| {
+                let hex = row["digest"].as_str()?.strip_prefix("\\x")?;
+                let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+                let text = String::from_utf8((0..hex.len()).step_by(2).map(byte).collect());
+                Some((row["event_id"].as_str()?.to_owned(), text.ok()?))
+            })
+            .collect();
+        let name = stored["name"].as_str().unwrap();
+        assert_eq!(offsets.group(), Some(&*format!("connect-{name}-view")));
+        let partition = (format!("{name}.loan"), 0);
+        let history = serde_json::to_string(&offsets.history(&partition)).unwrap();
+        assert!(offsets.0[&(key(&partition) + HISTORY)].ends_with(&history));
+    }
+}
