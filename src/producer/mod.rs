@@ -16,37 +16,17 @@
 //! - Only an error that the record itself causes is poison. After a broker rejection, the next attempt stops
 //!   right before that event and stores its offset there. The first event of an attempt is acknowledged before
 //!   any other is sent, so a later start repeats nothing.
+//!
+//! `topics` prepares a record's topic, `dispatcher` queues the record and chooses its `client`, and `ack` counts
+//! the acknowledgements. `transaction` adds exactly-once delivery.
 
 mod ack;
-mod backlog;
 mod batch_size;
 mod batching;
-mod bulk_creation;
-mod choice;
 mod client;
-mod committing;
-mod disconnects;
 mod dispatcher;
-mod end_txn;
-mod limits;
-mod pacing;
-mod partitioner;
-mod pool;
-mod preparing;
-mod queue;
-mod queued;
-mod rejection;
-mod reports;
-mod retention;
-mod rules;
-mod sizing;
-mod spans;
-mod stall;
 mod topics;
 mod transaction;
-mod transport;
-mod watch;
-mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,19 +41,19 @@ pub use batch_size::BatchSize;
 use batch_size::Suspects;
 #[cfg(feature = "fuzzing")]
 pub(crate) use batching::check_responses;
-use choice::TransportChoice;
-pub(crate) use choice::{probe_transport, probe_transport_at_start};
 use client::Client;
+use client::choice::TransportChoice;
+pub(crate) use client::choice::{probe_transport, probe_transport_at_start};
+pub(crate) use client::transport::validate_transport;
+use dispatcher::queued::Tracking;
 use dispatcher::{Dispatcher, Urgency};
-pub(crate) use limits::RecordLimits;
-pub(crate) use preparing::Lateness;
-use queued::Tracking;
 use topics::Topics;
 pub(crate) use topics::creation_group;
+pub(crate) use topics::limits::RecordLimits;
+pub(crate) use topics::preparing::Lateness;
+use transaction::window::Window;
 use transaction::{CommitError, Transactions};
 pub use transaction::{Committed, PositionRecord};
-pub(crate) use transport::validate_transport;
-use window::Window;
 
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError};
@@ -205,7 +185,7 @@ impl Producer {
         let max_clients = max_clients.and_then(|count| count.parse().ok());
         let dispatcher = Dispatcher::start(
             settings,
-            max_clients.unwrap_or(pool::DEFAULT_CLIENTS),
+            max_clients.unwrap_or(dispatcher::pool::DEFAULT_CLIENTS),
             tracker.acks().clone(),
             options.batch_size.clone(),
         )?;
@@ -424,7 +404,7 @@ impl Producer {
         if let Some(topic) = client.topic_of_invalid_timestamp()
             && self.dispatcher.delayed.contains_key(topic.as_str())
         {
-            return preparing::expired_failure(&topic);
+            return topics::preparing::expired_failure(&topic);
         }
         let cause = if client.has_causal_rejection() {
             None

@@ -133,7 +133,7 @@ async fn a_record_that_the_client_rejects_at_once_fails_the_producer() {
             opaque: producer.tracker.assign_opaque(origin(10)),
             alone: false,
         };
-        let copy = queued::RecordArena::default().copy(&record, tracking);
+        let copy = dispatcher::queued::RecordArena::default().copy(&record, tracking);
         assert!(!producer.client.sender(topic, 0)(&copy, true));
         let failure = next(&mut producer).await.unwrap_err().to_string();
         assert!(failure.contains("event-7"), "{failure}");

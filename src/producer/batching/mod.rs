@@ -30,8 +30,8 @@ pub(super) use settings::TransportSettings;
 pub(crate) use wire::fuzzing::check_responses;
 
 use super::ack::LAST;
-use super::queued::{NO_OFFSET, QueuedRecord, RecordArena, Tracking};
-use super::reports::Reports;
+use super::client::reports::Reports;
+use super::dispatcher::queued::{NO_OFFSET, QueuedRecord, RecordArena, Tracking};
 use super::transaction::PositionRecord;
 use crate::common::error::Failure;
 use crate::common::record::Record;

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::{Dispatcher, Urgency};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::producer::retention::TIMELY_MS;
-use crate::producer::watch::{LookupResult, UnassignedRecords};
+use crate::producer::dispatcher::watch::{LookupResult, UnassignedRecords};
+use crate::producer::topics::retention::TIMELY_MS;
 
 /// How long an ending attempt waits for its last metadata lookup.
 const LAST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,8 +6,18 @@
 //! The oldest partition is sent first. `backlog` and `pacing` decide how long partitions wait for more
 //! records, and `queue` where a batch ends. `policy` has what differs between the transports.
 
+mod backlog;
+mod disconnects;
 mod metadata;
+mod pacing;
+mod partitioner;
 mod policy;
+pub(super) mod pool;
+mod queue;
+pub(super) mod queued;
+mod sizing;
+mod stall;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,23 +26,23 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::ack::Acks;
-use super::backlog::BacklogDetector;
 use super::batch_size::BatchSize;
 use super::client::Client;
-use super::disconnects::DisconnectDiagnosis;
-use super::pacing::Pacing;
-use super::partitioner::{Partitioner, Placement};
-use super::pool::{MAX_CLIENTS, Pool};
-use super::queue::PartitionQueue;
-use super::queued::{QueuedRecord, RecordArena, Tracking};
-use super::stall::StallDetector;
-use super::transport::Transport;
-use super::watch::TopicWatch;
+use super::client::transport::Transport;
 use crate::common::error::Failure;
 use crate::common::log::CodedMessage;
 use crate::common::record::Record;
 use crate::kafka::{Settings, WrittenEnds};
+use backlog::BacklogDetector;
+use disconnects::DisconnectDiagnosis;
+use pacing::Pacing;
+use partitioner::{Partitioner, Placement};
 use policy::SendPolicy;
+use pool::{MAX_CLIENTS, Pool};
+use queue::PartitionQueue;
+use queued::{QueuedRecord, RecordArena, Tracking};
+use stall::StallDetector;
+use watch::TopicWatch;
 
 /// Bytes in the clients at which no further batch is sent. A transport keeps two copies of them.
 const MAX_SENT_BYTES: usize = 6 << 20;

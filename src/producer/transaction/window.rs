@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::batch_size::BatchSize;
+use crate::producer::batch_size::BatchSize;
 
 /// The throughput that is assumed until one has been measured, in bytes per second.
 const INITIAL_RATE: f64 = 16_384.0;
@@ -20,7 +20,7 @@ const INITIAL_RATE: f64 = 16_384.0;
 /// The timeout is divided into this many periods. Throughput is measured over the last one to two.
 const PERIODS: u32 = 16;
 
-pub(super) struct Window {
+pub(in crate::producer) struct Window {
     timeout: Duration,
     learned: BatchSize,
     /// The total of acknowledged bytes when the previous period began, when the current one began, and
@@ -31,7 +31,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(timeout: Duration, learned: BatchSize) -> Self {
+    pub(in crate::producer) fn new(timeout: Duration, learned: BatchSize) -> Self {
         let mut window = Self {
             timeout,
             learned,
@@ -44,12 +44,12 @@ impl Window {
     }
 
     /// The limit on unacknowledged bytes. At least 1, so that a single record always fits.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::producer) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Recomputes the limit from the total bytes that Kafka has acknowledged to this producer.
-    pub(super) fn update(&mut self, acknowledged: u64) {
+    pub(in crate::producer) fn update(&mut self, acknowledged: u64) {
         let [previous, current, last] = self.totals;
         let periods = self
             .period_began
@@ -70,14 +70,14 @@ impl Window {
 
     /// Widens a narrowed window if a successful commit `waited` only briefly for its records and
     /// the coordinator.
-    pub(super) fn on_commit(&self, waited: Duration) {
+    pub(in crate::producer) fn on_commit(&self, waited: Duration) {
         if waited < self.timeout / PERIODS {
             self.learned.widen_window();
         }
     }
 
     /// Narrows the window if a failed transaction was open for more than half of the timeout.
-    pub(super) fn on_failure(&self, age: Duration) {
+    pub(in crate::producer) fn on_failure(&self, age: Duration) {
         if age > self.timeout / 2 {
             self.learned.narrow_window();
         }

@@ -1,12 +1,12 @@
 //! Judges records as a producer would, without a client.
 
-use super::ProducerOptions;
 use super::preparing::{missing_partition, violation};
 use super::rules::Rules;
-use super::transport::batching_settings;
 use crate::common::error::Failure;
 use crate::common::record::Record;
 use crate::kafka::{Inspector, RECORD_BYTES};
+use crate::producer::ProducerOptions;
+use crate::producer::client::transport::batching_settings;
 
 pub(crate) struct RecordLimits {
     rules: Rules,
@@ -16,7 +16,7 @@ pub(crate) struct RecordLimits {
 impl RecordLimits {
     /// Fails if the Kafka client does not accept the producer's settings.
     pub(crate) fn new(options: &ProducerOptions) -> Result<Self, Failure> {
-        let settings = super::client_settings(options)?;
+        let settings = crate::producer::client_settings(options)?;
         batching_settings(&settings)?;
         settings.validate()?;
         Ok(Self {

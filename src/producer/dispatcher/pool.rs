@@ -15,16 +15,16 @@ use rdkafka::producer::Producer as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::client::Client;
 use super::sizing::Sizing;
 use crate::common::error::Failure;
 use crate::common::foreign::describe_topics;
 use crate::common::log::LogCode;
 use crate::kafka::{Settings, failed_with, leaders_of, spawn_detached};
+use crate::producer::client::Client;
 
 /// The upper bound of `pool.max.clients`, and its default.
 pub(super) const MAX_CLIENTS: usize = 32;
-pub(super) const DEFAULT_CLIENTS: usize = 8;
+pub(in crate::producer) const DEFAULT_CLIENTS: usize = 8;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,7 +37,7 @@ struct Member {
     queues: usize,
 }
 
-pub(super) struct Pool {
+pub(in crate::producer) struct Pool {
     settings: Arc<Settings>,
     members: Vec<Member>,
     /// The target size. Members beyond it get no new batches.
@@ -61,15 +61,15 @@ impl Pool {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::producer) fn len(&self) -> usize {
         self.members.len()
     }
 
-    pub(super) fn client(&self, index: usize) -> &Arc<Client> {
+    pub(in crate::producer) fn client(&self, index: usize) -> &Arc<Client> {
         &self.members[index].client
     }
 
-    pub(super) fn clients(&self) -> impl Iterator<Item = &Client> {
+    pub(in crate::producer) fn clients(&self) -> impl Iterator<Item = &Client> {
         self.members.iter().map(|member| &*member.client)
     }
 
@@ -79,19 +79,19 @@ impl Pool {
     }
 
     /// Whether any client has failed, which stops all of them.
-    pub(super) fn has_failed(&self) -> bool {
+    pub(in crate::producer) fn has_failed(&self) -> bool {
         self.clients().any(Client::has_failed)
     }
 
     /// The client whose failure is the cause of the others'.
-    pub(super) fn first_failed(&self) -> &Client {
+    pub(in crate::producer) fn first_failed(&self) -> &Client {
         let first = self.clients().min_by_key(|client| client.failure_rank());
         first.unwrap_or(self.client(0))
     }
 
     /// Sets the target size from `busy`, the average number of busy partitions on the busiest
     /// broker.
-    pub(super) fn resize(&mut self, busy: f64, now: Instant) {
+    pub(in crate::producer) fn resize(&mut self, busy: f64, now: Instant) {
         self.target = self.sizing.target(self.target.min(self.len()), busy, now);
     }
 
@@ -134,7 +134,7 @@ impl Pool {
 
     /// Waits for the connection that [`Pool::grow`] started, and adds its client to the pool.
     /// Cancel-safe.
-    pub(super) async fn connected(&mut self) {
+    pub(in crate::producer) async fn connected(&mut self) {
         let Some(connecting) = &mut self.connecting else {
             return pending().await;
         };
@@ -155,7 +155,7 @@ impl Pool {
     }
 
     /// Discards everything that the clients hold.
-    pub(super) fn purge(&self) {
+    pub(in crate::producer) fn purge(&self) {
         self.clients().for_each(Client::purge);
     }
 }

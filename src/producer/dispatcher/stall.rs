@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::batch_size::BatchSize;
+use crate::producer::batch_size::BatchSize;
 
 /// The stall timeout while a broker answers metadata requests. It doubles with consecutive stalls.
 const FIRST_LIMIT: Duration = Duration::from_secs(60);

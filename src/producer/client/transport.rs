@@ -1,20 +1,22 @@
 //! The client that sends records and runs transactions.
 
-use super::Producer;
-use super::batching::{Batching, TransportSettings};
 use crate::common::error::{Class, Failure};
 use crate::config::KafkaProperties;
 use crate::kafka::{Role, Settings, TransportKind};
+use crate::producer::Producer;
+use crate::producer::batching::{Batching, TransportSettings};
 
 /// What sends a client's records. Topics are looked up by its librdkafka handle in either case.
-pub(super) enum Transport {
+pub(in crate::producer) enum Transport {
     /// That handle itself.
     Librdkafka,
     Batching(Batching),
 }
 
 /// The settings of the batching transport, if it is chosen. Fails if it does not support one.
-pub(super) fn batching_settings(settings: &Settings) -> Result<Option<TransportSettings>, Failure> {
+pub(in crate::producer) fn batching_settings(
+    settings: &Settings,
+) -> Result<Option<TransportSettings>, Failure> {
     match settings.transport() {
         TransportKind::Librdkafka => Ok(None),
         TransportKind::Batching => TransportSettings::new(settings).map(Some),
@@ -22,7 +24,7 @@ pub(super) fn batching_settings(settings: &Settings) -> Result<Option<TransportS
 }
 
 /// The settings of a librdkafka handle that sends no records, and so needs no producer id.
-pub(super) fn lookup_settings(settings: &Settings) -> Settings {
+pub(in crate::producer) fn lookup_settings(settings: &Settings) -> Settings {
     let mut settings = settings.clone();
     for name in [
         "transactional.id",

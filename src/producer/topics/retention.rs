@@ -17,7 +17,7 @@ use crate::common::record::{FastMap, Now, Record};
 use crate::kafka::{Inspector, TopicSettings};
 
 /// A record of up to this age is never late, so the normal case needs no lookup.
-pub(super) const TIMELY_MS: i64 = 2_000;
+pub(in crate::producer) const TIMELY_MS: i64 = 2_000;
 
 /// The age from which a record is late if the topic's configuration cannot be read.
 const UNKNOWN_LIMIT_MS: i64 = 300_000;
@@ -36,7 +36,7 @@ const TOPICS_PER_LOOKUP: usize = 200;
 type Limit = Option<i64>;
 
 #[derive(Default)]
-pub(super) struct Retention {
+pub(in crate::producer) struct Retention {
     /// By topic, with the time of the lookup.
     limits: FastMap<String, (Limit, Instant)>,
     /// A task, so that a caller that is cancelled repeatedly still gets the response.
@@ -95,7 +95,7 @@ impl Retention {
     }
 
     /// How long a record that was not late when it was enqueued can wait without expiring.
-    pub(super) fn longest_wait(&self, topic: &str) -> Duration {
+    pub(in crate::producer) fn longest_wait(&self, topic: &str) -> Duration {
         let limit = self.limit(topic, true).unwrap_or(UNKNOWN_LIMIT_MS);
         Duration::from_millis(limit.unsigned_abs())
     }

@@ -6,6 +6,12 @@
 //!
 //! Java's `batch.size=16384` is not applied, because it would cost most of the throughput.
 
+pub(super) mod choice;
+mod rejection;
+pub(super) mod reports;
+mod spans;
+pub(super) mod transport;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,17 +23,17 @@ use super::Anomalies;
 use super::ack::{Acks, LAST};
 use super::batch_size::BatchSize;
 use super::batching::{Batching, FoundTopic};
-use super::queued::{NO_OFFSET, QueuedRecord};
-use super::rejection::Rejection;
-use super::reports::Reports;
-use super::spans::Spans;
+use super::dispatcher::queued::{NO_OFFSET, QueuedRecord};
 use super::transaction::PositionRecord;
-use super::transport::{Transport, batching_settings, lookup_settings};
 use crate::common::error::{Failure, Restart};
 use crate::common::foreign::TopicHandle;
 use crate::common::log::{CodedMessage, LogCode};
 use crate::common::record::{Origin, Record};
 use crate::kafka::{self, CachedClusterId, ClientErrors, PolledProducer, Settings};
+use rejection::Rejection;
+use reports::Reports;
+use spans::Spans;
+use transport::{Transport, batching_settings, lookup_settings};
 
 /// How long a batch may wait to fill. At 1,000 records/s this adds less than a millisecond to the
 /// median latency and halves the tail. Under load, batches fill while earlier ones are in flight,

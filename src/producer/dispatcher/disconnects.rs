@@ -3,11 +3,11 @@
 //! Such a broker sends no error, and librdkafka retries forever. A bad network looks the same, so the
 //! event is only reported, never treated as poison.
 
-use super::ack::Acks;
-use super::client::Client;
 use super::pool::Pool;
 use super::queue::PartitionQueue;
 use crate::common::log::{LogCode, warn};
+use crate::producer::ack::Acks;
+use crate::producer::client::Client;
 
 /// A batch is suspected once this many established connections were lost while it was in flight.
 const DISCONNECTS: u64 = 5;
@@ -16,18 +16,23 @@ const DISCONNECTS: u64 = 5;
 const LARGE_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
-pub(super) struct DisconnectDiagnosis {
+pub(in crate::producer) struct DisconnectDiagnosis {
     disconnects: u64,
     message: Option<String>,
 }
 
 impl DisconnectDiagnosis {
-    pub(super) fn message(&self) -> Option<&str> {
+    pub(in crate::producer) fn message(&self) -> Option<&str> {
         self.message.as_deref()
     }
 
     /// Looks for a large in-flight batch with repeated disconnects, and logs it when first found.
-    pub(super) fn update(&mut self, pool: &Pool, queues: &[PartitionQueue], acks: &Acks) {
+    pub(in crate::producer) fn update(
+        &mut self,
+        pool: &Pool,
+        queues: &[PartitionQueue],
+        acks: &Acks,
+    ) {
         let disconnects = pool.clients().map(Client::disconnects).sum();
         if std::mem::replace(&mut self.disconnects, disconnects) == disconnects
             && self.message.is_none()

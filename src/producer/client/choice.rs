@@ -8,13 +8,13 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::batching::{self, TransportSettings};
 use super::transport::{batching_settings, permanent_only};
-use super::{ProducerOptions, translate_settings};
 use crate::common::error::Failure;
 use crate::common::redact::redact;
 use crate::config::Delivery;
 use crate::kafka::{Fallback, Inspector, Settings, TransportKind, TransportMode, USE_LIBRDKAFKA};
+use crate::producer::batching::{self, TransportSettings};
+use crate::producer::{ProducerOptions, translate_settings};
 
 /// How long a start waits to learn whether the transport supports the brokers.
 const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,7 +27,11 @@ pub(crate) struct TransportChoice {
 
 impl TransportChoice {
     /// Chooses the transport without a request, and selects it in `settings`.
-    pub(super) fn apply(settings: &mut Settings, delivery: &Delivery, fallback: &Fallback) -> Self {
+    pub(in crate::producer) fn apply(
+        settings: &mut Settings,
+        delivery: &Delivery,
+        fallback: &Fallback,
+    ) -> Self {
         let (kind, reason) = match TransportMode::of(delivery) {
             TransportMode::Default => (
                 TransportKind::Librdkafka,

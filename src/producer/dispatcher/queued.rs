@@ -11,7 +11,7 @@ use crate::common::foreign::{RawHeader, RawRecord};
 use crate::common::record::Record;
 
 /// The offset of a record that Kafka has not acknowledged.
-pub(super) const NO_OFFSET: i64 = -1;
+pub(in crate::producer) const NO_OFFSET: i64 = -1;
 
 /// The length of a null field.
 const NULL: u32 = u32::MAX;
@@ -22,25 +22,25 @@ const CHUNK_BYTES: usize = 8 << 10;
 
 /// What the producer keeps about a record, besides its content.
 #[derive(Clone, Copy)]
-pub(super) struct Tracking {
-    pub(super) queued_at: Instant,
-    pub(super) size: usize,
-    pub(super) opaque: usize,
+pub(in crate::producer) struct Tracking {
+    pub(in crate::producer) queued_at: Instant,
+    pub(in crate::producer) size: usize,
+    pub(in crate::producer) opaque: usize,
     /// It must not share a request with other records.
-    pub(super) alone: bool,
+    pub(in crate::producer) alone: bool,
 }
 
-pub(super) struct QueuedRecord {
+pub(in crate::producer) struct QueuedRecord {
     /// Key, value, and each header's name and value, each preceded by its length.
     fields: BytesMut,
     headers: u32,
-    pub(super) timestamp_ms: Option<i64>,
-    pub(super) tracking: Tracking,
+    pub(in crate::producer) timestamp_ms: Option<i64>,
+    pub(in crate::producer) tracking: Tracking,
 }
 
 /// Allocates records from chunks. A chunk is freed with its last record.
 #[derive(Default)]
-pub(super) struct RecordArena {
+pub(in crate::producer) struct RecordArena {
     unused: BytesMut,
     /// Chunks grow with the bytes copied so far, so that a quiet partition wastes no memory.
     copied_bytes: usize,
@@ -48,7 +48,11 @@ pub(super) struct RecordArena {
 
 impl RecordArena {
     /// Copies a record that is within the client's size limit, which is at most 1 GB.
-    pub(super) fn copy(&mut self, record: &Record<'_>, tracking: Tracking) -> QueuedRecord {
+    pub(in crate::producer) fn copy(
+        &mut self,
+        record: &Record<'_>,
+        tracking: Tracking,
+    ) -> QueuedRecord {
         let headers = record.headers.len();
         let bytes = tracking.size + 2 * (1 + headers) * size_of::<u32>();
         if self.unused.capacity() < bytes {
@@ -77,7 +81,9 @@ impl RecordArena {
 }
 
 impl QueuedRecord {
-    pub(super) fn content(&self) -> RawRecord<'_, impl ExactSizeIterator<Item = RawHeader<'_>>> {
+    pub(in crate::producer) fn content(
+        &self,
+    ) -> RawRecord<'_, impl ExactSizeIterator<Item = RawHeader<'_>>> {
         let mut rest = &*self.fields;
         let mut take = move || {
             let (length, after) = rest.split_first_chunk()?;
@@ -96,7 +102,12 @@ impl QueuedRecord {
     }
 
     /// The record as a delivery report of librdkafka would show it.
-    pub(super) fn to_message(&self, topic: &str, partition: i32, offset: i64) -> OwnedMessage {
+    pub(in crate::producer) fn to_message(
+        &self,
+        topic: &str,
+        partition: i32,
+        offset: i64,
+    ) -> OwnedMessage {
         let content = self.content();
         let mut headers = OwnedHeaders::new();
         for (name, value) in content.headers {

@@ -16,7 +16,7 @@ pub(super) const DEBUG_CONTEXTS: &str = "eos,protocol";
 
 /// Counts one client's EndTxn requests and their responses.
 #[derive(Default)]
-pub(super) struct EndTxnLog {
+pub(in crate::producer) struct EndTxnLog {
     state: Mutex<State>,
     completed: Condvar,
 }
@@ -34,7 +34,7 @@ impl EndTxnLog {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn on_debug_line(&self, facility: &str, message: &str) {
+    pub(in crate::producer) fn on_debug_line(&self, facility: &str, message: &str) {
         match facility {
             "SEND" if message.contains(" EndTxnRequest ") => self.state().requests += 1,
             "ENDTXN" if is_broker_response(message) => self.state().responses += 1,

@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use super::topics::Freshness;
+use super::Freshness;
 use crate::common::record::{Record, wall_clock_ms};
 use crate::kafka::{BATCH_BYTES, Inspector, REQUEST_OVERHEAD, Settings, TopicSettings};
 
@@ -22,7 +22,7 @@ const BATCH_OVERHEAD: usize = 68;
 const MAX_CLOCK_SKEW_MS: i64 = 60_000;
 
 /// The known limits of the brokers and topics that one producer writes to.
-pub(super) struct Rules {
+pub(in crate::producer) struct Rules {
     /// Each topic's limits, with the time of their lookup.
     topics: HashMap<String, (TopicRules, Instant)>,
     /// `socket.request.max.bytes`: `None` before the lookup, `Some(None)` if it could not be read.

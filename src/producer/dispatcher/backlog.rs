@@ -23,7 +23,7 @@ const FEW_PARTITIONS: u32 = 8;
 const LINGER_PER_PARTITION: Duration = Duration::from_micros(250);
 const LONGEST_LINGER: Duration = Duration::from_millis(100);
 
-pub(super) struct BacklogDetector {
+pub(in crate::producer) struct BacklogDetector {
     records: u64,
     checked_at: Instant,
     until: Instant,
@@ -41,7 +41,7 @@ impl BacklogDetector {
 
     /// Counts a record, and detects a backlog if old records arrive fast. Snapshot rows have no
     /// commit time and count as old.
-    pub(super) fn count(&mut self, committed_us: Option<i64>) {
+    pub(in crate::producer) fn count(&mut self, committed_us: Option<i64>) {
         self.records += 1;
         if !self.records.is_multiple_of(RECORDS) {
             return;
@@ -54,7 +54,7 @@ impl BacklogDetector {
         }
     }
 
-    pub(super) fn is_backlog(&self, now: Instant) -> bool {
+    pub(in crate::producer) fn is_backlog(&self, now: Instant) -> bool {
         now < self.until
     }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::Producer;
 use super::rules::Rules;
 use crate::common::error::Failure;
 use crate::common::record::{Now, Origin, Record};
+use crate::producer::Producer;
 
 /// The result of [`Producer::renew_if_late`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -124,7 +124,7 @@ impl Producer {
 
     /// Fails if acknowledged records may have expired while they waited for Kafka. The next attempt sends
     /// them with the current time. Cancel-safe.
-    pub(super) async fn check_delayed_records(&mut self) -> Result<(), Failure> {
+    pub(in crate::producer) async fn check_delayed_records(&mut self) -> Result<(), Failure> {
         self.dispatcher.record_waits_in_flight();
         while let Some((topic, &waited)) = self.dispatcher.delayed.first_key_value() {
             let topic = Arc::clone(topic);
@@ -197,7 +197,7 @@ pub(super) fn violation(record: &Record<'_>, rules: &Rules, limit: usize) -> Opt
 }
 
 /// The failure of records whose timestamps have become too old for `topic` while they waited.
-pub(super) fn expired_failure(topic: &str) -> Failure {
+pub(in crate::producer) fn expired_failure(topic: &str) -> Failure {
     let cause = "the records have waited so long that their timestamps may have expired";
     Failure::reread(format!("produce to topic {topic:?}"), cause)
 }

@@ -8,6 +8,10 @@
 //! librdkafka's commits block, so they run on a separate thread while producing pauses. They first
 //! await all delivery reports, since librdkafka's flush waits in 100 ms steps.
 
+mod committing;
+pub(super) mod end_txn;
+pub(super) mod window;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,15 +24,14 @@ use tokio::time::Instant;
 use super::batch_size::BatchSize;
 use super::batching::{Batching, TransactionError};
 use super::client::Client;
-use super::end_txn;
-use super::reports::Reports;
-use super::transport::Transport;
-use super::window::Window;
+use super::client::reports::Reports;
+use super::client::transport::Transport;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::ResumePoint;
 use crate::config::ExactlyOnce;
 use crate::kafka::{Settings, code_of, describe, failed_with, ping};
+use window::Window;
 
 /// How long to retry initializing transactions before the attempt fails.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(30);

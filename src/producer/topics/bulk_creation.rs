@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 use rdkafka::producer::Producer as _;
 use tracing::{debug, info};
 
-use super::client::Client;
-use super::topics::creation_group;
+use super::creation_group;
 use crate::common::error::Failure;
 use crate::common::foreign::TopicHandle;
 use crate::config::TopicCreation;
@@ -19,6 +18,7 @@ use crate::kafka::{
     Inspector, Leaders, LoggingContext, PolledProducer, Settings, TopicSpec, list_topics,
     spawn_detached,
 };
+use crate::producer::client::Client;
 
 /// A KRaft controller creates at most 10,000 partitions in one request.
 const TOPICS_PER_REQUEST: usize = 250;

@@ -12,27 +12,27 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{Headers, Message};
 use rdkafka::producer::{DeliveryResult, ProducerContext};
 
-use super::ack::{Acks, LAST};
-use super::end_txn::EndTxnLog;
 use super::rejection::{Rejection, Rejections};
 use super::spans::Spans;
 use crate::common::event_id::decode_event_id;
 use crate::kafka::{self, ClientErrors, Rebootstrap, RebootstrapContext};
+use crate::producer::ack::{Acks, LAST};
+use crate::producer::transaction::end_txn::EndTxnLog;
 
 /// The librdkafka context of one client, which collects its delivery reports and errors.
-pub(super) struct Reports {
-    pub(super) acks: Arc<Acks>,
-    pub(super) errors: ClientErrors,
+pub(in crate::producer) struct Reports {
+    pub(in crate::producer) acks: Arc<Acks>,
+    pub(in crate::producer) errors: ClientErrors,
     failed: AtomicBool,
     rejections: Mutex<Rejections>,
     /// Established connections that were lost.
-    pub(super) disconnects: AtomicU64,
-    pub(super) end_txn: EndTxnLog,
+    pub(in crate::producer) disconnects: AtomicU64,
+    pub(in crate::producer) end_txn: EndTxnLog,
     /// The poll thread has stopped.
     pub(super) ended: AtomicBool,
     rebootstrap: Rebootstrap,
     /// `None` if tracing is disabled.
-    pub(super) spans: Option<Arc<Spans>>,
+    pub(in crate::producer) spans: Option<Arc<Spans>>,
 }
 
 impl RebootstrapContext for Reports {
@@ -70,7 +70,12 @@ impl Reports {
     /// Records a rejected record and fails the client. The broker's message is left out:
     /// `rd_kafka_message_produce_errstr` points into a response that librdkafka 2.16 has freed by
     /// now.
-    pub(super) fn record_rejection(&self, code: Code, message: &impl Message, opaque: usize) {
+    pub(in crate::producer) fn record_rejection(
+        &self,
+        code: Code,
+        message: &impl Message,
+        opaque: usize,
+    ) {
         let headers = message.headers();
         let event_id = headers.and_then(|headers| {
             let id = headers.iter().find(|header| header.key == "id")?;
@@ -97,11 +102,11 @@ impl Reports {
     }
 
     /// Whether a record was rejected or the client has failed for another reason.
-    pub(super) fn has_failed(&self) -> bool {
+    pub(in crate::producer) fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
 
-    pub(super) fn fail(&self) {
+    pub(in crate::producer) fn fail(&self) {
         self.failed.store(true, Ordering::Release);
         self.acks.changed.notify_one();
     }

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::ack::RecordLocation;
-use super::batch_size::fingerprint;
 use crate::common::error::{Class, Failure};
 use crate::common::record::TableIndex;
 use crate::kafka::{
     UNCONFIRMED, classify, describe, failure_for_code, mark_missing_acl, offset_write_failure,
 };
+use crate::producer::ack::RecordLocation;
+use crate::producer::batch_size::fingerprint;
 
 /// Whether a record failed only because another one was rejected or the producer was purged.
 pub(super) fn is_consequential_error(code: Code) -> bool {

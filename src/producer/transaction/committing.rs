@@ -4,12 +4,12 @@ use std::slice;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::transaction::{Committed, PositionRecord, Transactions};
-use super::{Moved, Producer};
+use super::{Committed, PositionRecord, Transactions};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::{Origin, TableIndex};
 use crate::kafka::offset_write_failure;
+use crate::producer::{Moved, Producer};
 
 impl Producer {
     /// Fences every earlier producer with the same transactional id, and ends its open transaction.
@@ -189,7 +189,7 @@ impl Producer {
 
     /// The client's fatal error or the transaction's error, if that is why producing failed with
     /// `code`.
-    pub(super) fn transaction_failure(&self, code: Code) -> Option<Failure> {
+    pub(in crate::producer) fn transaction_failure(&self, code: Code) -> Option<Failure> {
         let transactions = self.transactions.as_ref()?;
         match self.client.fatal() {
             Some((code, words)) => Some(transactions.failure_for("produce to Kafka", code, &words)),

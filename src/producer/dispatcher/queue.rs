@@ -15,12 +15,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::batching::Batching;
-use super::client::Client;
 use super::queued::{QueuedRecord, RecordArena, Tracking};
-use super::transport::Transport;
 use crate::common::record::{Record, wall_clock_ms};
 use crate::kafka::TransportKind;
+use crate::producer::batching::Batching;
+use crate::producer::client::Client;
+use crate::producer::client::transport::Transport;
 
 /// With this many records of a partition in flight, librdkafka sends no more of it, and busy-polls
 /// for as long as it holds any.
@@ -65,20 +65,20 @@ const RECORD_OVERHEAD: usize = 100;
 
 /// Records handed to a client together.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Batch {
+pub(in crate::producer) struct Batch {
     /// Index in the pool.
-    pub(super) client: usize,
-    pub(super) bytes: usize,
+    pub(in crate::producer) client: usize,
+    pub(in crate::producer) bytes: usize,
     records: usize,
     /// Nothing may follow until it is acknowledged.
-    pub(super) alone: bool,
+    pub(in crate::producer) alone: bool,
     /// The size and opaque of its largest record.
     pub(super) largest: (usize, usize),
     /// [`Client::disconnects`] when it was sent.
-    pub(super) disconnects: u64,
+    pub(in crate::producer) disconnects: u64,
     /// When its first record was enqueued.
     pub(super) queued_at: Instant,
-    pub(super) sent_at: Instant,
+    pub(in crate::producer) sent_at: Instant,
 }
 
 impl Batch {
@@ -119,18 +119,18 @@ impl BatchLimits {
     }
 }
 
-pub(super) struct PartitionQueue {
-    pub(super) topic: Arc<str>,
-    pub(super) partition: i32,
+pub(in crate::producer) struct PartitionQueue {
+    pub(in crate::producer) topic: Arc<str>,
+    pub(in crate::producer) partition: i32,
     /// Index of the leader in the latest metadata.
-    pub(super) leader: usize,
+    pub(in crate::producer) leader: usize,
     /// Index of the broker whose load includes this queue. Set to `leader` whenever the queue is
     /// idle.
-    pub(super) broker: usize,
+    pub(in crate::producer) broker: usize,
     /// Whether the queue is in that broker's ready list.
     pub(super) is_scheduled: bool,
     /// Since when it has had waiting records.
-    pub(super) since: Instant,
+    pub(in crate::producer) since: Instant,
     transport: TransportKind,
     waiting: VecDeque<QueuedRecord>,
     arena: RecordArena,
@@ -140,7 +140,7 @@ pub(super) struct PartitionQueue {
     /// The timestamp of the last record that was sent is older than [`OLD_TIMESTAMP_MS`].
     has_old_timestamp: bool,
     /// The log has reached this offset, including the marker of a committed transaction.
-    pub(super) end: i64,
+    pub(in crate::producer) end: i64,
     /// The offset of the last acknowledged record.
     last_offset: Option<i64>,
 }
@@ -171,22 +171,26 @@ impl PartitionQueue {
     }
 
     /// Copies a record next to the partition's previous one, for [`PartitionQueue::push`].
-    pub(super) fn copy(&mut self, record: &Record<'_>, tracking: Tracking) -> QueuedRecord {
+    pub(in crate::producer) fn copy(
+        &mut self,
+        record: &Record<'_>,
+        tracking: Tracking,
+    ) -> QueuedRecord {
         self.arena.copy(record, tracking)
     }
 
-    pub(super) fn push(&mut self, record: QueuedRecord) {
+    pub(in crate::producer) fn push(&mut self, record: QueuedRecord) {
         if self.waiting.is_empty() {
             self.since = Instant::now();
         }
         self.waiting.push_back(record);
     }
 
-    pub(super) fn is_idle(&self) -> bool {
+    pub(in crate::producer) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
-    pub(super) fn in_flight(&self) -> &VecDeque<Batch> {
+    pub(in crate::producer) fn in_flight(&self) -> &VecDeque<Batch> {
         &self.in_flight
     }
 
@@ -201,7 +205,7 @@ impl PartitionQueue {
     }
 
     /// Whether a batch can be sent now. `flush` does not wait for librdkafka to be able to send it.
-    pub(super) fn is_ready(&self, flush: bool) -> bool {
+    pub(in crate::producer) fn is_ready(&self, flush: bool) -> bool {
         match (self.waiting.front(), self.in_flight.back()) {
             (None, _) => false,
             (Some(_), None) => true,
@@ -242,7 +246,12 @@ impl PartitionQueue {
     }
 
     /// Passes the next batch to a client and returns its size.
-    pub(super) fn send(&mut self, index: usize, client: &Client, transactional: bool) -> usize {
+    pub(in crate::producer) fn send(
+        &mut self,
+        index: usize,
+        client: &Client,
+        transactional: bool,
+    ) -> usize {
         let mut batch = Batch {
             client: index,
             bytes: 0,
@@ -306,7 +315,7 @@ impl PartitionQueue {
     }
 
     /// Counts the marker that follows the records of a committed transaction. Returns whether it is new.
-    pub(super) fn on_commit(&mut self) -> bool {
+    pub(in crate::producer) fn on_commit(&mut self) -> bool {
         let end = self.last_offset.map_or(0, |offset| offset + 2);
         std::mem::replace(&mut self.end, end) != end
     }

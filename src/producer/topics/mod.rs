@@ -1,5 +1,11 @@
 //! Looks up or creates each topic before its first record. Errors name the topic and a remedy.
 
+mod bulk_creation;
+pub(super) mod limits;
+pub(super) mod preparing;
+pub(super) mod retention;
+mod rules;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,11 +13,8 @@ use std::time::{Duration, Instant};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 
-use super::bulk_creation::create_missing;
 use super::client::Client;
-use super::retention::Retention;
-use super::rules::Rules;
-use super::transport::lookup_settings;
+use super::client::transport::lookup_settings;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::record::Record;
@@ -20,6 +23,9 @@ use crate::kafka::{
     Creation, Inspector, Leaders, RequestError, Settings, TopicSpec, describe, failed_with,
     find_topic, list_topics, spawn_detached,
 };
+use bulk_creation::create_missing;
+use retention::Retention;
+use rules::Rules;
 
 /// How long to wait for a topic that is being created.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use crate::common::record::{Origin, Record};
 use crate::kafka::describe;
 use crate::outbound::traces::{Operation, PARENT, Refused, Tracer};
 
-pub(super) struct Spans {
+pub(in crate::producer) struct Spans {
     tracer: Tracer,
     /// The commit times of in-flight records, by opaque.
     commits: Mutex<HashMap<usize, CommitTime>>,
@@ -39,7 +39,7 @@ impl Spans {
     }
 
     /// Keeps the commit time of a record that has a trace parent, before it is queued.
-    pub(super) fn begin(&self, record: &Record<'_>, origin: Origin, opaque: usize) {
+    pub(in crate::producer) fn begin(&self, record: &Record<'_>, origin: Origin, opaque: usize) {
         let Some(committed_us) = origin.committed_us else {
             return;
         };
@@ -54,7 +54,12 @@ impl Spans {
     }
 
     /// Emits the span of a record that was acknowledged or rejected.
-    pub(super) fn end(&self, record: &impl Message, outcome: Result<(), Code>, opaque: usize) {
+    pub(in crate::producer) fn end(
+        &self,
+        record: &impl Message,
+        outcome: Result<(), Code>,
+        opaque: usize,
+    ) {
         let Some(committed) = self.take_commit_time(opaque) else {
             return;
         };

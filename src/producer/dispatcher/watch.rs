@@ -23,11 +23,11 @@ use rdkafka::producer::Producer as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::client::Client;
 use super::partitioner::Placement;
 use super::queued::QueuedRecord;
 use crate::common::foreign::{TopicDescription, describe_topics};
 use crate::kafka::spawn_detached;
+use crate::producer::client::Client;
 
 /// A record starts a lookup if its topic's metadata is this old, and waits for it if twice as old.
 const INTERVAL: Duration = Duration::from_millis(125);
@@ -353,7 +353,7 @@ impl WatchedTopic {
 mod tests {
     use super::*;
     use crate::common::record::Record;
-    use crate::producer::queued::{RecordArena, Tracking};
+    use crate::producer::dispatcher::queued::{RecordArena, Tracking};
 
     /// How many records a lookup releases.
     fn released(watch: &mut TopicWatch, began: Instant, now: Instant) -> usize {
