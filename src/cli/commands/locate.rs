@@ -5,8 +5,8 @@ use rdkafka::message::{Headers as _, OwnedMessage};
 use serde_json::{Map, Value, json};
 
 use super::ListFormat;
-use crate::admin::advice::advice;
 use crate::admin::locate::Located;
+use crate::admin::locate::advice::advice;
 use crate::admin::verify::SlotUse;
 use crate::avro::Side;
 use crate::common::error::Failure;

@@ -7,6 +7,7 @@ use tracing_subscriber::filter::{EnvFilter, ParseError};
 /// that was split has an entry for each part, and the last is the main part.
 #[rustfmt::skip] // one row per module
 const MOVED: &[(&str, &str)] = &[
+    ("walpost::admin::skipped", "walpost::admin::offsets::skipped"),
     ("walpost::cluster", "walpost::worker::cluster"),
     ("walpost::commands", "walpost::cli::commands"),
     ("walpost::comparison", "walpost::verify::outbox"),

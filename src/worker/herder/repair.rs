@@ -8,7 +8,7 @@ use super::letters::resolved;
 use super::offsets::run_local_on_thread;
 use super::snapshots::call;
 use super::{Herder, REQUEST_TIMEOUT, Refusal};
-use crate::admin::findings::Findings;
+use crate::admin::verify::findings::Findings;
 use crate::admin::verify::{Verified, verify};
 use crate::common::log::{LogCode, warn};
 

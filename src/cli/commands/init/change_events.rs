@@ -10,7 +10,7 @@ use super::schemas::Schemas;
 use super::survey::{self, Rights, Stream};
 use super::trial::try_out;
 use super::{InitRequest, install, role, shown, warn_of_own_credentials};
-use crate::admin::check_snapshot::{INCREMENTAL_EFFECTS, MANY_ROWS};
+use crate::admin::check::snapshot::{INCREMENTAL_EFFECTS, MANY_ROWS};
 use crate::admin::shell::program;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::InitRequest;
 use super::dialogue::Dialogue;
-use crate::admin::check_order::check_recovery_order;
+use crate::admin::check::order::check_recovery_order;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::{Class, Failure};
 use crate::config::Worker;

@@ -12,8 +12,8 @@ use serde::Deserialize;
 
 use super::html;
 use super::words::many;
-use crate::admin::advice::advice;
 use crate::admin::locate::Located;
+use crate::admin::locate::advice::advice;
 use crate::config::internal::Config;
 use crate::source::rfc3339;
 use crate::verify::outbox::{EventQuery, Target};

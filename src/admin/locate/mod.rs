@@ -1,5 +1,7 @@
 //! `walpost locate`.
 
+pub(crate) mod advice;
+
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;

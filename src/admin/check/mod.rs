@@ -1,11 +1,13 @@
 //! `walpost check`: try all that `run` needs, change nothing, say what is wrong and what to do.
 
+mod changes;
+mod database;
+pub(crate) mod order;
+pub(crate) mod snapshot;
+mod topics;
+
 use std::collections::BTreeSet;
 
-use super::check_changes::check_change_events;
-use super::check_database::check_database;
-use super::check_order::check_recovery_order;
-use super::check_topics::{check_topics, topics_of_rows};
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
@@ -22,6 +24,10 @@ use crate::publish::tombstone_warnings;
 use crate::sink;
 use crate::start::listing_in;
 use crate::verify::outbox::outbox_tables;
+use changes::check_change_events;
+use database::check_database;
+use order::check_recovery_order;
+use topics::{check_topics, topics_of_rows};
 
 /// One line of the report.
 #[derive(Debug)]

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::check_snapshot::check_snapshot_size;
+use super::snapshot::check_snapshot_size;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::config::ChangeTransform;

@@ -1,7 +1,7 @@
 //! The next step for an event that `locate` has found, for the CLI and the web UI.
 
-use super::locate::Located;
-use super::shell;
+use super::Located;
+use crate::admin::shell;
 use crate::config::internal::{Config, Connector};
 use crate::config::printable;
 use crate::sink::{REPLAY_CAVEAT, SinkState, replay_may_reorder};

@@ -1,6 +1,6 @@
 //! What a verification has proved.
 
-use super::verify::Verified;
+use super::Verified;
 use crate::common::text::counted;
 use crate::verify::outbox::RowState;
 

@@ -1,10 +1,11 @@
 //! `walpost verify`.
 
+pub(crate) mod findings;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use super::findings::{Conclusion, Findings};
 use super::newer_records::{Conflicts, NewerRecords};
 use super::recover::connect;
 use crate::common::error::{Class, Failure};
@@ -27,6 +28,7 @@ use crate::verify::outbox::{
     Comparison, ComparisonReport, Verifier, VerifyRequest, blocked_aggregates, log_progress,
     wait_for_connector,
 };
+use findings::{Conclusion, Findings};
 
 const RESEND_HEADER: &str = "resend";
 

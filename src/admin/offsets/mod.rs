@@ -1,10 +1,12 @@
 //! Reading, setting and deleting a connector's offsets.
 
+mod change;
+mod skipped;
+
 use rdkafka::Offset;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::offset_change::OffsetChange;
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::lsn::Lsn;
@@ -14,6 +16,7 @@ use crate::offset::{Mode, OffsetStore, OtherOffset, SnapshotState, StoredOffset}
 use crate::postgres::{ServerIdentity, Session};
 use crate::sink;
 use crate::source::{ReplicationSlot, Server, SlotState};
+use change::OffsetChange;
 
 const KAFKA_TOPIC: &str = "kafka_topic";
 const KAFKA_PARTITION: &str = "kafka_partition";
