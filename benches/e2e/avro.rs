@@ -4,12 +4,12 @@
 use serde_json::{Value, json};
 use walpost::avro::Schema;
 
-use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
-use crate::contender::{self, Run};
-use crate::options::Options;
+use crate::harness::backlog::{Backlog, PARTITIONS, Setup, Stage};
+use crate::harness::contender::{self, Run};
+use crate::harness::options::Options;
+use crate::harness::workload::FORMATS;
+use crate::harness::{audit, report};
 use crate::support::registry::{CONFLUENT, CONFLUENT_API, Registry};
-use crate::workload::FORMATS;
-use crate::{audit, report};
 
 const TARGET: f64 = 0.8;
 const BASELINE_TARGET: f64 = 1.0;

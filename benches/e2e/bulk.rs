@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use rdkafka::consumer::BaseConsumer;
 
-use crate::audit::{follower, row_number};
-use crate::backlog::{Backlog, PARTITIONS, PUBLICATION, Setup, Stage};
-use crate::ceiling::{self, Stream};
-use crate::options::Options;
+use crate::harness::audit::{follower, row_number};
+use crate::harness::backlog::{Backlog, PARTITIONS, PUBLICATION, Setup, Stage};
+use crate::harness::ceiling::{self, Stream};
+use crate::harness::options::Options;
+use crate::harness::workload::{PLAIN, SMALL};
+use crate::harness::{contender, report};
 use crate::support::wait;
-use crate::workload::{PLAIN, SMALL};
-use crate::{contender, report};
 
 /// 50 events per second.
 const INTERVAL: Duration = Duration::from_millis(20);

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::backlog::{Setup, Stage};
-use crate::options::Options;
-use crate::report;
+use crate::harness::backlog::{Setup, Stage};
+use crate::harness::options::Options;
+use crate::harness::report;
 use crate::support::{Postgres, Walpost, usage, wait};
 use crate::tables::{TABLES, Tables};
 

@@ -1,10 +1,9 @@
 //! An envelope of eight members against the plain payload, on the same backlog.
 
-use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
-use crate::contender;
-use crate::options::Options;
-use crate::report;
-use crate::workload::{ENVELOPE, POLLED};
+use crate::harness::backlog::{Backlog, PARTITIONS, Setup, Stage};
+use crate::harness::options::Options;
+use crate::harness::workload::{ENVELOPE, POLLED};
+use crate::harness::{contender, report};
 
 const TARGET: f64 = 0.8;
 

@@ -5,11 +5,11 @@
 
 use std::path::Path;
 
-use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
-use crate::options::Options;
+use crate::harness::backlog::{Backlog, PARTITIONS, Setup, Stage};
+use crate::harness::options::Options;
+use crate::harness::workload::PLAIN;
+use crate::harness::{audit, contender, report};
 use crate::support::{Walpost, cleanup};
-use crate::workload::PLAIN;
-use crate::{audit, contender, report};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Counts {

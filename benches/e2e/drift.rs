@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::backlog::{PARTITIONS, Stage};
-use crate::options::Options;
+use crate::harness::backlog::{PARTITIONS, Stage};
+use crate::harness::options::Options;
+use crate::harness::{contender, report};
 use crate::support::command::binary;
 use crate::support::connector::write_files;
 use crate::support::plain::plain;
 use crate::support::{Connector, Scene, Walpost, wait};
-use crate::{contender, report};
 
 const LIMIT: Duration = Duration::from_secs(1_800);
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";

@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use postgres::Client;
 
-use crate::backlog::{PUBLICATION, Stage};
+use crate::harness::backlog::{PUBLICATION, Stage};
+use crate::harness::options::Options;
+use crate::harness::report;
+use crate::harness::workload::PLAIN;
 use crate::latency::{self, Latency};
-use crate::options::Options;
-use crate::report;
 use crate::support::connector::write_files;
 use crate::support::process::Walpost;
 use crate::support::usage;
-use crate::workload::PLAIN;
 
 /// After the start, until threads and sessions that only it needed are gone.
 const SETTLE: Duration = Duration::from_secs(15);

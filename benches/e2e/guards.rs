@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use postgres::Client;
 
-use crate::options::Options;
-use crate::report;
+use crate::harness::options::Options;
+use crate::harness::report;
 use crate::support::scene::file;
 use crate::support::{Kafka, Postgres, Scene};
 

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use rdkafka::consumer::BaseConsumer;
 
-use crate::audit::{follower, row_number};
-use crate::backlog::{Delivery, Stage};
-use crate::bare::Bare;
-use crate::options::Options;
-use crate::report;
-use crate::workload::PLAIN;
+use crate::harness::audit::{follower, row_number};
+use crate::harness::backlog::{Delivery, Stage};
+use crate::harness::bare::Bare;
+use crate::harness::options::Options;
+use crate::harness::report;
+use crate::harness::workload::PLAIN;
 
 /// Rows before the clock counts: connections, metadata and topics are new to everybody.
 const WARM_UP: u64 = 50;

@@ -13,39 +13,32 @@
 #[path = "../../tests/support/mod.rs"]
 mod support;
 
-mod audit;
 mod avro;
-mod backlog;
-mod bare;
 mod bulk;
 mod catalog;
-mod ceiling;
 mod cluster;
 mod computed;
-mod contender;
 mod counts;
 mod drift;
 mod fleet;
 mod footprint;
 mod guards;
+mod harness;
 mod latency;
 mod marking;
 mod memory;
 mod offsets;
-mod options;
 mod read_back;
 mod reconcile;
 mod recovery;
-mod report;
 mod scale;
 mod shadow;
 mod sink;
 mod tables;
 mod throughput;
 mod verify;
-mod workload;
 
-use options::{Options, Step};
+use harness::options::{Options, Step};
 
 fn main() {
     let options = Options::from_environment();
@@ -53,7 +46,7 @@ fn main() {
         return cluster::draw(&options.output);
     }
     support::kafka::PRODUCTION_JVM.store(true, std::sync::atomic::Ordering::Relaxed);
-    report::machine();
+    harness::report::machine();
     if options.debezium {
         println!("Debezium {}", support::services::DEBEZIUM_VERSION);
     }
@@ -69,7 +62,7 @@ fn main() {
     if options.only(&["sink", "guards", "scale"]) {
         return support::cleanup::finish();
     }
-    let stage = backlog::Stage::open(&options, cluster::shared_brokers(&options));
+    let stage = harness::backlog::Stage::open(&options, cluster::shared_brokers(&options));
     if !options.only(&[
         "recovery",
         "counts",
@@ -85,7 +78,7 @@ fn main() {
     ]) && stage.brokers == 1
         && options.runs(Step::BrokerWarmUp)
     {
-        bare::warm_up(&stage, options.warm_up);
+        harness::bare::warm_up(&stage, options.warm_up);
     }
     if options.part("throughput") {
         throughput::plain(&stage, &options);

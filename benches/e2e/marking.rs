@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::audit;
-use crate::backlog::{Backlog, PARTITIONS, PUBLICATION, Setup, Stage};
+use crate::harness::audit;
+use crate::harness::backlog::{Backlog, PARTITIONS, PUBLICATION, Setup, Stage};
+use crate::harness::options::Options;
+use crate::harness::report::{self, median};
+use crate::harness::workload::POLLED;
 use crate::latency::{self, Latency};
-use crate::options::Options;
-use crate::report::{self, median};
 use crate::support::poller::{PolledTable, Poller};
 use crate::support::{Walpost, wait};
-use crate::workload::POLLED;
 
 const RATE: u64 = 500;
 const LIMIT: Duration = Duration::from_secs(600);

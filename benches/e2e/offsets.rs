@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
-use crate::backlog::Stage;
-use crate::options::Options;
-use crate::report;
+use crate::harness::backlog::Stage;
+use crate::harness::options::Options;
+use crate::harness::report;
 use crate::support::kafka::client_config;
 use crate::support::postgres::{PASSWORD, USER};
 use crate::support::{Kafka, Postgres, Record, Scene, Walpost, cleanup, command, consumer, wait};

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 use postgres::Client;
 use serde_json::Value;
 
-use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
-use crate::options::Options;
-use crate::report::{self, median};
+use crate::harness::backlog::{Backlog, PARTITIONS, Setup, Stage};
+use crate::harness::options::Options;
+use crate::harness::report::{self, median};
+use crate::harness::workload::{PLAIN, SMALL};
+use crate::harness::{audit, contender};
 use crate::support::command::{self, binary};
 use crate::support::connector::write_files;
 use crate::support::plain::plain;
 use crate::support::{Connector, Worker, usage, wait};
-use crate::workload::{PLAIN, SMALL};
-use crate::{audit, contender};
 
 const GAP_ROWS: u64 = 1_000;
 const PER_TRANSACTION: u64 = 1_000;

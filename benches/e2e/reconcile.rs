@@ -3,10 +3,9 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::backlog::Stage;
-use crate::contender;
-use crate::options::Options;
-use crate::report;
+use crate::harness::backlog::Stage;
+use crate::harness::options::Options;
+use crate::harness::{contender, report};
 use crate::support::command::binary;
 use crate::support::connector::write_files;
 use crate::support::plain::plain;

@@ -4,13 +4,13 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::backlog::{Delivery, Stage};
-use crate::options::Options;
-use crate::report;
+use crate::harness::backlog::{Delivery, Stage};
+use crate::harness::options::Options;
+use crate::harness::report;
+use crate::harness::workload::PLAIN;
 use crate::support::postgres::Shutdown;
 use crate::support::process::Walpost;
 use crate::support::wait;
-use crate::workload::PLAIN;
 
 /// How long a server is away before it starts again: long enough for a connector to lose patience.
 const AWAY: Duration = Duration::from_secs(5);

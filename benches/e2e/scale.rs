@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::options::Options;
+use crate::harness::options::Options;
+use crate::harness::{contender, report};
+use crate::offsets;
 use crate::support::command::binary;
 use crate::support::connector::write_files;
 use crate::support::plain::plain;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, kafka};
 use crate::tables::Tables;
-use crate::{contender, offsets, report};
 
 const TABLES_PER_SCHEMA: usize = 10;
 /// The highest cost of a table in the larger database, relative to the smaller one.

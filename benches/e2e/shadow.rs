@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::backlog::Stage;
-use crate::contender::for_throughput;
-use crate::options::Options;
-use crate::report;
+use crate::harness::backlog::Stage;
+use crate::harness::contender::for_throughput;
+use crate::harness::options::Options;
+use crate::harness::report;
+use crate::harness::workload::PLAIN;
 use crate::support::connect::{self, Connect};
 use crate::support::dry_run::DryRun;
 use crate::support::{Tail, usage, wait};
-use crate::workload::PLAIN;
 
 pub(crate) fn measure(stage: &Stage, options: &Options) {
     let rows = options.rows(400_000);
@@ -25,7 +25,7 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
     let (mut client, bootstrap) = (stage.connect(), stage.scene.kafka.bootstrap());
     client.batch_execute(&PLAIN.one(0)).unwrap();
     Tail::new(&bootstrap, &[&topic]).at_least(1);
-    let watcher = crate::audit::Lookup::new(&bootstrap);
+    let watcher = crate::harness::audit::Lookup::new(&bootstrap);
 
     let command = format!("shadow --format json --events {rows} --grace 10m");
     let mut shadow = DryRun::start(&command, &worker, &connector);
@@ -35,7 +35,7 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
         "Debezium has delivered the backlog",
         Duration::from_secs(600),
         || {
-            let ends = watcher.end_offsets(&topic, crate::backlog::PARTITIONS);
+            let ends = watcher.end_offsets(&topic, crate::harness::backlog::PARTITIONS);
             ends.iter().sum::<i64>().cast_unsigned() > rows
         },
     );

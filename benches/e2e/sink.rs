@@ -7,8 +7,8 @@ use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
 
-use crate::options::{Options, Step};
-use crate::report;
+use crate::harness::options::{Options, Step};
+use crate::harness::report;
 use crate::support::command;
 use crate::support::connector::write_files;
 use crate::support::plain::plain;

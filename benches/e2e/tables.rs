@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::backlog::Stage;
+use crate::harness::backlog::Stage;
+use crate::harness::{contender, report};
 use crate::support::command::binary;
 use crate::support::connector::write_files;
 use crate::support::kafka::{self, client_config};
 use crate::support::plain::plain;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
-use crate::{contender, report};
 
 pub(crate) const TABLES: usize = 1_000;
 const FEW_TABLES: usize = 100;

@@ -1,11 +1,11 @@
 //! A backlog, read by everybody in turn.
 
-use crate::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
-use crate::ceiling::{self, Gear, Pass, Stream};
-use crate::contender::{self, Run};
-use crate::options::Options;
-use crate::report::{self, Results, Round};
-use crate::workload::{FORMATS, PLAIN, Workload};
+use crate::harness::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
+use crate::harness::ceiling::{self, Gear, Pass, Stream};
+use crate::harness::contender::{self, Run};
+use crate::harness::options::Options;
+use crate::harness::report::{self, Results, Round};
+use crate::harness::workload::{FORMATS, PLAIN, Workload};
 
 /// The share of the batched ceiling that a plain backlog should reach with `transport=auto`.
 const AUTO_TARGET: f64 = 0.9;

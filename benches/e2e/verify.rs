@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::backlog::{PARTITIONS, Stage};
-use crate::options::Options;
-use crate::report;
+use crate::harness::backlog::{PARTITIONS, Stage};
+use crate::harness::options::Options;
+use crate::harness::report;
 use crate::support::kafka::{self, Kafka};
 use crate::support::outbox::Outbox;
 use crate::support::verification::{self, Runs};

@@ -2,7 +2,7 @@
 //! debug assertions contains them.
 //!
 //! A point is armed while `$WALPOST_PAUSE_DIR/NAME` is a directory. Each task that arrives creates a file in it,
-//! and waits until the test removes that file. `tests/support/pause.rs` is the other side.
+//! and waits until the test removes that file. `tests/support/product/pause.rs` is the other side.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;

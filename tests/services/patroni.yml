@@ -1,4 +1,4 @@
-# One member of the tests' Patroni cluster; tests/support/patroni.rs fills in the @names@.
+# One member of the tests' Patroni cluster; tests/support/external/patroni.rs fills in the @names@.
 scope: walpost
 name: "@name@"
 restapi:

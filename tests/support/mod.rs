@@ -14,51 +14,31 @@
               failure here is a failed test"
 )]
 
-pub(crate) mod browser;
 pub(crate) mod checker;
 pub(crate) mod cleanup;
 pub(crate) mod clock;
-pub(crate) mod codes;
-pub(crate) mod collector;
-pub(crate) mod command;
-pub(crate) mod connect;
 pub(crate) mod connection_limit;
-pub(crate) mod connector;
 pub(crate) mod consumer;
 pub(crate) mod delay;
-pub(crate) mod dry_run;
+mod external;
 pub(crate) mod gateway;
 pub(crate) mod group;
-pub(crate) mod http;
-pub(crate) mod image;
 pub(crate) mod kafka;
 pub(crate) mod logs;
 mod mirror;
 pub(crate) mod outbox;
-pub(crate) mod patroni;
-pub(crate) mod pause;
-pub(crate) mod pgbouncer;
 pub(crate) mod plain;
-pub(crate) mod poller;
 pub(crate) mod ports;
 pub(crate) mod postgres;
-pub(crate) mod process;
-pub(crate) mod prometheus;
+mod product;
 pub(crate) mod random;
-pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod scene;
-pub(crate) mod sentinel;
 pub(crate) mod services;
-pub(crate) mod sources;
-pub(crate) mod surroundings;
 pub(crate) mod table_oracle;
-pub(crate) mod terminal;
 pub(crate) mod timing;
 pub(crate) mod tls;
-mod transport;
 pub(crate) mod usage;
-pub(crate) mod verification;
 pub(crate) mod wait;
 pub(crate) mod weight;
 mod wire;
@@ -67,9 +47,17 @@ pub(crate) use browser::Browser;
 pub(crate) use connector::{Connector, Worker};
 pub(crate) use consumer::{Record, Tail};
 pub(crate) use delay::DelayRelay;
+pub(crate) use external::{
+    browser, collector, connect, image, patroni, pgbouncer, poller, prometheus, registry,
+};
 pub(crate) use kafka::Kafka;
 pub(crate) use postgres::Postgres;
 pub(crate) use process::Walpost;
+use product::transport;
+pub(crate) use product::{
+    codes, command, connector, dry_run, http, pause, process, sentinel, sources, surroundings,
+    terminal, verification,
+};
 pub(crate) use relay::Relay;
 pub(crate) use scene::Scene;
 pub(crate) use transport::Transport;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use rdkafka::producer::Producer as _;
 
 use super::latency::Load;
-use crate::backlog::Delivery;
-use crate::bare::Bare;
+use crate::harness::backlog::Delivery;
+use crate::harness::bare::Bare;
 use crate::support::{random, wait};
 
 /// As many as walpost's pool has at most.

@@ -17,11 +17,11 @@ use super::changes::snapshot_table;
 use super::incremental::LOAD_ROWS;
 use super::meter::{Figures, LIMIT, Meter};
 use super::results::{BASELINE, Results, TRANSACTIONAL, WALPOST};
-use crate::audit;
-use crate::backlog::{Backlog, Delivery, PUBLICATION, Setup, Stage};
-use crate::options::{Options, Step};
+use crate::harness::audit;
+use crate::harness::backlog::{Backlog, Delivery, PUBLICATION, Setup, Stage};
+use crate::harness::options::{Options, Step};
+use crate::harness::workload::CHANGE_SNAPSHOT;
 use crate::support::{random, wait};
-use crate::workload::CHANGE_SNAPSHOT;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Application {

@@ -4,13 +4,13 @@ use super::debezium::Debezium;
 use super::results::{OUTBOX, Results, build_name};
 use super::throughput::{PER_TRANSACTION, Route, drain, figures};
 use super::turns::{Turn, round, turns, walposts};
-use crate::audit::Lookup;
-use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
-use crate::contender;
 use crate::counts;
-use crate::options::{Options, Step};
+use crate::harness::audit::Lookup;
+use crate::harness::backlog::{Backlog, PARTITIONS, Setup, Stage};
+use crate::harness::contender;
+use crate::harness::options::{Options, Step};
+use crate::harness::workload::{CHANGE_SNAPSHOT, CHANGES, PLAIN, WIDE_CHANGES, Workload};
 use crate::support::random;
-use crate::workload::{CHANGE_SNAPSHOT, CHANGES, PLAIN, WIDE_CHANGES, Workload};
 
 const EVENTS: u64 = 200_000;
 

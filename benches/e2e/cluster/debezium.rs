@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::backlog::{Delivery, Stage};
+use crate::harness::backlog::{Delivery, Stage};
 use crate::support::connect::{self, Connect};
 use crate::support::{Connector, Worker, http, random, usage, wait};
 

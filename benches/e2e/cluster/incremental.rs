@@ -7,13 +7,13 @@ use super::debezium::Debezium;
 use super::results::{Results, TRANSACTIONAL, WALPOST};
 use super::throughput::{PER_TRANSACTION, Route, figures};
 use super::turns::{Contender, turns};
-use crate::audit::{self, Lookup};
-use crate::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
-use crate::contender::{self, Run, Watch};
+use crate::harness::audit::{self, Lookup};
+use crate::harness::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
+use crate::harness::contender::{self, Run, Watch};
+use crate::harness::options::{Options, Step};
+use crate::harness::workload::{self, CHANGE_SNAPSHOT, CHANGES};
 use crate::latency::{self, Pace};
-use crate::options::{Options, Step};
 use crate::support::{Connector, Worker, random};
-use crate::workload::{self, CHANGE_SNAPSHOT, CHANGES};
 
 const ROWS: u64 = 50_000;
 pub(super) const LOAD_ROWS: u64 = 300_000;

@@ -7,12 +7,12 @@ use super::bound;
 use super::debezium::Debezium;
 use super::results::{BARE, Results};
 use super::turns::{Contender, Turn, turns};
-use crate::audit;
-use crate::backlog::{Delivery, Setup, Stage};
+use crate::harness::audit;
+use crate::harness::backlog::{Delivery, Setup, Stage};
+use crate::harness::options::{Options, Step};
+use crate::harness::workload::{self, CHANGES, PLAIN, Workload};
 use crate::latency::{self, Latency, Pace};
-use crate::options::{Options, Step};
 use crate::support::{random, usage};
-use crate::workload::{self, CHANGES, PLAIN, Workload};
 
 /// Unmeasured time in which a contender connects and reaches its steady state.
 const SETTLE: Duration = Duration::from_secs(3);

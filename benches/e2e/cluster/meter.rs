@@ -6,8 +6,8 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::audit::Lookup;
-use crate::backlog::Stage;
+use crate::harness::audit::Lookup;
+use crate::harness::backlog::Stage;
 use crate::support::{usage, wait};
 
 /// Longer than any contender needs.

@@ -18,10 +18,10 @@ mod turns;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use crate::backlog::{Delivery, PARTITIONS, Setup, Stage};
-use crate::options::Options;
-use crate::report;
-use crate::workload::{CHANGES_WITH_SCHEMAS, COMPRESSED_CHANGES, Workload};
+use crate::harness::backlog::{Delivery, PARTITIONS, Setup, Stage};
+use crate::harness::options::Options;
+use crate::harness::report;
+use crate::harness::workload::{CHANGES_WITH_SCHEMAS, COMPRESSED_CHANGES, Workload};
 use busy_load::Application;
 use debezium::Debezium;
 use latency::Load;

@@ -5,11 +5,10 @@ use std::time::Instant;
 use postgres::Client;
 use serde_json::{Value, json};
 
-use crate::audit;
-use crate::backlog::Stage;
-use crate::report;
+use crate::harness::backlog::Stage;
+use crate::harness::workload::{KEYS, PLAIN, row_id};
+use crate::harness::{audit, report};
 use crate::support::random;
-use crate::workload::{KEYS, PLAIN, row_id};
 
 /// The aggregate type of one small event before the orders and one after them. The second shows when
 /// the last Kafka transaction is committed; the first keeps the topic's lookup out of that time.

@@ -10,13 +10,12 @@ use super::results::Bound::{AtLeast, AtMost};
 use super::results::{BARE_READER, BASELINE, DEBEZIUM, Results, WALPOST};
 use super::throughput::Route;
 use super::turns::{Contender, Turn, round};
-use crate::audit;
-use crate::backlog::{Delivery, PUBLICATION, Setup, Stage};
-use crate::ceiling::{self, Gear, Stream};
-use crate::contender;
-use crate::options::{Options, Step};
+use crate::harness::backlog::{Delivery, PUBLICATION, Setup, Stage};
+use crate::harness::ceiling::{self, Gear, Stream};
+use crate::harness::options::{Options, Step};
+use crate::harness::workload::PLAIN;
+use crate::harness::{audit, contender};
 use crate::support::{random, usage};
-use crate::workload::PLAIN;
 
 const ROUTE: Route = Route::new(2, 12);
 const DELIVERIES: [Delivery; 2] = [Delivery::AtLeastOnce, Delivery::ExactlyOnce];

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::harness::report::{median, median_and_range};
 use crate::latency::Latency;
-use crate::report::{median, median_and_range};
 
 pub(super) const WALPOST: &str = "walpost";
 pub(super) const BATCHING: &str = "walpost, batching";

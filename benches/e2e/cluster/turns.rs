@@ -4,8 +4,8 @@
 //! rounds, and each round reverses the order of the previous one.
 
 use super::results::{BASELINE, BATCHING, DEBEZIUM, LIBRDKAFKA, WALPOST};
-use crate::backlog::{Delivery, Setup};
-use crate::options::{Options, Step};
+use crate::harness::backlog::{Delivery, Setup};
+use crate::harness::options::{Options, Step};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Contender {

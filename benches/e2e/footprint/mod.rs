@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use crate::backlog::Stage;
+use crate::harness::backlog::Stage;
+use crate::harness::report;
 use crate::offsets::print_target;
-use crate::report;
 use crate::support::Kafka;
 use installation::{Installation, Setup};
 use meter::{Footprint, Meter};

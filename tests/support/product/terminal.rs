@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex};
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use super::cleanup::Service;
 use super::command::binary;
-use super::plain::plain;
-use super::wait;
+use crate::support::cleanup::Service;
+use crate::support::plain::plain;
+use crate::support::wait;
 
 /// `walpost` at a terminal of its own.
 pub(crate) struct Terminal {

@@ -7,7 +7,8 @@ use std::sync::{Arc, Weak};
 
 use postgres::Client;
 
-use super::{Postgres, process, wait};
+use super::process;
+use crate::support::{Postgres, wait};
 
 /// The database that a topic's events come from.
 pub(crate) struct Origin {
@@ -25,7 +26,7 @@ impl Origin {
 
     /// Waits until the database's sources have passed a sentinel. Returns `false` if they have exited
     /// instead, which also proves that nothing follows.
-    pub(super) fn pass_sentinel(&self) -> bool {
+    pub(in crate::support) fn pass_sentinel(&self) -> bool {
         let postgres = self.postgres.upgrade().expect("the server exists");
         let mut client = postgres.connect(&self.database);
         let sentinel = Sentinel::place(&mut client);

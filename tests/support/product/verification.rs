@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use super::{Walpost, wait};
+use crate::support::{Walpost, wait};
 
 /// The status of the process's only connector.
 pub(crate) fn connector(walpost: &mut Walpost) -> Value {

@@ -6,10 +6,10 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cleanup::{self, Service};
-use super::plain::plain;
-use super::postgres::{PASSWORD, USER, as_server, readable_copy};
-use super::{Postgres, http, logs, ports, services, wait};
+use crate::support::cleanup::{self, Service};
+use crate::support::plain::plain;
+use crate::support::postgres::{PASSWORD, USER, as_server, readable_copy};
+use crate::support::{Postgres, http, logs, ports, services, wait};
 
 const PYTHON: &str = "/usr/bin/python3";
 

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use postgres::Client;
 
-use crate::options::Options;
-use crate::report;
+use crate::harness::options::Options;
+use crate::harness::report;
+use crate::harness::workload::{self, PLAIN, Workload};
 use crate::support::connector::write_files;
 use crate::support::kafka::{self, Kafka};
 use crate::support::plain::plain;
@@ -14,7 +15,6 @@ use crate::support::postgres::{PASSWORD, Postgres, USER};
 use crate::support::process::Walpost;
 use crate::support::tls::Authority;
 use crate::support::{Connector, DelayRelay, Scene, Worker, command, random, wait};
-use crate::workload::{self, PLAIN, Workload};
 
 /// The publication of every backlog.
 pub(crate) const PUBLICATION: &str = "bench";

@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use super::cleanup::{self, Service};
-use super::http::agent;
-use super::plain::plain;
-use super::services::cache;
-use super::{logs, ports, wait};
+use crate::support::cleanup::{self, Service};
+use crate::support::http::agent;
+use crate::support::plain::plain;
+use crate::support::services::cache;
+use crate::support::{logs, ports, wait};
 
 /// A program of the distribution's package.
 pub(crate) fn program(name: &str) -> PathBuf {

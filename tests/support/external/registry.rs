@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::cleanup::{self, Service};
-use super::plain::plain;
-use super::{Connector, http, logs, ports, services, timing, wait};
+use crate::support::cleanup::{self, Service};
+use crate::support::plain::plain;
+use crate::support::{Connector, http, logs, ports, services, timing, wait};
 
 pub(crate) const CONFLUENT: &str = "io.confluent.connect.avro.AvroConverter";
 pub(crate) const APICURIO: &str = "io.apicurio.registry.utils.converter.AvroConverter";

@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 
 use super::command::{Finished, binary, run_with};
 use super::connector::write_files;
-use super::{Connector, Walpost, Worker, cleanup, random, wait};
+use crate::support::{Connector, Walpost, Worker, cleanup, random, wait};
 
 /// The pause points of the processes that are started through this value, and of their [`Walpost::again`].
 #[derive(Clone)]

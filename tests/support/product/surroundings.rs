@@ -4,8 +4,8 @@
 
 use std::path::PathBuf;
 
-use super::plain::plain;
-use super::{cleanup, wait};
+use crate::support::plain::plain;
+use crate::support::{cleanup, wait};
 
 fn unshare(options: &[&str]) -> Vec<String> {
     let probe = ["--map-root-user", "--mount", "--pid", "--fork", "true"];
@@ -52,7 +52,7 @@ impl Hosts {
         .expect("the run's folder is writable");
     }
 
-    /// For [`super::Walpost::start_in`].
+    /// For [`crate::support::Walpost::start_in`].
     pub(crate) fn surroundings(&self) -> Vec<String> {
         let mut words = unshare(&["--mount", "bash", "-c"]);
         words.push(
@@ -65,7 +65,7 @@ impl Hosts {
 }
 
 /// The process is number 1 of a world of its own, as in a container; for
-/// [`super::Walpost::start_in`]. See [`inside`].
+/// [`crate::support::Walpost::start_in`]. See [`inside`].
 pub(crate) fn alone() -> Vec<String> {
     unshare(&["--pid", "--fork", "--kill-child"])
 }

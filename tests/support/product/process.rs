@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::cleanup::{self, Service, Signal};
+use super::codes;
 use super::command::{no_secret, through};
 use super::connector::{Connector, Worker, write_files};
 use super::http::{self, Answer, Metrics};
-use super::{codes, logs, random, usage, wait};
+use crate::support::cleanup::{self, Service, Signal};
+use crate::support::{logs, random, usage, wait};
 
 /// A running `walpost run`. Its log goes to a file, so that it may outlive its starter.
 #[derive(Debug)]

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::backlog::Delivery;
-use crate::ceiling::Pass;
-use crate::contender::Run;
 use crate::fleet::Fleet;
+use crate::harness::backlog::Delivery;
+use crate::harness::ceiling::Pass;
+use crate::harness::contender::Run;
 use crate::latency::Latency;
 use crate::recovery::Back;
 

@@ -7,8 +7,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::connector::{Connector, Worker, write_files};
-use super::plain::plain;
-use super::{kafka, postgres, timing, wait};
+use crate::support::plain::plain;
+use crate::support::{kafka, postgres, timing, wait};
 
 /// Text that must stay inside: passwords that the kit's servers really use, and a marker that
 /// tests put into payloads, keys and headers of events that go wrong.

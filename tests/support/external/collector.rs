@@ -7,10 +7,10 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use super::cleanup::{self, Service};
-use super::plain::plain;
-use super::tls::{Authority, Identity};
-use super::{random, services, wait};
+use crate::support::cleanup::{self, Service};
+use crate::support::plain::plain;
+use crate::support::tls::{Authority, Identity};
+use crate::support::{random, services, wait};
 
 /// A running collector.
 #[derive(Debug)]

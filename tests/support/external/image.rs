@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::plain::plain;
-use super::{cleanup, command, services};
+use crate::support::plain::plain;
+use crate::support::{cleanup, command, services};
 
 /// Mounts files into the root (`$1`), each as `FROM TO`, until `--`; the rest is for `chroot`.
 /// What is mounted is there for this process alone, and is read-only except for `/tmp`.

@@ -1,7 +1,7 @@
 //! The codes of walpost's warnings and errors, and those that an outage can cause.
 
 /// A unit test keeps this list equal to the table in the source.
-const KNOWN: &str = include_str!("log-codes.txt");
+const KNOWN: &str = include_str!("../log-codes.txt");
 
 /// The given codes, and those that follow from any long wait or interrupted attempt.
 macro_rules! outage {

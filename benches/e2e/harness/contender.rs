@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::audit;
-use crate::backlog::{Backlog, Setup};
+use crate::harness::audit;
+use crate::harness::backlog::{Backlog, Setup};
 use crate::support::cleanup::{self, Service};
 use crate::support::kafka;
 use crate::support::{Connector, Walpost, Worker, ports, services, usage, wait};

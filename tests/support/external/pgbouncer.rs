@@ -1,7 +1,7 @@
 //! PgBouncer in front of a test server.
 
-use super::cleanup::{self, Service};
-use super::{Postgres, logs, ports, postgres, wait};
+use crate::support::cleanup::{self, Service};
+use crate::support::{Postgres, logs, ports, postgres, wait};
 
 pub(crate) struct PgBouncer {
     pub(crate) port: u16,

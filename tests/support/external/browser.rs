@@ -8,9 +8,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use super::cleanup::{self, Service};
-use super::plain::plain;
-use super::{http, ports, services, wait};
+use crate::support::cleanup::{self, Service};
+use crate::support::plain::plain;
+use crate::support::{http, ports, services, wait};
 
 /// Without a sandbox root cannot start it; the rest keeps it from asking anybody but us.
 const OPTIONS: [&str; 7] = [

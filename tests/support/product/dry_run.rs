@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::cleanup::{self, Service};
 use super::command::{Finished, binary};
 use super::connector::write_files;
-use super::plain::plain;
-use super::{Connector, Worker, logs, wait};
+use crate::support::cleanup::{self, Service};
+use crate::support::plain::plain;
+use crate::support::{Connector, Worker, logs, wait};
 
 pub(crate) struct DryRun {
     pub(crate) process: Service,

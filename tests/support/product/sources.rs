@@ -1,6 +1,6 @@
 //! Starts the source connectors of a scene.
 
-use super::{Connector, Scene, Walpost, wait};
+use crate::support::{Connector, Scene, Walpost, wait};
 
 /// Starts walpost with this connector and waits until it streams.
 pub(crate) fn stream(scene: &Scene, connector: &Connector) -> Walpost {

@@ -7,9 +7,9 @@ use rdkafka::error::KafkaError;
 use rdkafka::message::{BorrowedMessage, Headers as _, Message as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
-use crate::backlog::Backlog;
+use crate::harness::backlog::Backlog;
+use crate::harness::workload::{CHANGES, KEYS};
 use crate::support::wait;
-use crate::workload::{CHANGES, KEYS};
 
 /// Reads all partitions of a topic from the beginning, and says where each ends.
 fn reader(bootstrap: &str, topic: &str) -> BaseConsumer {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::cleanup::{self, Service, Signal};
-use super::{Connector, Scene, Worker, http, kafka, logs, ports, services, wait, weight};
+use crate::support::cleanup::{self, Service, Signal};
+use crate::support::{Connector, Scene, Worker, http, kafka, logs, ports, services, wait, weight};
 
 /// A worker starts slowly, and more so on a machine that has much else to do.
 const LONG: Duration = Duration::from_secs(240);

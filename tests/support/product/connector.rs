@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
-use super::cleanup;
-use super::tls::Authority;
+use crate::support::cleanup;
+use crate::support::tls::Authority;
 
 /// A connector file in the making.
 #[derive(Debug, Clone)]

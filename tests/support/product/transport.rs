@@ -12,7 +12,7 @@ impl Transport {
     pub(crate) const ALL: [Self; 2] = [Self::Librdkafka, Self::Batching];
 
     /// The transport of tests that do not choose one; `None` leaves walpost's default.
-    pub(super) fn of_run() -> Option<Self> {
+    pub(in crate::support) fn of_run() -> Option<Self> {
         Self::from_variable("WALPOST_TEST_TRANSPORT")
     }
 

@@ -8,8 +8,8 @@ use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
-use crate::backlog::Stage;
-use crate::workload::KEYS;
+use crate::harness::backlog::Stage;
+use crate::harness::workload::KEYS;
 
 /// walpost's own `linger.ms`, unless a property says otherwise.
 const LINGER_MS: &str = "1";
