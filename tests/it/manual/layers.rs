@@ -71,6 +71,23 @@ fn the_architecture_page_has_the_same_layers() {
     assert_eq!(documented, layers());
 }
 
+#[test]
+fn no_folder_of_code_has_more_than_thirty_files() {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for file in ["src", "tests", "benches", "sql"]
+        .into_iter()
+        .flat_map(files)
+    {
+        *counts.entry(file.parent().unwrap().to_owned()).or_default() += 1;
+    }
+    assert!(counts.contains_key(&root().join("src/config")));
+    counts.retain(|_, count| *count > 30);
+    assert!(
+        counts.is_empty(),
+        "group these by their design: {counts:#?}"
+    );
+}
+
 /// A connector is an async task, so a command needs a channel, a notification or a token to wake it.
 #[test]
 fn observability_carries_no_commands_to_connectors() {
