@@ -276,7 +276,9 @@ impl<'c> Attempt<'c> {
             }
             _ => (slot, None),
         };
+        let mut permit = None;
         if with_snapshot {
+            permit = Some(slot_creation::wait_for_permit(self.context).await);
             let effective = snapshot::effective_connector(self.context, &ready).await?;
             check_snapshot(&ready.session, &effective).await?;
         }
@@ -368,6 +370,7 @@ impl<'c> Attempt<'c> {
                 return Ok(Started::Finished(None));
             }
         }
+        drop(permit);
         if connector.snapshot.mode == SnapshotMode::InitialOnly {
             info!("the snapshot is complete; stopping (snapshot.mode=initial_only)");
             return Ok(Started::Finished(None));

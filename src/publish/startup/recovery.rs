@@ -15,12 +15,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Prepared, snapshot, wal_check};
+use super::{Prepared, slot_creation, snapshot, wal_check};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::offset::{Horizon, SlotFate, Witness};
-use crate::postgres::{Session, SessionPermits};
+use crate::postgres::Session;
 use crate::publish::attempt::{Attempt, Started};
 use crate::publish::pipeline::dead_letters::ReadFrom;
 use crate::publish::tasks::publication;
@@ -58,9 +58,7 @@ impl<'c> Attempt<'c> {
             "{}; comparing the outbox with Kafka",
             recovery.reason
         );
-        // Before the snapshot, whose tables must be locked soon after it is taken.
-        let permits = SessionPermits::of(&context.connector.database);
-        let permit = permits.snapshot().await;
+        let permit = slot_creation::wait_for_permit(context).await;
         let (created, exporter) = self.export_snapshot(&mut ready, &mut recovery).await?;
         let consistent_point = created.consistent_point;
         let comparing = async {

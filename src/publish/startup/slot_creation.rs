@@ -5,11 +5,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
+use tracing::info;
 
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, progress, warn};
 use crate::observability::Trouble;
-use crate::postgres::Session;
+use crate::postgres::{Session, SessionPermit, SessionPermits};
 use crate::publish::context::Context;
 use crate::source::{CreatedSlot, ReplicationSlot};
 
@@ -18,6 +19,26 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// After this long, the log message is repeated as a warning.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Waits until the process may open the sessions of a snapshot or a recovery.
+///
+/// Call this before the slot exports its snapshot. Tables are found by their current names, so one that is
+/// renamed or detached between the export and their listing would be left out.
+pub(in crate::publish) async fn wait_for_permit(context: &Context) -> SessionPermit {
+    let permits = SessionPermits::of(&context.connector.database);
+    let mut permit = pin!(permits.snapshot());
+    if let Ok(permit) = timeout(POLL_INTERVAL, &mut permit).await {
+        return permit;
+    }
+    let text = "waiting for other connectors to finish their snapshots or verification runs on this server";
+    info!("{text}");
+    context
+        .telemetry
+        .trouble(Trouble::SetUp, Some(text.to_owned()));
+    let permit = permit.await;
+    context.telemetry.trouble(Trouble::SetUp, None);
+    permit
+}
 
 /// Awaits the `creation` of `slot`, and reports the transactions that block it.
 pub(in crate::publish) async fn wait_and_log_blockers(

@@ -17,7 +17,7 @@ use crate::config::internal::SourceConnector;
 use crate::mark::checked_tables;
 use crate::observability::{SnapshotView, State};
 use crate::offset::{OffsetStore, Partial, Stored};
-use crate::postgres::{LockWait, Session, SessionPermits};
+use crate::postgres::{LockWait, Session};
 use crate::publish::context::{Context, Learned};
 use crate::publish::incremental::{
     automatic_tables, detached_partitions, forget_tables, plan_load, stored_listing,
@@ -50,7 +50,6 @@ pub(in crate::publish) async fn take(
     withheld: &[u32],
 ) -> Result<Option<Stored>, Failure> {
     let connector = &effective_connector(context, ready).await?;
-    let _permit = SessionPermits::of(&connector.database).snapshot().await;
     report_state(context);
     let mut rows = SnapshotReader::start_with(&ready.session, connector, snapshot_name, at).await?;
     rows.leave_out(&detached_partitions(&ready.store));

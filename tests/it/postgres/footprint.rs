@@ -9,7 +9,7 @@ use crate::support::pause::Pauses;
 use crate::support::postgres::Shutdown;
 use crate::support::tls::Authority;
 use crate::support::verification::{summary, through_now};
-use crate::support::{Kafka, Postgres, Scene, Walpost, scene, wait, weight};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, scene, wait, weight};
 
 const OUTBOXES: usize = 20;
 
@@ -39,6 +39,53 @@ fn peak_sessions(log: &str) -> usize {
     peak
 }
 
+/// Creates an outbox in the schema `sN`, and returns its connector.
+fn own_outbox(scene: &mut Scene, n: usize) -> Connector {
+    let name = format!("{}_{n}", scene.name);
+    scene.sql(&format!("create schema s{n}; set search_path = s{n}"));
+    scene.sql(scene::OUTBOX);
+    (scene.connector().named(&name))
+        .set("topic.prefix", &name)
+        .set("slot.name", &name)
+        .set("publication.name", &name)
+        .set("table.include.list", &format!("s{n}.outbox"))
+}
+
+#[test]
+fn a_snapshot_waits_for_the_others_before_its_slot_is_created() {
+    const WAITING: &str = "waiting for other connectors";
+    let mut scene = Scene::new("footprint");
+    let mut connectors = Vec::new();
+    for n in 0..4 {
+        let table = format!("s{n}.outbox");
+        let blocked =
+            format!("select * from {table} where pg_advisory_xact_lock_shared(1) is not null");
+        let connector = own_outbox(&mut scene, n)
+            .set("snapshot.select.statement.overrides", &table)
+            .set(
+                &format!("snapshot.select.statement.overrides.{table}"),
+                &blocked,
+            );
+        connectors.push(connector);
+        scene.event(&table, 1);
+    }
+    scene.sql("select pg_advisory_lock(1)");
+    let mut walpost = Walpost::start(&scene.worker(), &Vec::from_iter(&connectors));
+    walpost.wait_log(WAITING);
+    scene.sql("select pg_advisory_unlock(1)");
+    scene.tail("order").at_least(connectors.len());
+    walpost.wait_ready();
+
+    let log = walpost.log();
+    let (before, after) = log.split_once(WAITING).unwrap();
+    let line = after.lines().next().unwrap();
+    let mut names = (0..connectors.len()).map(|n| format!("{}_{n}", scene.name));
+    let waited = names.find(|name| line.contains(name)).unwrap();
+    let is_its_slot = |line: &str| line.contains("created the slot") && line.contains(&waited);
+    assert!(!before.lines().any(is_its_slot), "{log}");
+    assert!(after.lines().any(is_its_slot), "{log}");
+}
+
 #[test]
 fn twenty_outboxes_share_ten_sessions_and_locked_ones_delay_no_other() {
     weight::heavy();
@@ -48,19 +95,9 @@ fn twenty_outboxes_share_ten_sessions_and_locked_ones_delay_no_other() {
         ("log_line_prefix", "%p "),
     ]);
     let mut scene = Scene::bare("footprint", postgres, Kafka::shared());
-    let mut connectors = Vec::new();
-    for n in 0..OUTBOXES {
-        let name = format!("{}_{n}", scene.name);
-        scene.sql(&format!("create schema s{n}; set search_path = s{n}"));
-        scene.sql(scene::OUTBOX);
-        let connector = (scene.connector().named(&name))
-            .set("topic.prefix", &name)
-            .set("slot.name", &name)
-            .set("publication.name", &name)
-            .set("table.include.list", &format!("s{n}.outbox"))
-            .set("verify.interval.ms", "1000");
-        connectors.push(connector);
-    }
+    let connectors = Vec::from_iter(
+        (0..OUTBOXES).map(|n| own_outbox(&mut scene, n).set("verify.interval.ms", "1000")),
+    );
     let mut walpost = Walpost::start(&scene.worker(), &Vec::from_iter(&connectors));
     let started = walpost.started();
     wait::until("all have verified", wait::SOON * 2, || {
