@@ -13,7 +13,7 @@
 #       aws                  moto, which imitates STS, Secrets Manager and SSM
 #       kubernetes           kube-apiserver and etcd, from conda-forge; needs micromamba
 #       patroni              Patroni, and etcd from conda-forge; needs micromamba
-#       pg_upgrade           Postgres 17 with pg_upgrade from conda-forge; needs micromamba
+#       pg_upgrade           Postgres 17 with pg_upgrade from conda-forge, and Postgres 15 to upgrade; needs micromamba
 #       postgis              PostGIS for Debian's Postgres
 #       maintenance          pg_partman and pg_repack for Debian's Postgres, which this may upgrade
 #       pgvector             Postgres 17 with pgvector from conda-forge; needs micromamba
@@ -288,6 +288,8 @@ drivers_for_patroni() { pip3 --python /usr/bin/python3 install --target . "$@"; 
 pg_upgrade() {
     local folder=$cache/pg_upgrade version=${postgres_versions[17]} tool
     debian_postgres
+    postgres 15
+    ln -sf /usr/lib/postgresql/15/bin/{pg_controldata,pg_resetwal} "$cache/postgres-15/bin"
     [ "$(cat "$folder/complete" 2>/dev/null)" = "$version" ] && return
     postgres 17
     rm -rf "$folder"

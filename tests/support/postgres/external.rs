@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
 use super::super::services;
-use super::{Postgres, Signal, cleanup, initialise, reachable, wait};
+use super::{Postgres, Signal, cleanup, downloaded, initialise, reachable, wait};
 
 /// A Postgres with all its tools, whatever `WALPOST_TEST_PG_BIN` is.
 pub(crate) const DEBIAN_BIN: &str = "/usr/lib/postgresql/15/bin";
@@ -16,6 +16,12 @@ pub(crate) fn upgrade_bin() -> &'static Path {
     static BIN: LazyLock<PathBuf> =
         LazyLock::new(|| reachable(services::installed("pg_upgrade").join("bin")));
     &BIN
+}
+
+/// A Postgres 15 that is no newer than [`upgrade_bin`]. Debian's receives updates, and `pg_upgrade` can fail
+/// after them: 15.20 stores a column option, `pg_attver`, that 17.10 cannot restore.
+pub(crate) fn upgradable_bin() -> PathBuf {
+    downloaded(15)
 }
 
 impl Postgres {

@@ -17,7 +17,7 @@ use super::plain::plain;
 use super::services::cache;
 use super::tls::{Authority, Identity};
 use super::{logs, ports, random, usage, wait, weight};
-pub(crate) use external::{DEBIAN_BIN, upgrade_bin};
+pub(crate) use external::{DEBIAN_BIN, upgradable_bin, upgrade_bin};
 
 /// The superuser.
 pub(crate) const USER: &str = "postgres";

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{Procedure, create_role, shop, shop_on, write_to};
 use crate::support::Postgres;
-use crate::support::postgres::{DEBIAN_BIN, upgrade_bin};
+use crate::support::postgres::{upgradable_bin, upgrade_bin};
 
 const PAGE: &str = "docs/upgrade-postgres.md";
 
@@ -41,7 +41,7 @@ fn upgrade_from(old_bin: &Path) {
 
 #[test]
 fn pg_upgrade_loses_the_slot() {
-    upgrade_from(Path::new(DEBIAN_BIN));
+    upgrade_from(&upgradable_bin());
 }
 
 /// From Postgres 17 on, `pg_upgrade` checks and copies slots, also into the same version.
