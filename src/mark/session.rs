@@ -22,7 +22,7 @@ use crate::common::error::Failure;
 use crate::common::xid::Xid;
 use crate::config::Statement;
 use crate::config::internal::SourceConnector;
-use crate::postgres::{LockTimeout, LockWait, Prepared, Session, WRITE, number};
+use crate::postgres::{LockTimeout, LockWait, Prepared, Session, WRITE, is_lock_conflict, number};
 use crate::source::{ComparedTable, Server};
 
 const ATTEMPT: &str = "run mark.sent.statement";
@@ -183,20 +183,25 @@ impl MarkSession {
     }
 
     /// Whether the statement has left any of `ids` unsent. If it has changed as many rows as expected,
-    /// this is only verified now and then.
+    /// this is only verified now and then, and not while the table is locked.
     pub(super) async fn has_left_unsent(
         &mut self,
         ids: &Ids,
         changed: u64,
     ) -> Result<bool, Failure> {
         let is_recent = |at: Instant| at.elapsed() < VERIFY_INTERVAL;
-        if changed == ids.len() as u64 && self.verified.is_some_and(is_recent) {
+        let has_changed_all = changed == ids.len() as u64;
+        if has_changed_all && self.verified.is_some_and(is_recent) {
             return Ok(false);
         }
         self.verified = None;
         for table in &self.tables {
-            if table.count_unsent(&self.session, &ids.to_array()).await? > 0 {
-                return Ok(true);
+            match table.count_unsent(&self.session, &ids.to_array()).await {
+                Ok(0) => {}
+                Ok(_) => return Ok(true),
+                // The statement has committed, so an error would run it again. The next batch is verified instead.
+                Err(failure) if has_changed_all && is_lock_conflict(&failure) => return Ok(false),
+                Err(failure) => return Err(failure),
             }
         }
         self.verified = Some(Instant::now());

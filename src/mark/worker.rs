@@ -13,7 +13,7 @@ use super::sweep::{RowRange, Swept, sweep};
 use super::{Ids, MarkerOptions, Target, oldest_unsent};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{CodedMessage, LogCode};
-use crate::postgres::sqlstate;
+use crate::postgres::{is_lock_conflict, sqlstate};
 
 /// The delay after a failure of the statement, and the first delay after one of a sweep.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -26,9 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// After a rejected row, a session of this age is replaced, in case the id column has changed its type.
 const REPREPARE_AFTER: Duration = Duration::from_secs(10);
-
-const LOCK_TIMEOUT: &str = "55P03";
-const DEADLOCK: &str = "40P01";
 
 /// Returns once the queue is closed and nothing more can be marked.
 pub(super) async fn run(options: &MarkerOptions, queue: &MarkQueue) {
@@ -127,7 +124,7 @@ impl StatementRunner<'_> {
             Err(failure) => failure,
         };
         batch.error = match sqlstate(&failure) {
-            Some(LOCK_TIMEOUT | DEADLOCK) => None,
+            Some(_) if is_lock_conflict(&failure) => None,
             // If the statement works without rows, one of the rows is the cause.
             Some(_) if session.mark(&Ids::default()).await.is_ok() => {
                 self.session

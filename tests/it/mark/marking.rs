@@ -689,6 +689,36 @@ fn marking_that_would_insert_an_event_is_rolled_back_for_that_row() {
 }
 
 #[test]
+fn a_migration_right_after_the_statement_does_not_repeat_it() {
+    let mut outbox = marked();
+    outbox.scene.sql(
+        "create function await_migration() returns trigger language plpgsql as $$ begin
+             while not exists (select from pg_locks where relation = tg_relid and not granted) loop
+                 perform pg_sleep(0.02);
+             end loop;
+             return new;
+         end $$;
+         create trigger slow before update on outbox for each row when (old.marks = 0)
+             execute function await_migration()",
+    );
+    let mut walpost = start(&outbox);
+    outbox.insert([1]);
+    let sleeping = "select count(*) from pg_stat_activity
+                    where wait_event = 'PgSleep' and datname = current_database()";
+    wait::until("the statement runs", wait::SOON, || {
+        outbox.scene.number(sleeping) == Some(1)
+    });
+    outbox.scene.sql("begin; lock outbox");
+    wait::until("the row counts as marked", wait::SOON, || {
+        status(&mut walpost)["marked_rows"] == 1
+    });
+    outbox.scene.sql("commit");
+    walpost.stop();
+    let marks = "select sum(marks) from outbox";
+    assert_eq!(outbox.scene.number(marks), Some(1));
+}
+
+#[test]
 fn an_id_of_several_rows_marks_none_of_them() {
     let per_tenant = "alter table outbox drop id, add id int default 1, add tenant serial,
         add primary key (tenant, id)";
