@@ -4,9 +4,9 @@
 //! Under a quota or on a slow link the memory limit would allow too many, so the limit follows the
 //! measured throughput.
 //!
-//! A transaction may have as many bytes unacknowledged as Kafka acknowledged in the last eighth of
-//! its timeout, plus an initial 16 KiB per second of that timeout. Each timeout divides this window
-//! by 8, and each fast commit undoes one division.
+//! The window is a quarter of the bytes that Kafka acknowledged in the last half of the timeout,
+//! plus an initial 16 KiB per second of that timeout. Each timeout divides this window by 8, and
+//! each fast commit undoes one division.
 
 use std::time::Duration;
 
@@ -18,7 +18,14 @@ use crate::producer::batch_size::BatchSize;
 const INITIAL_RATE: f64 = 16_384.0;
 
 /// The timeout is divided into this many periods. Throughput is measured over the last one to two.
-const PERIODS: u32 = 16;
+/// A broker accepts ten seconds of a quota at once, and a short period would take that burst for the throughput.
+const PERIODS: u32 = 4;
+
+/// The bytes of the measured periods are divided by this, so that the window drains in an eighth of the timeout.
+const RECENT_DIVISOR: u64 = 4;
+
+/// A commit is fast if it takes less than the timeout divided by this.
+const FAST_COMMIT_DIVISOR: u32 = 16;
 
 pub(in crate::producer) struct Window {
     timeout: Duration,
@@ -64,14 +71,14 @@ impl Window {
             self.period_began = Instant::now();
         }
         let initial = (self.timeout.as_secs_f64() * INITIAL_RATE) as u64;
-        let recent = acknowledged - self.totals[0];
+        let recent = (acknowledged - self.totals[0]) / RECENT_DIVISOR;
         self.bytes = ((initial + recent) / self.learned.window_divisor()).max(1);
     }
 
     /// Widens a narrowed window if a successful commit `waited` only briefly for its records and
     /// the coordinator.
     pub(in crate::producer) fn on_commit(&self, waited: Duration) {
-        if waited < self.timeout / PERIODS {
+        if waited < self.timeout / FAST_COMMIT_DIVISOR {
             self.learned.widen_window();
         }
     }
@@ -95,7 +102,7 @@ mod tests {
     async fn the_window_follows_the_recent_throughput() {
         let mut window = Window::new(TIMEOUT, BatchSize::default());
         for (seconds, acknowledged, expected) in
-            [(0, 0, 1), (1, 3, 4), (4, 5, 6), (4, 5, 3), (9, 6, 2)]
+            [(0, 0, 1), (4, 12, 4), (16, 20, 6), (16, 20, 3), (36, 24, 2)]
         {
             tokio::time::advance(Duration::from_secs(seconds)).await;
             window.update(acknowledged * MIB);
