@@ -9,6 +9,7 @@ use crate::records::{id_header, router_of};
 use crate::source::{CleanupSigns, ComparedTable, Server};
 
 const TIMESTAMP: u32 = 1114;
+const TIMESTAMPTZ: u32 = 1184;
 /// A row of this age should have met a cleanup.
 const OLD_DAYS: f64 = 7.0;
 /// The same if partitions are dropped, which leaves no trace. Also the longest pause of a cleanup job.
@@ -121,15 +122,13 @@ fn local_time_columns<'t>(connector: &SourceConnector, table: &'t ComparedTable)
         .collect()
 }
 
-/// The columns that a first installation of `sql/cleanup.sql` needs.
-const KIT_COLUMNS: [&str; 6] = [
-    "id",
-    "aggregatetype",
-    "aggregateid",
-    "type",
-    "payload",
-    "created_at",
-];
+/// Whether the table has the columns that a first installation of `sql/cleanup.sql` needs.
+fn has_kit_columns(table: &ComparedTable) -> bool {
+    let names = ["id", "aggregatetype", "aggregateid", "type", "payload"];
+    let created_at = table.state.column("created_at");
+    names.iter().all(|name| table.state.column(name).is_some())
+        && created_at.is_some_and(|column| matches!(column.type_oid, TIMESTAMP | TIMESTAMPTZ))
+}
 
 /// `None` if there is nothing to report.
 async fn cleanup(
@@ -159,17 +158,17 @@ async fn cleanup(
         Ok(signs) => signs,
         Err(failure) => return Some(Outcome::NotChecked(failure.to_string())),
     };
-    let has_kit_columns = KIT_COLUMNS.iter().all(|it| state.column(it).is_some());
     // The kit deletes by age alone, so it would also delete unsent rows.
     let fits_kit =
-        state.name.1 == "outbox" && (has_kit_columns || signs.is_installed) && !is_polled;
+        state.name.1 == "outbox" && (has_kit_columns(table) || signs.is_installed) && !is_polled;
     let has_partitions = state.partitioned || state.has_children;
     match is_cleaned(&signs, has_partitions, fits_kit) {
         Some(true) => return None,
         None => return not_checked("no cleanup has run yet; make sure that one is scheduled"),
         Some(false) => {}
     }
-    let remedy = match (fits_kit, is_polled, signs.oldest_days) {
+    let has_time = signs.oldest_days.is_some() || state.column("created_at").is_some();
+    let remedy = match (fits_kit, is_polled, has_time) {
         (true, ..) => {
             "run the output of \"walpost sql cleanup\", and schedule \
              CALL outbox_delete_older_than(interval '3 days')"
@@ -178,11 +177,11 @@ async fn cleanup(
             "schedule a job that deletes only rows that are marked as sent; see \
              \"walpost sql recipe_cleanup\""
         }
-        (.., Some(_)) => {
+        (.., true) => {
             "schedule a job that deletes old rows or drops old partitions; see \
              \"walpost sql recipe_cleanup\""
         }
-        (.., None) => {
+        (.., false) => {
             "add the column created_at timestamptz NOT NULL DEFAULT now(), and schedule a job that \
              deletes old rows"
         }

@@ -132,6 +132,18 @@ fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
 }
 
 #[test]
+fn cleanup_sql_is_not_advised_for_a_table_that_it_rejects() {
+    let mut outbox = Outbox::new("check");
+    outbox
+        .scene
+        .sql("alter table outbox drop created_at, add created_at bigint default 0");
+    outbox.insert([1]);
+    let cleanup = scene::file("cleanup.sql");
+    outbox.scene.client().batch_execute(&cleanup).unwrap_err();
+    warns(&outbox, "cleanup", &["walpost sql recipe_cleanup"]);
+}
+
+#[test]
 fn each_warning_about_the_database_ends_with_its_remedy() {
     let postgres = Postgres::private(&[("timezone", "Asia/Tokyo")]);
     let mut outbox = Outbox::on("check", postgres, "outbox.sql");
