@@ -13,6 +13,7 @@ mod logs;
 mod metrics;
 mod process;
 mod reports;
+mod scrape;
 mod sink_telemetry;
 mod source_telemetry;
 mod status;
@@ -28,13 +29,13 @@ pub use logs::subscriber::init_logging;
 #[doc(hidden)] // public for the binary
 pub use logs::subscriber::queue_logs;
 pub(crate) use metrics::exposition::MetricsFormat;
-pub(crate) use metrics::familiar::ConnectStates;
-pub(crate) use metrics::scrape::{StatusLevel, render};
 pub use process::Observability;
 pub use reports::{
     About, Awaited, Backlog, Direction, Progress, Queue, SAMPLE_INTERVAL, ServerHealth,
     SnapshotView, State, Trouble,
 };
+pub(crate) use scrape::familiar::ConnectStates;
+pub(crate) use scrape::{StatusLevel, render};
 pub(crate) use status::change_events::{InitialLoad, SnapshotPhase, StreamingGuard, TableSnapshot};
 pub(crate) use status::comparisons::{Recoveries, VerificationStatus};
 pub(crate) use status::concerns::ConcernKind;

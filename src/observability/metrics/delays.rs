@@ -52,7 +52,7 @@ impl LatencyHistogram {
     }
 
     #[allow(clippy::cast_precision_loss, reason = "a sum of seconds")]
-    pub(super) fn distribution(&self) -> Distribution {
+    pub(in crate::observability) fn distribution(&self) -> Distribution {
         let counts = self.buckets.iter().map(|count| count.load(Relaxed));
         Distribution {
             sum: self.sum_us.load(Relaxed) as f64 / 1e6,

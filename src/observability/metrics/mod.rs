@@ -1,7 +1,5 @@
-//! Collects and encodes the body of `/metrics`.
+//! Metric samples and their encoding. `scrape` collects them.
 
 pub(super) mod delays;
 pub(super) mod exposition;
-pub(super) mod familiar;
-pub(super) mod scrape;
 pub(super) mod series;

@@ -3,9 +3,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::exposition::{Families, Labels, MetricValue, Sample};
 use crate::common::state::ConnectorState;
 use crate::observability::clock::{Now, seconds};
+use crate::observability::metrics::exposition::{Families, Labels, MetricValue, Sample};
 use crate::observability::reports::State;
 use crate::observability::status::role::SlotRole;
 use crate::observability::status::source_board::Stage;

@@ -1,19 +1,21 @@
 //! Collects the metrics at each scrape, and defines those that all kinds of connector share. An
 //! unknown value is omitted, and never reported as 0.
 
+pub(super) mod familiar;
+
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::exposition::{Families, MetricsFormat, Sample};
-use super::familiar::{self, ConnectStates};
-use super::series::{Series, timestamp};
 use crate::common::error::Class;
 use crate::observability::clock::Now;
+use crate::observability::metrics::exposition::{Families, MetricsFormat, Sample};
+use crate::observability::metrics::series::{Series, timestamp};
 use crate::observability::process::Observability;
 use crate::observability::status::board::Board;
 use crate::observability::status::role::{SlotRole, state_label};
 use crate::observability::telemetry::Reporter;
 use crate::outbound::traces;
+use familiar::ConnectStates;
 
 /// Every value of `walpost_state`'s label.
 const STATES: [&str; 9] = [
@@ -271,5 +273,4 @@ impl Series<'_> {
 }
 
 #[cfg(test)]
-#[path = "scrape_tests.rs"]
 mod tests;
