@@ -182,22 +182,25 @@ impl Plan {
             1 => "that table",
             _ => "those tables",
         };
-        let may = match &self.marking {
-            Some(privilege) => format!("has SELECT and {privilege} on {tables}"),
-            None if self.tables.is_empty() => "may use the selected schemas".to_owned(),
-            None if self.is_reused => format!("may also read {tables}"),
-            None => format!("has REPLICATION, and SELECT on {tables}"),
+        let privileges = match &self.marking {
+            Some(privilege) => format!("SELECT and {privilege} on {tables}"),
+            None if self.tables.is_empty() => "USAGE on the selected schemas".to_owned(),
+            None => format!("SELECT on {tables}"),
         };
-        let only = if self.is_reused { "privileges of " } else { "" };
+        let describe_role = |role| {
+            if self.is_reused {
+                format!("privileges of role {role} ({privileges})")
+            } else {
+                format!("role {role} (has REPLICATION, and {privileges})")
+            }
+        };
         let parts = [
             self.table
                 .then(|| format!("table {}", self.tables.concat().replace('"', ""))),
             self.publication
                 .as_ref()
                 .map(|name| format!("publication {name}")),
-            self.role
-                .as_ref()
-                .map(|role| format!("{only}role {role} ({may})")),
+            self.role.as_ref().map(describe_role),
             self.sample
                 .then(|| "the sample's inbox and read model".to_owned()),
             self.cleanup.then(|| "cleanup routines".to_owned()),

@@ -227,7 +227,11 @@ fn a_terminal_answers_what_options_would() {
     terminal.answer("[Y/n]", "");
     assert!(terminal.wait().success(), "{}", terminal.screen());
     assert!(terminal.screen().contains("CREATE PUBLICATION"));
-    assert!(terminal.screen().contains("has SELECT and DELETE on"));
+    assert!(
+        terminal
+            .screen()
+            .contains("has REPLICATION, and SELECT and DELETE on")
+    );
     assert_eq!(
         property(&scene, "mark.sent.statement").unwrap(),
         r#"DELETE FROM public."Outbox" WHERE "Id" = ANY (:ids)"#
