@@ -10,10 +10,9 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
 use crate::harness::backlog::Stage;
 use crate::harness::options::Options;
-use crate::harness::report;
+use crate::harness::{init, report};
 use crate::support::kafka::client_config;
-use crate::support::postgres::{PASSWORD, USER};
-use crate::support::{Kafka, Postgres, Record, Scene, Walpost, cleanup, command, consumer, wait};
+use crate::support::{Kafka, Postgres, Record, Scene, Walpost, consumer, wait};
 use crate::tables::Tables;
 
 const EVENTS_PER_SECOND: u32 = 50;
@@ -81,14 +80,8 @@ impl InitOutbox {
 
     fn start(kafka: &Arc<Kafka>) -> Self {
         let scene = Scene::bare("offsets", Postgres::private(&[]), Arc::clone(kafka));
-        let port = scene.postgres.port();
-        let url = format!("postgresql://{USER}@127.0.0.1:{port}/{}", scene.name);
-        let file = cleanup::folder("init").join("walpost.json");
+        let file = init::install(&scene, &[]);
         let file = file.to_str().unwrap();
-        let bootstrap = kafka.bootstrap();
-        let mut arguments = vec!["init", "--install", "--url", &url, "--output", file];
-        arguments.extend(["--bootstrap-servers", &bootstrap]);
-        command::run_with(&arguments, &[("PGPASSWORD", PASSWORD)]).expect(0);
 
         // The scene waits for the slot of its own name.
         let text = std::fs::read_to_string(file).unwrap();

@@ -8,10 +8,11 @@ use std::time::Duration;
 use postgres::Client;
 use serde_json::Value;
 
+use crate::harness::init;
 use crate::offsets::read_offsets;
 use crate::support::gateway::{Action, Gateway};
-use crate::support::postgres::{PASSWORD, USER};
-use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, command, wait};
+use crate::support::postgres::PASSWORD;
+use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 /// The rows that the table has at the start.
 const OLD_ROWS: usize = 10_000;
@@ -171,15 +172,7 @@ impl Installation {
             .sql("create schema statistics; create extension pg_stat_statements schema statistics");
         scene.sql(&setup.schema());
 
-        let port = scene.postgres.port();
-        let url = format!("postgresql://{USER}@127.0.0.1:{port}/{}", scene.name);
-        let file = cleanup::folder("init").join("walpost.json");
-        let bootstrap = kafka.bootstrap();
-        let mut arguments = vec!["init", "--yes", "--install", "--url", &url];
-        arguments.extend(["--output", file.to_str().unwrap()]);
-        arguments.extend(["--bootstrap-servers", &bootstrap]);
-        arguments.extend(setup.init_options());
-        command::run_with(&arguments, &[("PGPASSWORD", PASSWORD)]).expect(0);
+        let file = init::install(&scene, setup.init_options());
         scene.sql(&setup.insert(OLD_ROWS));
         scene.sql("analyze");
 

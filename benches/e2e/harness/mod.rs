@@ -5,6 +5,7 @@ pub(crate) mod backlog;
 pub(crate) mod bare;
 pub(crate) mod ceiling;
 pub(crate) mod contender;
+pub(crate) mod init;
 pub(crate) mod options;
 pub(crate) mod report;
 pub(crate) mod workload;
