@@ -1,6 +1,6 @@
 //! Nothing leaks: no password, key or payload in any log, page, metric or message.
 //!
-//! Every process of every test is searched for the planted texts (see `support::process`); here
+//! Every process of every test is searched for the planted texts (see `support::product::process`); here
 //! they are put where they would leak most easily, with every library talking at its loudest.
 
 use crate::support::command::{PAYLOAD_MARKER, run_files};

@@ -1,6 +1,6 @@
 -- Outbox tables of public projects, each named after its GitHub repository. The statements are ours;
 -- the column names, types and defaults are theirs. The tables are empty, as after a migration, and the
--- values after `with` are examples. init_polled.rs describes the format.
+-- values after `with` are examples. mod.rs describes the format.
 
 -- case: bakhoraliev/message-relay-patterns
 -- says: sent processed = true | unsent processed IS NOT TRUE | key key | payload value | headers headers | partition partition

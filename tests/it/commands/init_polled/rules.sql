@@ -1,4 +1,4 @@
--- One table for each rule by which `init` concludes, asks or rejects. init_polled.rs describes the format.
+-- One table for each rule by which `init` concludes, asks or rejects. mod.rs describes the format.
 
 -- case: Entity Framework's names in another schema
 -- says: sent "ProcessedOnUtc" = now() | key PartitionKey | payload Content | order "OccurredOnUtc", ctid | does not honour NextAttemptAt
