@@ -129,7 +129,8 @@ mod tests {
         let test = async {
             for _ in 0..6 {
                 let permits = permits.clone();
-                let (is_locked, begun) = (Rc::clone(&is_locked), Rc::clone(&begun));
+                let is_locked = Rc::clone(&is_locked);
+                let begun = Rc::clone(&begun);
                 spawn_local(async move {
                     let run = async |_| {
                         begun.set(begun.get() + 1);

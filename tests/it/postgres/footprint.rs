@@ -44,7 +44,9 @@ fn own_outbox(scene: &mut Scene, n: usize) -> Connector {
     let name = format!("{}_{n}", scene.name);
     scene.sql(&format!("create schema s{n}; set search_path = s{n}"));
     scene.sql(scene::OUTBOX);
-    (scene.connector().named(&name))
+    scene
+        .connector()
+        .named(&name)
         .set("topic.prefix", &name)
         .set("slot.name", &name)
         .set("publication.name", &name)

@@ -334,7 +334,8 @@ impl SlotMonitor {
         let found = ReplicationSlot::of(session, connector)
             .monitor_sample()
             .await?;
-        let (sample, synchronous) = (found.server, found.is_synchronous);
+        let sample = found.server;
+        let synchronous = found.is_synchronous;
         let standby_wait = match sample.slot.as_ref().and_then(|slot| slot.failover) {
             Some(true) => Server::new(session).inactive_standby_slots().await?,
             _ => None,
