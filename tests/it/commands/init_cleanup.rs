@@ -107,6 +107,22 @@ fn another_table_is_rejected_and_nothing_is_changed() {
 }
 
 #[test]
+fn debeziums_table_is_cleaned_once_it_has_the_advised_column() {
+    let mut scene = fresh();
+    scene.sql(
+        "create table outbox (id uuid primary key default gen_random_uuid(),
+             aggregatetype text, aggregateid text, type text, payload jsonb)",
+    );
+    let rejection = init(&scene, &INSTALL).expect(2).text();
+    let advice = rejection.split('"').find(|it| it.starts_with("ALTER "));
+    let statement = advice.unwrap_or_else(|| panic!("no statement in {rejection}"));
+    assert!(read("docs/outbox.md").contains(&statement.replace("public.", "")));
+    scene.sql(statement);
+    let done = init(&scene, &INSTALL).expect(0);
+    assert_both_schedules_clean(&mut scene, "outbox", &done.stdout);
+}
+
+#[test]
 fn the_schedules_of_the_manual_work_with_the_printed_sql() {
     let mut scene = fresh();
     let printed = run(&["init", "--print-sql", "--cleanup", "7d"]).expect(0);

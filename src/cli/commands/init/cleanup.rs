@@ -106,9 +106,12 @@ impl Cleanup {
         }
         // The file checks this only at its first installation, and its routines outlive a dropped table.
         if outbox.table.is_some() && row.get(3) != Some("t") {
-            return Err(rejected(
-                "needs the columns id, aggregatetype, aggregateid, type, payload and a timestamp created_at",
-            ));
+            return Err(Failure::config(format!(
+                "nothing was changed: --cleanup needs the columns id, aggregatetype, aggregateid, type, payload \
+                 and a timestamp created_at. If no column has the time of the insert, run \
+                 \"ALTER TABLE {schema}.outbox ADD created_at timestamptz NOT NULL DEFAULT now()\". For other \
+                 columns, omit --cleanup, and fill in the output of \"walpost sql recipe_cleanup\""
+            )));
         }
         Ok(Self {
             retention,
