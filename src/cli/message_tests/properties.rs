@@ -23,7 +23,7 @@ const OTHER_NAMES: &str = "
     key.id change.id change.customer_id change.{} change.{path} source.lsn source.sequence source.table source.version transaction.id
     json. text. column.member headers. payload.
 
-    schema.table schema.table. public. shop. outbox.event. output.{old_keys} walpost.inserted created.xmin
+    schema.table schema.table. public. shop. outbox.event. output.{old_keys} {schema}.outbox walpost.inserted created.xmin
     excluded.
 ";
 
