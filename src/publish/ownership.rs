@@ -4,7 +4,7 @@ use tracing::info;
 
 use super::incremental::{stored_listing, upgrade_listing};
 use super::tasks::publication::TableLog;
-use crate::common::error::Failure;
+use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
@@ -112,10 +112,14 @@ pub(crate) async fn recall_tables(
 
 /// Runs the preflight check. If it finds problems, repeats it with the current names of renamed
 /// tables, and with the stored restrictions.
+///
+/// If that offset is unavailable, a connector that `has_streamed`, or that would continue, gets the retriable
+/// error instead of findings that the offset may refute.
 pub(super) async fn preflight(
     session: &Session,
     worker: &Worker,
     connector: &SourceConnector,
+    has_streamed: bool,
 ) -> Result<Preflight, Vec<Failure>> {
     let unlisted = LastListing::default();
     let mut found = Preflight::for_run(session, connector, route_table, &unlisted).await;
@@ -124,11 +128,16 @@ pub(super) async fn preflight(
         if matches!(&found, Ok(preflight) if preflight.outdated.is_empty()) {
             break;
         }
-        // Without the stored offset, the findings stand; startup reports the error if it needs the offset.
         let (following, earlier) = match recall_tables(session, worker, connector, end).await {
             Ok(recalled) => recalled,
             // The tables of one mode rarely pass the checks of the other.
             Err(failure) if failure.is_caused_by::<ModeMismatch>() => return Err(vec![failure]),
+            Err(failure)
+                if failure.class() == Class::Retriable && (has_streamed || found.is_ok()) =>
+            {
+                return Err(vec![failure]);
+            }
+            // The findings stand, so that an outage hides no mistake of a new connector.
             Err(_) => break,
         };
         if !following.tables.renamed.is_empty()

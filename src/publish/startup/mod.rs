@@ -280,8 +280,10 @@ async fn preflight_and_open_store(
     session: &Session,
 ) -> Result<(Preflight, OffsetStore), Failure> {
     let connector = &context.connector;
+    let has_streamed = learned.has_streamed;
     let checking = async {
-        let mut preflight = ownership::preflight(session, &context.worker, connector).await;
+        let mut preflight =
+            ownership::preflight(session, &context.worker, connector, has_streamed).await;
         // With a slot, an exit would delay the other tables, so such rows are poison instead.
         if preflight.as_ref().is_ok_and(|it| it.slot.is_none()) {
             preflight = verify_first_start(session, connector).await.and(preflight);
@@ -295,7 +297,7 @@ async fn preflight_and_open_store(
         preflight.map_err(combine_failures)
     };
     let opening = OffsetStore::open_or_create(&context.worker, connector);
-    let (preflight, opened) = if learned.has_streamed {
+    let (preflight, opened) = if has_streamed {
         tokio::try_join!(checking, async { Ok(opening.await) })?
     } else {
         // An invalid configuration must not create anything, not even the offsets topic.

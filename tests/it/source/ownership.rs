@@ -1,8 +1,10 @@
 //! Tables that are renamed, moved or detached: their rows stay ours, whatever the file still says.
 
+use crate::support::cleanup::Signal;
 use crate::support::command::run_files;
 use crate::support::consumer::numbers;
-use crate::support::{Scene, Walpost, cleanup, wait};
+use crate::support::relay::Weather;
+use crate::support::{Relay, Scene, Walpost, cleanup, wait};
 
 const RENAMED: &str = "was renamed";
 
@@ -164,6 +166,31 @@ fn a_live_rename_outlives_the_connection() {
     });
     walpost.wait_ready();
     walpost.stop();
+}
+
+/// Only the offset shows that the table was renamed, so the check must wait until Kafka is back.
+#[test]
+fn a_renamed_table_is_not_reported_as_missing_while_kafka_is_unreachable() {
+    let mut scene = Scene::new("ownership");
+    let relay = Relay::to(scene.kafka.port());
+    let bootstrap = format!("127.0.0.1:{}", relay.port());
+    let worker = scene.worker().set("bootstrap.servers", &bootstrap);
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
+    walpost.wait_streaming();
+    scene.sql("alter table outbox rename to outbox_v2");
+    insert(&mut scene, "outbox_v2", 1);
+    let position = scene.position();
+    scene.wait_confirmed(position);
+
+    walpost.signal(Signal::STOP);
+    relay.set(Weather::Down);
+    let walsender = scene.walsender().unwrap();
+    scene.sql(&format!("select pg_terminate_backend({walsender})"));
+    scene.drop_slot();
+    walpost.signal(Signal::CONT);
+    walpost.wait_complaint(&["interrupted", "kafka_unreachable"]);
+    relay.set(Weather::Fair);
+    walpost.expect_exit(3, &["slot_missing"]);
 }
 
 /// The file was changed before the table, or what is stored says nothing of tables: the rows that
