@@ -142,9 +142,21 @@ fn switch_steps(scene: &Scene) -> Vec<String> {
         .collect()
 }
 
+/// Since 15.19, Postgres accepts only the listed output plugins. Earlier versions lack the setting.
+fn allow_decoderbufs(scene: &mut Scene) {
+    let has_list = "select count(*) from pg_settings where name = 'output_plugin_libraries'";
+    if scene.number(has_list) == Some(1) {
+        let name = scene.name.clone();
+        scene.sql(&format!(
+            "alter database {name} set output_plugin_libraries = pgoutput, decoderbufs"
+        ));
+    }
+}
+
 #[test]
 fn walpost_resumes_from_debezium_2_7_with_either_plugin() {
     let (mut scene, mut other) = (private_scene("v2"), private_scene("decoderbufs"));
+    allow_decoderbufs(&mut other);
     let worker = connect::worker(&scene);
     let connector = with_envelope(&scene)
         .router(
