@@ -44,11 +44,9 @@ fn rows_are_resent_unchanged_unless_the_stream_owes_one() {
         .sql("alter table outbox add sent boolean not null default false");
     let mut walpost = outbox.start();
     outbox.insert(1..=4);
-    wait::until("the rows are marked", wait::SOON, || {
-        outbox
-            .scene
-            .number("select count(*) from outbox where sent")
-            == Some(4)
+    // walpost checks the first batch after its commit, and would mark row 1 again if it were unsent by then.
+    wait::until("the rows are marked and checked", wait::SOON, || {
+        walpost.get("/status").json()["connectors"][0]["marking"]["marked_rows"] == 4
     });
     outbox
         .scene
