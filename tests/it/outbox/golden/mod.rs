@@ -21,6 +21,12 @@ use run::{Failure, Stage};
 /// The version that the cases were recorded on; an older one lacks MERGE, column lists and the like.
 const RECORDED: u32 = 15;
 
+/// The outbox cases that the unit tests cannot replay. Every sample has them.
+const NEEDS_SERVERS: [&str; 2] = [
+    "publication-missing-disabled",
+    "snapshot-initial-existing-slot",
+];
+
 fn file(name: &str) -> String {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
@@ -76,6 +82,12 @@ fn a_sample_of_the_cases_is_written_as_debezium_wrote_it() {
     play(15, 6);
 }
 
+/// No unit test replays change events.
+#[test]
+fn all_cases_of_change_events_are_written_as_debezium_wrote_them() {
+    play(usize::MAX, 1);
+}
+
 #[test]
 fn every_case_is_written_as_debezium_wrote_it() {
     play(1, 1);
@@ -103,7 +115,10 @@ fn play(outbox_step: usize, change_step: usize) {
     }
     let (changes, outbox): (Vec<Case>, Vec<Case>) =
         (all.into_iter()).partition(|case| case.config.contains_key("change.events"));
-    let mut all: Vec<Case> = (outbox.into_iter().step_by(outbox_step))
+    let outbox = outbox.into_iter().enumerate().filter(|(index, case)| {
+        index.is_multiple_of(outbox_step) || NEEDS_SERVERS.contains(&case.name.as_str())
+    });
+    let mut all: Vec<Case> = (outbox.map(|(_, case)| case))
         .chain(changes.into_iter().step_by(change_step))
         .collect();
     let postgres = Postgres::for_many_databases();
