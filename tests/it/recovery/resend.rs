@@ -48,6 +48,8 @@ fn rows_are_resent_unchanged_unless_the_stream_owes_one() {
     wait::until("the rows are marked and checked", wait::SOON, || {
         walpost.get("/status").json()["connectors"][0]["marking"]["marked_rows"] == 4
     });
+    let sent = "select count(*) from outbox where sent";
+    assert_eq!(outbox.scene.number(sent), Some(4));
     outbox
         .scene
         .sql("update outbox set sent = false where id = 1");
