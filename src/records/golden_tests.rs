@@ -29,12 +29,7 @@ const OWN_ROWS: &str = include_str!("../../tests/golden/own-rows.jsonl");
 const CORRECTED: &str = include_str!("../../tests/golden/corrected.jsonl");
 const WAITING: &str = include_str!("../../tests/golden/waiting.txt");
 const DIFFERENCES: &str = include_str!("../../tests/golden/differences.txt");
-
-/// What no replay shows, since it happens between the services. These run on the real ones only.
-const NEEDS_SERVICES: [&str; 2] = [
-    "publication-missing-disabled",
-    "snapshot-initial-existing-slot",
-];
+const NEEDS_SERVICES: &str = include_str!("../../tests/golden/needs-services.txt");
 
 /// The wall clock of the replay.
 const NOW_MS: i64 = 1_900_000_000_000;
@@ -79,7 +74,7 @@ fn every_case_is_reproduced_byte_for_byte() {
             }
         }
         seen += 1;
-        if NEEDS_SERVICES.contains(&name) {
+        if NEEDS_SERVICES.lines().any(|line| line == name) {
             continue;
         }
         let judge = |more: &str| judge(&case, &rows[name], more);

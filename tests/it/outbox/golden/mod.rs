@@ -21,12 +21,6 @@ use run::{Failure, Stage};
 /// The version that the cases were recorded on; an older one lacks MERGE, column lists and the like.
 const RECORDED: u32 = 15;
 
-/// The outbox cases that the unit tests cannot replay. Every sample has them.
-const NEEDS_SERVERS: [&str; 2] = [
-    "publication-missing-disabled",
-    "snapshot-initial-existing-slot",
-];
-
 fn file(name: &str) -> String {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
@@ -115,8 +109,9 @@ fn play(outbox_step: usize, change_step: usize) {
     }
     let (changes, outbox): (Vec<Case>, Vec<Case>) =
         (all.into_iter()).partition(|case| case.config.contains_key("change.events"));
+    let needs_services = list("needs-services.txt");
     let outbox = outbox.into_iter().enumerate().filter(|(index, case)| {
-        index.is_multiple_of(outbox_step) || NEEDS_SERVERS.contains(&case.name.as_str())
+        index.is_multiple_of(outbox_step) || needs_services.contains_key(&case.name)
     });
     let mut all: Vec<Case> = (outbox.map(|(_, case)| case))
         .chain(changes.into_iter().step_by(change_step))
