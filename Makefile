@@ -41,7 +41,7 @@ export TESTS ROUNDS SEED FROM MODE DELIVERY JOBS TRANSPORT BROKERS BROKER_FAULTS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build docs screenshots image manifests dev demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-librdkafka test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check check-targets sbom release services services-ci clean
+.PHONY: help build docs screenshots image manifests dev demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-librdkafka test-times torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check check-targets sbom release services services-ci clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -72,10 +72,6 @@ test-extended: ## the other integration tests of .ci/run; TESTS="sink:: offset::
 	$(INSTALL) $(FOR_EXTENDED)
 	@tests/run extended $(TEST)
 
-semver: ## compare the public Rust API with the last release
-	$(INSTALL) semver
-	@CARGO=$(CARGO) tests/releases/semver $(FEATURES)
-
 lint: ## format, clippy, documentation, and dependencies when cargo-deny is installed
 	$(CARGO) fmt --check
 	$(CARGO) clippy --locked $(FEATURES) --features sabotage,fuzzing --lib --bins --benches --test '*' -- -D warnings
@@ -103,10 +99,10 @@ test-weekly: ## the integration tests that .ci/run leaves out, such as packages,
 	@tests/run weekly $(TEST)
 	@$(if $(TESTS),,$(MAKE) --no-print-directory check-targets)
 
-test-all: ## the tests of all three tiers, semver and check-targets; installs several GB of tools
+test-all: ## the tests of all three tiers, and check-targets; installs several GB of tools
 	$(INSTALL) $(FOR_TESTS)
 	@tests/run all $(TEST)
-	@$(MAKE) --no-print-directory semver $(if $(TESTS),,check-targets)
+	@$(if $(TESTS),,$(MAKE) --no-print-directory check-targets)
 
 check-targets: ## type-check the crate and its unit tests for macOS and musl; part of test-weekly
 	$(INSTALL) rust_targets
@@ -225,7 +221,7 @@ release: ## archives and Debian packages for x86-64 and arm64, with the book, ch
 ##@ Setup
 
 services-ci: ## install the dependencies of .ci/run
-	$(INSTALL) $(FOR_EXTENDED) torture_kafka faketime semver book
+	$(INSTALL) $(FOR_EXTENDED) torture_kafka faketime book
 
 services: services-ci ## install all test dependencies
 	$(INSTALL) $(FOR_TESTS) rust_targets

@@ -34,7 +34,6 @@
 #       helm                 Helm and the schemas of Kubernetes; needs Go and Python
 #       book                 mdBook and the link checker lychee, from conda-forge; needs micromamba
 #       rust_targets         a Rust that type-checks for macOS and musl, from conda-forge; needs micromamba
-#       semver               cargo-semver-checks, compiled with Cargo
 #       kafka-VERSION        that version of Kafka, such as kafka-3.9.1
 #       13 | 14 | ... | 19   that version of Postgres
 #
@@ -60,7 +59,6 @@ mdbook_version=0.5.2
 pgx_version=5.13.0
 prometheus_operator_version=0.93.0
 rust_targets_version=1.96.0
-semver_checks_version=0.51.0
 zig_version=0.17.1
 zigbuild_version=0.24.1
 declare -A postgres_versions=([13]=13.22.0 [14]=14.19.0 [15]=15.18.0 [16]=16.14.0 [17]=17.10.0 [18]=18.4.0 [19]=19.0.0)
@@ -570,15 +568,6 @@ zig() {
 
 drivers_for_zig() { drivers_for_python "$@"; }
 
-# Unoptimised, since the build takes far longer than the checks. Its manifest optimises all dependencies.
-semver() {
-    local folder=$cache/cargo-semver-checks
-    [ "$("$folder/bin/cargo-semver-checks" --version 2>/dev/null)" = "cargo-semver-checks $semver_checks_version" ] && return
-    say "Cargo: cargo-semver-checks $semver_checks_version into $folder"
-    CARGO_PROFILE_DEV_DEBUG=false env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --root "$folder" \
-        --config 'profile.dev.package."*".opt-level = 0' cargo-semver-checks --version "$semver_checks_version"
-}
-
 postgres() {
     local major=$1 version machine work
     version=${postgres_versions[$major]:-}
@@ -621,9 +610,9 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         previous_debezium | old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | maintenance | pgvector) "$part" ;;
-        book | pngquant | registry | rust_targets | semver | watermill | wagtail | clickhouse | torture_kafka | applications) "$part" ;;
+        book | pngquant | registry | rust_targets | watermill | wagtail | clickhouse | torture_kafka | applications) "$part" ;;
         kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
         [0-9]*) postgres "$part"; dump_tools "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, previous_debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, rust_targets, semver, kafka-VERSION, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, previous_debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, rust_targets, kafka-VERSION, and versions of Postgres" ;;
     esac
 done

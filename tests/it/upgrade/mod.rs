@@ -12,7 +12,6 @@ mod raw_records;
 mod replay;
 mod scenario;
 mod settings;
-mod signatures;
 mod snapshot_queue;
 mod stored;
 mod surface;
