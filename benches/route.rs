@@ -9,18 +9,10 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::hint::black_box;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use walpost::config::{self, WorkerPairs};
-use walpost::lsn::{CommitInfo, Lsn};
-use walpost::outbox::{Outbox, Outcome};
-use walpost::postgres::row::{Column, Span, Tuple};
-use walpost::source::pgoutput::{self, Message};
-use walpost::source::row::{
-    Change, ColumnFacts, Operation, PgType, PgTypeKind, Relation, TableFacts,
-};
+use walpost::testing::{OutboxColumn, OutboxRouter};
 
 /// Different rows, so that no branch is learned by heart.
 const ROWS: usize = 1000;
@@ -176,10 +168,8 @@ fn main() {
 
 /// What is measured.
 struct Bench {
-    outbox: Outbox,
-    relation: Arc<Relation>,
+    router: OutboxRouter,
     messages: Vec<Vec<u8>>,
-    spans: Vec<Span>,
 }
 
 impl Case {
@@ -208,36 +198,28 @@ impl Case {
     }
 
     fn prepare(&self) -> Bench {
-        let columns: Vec<&Type> = USUAL.iter().chain(self.further).collect();
-        let relation = Arc::new(Relation {
-            oid: 16_384,
-            schema: "public".to_owned(),
-            table: "outbox".to_owned(),
-            replica_identity: b'd',
-            columns: columns
-                .iter()
-                .map(|(name, _, oid)| Column {
-                    name: (*name).to_owned(),
-                    key: *name == "id",
-                    type_oid: *oid,
-                    type_modifier: if *oid == 1700 { (12 << 16 | 2) + 4 } else { -1 },
-                })
-                .collect(),
-        });
-        let facts = TableFacts {
-            columns: columns.iter().map(|column| facts(column)).collect(),
-        };
-        let mut outbox = Outbox::new(&self.connector(), "run");
-        outbox.bind(&relation, &facts).unwrap();
+        let columns: Vec<OutboxColumn> = USUAL
+            .iter()
+            .chain(self.further)
+            .map(|&(name, type_name, type_oid)| OutboxColumn {
+                name,
+                type_name,
+                type_oid,
+                type_modifier: if type_name == "numeric" {
+                    (12 << 16 | 2) + 4
+                } else {
+                    -1
+                },
+                not_null: name == "id",
+            })
+            .collect();
         Bench {
-            outbox,
-            relation,
+            router: OutboxRouter::new(&self.all_properties(), &columns),
             messages: (0..ROWS).map(|n| self.message(n)).collect(),
-            spans: Vec::new(),
         }
     }
 
-    fn connector(&self) -> config::SourceConnector {
+    fn all_properties(&self) -> Vec<(&'static str, &'static str)> {
         let usual = [
             ("name", "bench"),
             (
@@ -266,15 +248,7 @@ impl Case {
         )];
         let own = self.properties.iter().any(|(name, _)| *name == string[0].0);
         let value: &[_] = if own { &[] } else { &string };
-        let pairs = usual.iter().chain(value).chain(self.properties);
-        let pairs = pairs
-            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
-            .collect();
-        let worker = WorkerPairs(vec![(
-            "bootstrap.servers".to_owned(),
-            "localhost:9092".to_owned(),
-        )]);
-        config::source_from_pairs("bench", pairs, &worker).unwrap()
+        [&usual, value, self.properties].concat()
     }
 
     /// An Insert message as the server would send it.
@@ -305,48 +279,12 @@ impl Case {
     }
 }
 
-fn facts((name, type_name, oid): &Type) -> ColumnFacts {
-    ColumnFacts {
-        pg_type: Arc::new(PgType {
-            oid: *oid,
-            schema: "pg_catalog".to_owned(),
-            name: (*type_name).to_owned(),
-            kind: PgTypeKind::Base,
-        }),
-        key: (*name == "id").then_some(0),
-        not_null: *name == "id",
-        default: None,
-    }
-}
-
 impl Bench {
     /// Every row once; the bytes of all records.
     fn pass(&mut self) -> usize {
-        let commit = CommitInfo {
-            xid: 1,
-            time_us: 1_790_000_000_000_000,
-        };
-        let lsn = Lsn::new(0x16_0000_0000).unwrap();
         let mut bytes = 0;
         for message in &self.messages {
-            self.spans.clear();
-            let Message::Insert { new_spans, .. } =
-                pgoutput::parse(black_box(message), &mut self.spans).unwrap()
-            else {
-                unreachable!("an Insert was encoded");
-            };
-            let new = Tuple::new(message, &self.spans[new_spans]);
-            let change = Change {
-                relation: &self.relation,
-                operation: Operation::Insert { new },
-                lsn,
-                commit: Some(commit),
-            };
-            let Ok(Outcome::Record(record)) = self.outbox.route(&change, 0) else {
-                panic!("the row becomes a record");
-            };
-            bytes += record.size();
-            black_box(&record);
+            bytes += self.router.route(black_box(message)).unwrap();
         }
         bytes
     }

@@ -1,72 +1,67 @@
 //! walpost publishes outbox rows or change events from Postgres to Kafka, and applies events to read models.
 //!
-//! - A *source* ([`publish`]) streams a Postgres replication slot to Kafka, in one of two modes.
+//! - A *source* (`publish`) streams a Postgres replication slot to Kafka, in one of two modes.
 //!   - With an *outbox*, each row becomes the record of Debezium's Outbox Event Router. `verify` checks
 //!     that Kafka has these events, and recovers them from the table if the slot is lost.
 //!   - With *change events*, the inserts, updates and deletes of ordinary tables become Debezium's envelopes.
 //!     Incremental snapshots publish a table's rows again while the stream continues, and `verify` compares
 //!     the topics with the tables.
 //! - A *sink* applies each event from Kafka once to a read model in Postgres, through an inbox table.
-//! - A *reconciliation* ([`reconcile`]) compares business rows, events and the read model.
+//! - A *reconciliation* (`reconcile`) compares business rows, events and the read model.
 //!
-//! A [`worker`] runs any number of these connectors, and serves metrics, a web UI and Kafka Connect's
-//! REST API. [`commands`] has the operations that run once.
+//! A `worker` runs any number of these connectors, and serves metrics, a web UI and Kafka Connect's
+//! REST API. `cli` has the operations that run once.
 //!
-//! In a source, [`source`] decodes the slot's rows, `records` turns each into a record, and [`producer`]
-//! sends the records in order. [`offset`] stores the LSN that Kafka has acknowledged, and only then is
+//! In a source, `source` decodes the slot's rows, `records` turns each into a record, and `producer`
+//! sends the records in order. `offset` stores the LSN that Kafka has acknowledged, and only then is
 //! the slot confirmed. See `docs/architecture.md`.
+//!
+//! The crate is a program, not a library. It exposes only [`main`], and hidden entry points for its own
+//! tests, benchmarks and fuzz targets.
 
 // A module imports only from its own and earlier layers, and never in a cycle.
 // `tests/it/manual/layers.rs` reads the layers from the comments below.
 
 // Layer 1, foundation: shared types, and the configuration.
 mod common;
-pub mod config;
+mod config;
 
 // Layer 2, protocols: how to talk to other systems.
-pub mod avro;
+mod avro;
 mod kafka;
-pub mod observability;
+mod observability;
 mod outbound;
-pub mod postgres;
+mod postgres;
 
 // Layer 3, stages: the steps from a row to its stored offset.
-pub mod deadletter;
-pub mod offset;
-pub mod producer;
+mod deadletter;
+mod offset;
+mod producer;
 mod records;
 mod registry;
-pub mod source;
+mod source;
 
 // Layer 4, connectors: the three types, and a source's start, marking, recovery and verification.
 mod mark;
-pub mod publish;
-pub mod reconcile;
+mod publish;
+mod reconcile;
 mod sink;
 mod start;
 mod verify;
 
 // Layer 5, operations: what an operator asks for, through the CLI or the REST API.
 mod admin;
-pub mod dry_run;
+mod dry_run;
 
-// Layer 6, interfaces: the server, the command line and the Rust API.
+// Layer 6, interfaces: the server, the command line, and the entry points of tests.
 mod cli;
-mod compat;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod worker;
+#[doc(hidden)]
+pub mod testing;
+mod worker;
 
-// The released paths of nested and renamed modules.
-pub use cli::commands;
-pub use common::{error, foreign, lsn, record, state};
-#[doc(hidden)] // public for their fuzz targets
-pub use common::{keystore, redact};
-pub use compat::paths::{cluster, fleet, herder, http, outbox};
-pub use outbound::{credentials, traces};
-
-#[doc(hidden)] // public for the binary
 pub use cli::main;
 
 // The test kit refers to this crate by name.

@@ -2,7 +2,7 @@
 //! against `BENCH_BASELINE`.
 
 use serde_json::{Value, json};
-use walpost::avro::Schema;
+use walpost::testing::avro_decoder;
 
 use crate::harness::backlog::{Backlog, PARTITIONS, Setup, Stage};
 use crate::harness::contender::{self, Run};
@@ -128,13 +128,12 @@ fn avro(
     let latest = registry.get(&format!(
         "{CONFLUENT_API}/subjects/{topic}-value/versions/latest"
     ));
-    let schema = Schema::parse(latest["schema"].as_str().unwrap(), &[]).unwrap();
+    let decode = avro_decoder(latest["schema"].as_str().unwrap()).unwrap();
     let id = latest["id"].as_u64().unwrap().to_be_bytes();
     // The magic byte and four bytes of id.
     let frame = &id[3..];
     audit::decoded_records(backlog, &topic, |value| {
-        schema
-            .decode(value.strip_prefix(frame).unwrap())
+        decode(value.strip_prefix(frame).unwrap())
             .unwrap()
             .into_bytes()
     });

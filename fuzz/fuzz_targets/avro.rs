@@ -2,12 +2,12 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use walpost::avro::Schema;
+use walpost::testing::avro_decoder;
 
 fuzz_target!(|bytes: &[u8]| {
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
     let text = String::from_utf8_lossy(parts.next().unwrap_or_default());
-    if let Ok(schema) = Schema::parse(&text, &[]) {
-        let _ = schema.decode(parts.next().unwrap_or_default());
+    if let Some(decode) = avro_decoder(&text) {
+        decode(parts.next().unwrap_or_default());
     }
 });

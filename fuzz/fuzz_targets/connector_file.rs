@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use walpost::config::{self, LoadRequest};
 
 static FILES: LazyLock<[PathBuf; 2]> = LazyLock::new(|| {
     let folder = std::env::temp_dir().join(format!("walpost-fuzz-{}", std::process::id()));
@@ -19,9 +18,5 @@ fuzz_target!(|bytes: &[u8]| {
     };
     let file = &FILES[usize::from(kind % 2)];
     std::fs::write(file, text).expect("the temporary folder is writable");
-    let _ = config::load(&LoadRequest {
-        worker_file: None,
-        connector_files: vec![file.clone()],
-        environment: vec![("NAME".to_owned(), "value".to_owned())],
-    });
+    walpost::fuzzing::load_connector_file(file);
 });

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use walpost::redact::redact_one;
+use walpost::fuzzing::redact_one;
 
 fuzz_target!(|input: &str| {
     let (secret, message) = input.split_once('\0').unwrap_or((input, ""));

@@ -2,16 +2,10 @@
 //! or a verdict, never a panic.
 #![no_main]
 
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{LazyLock, Mutex};
 
 use libfuzzer_sys::fuzz_target;
-use walpost::config::{self, SourceConnector, WorkerPairs};
-use walpost::lsn::{CommitInfo, Lsn};
-use walpost::outbox::Outbox;
-use walpost::postgres::row::{Column, Span, Tuple};
-use walpost::source::row::{
-    Change, ColumnFacts, Operation, PgType, PgTypeKind, Relation, TableFacts,
-};
+use walpost::testing::{OutboxColumn, OutboxRouter};
 
 /// Name, type and its oid; those after the payload go into the envelope.
 const COLUMNS: [(&str, &str, u32); 27] = [
@@ -47,55 +41,11 @@ const COLUMNS: [(&str, &str, u32); 27] = [
 /// Stands for the OID of an extension's type.
 const EXTENSION: u32 = 16_384;
 
-/// One router for each way to write a value, bound to the table.
-struct Bench {
-    relation: Arc<Relation>,
-    routers: Vec<Outbox>,
-}
+/// One router for each way to write a value.
+static ROUTERS: LazyLock<Mutex<[OutboxRouter; 2]>> =
+    LazyLock::new(|| Mutex::new(["true", "false"].map(router)));
 
-static BENCH: LazyLock<Mutex<Bench>> = LazyLock::new(|| {
-    let columns = COLUMNS.iter().map(|(name, _, oid)| Column {
-        name: (*name).to_owned(),
-        key: *name == "id",
-        type_oid: *oid,
-        type_modifier: -1,
-    });
-    let relation = Arc::new(Relation {
-        oid: 1,
-        schema: "public".to_owned(),
-        table: "outbox".to_owned(),
-        replica_identity: b'd',
-        columns: columns.collect(),
-    });
-    let facts = COLUMNS.iter().map(|(name, type_name, oid)| ColumnFacts {
-        pg_type: Arc::new(PgType {
-            oid: *oid,
-            schema: match *oid {
-                EXTENSION => "public".to_owned(),
-                _ => "pg_catalog".to_owned(),
-            },
-            name: (*type_name).to_owned(),
-            kind: PgTypeKind::Base,
-        }),
-        key: (*name == "id").then_some(0),
-        not_null: false,
-        default: None,
-    });
-    let facts = TableFacts {
-        columns: facts.collect(),
-    };
-    let routers = ["true", "false"].map(|schemas| {
-        let mut outbox = Outbox::new(&connector(schemas), "run");
-        outbox.bind(&relation, &facts).expect("a table that fits");
-        outbox
-    });
-    Mutex::new(Bench {
-        relation,
-        routers: routers.into(),
-    })
-});
-
-fn connector(schemas: &str) -> SourceConnector {
+fn router(schemas: &str) -> OutboxRouter {
     let placement: Vec<String> = COLUMNS[5..]
         .iter()
         .map(|(name, _, _)| format!("{name}:envelope"))
@@ -125,43 +75,33 @@ fn connector(schemas: &str) -> SourceConnector {
         ),
         ("value.converter.schemas.enable", schemas),
     ];
-    let own = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
-    let worker = WorkerPairs(vec![own(("bootstrap.servers", "localhost:9092"))]);
-    config::source_from_pairs("fuzz", pairs.map(own).into(), &worker).expect("a valid file")
+    let columns = COLUMNS.map(|(name, type_name, type_oid)| OutboxColumn {
+        name,
+        type_name,
+        type_oid,
+        type_modifier: -1,
+        not_null: false,
+    });
+    OutboxRouter::new(&pairs, &columns)
 }
 
 // The input is the columns' texts, one after the other, with a zero byte between them; a column
 // that holds one byte 0xff is NULL, and so are those that are missing.
 fuzz_target!(|bytes: &[u8]| {
-    let mut bench = BENCH.lock().expect("no earlier panic");
-    let mut spans = Vec::new();
-    let mut at = 0;
-    for part in bytes.split(|byte| *byte == 0).take(COLUMNS.len()) {
-        let start = at as u32;
-        at += part.len();
-        spans.push(match part {
-            [0xff] => Span::Null,
-            _ => Span::Text {
-                start,
-                end: at as u32,
-            },
-        });
-        at += 1;
+    // pgoutput's Insert message.
+    let mut message = vec![b'I', 0, 0, 0x40, 0, b'N', 0, COLUMNS.len() as u8];
+    let mut texts = bytes.split(|byte| *byte == 0);
+    for _ in COLUMNS {
+        match texts.next() {
+            None | Some([0xff]) => message.push(b'n'),
+            Some(text) => {
+                message.push(b't');
+                message.extend((text.len() as u32).to_be_bytes());
+                message.extend(text);
+            }
+        }
     }
-    spans.resize(COLUMNS.len(), Span::Null);
-    let Bench { relation, routers } = &mut *bench;
-    for outbox in routers {
-        let change = Change {
-            relation,
-            operation: Operation::Insert {
-                new: Tuple::new(bytes, &spans),
-            },
-            lsn: Lsn::new(1).expect("a position"),
-            commit: Some(CommitInfo {
-                xid: 1,
-                time_us: 1_790_000_000_000_000,
-            }),
-        };
-        let _ = outbox.route(&change, 0);
+    for router in ROUTERS.lock().expect("no earlier panic").iter_mut() {
+        router.route(&message);
     }
 });

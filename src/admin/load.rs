@@ -4,8 +4,7 @@
 
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::{Definition, Loaded};
-use crate::config::{LoadRequest, Problem, load_with};
+use crate::config::{Definition, LoadRequest, Loaded, Problem, load_with};
 use crate::offset::{Mode, stored_mode};
 use crate::outbound::credentials::RETRY_INTERVAL;
 use crate::outbound::credentials::providers::fetch;

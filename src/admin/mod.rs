@@ -14,5 +14,5 @@ pub(crate) mod resend;
 mod validate;
 pub(crate) mod verify;
 
-pub use check::Finding;
+pub(crate) use check::Finding;
 pub(crate) use validate::validate;

@@ -8,9 +8,8 @@ use serde_json::value::RawValue;
 
 use crate::common::error::Failure;
 use crate::common::text::counted;
-use crate::config::SnapshotRequest;
-use crate::config::internal::{Config, SourceConnector};
 use crate::config::syntax::key_list::{KeyColumn, KeyGroup, KeyTerms, NamedKeys, key_from_json};
+use crate::config::{Config, SnapshotRequest, SourceConnector};
 use crate::postgres::Session;
 use crate::records::{KeyOverlap, delete_refusal, record_shape, route_table, shares_keys};
 use crate::source::incremental::{Key, KeySpeller, LocatedKey, Plan, Spelling};

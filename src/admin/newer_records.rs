@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
 use crate::common::record::Record;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::kafka::{Offsets, ScanStart, TopicReader, spawn_detached};
 use crate::records::id_header;
 use crate::verify::outbox::may_publish_to;

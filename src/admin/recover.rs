@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::common::error::Failure;
-use crate::config::internal::{Config, SourceConnector};
+use crate::config::{Config, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::postgres::Session;
 use crate::publish::ownership::resolve_stored_renames;

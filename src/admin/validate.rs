@@ -1,7 +1,8 @@
 //! `walpost validate`: everything that can be checked offline.
 
-use crate::config::internal::{Config, Connector, Loaded, Notice, load};
-use crate::config::{KafkaProperties, LoadRequest, OffsetStorage, Problem};
+use crate::config::{
+    Config, Connector, KafkaProperties, LoadRequest, Loaded, Notice, OffsetStorage, Problem, load,
+};
 use crate::kafka::{Role, Settings};
 use crate::producer::validate_transport;
 

@@ -22,7 +22,7 @@ impl Schema {
     ///
     /// # Errors
     /// The datum is malformed, too deeply nested, or too large.
-    pub fn decode(&self, datum: &[u8]) -> Result<String, Error> {
+    pub(crate) fn decode(&self, datum: &[u8]) -> Result<String, Error> {
         self.decode_filtered(datum, &mut |_, _| true)
     }
 

@@ -14,7 +14,7 @@ mod time;
 
 pub(crate) use encode::{Datum, EncodeOptions, Shape};
 pub(crate) use number::Digits;
-pub use schema::Schema;
+pub(crate) use schema::Schema;
 pub(crate) use schema::parse_json;
 pub(crate) use schema::{Logical, Record, Type, TypeId};
 pub(crate) use time::TimeUnit;
@@ -25,7 +25,7 @@ const MAX_DEPTH: usize = 256;
 /// An invalid schema or datum. Never quotes either, since field names can come from payloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Error(pub(crate) &'static str);
+pub(crate) struct Error(pub(crate) &'static str);
 
 /// The part of a record that a converter handles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

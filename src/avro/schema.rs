@@ -13,7 +13,7 @@ const INVALID: Error = Error("the Avro schema is invalid");
 
 /// A parsed schema.
 #[derive(Debug, Clone)]
-pub struct Schema {
+pub(crate) struct Schema {
     types: Vec<Type>,
     root: TypeId,
     /// Of records, enums and fixed types, by index.
@@ -80,7 +80,7 @@ impl Schema {
     ///
     /// # Errors
     /// A text is not an Avro schema, or a named type is undefined.
-    pub fn parse(text: &str, references: &[String]) -> Result<Self, Error> {
+    pub(crate) fn parse(text: &str, references: &[String]) -> Result<Self, Error> {
         let mut parser = Parser::default();
         for reference in references {
             parser.document(reference)?;

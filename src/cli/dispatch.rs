@@ -19,8 +19,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::foreign;
 use crate::common::log::LogCode;
 use crate::common::text::escape_controls;
-use crate::config::internal::{Config, Connector, Loaded, Notice};
-use crate::config::{LoadRequest, Problem, properties};
+use crate::config::{Config, Connector, LoadRequest, Loaded, Notice, Problem, properties};
 use crate::dry_run;
 use crate::observability::{
     flush_log, has_log_filter, init_console, init_logging, log_fatal, print_error, queue_logs,

@@ -1,7 +1,7 @@
 //! The command line: its arguments here, their dispatch in `dispatch`, and the commands that run
 //! once in [`commands`].
 
-pub mod commands;
+pub(crate) mod commands;
 mod delivery;
 mod dispatch;
 mod dry_run;

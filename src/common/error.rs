@@ -14,7 +14,7 @@ use crate::common::record::Origin;
 
 /// What an error means for the connector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Class {
+pub(crate) enum Class {
     /// Passes by itself: rebuild source and producer from the stored offset, with backoff.
     Retriable,
     /// Only an operator can fix it: a property, a right, a missing object.
@@ -29,7 +29,7 @@ pub enum Class {
 
 impl Class {
     /// Every class, for metrics that start at 0.
-    pub const ALL: [Class; 5] = [
+    pub(crate) const ALL: [Class; 5] = [
         Class::Retriable,
         Class::Config,
         Class::Poison,
@@ -38,7 +38,7 @@ impl Class {
     ];
 
     /// The label used in logs and metrics.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Class::Retriable => "retriable",
             Class::Config => "config",
@@ -61,7 +61,7 @@ impl Class {
 
     /// The process exit code when a connector stops on this class. `Retriable` is only reached
     /// when retries were told to end.
-    pub fn exit_code(self) -> u8 {
+    pub(crate) fn exit_code(self) -> u8 {
         match self {
             Class::Retriable => 5,
             Class::Config => 2,
@@ -74,7 +74,7 @@ impl Class {
 
 /// An error with its class, what was attempted, and what caused it.
 #[derive(Debug)]
-pub struct Failure {
+pub(crate) struct Failure {
     class: Class,
     code: Option<LogCode>,
     access: bool,
@@ -93,7 +93,7 @@ pub struct Failure {
 
 impl Failure {
     /// A failure of `class`; `message` says what was attempted on what, or what happened.
-    pub fn new(class: Class, message: impl Into<String>) -> Self {
+    pub(crate) fn new(class: Class, message: impl Into<String>) -> Self {
         Self {
             class,
             code: None,
@@ -112,27 +112,27 @@ impl Failure {
     }
 
     /// Shorthand for [`Class::Retriable`].
-    pub fn retriable(message: impl Into<String>) -> Self {
+    pub(crate) fn retriable(message: impl Into<String>) -> Self {
         Self::new(Class::Retriable, message)
     }
 
     /// Shorthand for [`Class::Config`].
-    pub fn config(message: impl Into<String>) -> Self {
+    pub(crate) fn config(message: impl Into<String>) -> Self {
         Self::new(Class::Config, message)
     }
 
     /// Shorthand for [`Class::Poison`].
-    pub fn poison(message: impl Into<String>) -> Self {
+    pub(crate) fn poison(message: impl Into<String>) -> Self {
         Self::new(Class::Poison, message)
     }
 
     /// Shorthand for [`Class::Gap`].
-    pub fn gap(message: impl Into<String>) -> Self {
+    pub(crate) fn gap(message: impl Into<String>) -> Self {
         Self::new(Class::Gap, message)
     }
 
     /// Shorthand for [`Class::Internal`].
-    pub fn internal(message: impl Into<String>) -> Self {
+    pub(crate) fn internal(message: impl Into<String>) -> Self {
         Self::new(Class::Internal, message)
     }
 
@@ -190,7 +190,7 @@ impl Failure {
 
     /// Keeps the cause. It is printed after the message, so the message must not repeat it.
     #[must_use]
-    pub fn caused_by(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+    pub(crate) fn caused_by(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         self.source = Some(source.into());
         self
     }
@@ -227,7 +227,7 @@ impl Failure {
     }
 
     /// Whether an `E` is the cause.
-    pub fn is_caused_by<E: StdError + 'static>(&self) -> bool {
+    pub(crate) fn is_caused_by<E: StdError + 'static>(&self) -> bool {
         let cause = self.source.as_deref();
         cause.is_some_and(<dyn StdError + Send + Sync>::is::<E>)
     }
@@ -245,7 +245,7 @@ impl Failure {
 
     /// Names the row it is about, for whoever knows the tables by name.
     #[must_use]
-    pub fn at(mut self, origin: Origin) -> Self {
+    pub(crate) fn at(mut self, origin: Origin) -> Self {
         self.origin = Some(Box::new(origin));
         self
     }
@@ -253,28 +253,28 @@ impl Failure {
     /// Names the event it is about by its id. Several rows can share one LSN, so the origin alone
     /// does not tell them apart.
     #[must_use]
-    pub fn of_event(mut self, id: Option<String>) -> Self {
+    pub(crate) fn of_event(mut self, id: Option<String>) -> Self {
         self.event = id;
         self
     }
 
     /// Names the topic that refused the event.
     #[must_use]
-    pub fn on_topic(mut self, topic: &str) -> Self {
+    pub(crate) fn on_topic(mut self, topic: &str) -> Self {
         self.topic = Some(topic.to_owned());
         self
     }
 
     /// Says in what the failure arose; it is printed in front of the message.
     #[must_use]
-    pub fn within(mut self, place: &str) -> Self {
+    pub(crate) fn within(mut self, place: &str) -> Self {
         *self.message = self.message.within(place);
         self
     }
 
     /// Calls things by other names, each given behind the one that the text has.
     #[must_use]
-    pub fn in_words(mut self, words: &[(&str, &str)]) -> Self {
+    pub(crate) fn in_words(mut self, words: &[(&str, &str)]) -> Self {
         for (name, other) in words {
             self.message.rewrite(|text| text.replace(name, other));
         }
@@ -283,13 +283,13 @@ impl Failure {
 
     /// Marks the want of a right on the Kafka cluster, for whoever knows the user's name.
     #[must_use]
-    pub fn about_rights(mut self) -> Self {
+    pub(crate) fn about_rights(mut self) -> Self {
         self.denied = true;
         self
     }
 
     /// Whether a right on the Kafka cluster is missing.
-    pub fn is_about_rights(&self) -> bool {
+    pub(crate) fn is_about_rights(&self) -> bool {
         self.denied
     }
 
@@ -318,7 +318,7 @@ impl Failure {
     /// Marks a refusal of access: password, database, right, certificate, folder. Wrong from the start it
     /// is configuration; once the same access has worked it is a rotation or a fail-over.
     #[must_use]
-    pub fn about_access(mut self) -> Self {
+    pub(crate) fn about_access(mut self) -> Self {
         self.access = true;
         self
     }
@@ -326,7 +326,7 @@ impl Failure {
     /// The same failure seen by someone whose access has worked before: a refusal of access passes
     /// by itself, everything else keeps its class.
     #[must_use]
-    pub fn once_worked(mut self) -> Self {
+    pub(crate) fn once_worked(mut self) -> Self {
         if self.access {
             self.class = Class::Retriable;
         }
@@ -335,24 +335,24 @@ impl Failure {
 
     /// Marks that the server lets nobody in because it is shutting down.
     #[must_use]
-    pub fn about_server_stopping(mut self) -> Self {
+    pub(crate) fn about_server_stopping(mut self) -> Self {
         self.server_stopping = true;
         self
     }
 
     /// Whether the server lets nobody in because it is shutting down.
-    pub fn is_server_stopping(&self) -> bool {
+    pub(crate) fn is_server_stopping(&self) -> bool {
         self.server_stopping
     }
 
     /// Marks that another process streams from the slot.
     #[must_use]
-    pub fn about_held_slot(self) -> Self {
+    pub(crate) fn about_held_slot(self) -> Self {
         self.restarting(Restart::SlotTaken)
     }
 
     /// Whether another process streams from the slot.
-    pub fn is_about_held_slot(&self) -> bool {
+    pub(crate) fn is_about_held_slot(&self) -> bool {
         self.restart == Some(Restart::SlotTaken)
     }
 
@@ -384,27 +384,27 @@ impl Failure {
     }
 
     /// Whether it is a refusal of access.
-    pub fn is_about_access(&self) -> bool {
+    pub(crate) fn is_about_access(&self) -> bool {
         self.access
     }
 
     /// The row it is about, where one row is to blame.
-    pub fn origin(&self) -> Option<Origin> {
+    pub(crate) fn origin(&self) -> Option<Origin> {
         self.origin.as_deref().copied()
     }
 
     /// The id of the event it is about, where it has one.
-    pub fn event(&self) -> Option<&str> {
+    pub(crate) fn event(&self) -> Option<&str> {
         self.event.as_deref()
     }
 
     /// The topic that refused the event.
-    pub fn topic(&self) -> Option<&str> {
+    pub(crate) fn topic(&self) -> Option<&str> {
         self.topic.as_deref()
     }
 
     /// The class set where the error arose.
-    pub fn class(&self) -> Class {
+    pub(crate) fn class(&self) -> Class {
         self.class
     }
 }

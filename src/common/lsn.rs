@@ -11,24 +11,24 @@ use std::str::FromStr;
 ///
 /// Prints as Postgres does, `X/Y` in upper-case hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Lsn(NonZeroU64);
+pub(crate) struct Lsn(NonZeroU64);
 
 impl Lsn {
     /// The first position there could be.
-    pub const MIN: Self = Self(NonZeroU64::MIN);
+    pub(crate) const MIN: Self = Self(NonZeroU64::MIN);
 
     /// The position at byte `raw`, or `None` for Postgres' invalid position 0.
-    pub fn new(raw: u64) -> Option<Self> {
+    pub(crate) fn new(raw: u64) -> Option<Self> {
         NonZeroU64::new(raw).map(Self)
     }
 
     /// The position as Postgres sends it.
-    pub fn as_u64(self) -> u64 {
+    pub(crate) fn as_u64(self) -> u64 {
         self.0.get()
     }
 
     /// Bytes from `earlier` to `self`; 0 when `earlier` is not earlier.
-    pub fn bytes_since(self, earlier: Lsn) -> u64 {
+    pub(crate) fn bytes_since(self, earlier: Lsn) -> u64 {
         self.as_u64().saturating_sub(earlier.as_u64())
     }
 }
@@ -49,7 +49,7 @@ impl fmt::Debug for Lsn {
 /// The text is not an LSN.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected an LSN: two hexadecimal numbers like 16/B374D848, greater than 0/0")]
-pub struct ParseLsnError;
+pub(crate) struct ParseLsnError;
 
 impl FromStr for Lsn {
     type Err = ParseLsnError;
@@ -73,11 +73,11 @@ impl FromStr for Lsn {
 
 /// The commit a [`ResumePoint`] stands behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CommitInfo {
+pub(crate) struct CommitInfo {
     /// Transaction id.
-    pub xid: u32,
+    pub(crate) xid: u32,
     /// Commit time in microseconds since the Unix epoch.
-    pub time_us: i64,
+    pub(crate) time_us: i64,
 }
 
 /// A position from which a restart loses nothing and skips nothing: the end of a commit, a slot's
@@ -85,7 +85,7 @@ pub struct CommitInfo {
 ///
 /// There is no conversion from [`Lsn`]; each constructor names the reason and has one caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ResumePoint {
+pub(crate) struct ResumePoint {
     lsn: Lsn,
     commit: Option<CommitInfo>,
 }
@@ -93,7 +93,7 @@ pub struct ResumePoint {
 impl ResumePoint {
     /// The end LSN of a commit. Postgres resends a transaction whose commit record starts at or
     /// after the start point, so the *end* is the first position that does not repeat it.
-    pub fn after_commit(end_lsn: Lsn, commit: CommitInfo) -> Self {
+    pub(crate) fn after_commit(end_lsn: Lsn, commit: CommitInfo) -> Self {
         Self {
             lsn: end_lsn,
             commit: Some(commit),
@@ -101,7 +101,7 @@ impl ResumePoint {
     }
 
     /// The consistent point of a slot just created, or the confirmed position of one adopted.
-    pub fn slot_start(consistent_point: Lsn) -> Self {
+    pub(crate) fn slot_start(consistent_point: Lsn) -> Self {
         Self {
             lsn: consistent_point,
             commit: None,
@@ -110,7 +110,7 @@ impl ResumePoint {
 
     /// `wal_end` of a keepalive that arrived outside any transaction: all that committed before it
     /// has been received.
-    pub fn idle(wal_end: Lsn) -> Self {
+    pub(crate) fn idle(wal_end: Lsn) -> Self {
         Self {
             lsn: wal_end,
             commit: None,
@@ -119,22 +119,22 @@ impl ResumePoint {
 
     /// Just after a logical message outside of transactions. Its `lsn` is the end of its WAL record, and
     /// the server skips the records that begin before a resume point.
-    pub fn after_message(lsn: Lsn) -> Self {
+    pub(crate) fn after_message(lsn: Lsn) -> Self {
         Self { lsn, commit: None }
     }
 
     /// Read back from the offset store.
-    pub fn restored(lsn: Lsn, commit: Option<CommitInfo>) -> Self {
+    pub(crate) fn restored(lsn: Lsn, commit: Option<CommitInfo>) -> Self {
         Self { lsn, commit }
     }
 
     /// The position itself.
-    pub fn lsn(self) -> Lsn {
+    pub(crate) fn lsn(self) -> Lsn {
         self.lsn
     }
 
     /// The commit that ends here; `None` for a slot's start and for an idle position.
-    pub fn commit(self) -> Option<CommitInfo> {
+    pub(crate) fn commit(self) -> Option<CommitInfo> {
         self.commit
     }
 }

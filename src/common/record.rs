@@ -11,33 +11,33 @@ use crate::common::lsn::Lsn;
 
 /// One record, ready to be produced.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record<'a> {
+pub(crate) struct Record<'a> {
     /// Topic name, already checked against Kafka's rules.
-    pub topic: Cow<'a, str>,
+    pub(crate) topic: Cow<'a, str>,
     /// Explicit partition; `None` lets the key decide, as Java's producer does.
-    pub partition: Option<i32>,
+    pub(crate) partition: Option<i32>,
     /// Key bytes; `None` is Kafka's null key.
-    pub key: Option<Cow<'a, [u8]>>,
+    pub(crate) key: Option<Cow<'a, [u8]>>,
     /// Value bytes; `None` is a tombstone.
-    pub value: Option<Cow<'a, [u8]>>,
+    pub(crate) value: Option<Cow<'a, [u8]>>,
     /// Headers in order; names may repeat.
-    pub headers: SmallVec<[Header<'a>; 4]>,
+    pub(crate) headers: SmallVec<[Header<'a>; 4]>,
     /// Milliseconds since the Unix epoch; `None` lets the producer take the wall clock.
-    pub timestamp_ms: Option<i64>,
+    pub(crate) timestamp_ms: Option<i64>,
 }
 
 /// One record header.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Header<'a> {
+pub(crate) struct Header<'a> {
     /// Header name.
-    pub name: Cow<'a, str>,
+    pub(crate) name: Cow<'a, str>,
     /// Header bytes; `None` is a null header.
-    pub value: Option<Cow<'a, [u8]>>,
+    pub(crate) value: Option<Cow<'a, [u8]>>,
 }
 
 impl Record<'_> {
     /// The same record with bytes of its own, to outlive the row it came from.
-    pub fn into_owned(self) -> Record<'static> {
+    pub(crate) fn into_owned(self) -> Record<'static> {
         let owned = |bytes: Cow<'_, [u8]>| Cow::Owned(bytes.into_owned());
         Record {
             topic: Cow::Owned(self.topic.into_owned()),
@@ -57,13 +57,13 @@ impl Record<'_> {
     }
 
     /// The id of the event, from its header, without the quotes or envelope of JsonConverter.
-    pub fn event_id(&self) -> Option<String> {
+    pub(crate) fn event_id(&self) -> Option<String> {
         let id = self.headers.iter().find(|header| header.name == "id")?;
         Some(decode_event_id(id.value.as_deref()?).into_owned())
     }
 
     /// Bytes this record takes in memory while it waits: key, value and headers.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let bytes = |value: &Option<Cow<'_, [u8]>>| value.as_ref().map_or(0, |v| v.len());
         bytes(&self.key)
             + bytes(&self.value)
@@ -80,23 +80,23 @@ pub(crate) type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::
 
 /// Where a record came from, so that a refusal by Kafka names the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Origin {
+pub(crate) struct Origin {
     /// LSN of the row's change (of the slot's consistent point for a snapshot row).
-    pub lsn: Lsn,
+    pub(crate) lsn: Lsn,
     /// Which of the connector's tables, as numbered by whoever publishes them.
-    pub table: TableIndex,
+    pub(crate) table: TableIndex,
     /// When its transaction was committed, in microseconds since the Unix epoch by the server's clock;
     /// `None` outside of the stream, and for whoever only needs to name the row.
-    pub committed_us: Option<i64>,
+    pub(crate) committed_us: Option<i64>,
 }
 
 /// Number of a table within one connector run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct TableIndex(pub u8);
+pub(crate) struct TableIndex(pub(crate) u8);
 
 impl TableIndex {
     /// No table: the record of a position, which travels among the events.
-    pub const POSITION: Self = Self(u8::MAX);
+    pub(crate) const POSITION: Self = Self(u8::MAX);
     /// No table: a logical message, or a record that walpost generates.
     pub(crate) const NONE: Self = Self(u8::MAX - 1);
     /// A row of an incremental snapshot.

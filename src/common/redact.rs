@@ -30,13 +30,14 @@ const MIN_PREFIX: usize = 16;
 const MAX_WORDS: usize = 100_000;
 
 /// `text` with every registered secret replaced by its placeholder.
-pub fn redact(text: &str) -> Cow<'_, str> {
+pub(crate) fn redact(text: &str) -> Cow<'_, str> {
     let registered = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
     registered.apply(text)
 }
 
-/// `text` with `secret` and its words replaced by `${env:X}`. For tests and the fuzz target.
-pub fn redact_one(secret: &str, text: &str) -> String {
+/// `text` with `secret` and its words replaced by `${env:X}`.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn redact_one(secret: &str, text: &str) -> String {
     let mut redactor = Redactor::new();
     redactor.hide_with_words(secret, "${env:X}");
     redactor.apply(text).into_owned()

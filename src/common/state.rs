@@ -7,7 +7,7 @@ use crate::common::error::Class;
 /// The state of a connector or task in the REST API, the status topic, the metrics and the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum ConnectorState {
+pub(crate) enum ConnectorState {
     /// Working, or retrying.
     Running,
     /// Paused on request.
@@ -24,7 +24,7 @@ pub enum ConnectorState {
 
 /// The states that an operator can request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Target {
+pub(crate) enum Target {
     /// Run.
     #[default]
     Running,
@@ -36,7 +36,7 @@ pub enum Target {
 
 /// The state of a connector's thread in this process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RunState {
+pub(crate) enum RunState {
     /// Working, or retrying.
     Running,
     /// Paused. It keeps its slot, so no standby takes over.

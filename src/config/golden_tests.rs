@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::internal::{SourceConnector, source_from_pairs};
 use super::*;
+use super::{SourceConnector, source_from_pairs};
 
 #[derive(serde::Deserialize)]
 struct Case {

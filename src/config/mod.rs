@@ -22,7 +22,7 @@ mod loading;
 pub(crate) mod placeholder;
 mod plugins;
 mod problem;
-pub mod properties;
+pub(crate) mod properties;
 mod reconcile;
 mod rest;
 mod secret;
@@ -36,42 +36,26 @@ mod validation;
 mod value;
 mod worker;
 
-/// What the crate itself works with. The public items of the same names are frozen copies in `compat`.
-pub(crate) mod internal {
-    pub(crate) use super::database::connection::database_at;
-    pub(crate) use super::loading::assemble::source_from_pairs;
-    pub(crate) use super::loading::definition::{Config, Definition, Loaded, load};
-    pub(crate) use super::problem::{Notice, NoticeKind};
-    pub(crate) use super::validated::{
-        Connector, Database, EventHeaders, ReadModel, Reconciliation, Router, Routing,
-        SinkConnector, SourceConnector, Transform, TransformKind,
-    };
-}
-
-pub use crate::compat::functions::{database_at, load, source_from_pairs};
-pub use crate::compat::types::{
-    Config, Connector, Database, Definition, Loaded, Notice, ReadModel, Reconciliation, Router,
-    Routing, SinkConnector, SourceConnector, Transform, TransformKind,
-};
 pub(crate) use address::ProcessAddress;
 pub(crate) use check::suggestion::closest_spelling;
 pub(crate) use computed::{ComputedColumn, ComputedKind};
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
-pub(crate) use database::connection::url_query;
-pub use loading::definition::LoadRequest;
-pub(crate) use loading::definition::{load_unwritten, load_with};
+pub(crate) use database::connection::{database_at, url_query};
+pub(crate) use loading::assemble::source_from_pairs;
+pub(crate) use loading::definition::{
+    Config, Definition, LoadRequest, Loaded, load, load_unwritten, load_with,
+};
 pub(crate) use loading::edits::{EditedFile, FileContent, WatchedFile};
 pub(crate) use loading::effective::EffectiveConfig;
-pub use loading::written::Properties;
+pub(crate) use loading::written::Properties;
 pub(crate) use placeholder::replace_placeholders;
-pub use plugins::{Plugin, plugins};
-pub use problem::Problem;
-pub(crate) use problem::{printable, write_line};
+pub(crate) use plugins::{Plugin, plugins};
+pub(crate) use problem::{Notice, NoticeKind, Problem, printable, write_line};
 pub(crate) use properties::naming::Object as NamedObject;
 pub(crate) use properties::record_effects::{Effect, Hashing};
 pub(crate) use rest::Endpoints;
-pub use rest::users;
-pub use secret::Secret;
+pub(crate) use rest::users;
+pub(crate) use secret::Secret;
 pub(crate) use source::change_events::{ChangeEvents, MigrationStrategy, SnapshotMethod};
 pub(crate) use source::column_mismatch::ColumnMismatch;
 pub(crate) use source::destination::DestinationSettings;
@@ -79,18 +63,18 @@ pub(crate) use source::named::{Matching, NamedEntries, NamedEntry};
 pub(crate) use source::recovery::RecoveryOptions;
 pub(crate) use source::replica_identity::ReplicaIdentity;
 pub(crate) use source::signals::{SnapshotRequest, table_expression};
-pub use syntax::date_pattern::{DatePattern, DatePatternError};
-pub use syntax::java::RegexError;
-pub use syntax::rewriter::TopicRewriter;
+pub(crate) use syntax::date_pattern::{DatePattern, DatePatternError};
+pub(crate) use syntax::java::RegexError;
+pub(crate) use syntax::rewriter::TopicRewriter;
 pub(crate) use syntax::statement::mentions;
-pub use syntax::statement::{Parameter, SqlType, Statement};
+pub(crate) use syntax::statement::{Parameter, SqlType, Statement};
 pub(crate) use validated::poison_advice;
-pub use validated::*;
-pub use validation::{Field, Validation};
+pub(crate) use validated::*;
+pub(crate) use validation::{Field, Validation};
 
 /// Worker properties for [`source_from_pairs`].
 #[derive(Clone, Default)]
-pub struct WorkerPairs(pub Vec<(String, String)>);
+pub(crate) struct WorkerPairs(pub(crate) Vec<(String, String)>);
 
 #[cfg(test)]
 mod golden_tests;

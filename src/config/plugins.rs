@@ -10,9 +10,9 @@ use super::validation::{Field, RECONCILIATIONS, SINKS, SOURCES, form};
 
 /// A class and what it is.
 #[derive(Clone, Serialize)]
-pub struct Plugin {
+pub(crate) struct Plugin {
     /// Its full name.
-    pub class: String,
+    pub(crate) class: String,
     #[serde(rename = "type")]
     kind: &'static str,
     version: &'static str,
@@ -57,25 +57,25 @@ impl Plugin {
     }
 
     /// Whether it is a connector, not a part of one.
-    pub fn is_connector(&self) -> bool {
+    pub(crate) fn is_connector(&self) -> bool {
         matches!(self.kind, "source" | "sink")
     }
 
     /// Whether `name` means it: the class in full, without its package, or also without its last word.
-    pub fn is_called(&self, name: &str) -> bool {
+    pub(crate) fn is_called(&self, name: &str) -> bool {
         let short = self.class.rsplit('.').next().unwrap_or_default();
         let alias = short.strip_suffix("Connector");
         name == self.class || name == short || Some(name) == alias
     }
 
     /// Its properties, as far as their names are fixed.
-    pub fn fields(&self) -> Vec<Field> {
+    pub(crate) fn fields(&self) -> Vec<Field> {
         form(self.families.iter().copied())
     }
 }
 
 /// All of them, in Connect's order.
-pub fn plugins() -> Vec<Plugin> {
+pub(crate) fn plugins() -> Vec<Plugin> {
     let all = |classes: &'static [&'static str], kind, family| {
         let classes = classes.iter();
         classes.map(move |class| Plugin::new(class, kind, &[family]))

@@ -14,13 +14,13 @@ pub(super) const SEE_INIT_COMMAND: &str = "; \"walpost init\" writes one";
 
 /// One reason to refuse the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub(crate) struct Problem {
     /// File, or `environment`.
-    pub origin: String,
+    pub(crate) origin: String,
     /// The property, where one is to blame.
-    pub property: Option<String>,
+    pub(crate) property: Option<String>,
     /// What is wrong and what to do.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 /// Something accepted that the operator should know.

@@ -109,8 +109,7 @@ fn statement(view: &View<'_>, property: &str, findings: &mut Findings) -> Option
 
 #[cfg(test)]
 mod tests {
-    use crate::config::LoadRequest;
-    use crate::config::internal::{Connector, load};
+    use crate::config::{Connector, LoadRequest, load};
 
     const BASE: &str = "database.hostname=h\ndatabase.user=u\ndatabase.dbname=d\n\
         reconcile.business=SELECT 1 AS key;\n";

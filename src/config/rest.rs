@@ -40,7 +40,7 @@ impl Endpoints {
 }
 
 /// Names and passwords of a file with `user=password` lines; of one that cannot be read, none.
-pub fn users(bytes: &[u8]) -> Vec<(String, String)> {
+pub(crate) fn users(bytes: &[u8]) -> Vec<(String, String)> {
     let mut users = Vec::new();
     match files::properties(bytes, |user, password| users.push((user, password))) {
         Ok(()) => users,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::internal::{Connector, Loaded, SinkConnector, SourceConnector, load, source_from_pairs};
 use super::properties::{Kind, Status, families};
 use super::*;
 

@@ -14,7 +14,7 @@ use super::settings::{Setting, Settings};
 
 /// A property as a form shows it.
 #[derive(Debug, Clone, Serialize)]
-pub struct Field {
+pub(crate) struct Field {
     name: String,
     #[serde(rename = "type")]
     kind: &'static str,
@@ -47,7 +47,7 @@ struct Checked {
 
 /// A configuration, property by property.
 #[derive(Debug, Clone, Serialize)]
-pub struct Validation {
+pub(crate) struct Validation {
     name: String,
     error_count: usize,
     groups: Vec<&'static str>,
@@ -82,7 +82,7 @@ fn known(
 
 impl Validation {
     /// `config` with the `problems` that were found in it.
-    pub fn new(config: &Properties, problems: &[Problem]) -> Self {
+    pub(crate) fn new(config: &Properties, problems: &[Problem]) -> Self {
         let mut settings = Settings::new("");
         for (name, value) in &config.0 {
             settings.put(Setting::plain("", name.clone(), value.clone()));

@@ -8,7 +8,7 @@ use super::validated::{Listener, Pattern, Place, Placement};
 
 /// The type of a property.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Any text.
     Text,
     /// Any text that must never be shown.
@@ -79,7 +79,7 @@ impl Kind {
     }
 
     /// The type as the documentation writes it.
-    pub fn describe(self) -> String {
+    pub(crate) fn describe(self) -> String {
         match self {
             Kind::Text => "text".to_owned(),
             Kind::Secret => "secret".to_owned(),

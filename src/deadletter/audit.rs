@@ -14,7 +14,7 @@ use crate::common::record::Record;
 
 /// What was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// The letter was published: it waits no longer.
     Replayed,
     /// The letter was given up: it waits no longer.
@@ -28,7 +28,7 @@ pub enum Action {
 
 impl Action {
     /// The word in the document.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Action::Replayed => "replayed",
             Action::Discarded => "discarded",
@@ -38,39 +38,39 @@ impl Action {
     }
 
     /// Whether the letter waits no longer.
-    pub fn settles(self) -> bool {
+    pub(crate) fn settles(self) -> bool {
         matches!(self, Action::Replayed | Action::Discarded)
     }
 }
 
 /// One audit record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Audit {
+pub(crate) struct Audit {
     /// The connector whose letter it is.
-    pub connector: String,
+    pub(crate) connector: String,
     /// What was done.
-    pub action: Action,
+    pub(crate) action: Action,
     /// The letter, where it was one.
-    pub letter: Option<LetterId>,
+    pub(crate) letter: Option<LetterId>,
     /// Its event id.
-    pub event_id: Option<String>,
+    pub(crate) event_id: Option<String>,
     /// Its table.
-    pub table: Option<String>,
+    pub(crate) table: Option<String>,
     /// The position of its event, as `X/Y`.
-    pub lsn: Option<String>,
+    pub(crate) lsn: Option<String>,
     /// The aggregate.
-    pub aggregate: Option<Vec<u8>>,
+    pub(crate) aggregate: Option<Vec<u8>>,
     /// What came of it, for people: the topic it was published to.
-    pub outcome: Option<String>,
+    pub(crate) outcome: Option<String>,
     /// Who did it: a user of the operating system, or the connector itself.
-    pub by: String,
+    pub(crate) by: String,
     /// When, milliseconds since the Unix epoch.
-    pub time_ms: i64,
+    pub(crate) time_ms: i64,
 }
 
 impl Audit {
     /// That `action` was done with `letter`.
-    pub fn of(letter: &Letter, action: Action, by: &str, time_ms: i64) -> Self {
+    pub(crate) fn of(letter: &Letter, action: Action, by: &str, time_ms: i64) -> Self {
         Self {
             connector: letter.connector.clone(),
             action,
@@ -86,7 +86,13 @@ impl Audit {
     }
 
     /// An action on an aggregate as a whole.
-    pub fn on(connector: &str, aggregate: &[u8], action: Action, by: &str, time_ms: i64) -> Self {
+    pub(crate) fn on(
+        connector: &str,
+        aggregate: &[u8],
+        action: Action,
+        by: &str,
+        time_ms: i64,
+    ) -> Self {
         Self {
             connector: connector.to_owned(),
             action,
@@ -102,7 +108,7 @@ impl Audit {
     }
 
     /// The record for the audit topic.
-    pub fn record(&self, topic: &str) -> Record<'static> {
+    pub(crate) fn record(&self, topic: &str) -> Record<'static> {
         Record {
             topic: Cow::Owned(topic.to_owned()),
             partition: None,
@@ -135,7 +141,7 @@ impl Audit {
     ///
     /// # Errors
     /// It is not one of ours.
-    pub fn decode(value: &[u8]) -> Result<Self, Unreadable> {
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, Unreadable> {
         let document: Value = serde_json::from_slice(value).map_err(|_| Unreadable("version"))?;
         if document["version"] != 1 {
             return Err(Unreadable("version"));

@@ -18,11 +18,11 @@ const VERSION: u64 = 1;
 /// A record that is not a dead letter of ours. Says which member, never its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("unreadable dead-letter record: invalid or missing member {0:?}")]
-pub struct Unreadable(pub &'static str);
+pub(crate) struct Unreadable(pub(crate) &'static str);
 
 impl Letter {
     /// The document.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut document = Map::new();
         let mut put = |name: &str, value: Value| document.insert(name.to_owned(), value);
         put("version", json!(VERSION));
@@ -85,7 +85,7 @@ impl Letter {
     ///
     /// # Errors
     /// It is not one of ours, or from a later version.
-    pub fn decode(document: &[u8]) -> Result<Self, Unreadable> {
+    pub(crate) fn decode(document: &[u8]) -> Result<Self, Unreadable> {
         let Ok(Value::Object(document)) = serde_json::from_slice(document) else {
             return Err(Unreadable("version"));
         };

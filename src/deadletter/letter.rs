@@ -14,7 +14,7 @@ use crate::source::row::Relation;
 /// Names a letter by its content: table, position and row. The same event makes the same letter
 /// after every restart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LetterId(u128);
+pub(crate) struct LetterId(u128);
 
 impl LetterId {
     /// The name that these parts make.
@@ -57,7 +57,7 @@ impl FromStr for LetterId {
 
 /// Why an event is a dead letter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub(crate) enum Cause {
     /// It cannot become a record, or Kafka refuses the record.
     Poison,
     /// An earlier event of its aggregate is a dead letter.
@@ -66,7 +66,7 @@ pub enum Cause {
 
 impl Cause {
     /// The word in documents and metrics.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Cause::Poison => "poison",
             Cause::Order => "order",
@@ -76,7 +76,7 @@ impl Cause {
 
 /// Where it went wrong, in the words of Connect's `Stage`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ErrorStage {
+pub(crate) enum ErrorStage {
     /// Routing and converting.
     Transformation,
     /// Handing the record to Kafka.
@@ -85,7 +85,7 @@ pub enum ErrorStage {
 
 impl ErrorStage {
     /// Connect's word.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             ErrorStage::Transformation => "TRANSFORMATION",
             ErrorStage::Produce => "KAFKA_PRODUCE",
@@ -102,7 +102,7 @@ impl ErrorStage {
 
 /// What happened to the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RowOperation {
+pub(crate) enum RowOperation {
     /// A committed INSERT.
     Insert,
     /// Found by the snapshot.
@@ -115,7 +115,7 @@ pub enum RowOperation {
 
 impl RowOperation {
     /// The word in documents.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             RowOperation::Insert => "insert",
             RowOperation::Read => "read",
@@ -127,14 +127,14 @@ impl RowOperation {
 
 /// A row with bytes of its own.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Kept {
+pub(crate) struct Kept {
     bytes: Vec<u8>,
     spans: Vec<Span>,
 }
 
 impl Kept {
     /// Adds the next column's value.
-    pub fn push(&mut self, cell: Cell<'_>) {
+    pub(crate) fn push(&mut self, cell: Cell<'_>) {
         let end = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         self.spans.push(match cell {
             Cell::Null => Span::Null,
@@ -151,14 +151,14 @@ impl Kept {
     }
 
     /// As the router reads it.
-    pub fn tuple(&self) -> Tuple<'_> {
+    pub(crate) fn tuple(&self) -> Tuple<'_> {
         Tuple::new(&self.bytes, &self.spans)
     }
 }
 
 /// The event itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Body {
+pub(crate) enum Body {
     /// A row of an outbox table.
     Row {
         /// What happened to it.
@@ -183,32 +183,32 @@ pub enum Body {
 
 /// One dead letter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Letter {
+pub(crate) struct Letter {
     /// The connector that wrote it.
-    pub connector: String,
+    pub(crate) connector: String,
     /// Why.
-    pub cause: Cause,
+    pub(crate) cause: Cause,
     /// Where it went wrong.
-    pub stage: ErrorStage,
+    pub(crate) stage: ErrorStage,
     /// What went wrong, without a value of the event.
-    pub reason: String,
+    pub(crate) reason: String,
     /// Event id, where it can be read.
-    pub event_id: Option<String>,
+    pub(crate) event_id: Option<String>,
     /// Aggregate id, where it is known: the key column as text.
-    pub aggregate: Option<Vec<u8>>,
+    pub(crate) aggregate: Option<Vec<u8>>,
     /// Position of the event; for a snapshot row the slot's consistent point.
-    pub lsn: Lsn,
+    pub(crate) lsn: Lsn,
     /// The last position before its transaction: a start at or before it reads the event again.
-    pub after: Lsn,
+    pub(crate) after: Lsn,
     /// Its transaction.
-    pub commit: Option<CommitInfo>,
+    pub(crate) commit: Option<CommitInfo>,
     /// The event.
-    pub body: Body,
+    pub(crate) body: Body,
 }
 
 impl Letter {
     /// Names the letter by its content.
-    pub fn id(&self) -> LetterId {
+    pub(crate) fn id(&self) -> LetterId {
         let mut hash = Sha256::new();
         let mut part = |bytes: &[u8]| {
             hash.update((bytes.len() as u64).to_be_bytes());
@@ -255,7 +255,7 @@ impl Letter {
     }
 
     /// `schema.table`; `None` for a logical message.
-    pub fn table(&self) -> Option<String> {
+    pub(crate) fn table(&self) -> Option<String> {
         match &self.body {
             Body::Row { relation, .. } => Some(format!("{}.{}", relation.schema, relation.table)),
             Body::Message { .. } => None,
@@ -263,7 +263,7 @@ impl Letter {
     }
 
     /// Whether the snapshot found it.
-    pub fn is_of_snapshot(&self) -> bool {
+    pub(crate) fn is_of_snapshot(&self) -> bool {
         matches!(
             self.body,
             Body::Row {
@@ -274,7 +274,7 @@ impl Letter {
     }
 
     /// For log lines and messages: event, table and position, never a value.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let event = match &self.event_id {
             Some(id) => format!("event {id:?}"),
             None => "an event without a readable id".to_owned(),
@@ -288,7 +288,12 @@ impl Letter {
 
     /// The record for the dead-letter topic. With `described`, Connect's headers say what went
     /// wrong; `origin` is the topic that they name: the one the table's raw changes would go to.
-    pub fn record(&self, topic: &str, described: Option<&str>, now_ms: i64) -> Record<'static> {
+    pub(crate) fn record(
+        &self,
+        topic: &str,
+        described: Option<&str>,
+        now_ms: i64,
+    ) -> Record<'static> {
         let mut headers = Vec::new();
         headers.extend(self.event_id.clone().map(|id| ("id", id)));
         if let Some(origin) = described {

@@ -35,7 +35,7 @@ const AUDIT: &str = "audit topic";
 
 /// The dead-letter topic and its audit topic, as one connector sees them.
 #[derive(Debug, Clone)]
-pub struct Log {
+pub(crate) struct Log {
     connector: String,
     topics: DeadLetters,
     /// The producer's, since it writes there.
@@ -44,7 +44,7 @@ pub struct Log {
 
 /// Why a record of the dead-letter topic is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unlike {
+pub(crate) enum Unlike {
     /// It is no dead letter of walpost.
     Letter,
     /// It is one of another connector.
@@ -53,34 +53,34 @@ pub enum Unlike {
 
 /// A letter of the connector, found in the topic.
 #[derive(Debug)]
-pub struct FoundLetter<L = Letter> {
+pub(crate) struct FoundLetter<L = Letter> {
     /// The letter.
-    pub letter: L,
+    pub(crate) letter: L,
     /// Its name.
-    pub id: LetterId,
+    pub(crate) id: LetterId,
     /// Where it is.
-    pub partition: i32,
+    pub(crate) partition: i32,
     /// Where it is.
-    pub offset: i64,
+    pub(crate) offset: i64,
     /// When it was written, milliseconds since the Unix epoch.
-    pub time_ms: Option<i64>,
+    pub(crate) time_ms: Option<i64>,
     /// What became of it; `None` while it waits.
-    pub settled: Option<Action>,
+    pub(crate) settled: Option<Action>,
 }
 
 /// What [`Log::read`] came across.
 #[derive(Debug, Default)]
-pub struct News {
+pub(crate) struct News {
     /// Where the audit topic ended: what is said later is for [`Log::follow`].
     audited: EndOffsets,
     /// Records that are no dead letters of walpost.
-    pub foreign: u64,
+    pub(crate) foreign: u64,
 }
 
 impl Log {
     /// The topics of the connector called `connector`, which writes there with these properties; nothing
     /// is asked yet.
-    pub fn new(connector: &str, topics: &DeadLetters, producer: &KafkaProperties) -> Self {
+    pub(crate) fn new(connector: &str, topics: &DeadLetters, producer: &KafkaProperties) -> Self {
         Self {
             connector: connector.to_owned(),
             topics: topics.clone(),
@@ -92,7 +92,7 @@ impl Log {
     ///
     /// # Errors
     /// `Config` or `Retriable`, naming topic and right or property.
-    pub async fn create(&self, audited: bool) -> Result<(), Failure> {
+    pub(crate) async fn create(&self, audited: bool) -> Result<(), Failure> {
         self.warn_if_deleted().await?;
         self.ensure_both(audited, Creation::Create).await?;
         self.warn_of_retention(audited).await;
@@ -191,7 +191,7 @@ impl Log {
     ///
     /// # Errors
     /// As [`Log::create`].
-    pub async fn exists(&self) -> Result<bool, Failure> {
+    pub(crate) async fn exists(&self) -> Result<bool, Failure> {
         let admin = Inspector::open(&self.properties)?;
         let found = admin
             .partition_count(&self.topics.topic, Duration::ZERO)
@@ -277,7 +277,7 @@ impl Log {
     ///
     /// # Errors
     /// A topic cannot be read. One that is missing is empty.
-    pub async fn read(
+    pub(crate) async fn read(
         &self,
         take: impl FnMut(FoundLetter) + Send + 'static,
     ) -> Result<News, Failure> {
@@ -405,7 +405,7 @@ impl Log {
     ///
     /// # Errors
     /// The client cannot be made.
-    pub fn follow(&self, news: News) -> Result<Tail, Failure> {
+    pub(crate) fn follow(&self, news: News) -> Result<Tail, Failure> {
         let settings = Settings::translate(&self.properties, Role::Consumer, &self.client_id())?;
         let topic = self.topics.audit_topic();
         let tailer = Tailer::new(&settings, GROUP, (AUDIT, &topic), &news.audited)?;
@@ -440,7 +440,7 @@ impl Follower for AuditForwarder {
 }
 
 /// What is said in the audit topic, as it is said.
-pub struct Tail {
+pub(crate) struct Tail {
     receiver: mpsc::UnboundedReceiver<Result<Audit, Failure>>,
     _stop_on_drop: DropGuard,
 }
@@ -450,7 +450,7 @@ impl Tail {
     ///
     /// # Errors
     /// The topic can be followed no longer.
-    pub async fn next(&mut self) -> Result<Audit, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Audit, Failure> {
         match self.receiver.recv().await {
             Some(said) => said,
             None => Err(Failure::retriable(

@@ -25,9 +25,9 @@ mod log;
 mod waiting;
 
 pub(crate) use advice::{loss_warning, replay_step};
-pub use audit::{Action, Audit};
-pub use json::Unreadable;
+pub(crate) use audit::{Action, Audit};
+pub(crate) use json::Unreadable;
 pub(crate) use ledger::Ledger;
-pub use letter::{Body, Cause, ErrorStage, Kept, Letter, LetterId, RowOperation};
-pub use log::{FoundLetter, Log, News, Tail, Unlike};
-pub use waiting::{Admission, Full, Waiting};
+pub(crate) use letter::{Body, Cause, ErrorStage, Kept, Letter, LetterId, RowOperation};
+pub(crate) use log::{FoundLetter, Log, News, Tail, Unlike};
+pub(crate) use waiting::{Admission, Full, Waiting};

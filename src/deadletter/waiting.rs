@@ -17,11 +17,11 @@ const LETTERS_MAX: usize = 1_000_000;
 /// More letters wait than may be remembered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the limit of {LETTERS_MAX} pending dead-letter records is reached")]
-pub struct Full;
+pub(crate) struct Full;
 
 /// What to do with a letter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Admission {
+pub(crate) enum Admission {
     /// It is new: write it.
     Write,
     /// An earlier run wrote it, and its event has come again.
@@ -30,7 +30,7 @@ pub enum Admission {
 
 /// The letters that wait, by aggregate.
 #[derive(Debug, Default)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     /// How often each letter waits: rows that are alike in everything are alike here.
     aggregates: HashMap<Box<[u8]>, HashMap<LetterId, u32>>,
     letters: usize,
@@ -55,7 +55,7 @@ impl Waiting {
     ///
     /// # Errors
     /// There are too many.
-    pub fn recover(
+    pub(crate) fn recover(
         &mut self,
         letter: LetterId,
         aggregate: Option<&[u8]>,
@@ -91,22 +91,22 @@ impl Waiting {
     }
 
     /// Whether any event may have to follow a letter.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.aggregates.is_empty() && self.again.is_empty()
     }
 
     /// Whether events of the aggregate follow a letter.
-    pub fn holds(&self, aggregate: &[u8]) -> bool {
+    pub(crate) fn holds(&self, aggregate: &[u8]) -> bool {
         self.aggregates.contains_key(aggregate)
     }
 
     /// Whether letters of an earlier run are still to be met.
-    pub fn expects_any(&self) -> bool {
+    pub(crate) fn expects_any(&self) -> bool {
         !self.again.is_empty()
     }
 
     /// Whether this letter of an earlier run is still to be met, and waits.
-    pub fn expects(&self, letter: LetterId) -> bool {
+    pub(crate) fn expects(&self, letter: LetterId) -> bool {
         self.again
             .get(&letter)
             .is_some_and(|again| again.waiting > 0)
@@ -116,7 +116,11 @@ impl Waiting {
     ///
     /// # Errors
     /// There are too many.
-    pub fn admit(&mut self, letter: LetterId, aggregate: Option<&[u8]>) -> Result<Admission, Full> {
+    pub(crate) fn admit(
+        &mut self,
+        letter: LetterId,
+        aggregate: Option<&[u8]>,
+    ) -> Result<Admission, Full> {
         let Some(again) = self.again.get_mut(&letter) else {
             self.hold(letter, aggregate)?;
             return Ok(Admission::Write);
@@ -137,7 +141,7 @@ impl Waiting {
     }
 
     /// A letter was replayed or discarded. Whether its aggregate is free now.
-    pub fn settle(&mut self, letter: LetterId, aggregate: Option<&[u8]>) -> bool {
+    pub(crate) fn settle(&mut self, letter: LetterId, aggregate: Option<&[u8]>) -> bool {
         if let Some(aggregate) = aggregate
             && let Some(letters) = self.aggregates.get_mut(aggregate)
             && let Some(count) = letters.get_mut(&letter)
@@ -165,7 +169,7 @@ impl Waiting {
     ///
     /// # Errors
     /// There are too many.
-    pub fn passed(&mut self, at: Lsn) -> Result<(), Full> {
+    pub(crate) fn passed(&mut self, at: Lsn) -> Result<(), Full> {
         if self.again_until.is_some_and(|until| at > until) {
             self.expect_no_more()?;
         }
@@ -176,7 +180,7 @@ impl Waiting {
     ///
     /// # Errors
     /// There are too many.
-    pub fn expect_no_more(&mut self) -> Result<(), Full> {
+    pub(crate) fn expect_no_more(&mut self) -> Result<(), Full> {
         self.again_until = None;
         for (letter, again) in std::mem::take(&mut self.again) {
             for _ in 0..again.waiting {
@@ -187,12 +191,12 @@ impl Waiting {
     }
 
     /// Aggregates held back.
-    pub fn aggregates(&self) -> usize {
+    pub(crate) fn aggregates(&self) -> usize {
         self.aggregates.len()
     }
 
     /// Letters that hold them back.
-    pub fn letters(&self) -> usize {
+    pub(crate) fn letters(&self) -> usize {
         self.letters
     }
 }

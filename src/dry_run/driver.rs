@@ -16,8 +16,7 @@ use super::topics::Topics;
 use crate::common::error::Failure;
 use crate::common::log::progress;
 use crate::common::lsn::Lsn;
-use crate::config::Worker;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Worker};
 use crate::source::row::{Details, Event};
 use crate::source::{ReplicationSlot, Server, TemporaryStream};
 

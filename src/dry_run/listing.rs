@@ -5,8 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::common::log::note;
-use crate::config::Worker;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Worker};
 use crate::kafka::ReadEnd;
 use crate::postgres::Session;
 use crate::publish::ownership::recall_tables;

@@ -6,7 +6,7 @@ use super::causes::Cause;
 use super::report::{Report, sample};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::config::internal::{SourceConnector, TransformKind};
+use crate::config::{SourceConnector, TransformKind};
 use crate::postgres::{Session, literal};
 use crate::records::{message_topic, raw_topic};
 use crate::source::catalog::{Catalog, Publication, Table};

@@ -23,15 +23,14 @@ mod setup;
 pub(crate) mod shadow;
 mod topics;
 
-pub use crate::compat::functions::{preview, shadow};
-pub use preview::PreviewRequest;
-pub use shadow::ShadowRequest;
+pub(crate) use preview::PreviewRequest;
+pub(crate) use shadow::ShadowRequest;
 
 use std::time::Duration;
 
 use crate::common::error::Failure;
 use crate::common::record::{Origin, Record, TableIndex, wall_clock_ms, wall_clock_us};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::records::{Conversion, Dropped, Item, Outcome, Poison, RecordBuilder};
 use crate::registry::Resolver;

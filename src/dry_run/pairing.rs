@@ -15,7 +15,7 @@ use super::report::{Report, sample};
 use super::topics::Topics;
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
-use crate::config::internal::{SourceConnector, TransformKind};
+use crate::config::{SourceConnector, TransformKind};
 use crate::kafka::KeyPartitioner;
 use crate::records::Poison;
 

@@ -13,7 +13,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, note, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::text::line;
-use crate::config::internal::{Config, SourceConnector};
+use crate::config::{Config, SourceConnector};
 use crate::records::route_table;
 use crate::source::{LastListing, Server, SnapshotReader, TemporaryStream};
 
@@ -21,13 +21,13 @@ const DEFAULT_ROWS: u64 = 10;
 
 /// The options of `walpost preview`.
 #[derive(Debug, Clone, Default)]
-pub struct PreviewRequest {
+pub(crate) struct PreviewRequest {
     /// How many rows to print; by default 10, or no limit with `follow`.
-    pub rows: Option<u64>,
+    pub(crate) rows: Option<u64>,
     /// Read new events from a temporary slot instead of the table.
-    pub follow: bool,
+    pub(crate) follow: bool,
     /// Print one JSON object per line.
-    pub json: bool,
+    pub(crate) json: bool,
 }
 
 /// Passes each row's record to `output`. May be cancelled at any point.

@@ -1,7 +1,7 @@
 //! The existing rows of a connector's tables, as its snapshot would read them.
 
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::source::row::{Details, Event};
 use crate::source::{ChangeSnapshot, SnapshotProgress, SnapshotReader};
 

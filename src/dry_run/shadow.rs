@@ -8,21 +8,21 @@ use super::driver::Run;
 use super::{Router, changes, outbox_events};
 use crate::common::error::Failure;
 use crate::common::log::error;
-use crate::config::internal::Config;
+use crate::config::Config;
 
 /// The options of `walpost shadow`.
 #[derive(Debug, Clone)]
-pub struct ShadowRequest {
+pub(crate) struct ShadowRequest {
     /// End the window after this time.
-    pub duration: Option<Duration>,
+    pub(crate) duration: Option<Duration>,
     /// End the window after this many events.
-    pub events: Option<u64>,
+    pub(crate) events: Option<u64>,
     /// How long to wait for the live connector after the window.
-    pub grace: Duration,
+    pub(crate) grace: Duration,
     /// Include a pair of records for each cause.
-    pub show_values: bool,
+    pub(crate) show_values: bool,
     /// Report as JSON.
-    pub json: bool,
+    pub(crate) json: bool,
 }
 
 /// Compares until the window ends or `stop` is cancelled, passes the report to `output`, and

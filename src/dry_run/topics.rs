@@ -18,7 +18,7 @@ use crate::common::error::Failure;
 use crate::common::foreign::with_utf8_header_names;
 use crate::common::log::LogCode;
 use crate::common::record::Record;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::kafka::sample::record;
 use crate::kafka::{
     Consumer, Inspector, Offsets, Role, Settings, code_of, failed, ignore_if_retried,

@@ -31,7 +31,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::common::background;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::Telemetry;
 use crate::offset::HorizonTracker;
 use crate::source::SessionFactory;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::tables::with_descendants;
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::verify::outbox::outbox_tables;
 

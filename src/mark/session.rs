@@ -20,8 +20,7 @@ use super::tables::{
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
-use crate::config::Statement;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Statement};
 use crate::postgres::{LockTimeout, LockWait, Prepared, Session, WRITE, is_lock_conflict, number};
 use crate::source::{ComparedTable, Server};
 

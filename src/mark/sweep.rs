@@ -9,7 +9,7 @@ use super::{Ids, MAX_BYTES};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::xid::FullXid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
 use crate::source::{Condition, Server};

@@ -1,8 +1,7 @@
 //! What marking requires of the outbox tables.
 
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
-use crate::config::mentions;
+use crate::config::{SourceConnector, mentions};
 use crate::postgres::{LockWait, Session};
 use crate::source::ComparedTable;
 use crate::source::catalog::{self, oid_array};

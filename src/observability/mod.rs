@@ -21,16 +21,16 @@ mod telemetry;
 
 pub(crate) use logs::codes::log_fatal;
 pub(crate) use logs::console::{has_log_filter, init_console, print_error, repeat_on_terminal};
-pub use logs::format::LogFormat;
-pub use logs::loggers::{Logger, loggers, set_logger};
+pub(crate) use logs::format::LogFormat;
+pub(crate) use logs::loggers::{Logger, loggers, set_logger};
 #[doc(hidden)] // public for the binary
-pub use logs::queue::{flush_log, write_log};
-pub use logs::subscriber::init_logging;
+pub(crate) use logs::queue::{flush_log, write_log};
+pub(crate) use logs::subscriber::init_logging;
 #[doc(hidden)] // public for the binary
-pub use logs::subscriber::queue_logs;
+pub(crate) use logs::subscriber::queue_logs;
 pub(crate) use metrics::exposition::MetricsFormat;
-pub use process::Observability;
-pub use reports::{
+pub(crate) use process::Observability;
+pub(crate) use reports::{
     About, Awaited, Backlog, Direction, Progress, Queue, SAMPLE_INTERVAL, ServerHealth,
     SnapshotView, State, Trouble,
 };
@@ -60,6 +60,6 @@ pub(crate) use status::role::SlotRole;
 pub(crate) use status::run::RunStatus;
 pub(crate) use status::servers::Servers;
 pub(crate) use status::source::TransportStatus;
-pub use status::source_board::Stage;
+pub(crate) use status::source_board::Stage;
 pub(crate) use status::stalls::SinkStall;
-pub use telemetry::{Telemetry, TopicCounter};
+pub(crate) use telemetry::{Telemetry, TopicCounter};

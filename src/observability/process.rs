@@ -12,7 +12,7 @@ use super::telemetry::{Reporter, Telemetry};
 /// The registry of this process's connectors, from which metrics, health checks and `/status` are
 /// derived. Clones share the registry.
 #[derive(Debug, Clone)]
-pub struct Observability {
+pub(crate) struct Observability {
     pub(super) process: Arc<Process>,
 }
 
@@ -33,7 +33,7 @@ impl Default for Observability {
 
 impl Observability {
     /// Creates a registry without connectors. The uptime of the process counts from this call.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let now = Now::read();
         Self {
             process: Arc::new(Process {
@@ -53,7 +53,7 @@ impl Observability {
 
     /// Adds a connector to the metrics, health checks and status, and returns the handle through
     /// which it reports.
-    pub fn connector(&self, about: About) -> Telemetry {
+    pub(crate) fn connector(&self, about: About) -> Telemetry {
         let reporter = Arc::new(Reporter::new(about, Now::read()));
         self.process
             .connectors
@@ -65,7 +65,7 @@ impl Observability {
 
     /// Removes the connector that reports through `telemetry` from the metrics, health checks and
     /// status.
-    pub fn forget(&self, telemetry: &Telemetry) {
+    pub(crate) fn forget(&self, telemetry: &Telemetry) {
         self.process
             .connectors
             .lock()
@@ -74,7 +74,7 @@ impl Observability {
     }
 
     /// The topics to which connector `name` has written.
-    pub fn topics(&self, name: &str) -> Vec<String> {
+    pub(crate) fn topics(&self, name: &str) -> Vec<String> {
         let reporters = self.connectors();
         let own = reporters
             .iter()

@@ -11,12 +11,12 @@ use crate::common::lsn::Lsn;
 
 /// How often a source queries Postgres for a [`ServerHealth`] sample. A sample expires after three
 /// intervals.
-pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The kind of a connector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Direction {
+pub(crate) enum Direction {
     /// A connector that publishes from Postgres to Kafka.
     Source,
     /// A connector that applies events from Kafka to Postgres.
@@ -27,22 +27,22 @@ pub enum Direction {
 
 /// The static description of a connector, for its status and metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct About {
+pub(crate) struct About {
     /// Connector name.
-    pub name: String,
+    pub(crate) name: String,
     /// Whether the connector is a source, a sink or a reconciliation.
-    pub direction: Direction,
+    pub(crate) direction: Direction,
     /// Name of the replication slot; a sink has none.
-    pub slot: Option<String>,
+    pub(crate) slot: Option<String>,
     /// `topic.prefix` of a source.
-    pub topic_prefix: Option<String>,
+    pub(crate) topic_prefix: Option<String>,
     /// Name of the database.
-    pub database: String,
+    pub(crate) database: String,
     /// A description of where the connector stores its offsets, such as `topic connect-offsets` or
     /// `file /var/lib/…`.
-    pub offsets: String,
+    pub(crate) offsets: String,
     /// The dead-letter topic, if there is one.
-    pub dead_letters: Option<String>,
+    pub(crate) dead_letters: Option<String>,
 }
 
 impl About {
@@ -73,7 +73,7 @@ impl About {
 
 /// The phase of its lifecycle that a connector is in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     /// The connector is connecting, and deciding from which position to start.
     Starting,
     /// Another process holds the replication slot, and this connector is ready to take over.
@@ -124,7 +124,7 @@ impl State {
 
 /// The system that a [starting](State::Starting) connector is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Awaited {
+pub(crate) enum Awaited {
     /// The starting connector is waiting for Postgres.
     Postgres,
     /// The starting connector is waiting for its stored offset, from a topic or a file.
@@ -135,7 +135,7 @@ pub enum Awaited {
 
 /// The subject of a problem that makes a source unready without stopping it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trouble {
+pub(crate) enum Trouble {
     /// The publication does not cover the connector's tables.
     Publication,
     /// The Kafka client has reported an error that it retries internally.
@@ -149,27 +149,27 @@ pub enum Trouble {
 /// The LSNs that a source has received, delivered, stored and confirmed, and the commit times of
 /// its pending transactions. Times are microseconds since the Unix epoch, on the clock of Postgres.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The LSN up to which the connector has received all changes from Postgres.
-    pub received: Option<Lsn>,
+    pub(crate) received: Option<Lsn>,
     /// The LSN up to which Kafka has acknowledged all records.
-    pub delivered: Option<Lsn>,
+    pub(crate) delivered: Option<Lsn>,
     /// The LSN of the stored offset, from which a restart resumes.
-    pub stored: Option<Lsn>,
+    pub(crate) stored: Option<Lsn>,
     /// The LSN that was confirmed to the replication slot, so that Postgres may release earlier
     /// WAL.
-    pub confirmed: Option<Lsn>,
+    pub(crate) confirmed: Option<Lsn>,
     /// The commit time of the newest received transaction, in microseconds since the Unix epoch on
     /// the clock of Postgres.
-    pub received_commit_us: Option<i64>,
+    pub(crate) received_commit_us: Option<i64>,
     /// Commit time of the transaction that is being read.
-    pub receiving_since_us: Option<i64>,
+    pub(crate) receiving_since_us: Option<i64>,
     /// Commit time of the oldest transaction received and not delivered; `None` when there is none.
-    pub undelivered_since_us: Option<i64>,
+    pub(crate) undelivered_since_us: Option<i64>,
     /// Commit time of the oldest transaction received and not stored.
-    pub unstored_since_us: Option<i64>,
+    pub(crate) unstored_since_us: Option<i64>,
     /// Commit time of the oldest transaction received and not confirmed.
-    pub unconfirmed_since_us: Option<i64>,
+    pub(crate) unconfirmed_since_us: Option<i64>,
 }
 
 /// How far a source's received, delivered, stored or confirmed LSN is behind the WAL of Postgres.
@@ -182,44 +182,44 @@ pub(crate) struct Lag {
 
 /// The state of a source's producer queue, whose records Kafka has not yet acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Queue {
+pub(crate) struct Queue {
     /// The number of records that were handed to the producer, and that Kafka has not acknowledged.
-    pub records: usize,
+    pub(crate) records: usize,
     /// The total size of the unacknowledged records in the producer queue.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// How full the producer queue is, from 0 to 1.
-    pub fill_ratio: f64,
+    pub(crate) fill_ratio: f64,
     /// Whether a record is waiting for Kafka, either for its acknowledgement or for the lookup of
     /// its topic.
-    pub waits_for_kafka: bool,
+    pub(crate) waits_for_kafka: bool,
 }
 
 /// A sample of the WAL position of Postgres and the state of the replication slot, which is queried
 /// on a separate connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerHealth {
+pub(crate) struct ServerHealth {
     /// The current WAL position of the Postgres server.
-    pub wal_position: Lsn,
+    pub(crate) wal_position: Lsn,
     /// The time on the Postgres server, in microseconds since the Unix epoch. It makes the lag
     /// independent of the local clock.
-    pub clock_us: Option<i64>,
+    pub(crate) clock_us: Option<i64>,
     /// `wal_status` of the slot: reserved, extended, unreserved, lost.
-    pub wal_status: Option<String>,
+    pub(crate) wal_status: Option<String>,
     /// `safe_wal_size` of the slot: bytes that may still be written before it is at risk.
-    pub safe_wal_size: Option<i64>,
+    pub(crate) safe_wal_size: Option<i64>,
     /// The amount of WAL that the replication slot retains.
-    pub retained_bytes: Option<u64>,
+    pub(crate) retained_bytes: Option<u64>,
     /// Why Postgres has invalidated the replication slot, if it has.
-    pub invalidation_reason: Option<String>,
+    pub(crate) invalidation_reason: Option<String>,
     /// How long the replication slot has been inactive, by the clock of Postgres.
-    pub inactive_seconds: Option<u64>,
+    pub(crate) inactive_seconds: Option<u64>,
     /// The time until the slot reaches its WAL retention limit, at the rate of the last minute;
     /// `None` without a limit, or while the retained WAL does not grow.
-    pub seconds_to_limit: Option<u64>,
+    pub(crate) seconds_to_limit: Option<u64>,
     /// The maximum amount of WAL that the replication slot may retain; `None` without a limit.
-    pub limit_bytes: Option<u64>,
+    pub(crate) limit_bytes: Option<u64>,
     /// When this sample of the server and its slot was taken.
-    pub at: Instant,
+    pub(crate) at: Instant,
 }
 
 impl ServerHealth {
@@ -231,28 +231,28 @@ impl ServerHealth {
 
 /// The records and events that a sink has yet to apply.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     /// The sink's consumer lag: the number of records that it has not yet applied, by topic.
-    pub records: BTreeMap<String, u64>,
+    pub(crate) records: BTreeMap<String, u64>,
     /// The number of events that wait for an earlier version of their aggregate.
-    pub events: u64,
+    pub(crate) events: u64,
     /// The longest current wait of an event for an earlier version of its aggregate.
-    pub oldest: Duration,
+    pub(crate) oldest: Duration,
 }
 
 /// The progress of a source's initial snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct SnapshotView {
+pub(crate) struct SnapshotView {
     /// The number of rows that the snapshot has read so far, from all tables.
-    pub rows: u64,
+    pub(crate) rows: u64,
     /// The number of rows that the snapshot will read, according to the statistics of Postgres.
-    pub estimated_rows: Option<u64>,
+    pub(crate) estimated_rows: Option<u64>,
     /// The number of tables that the snapshot has finished.
-    pub tables_done: usize,
+    pub(crate) tables_done: usize,
     /// The total number of tables in the snapshot.
-    pub tables: usize,
+    pub(crate) tables: usize,
     /// The average read rate since the snapshot began.
-    pub rows_per_second: f64,
+    pub(crate) rows_per_second: f64,
 }
 
 /// The records of the dead-letter topic that need an operator.

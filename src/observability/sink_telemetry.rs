@@ -18,7 +18,7 @@ impl Telemetry {
 
     /// Reports the records and events that a sink has yet to apply, or `None` if they cannot be
     /// measured.
-    pub fn backlog(&self, backlog: Option<Backlog>) {
+    pub(crate) fn backlog(&self, backlog: Option<Backlog>) {
         let applied = self.reporter.delivered.load(Ordering::Relaxed);
         let repeated = self.reporter.board().sink.figures.duplicate_events;
         let skipped: u64 = self.reporter.dropped().values().sum();
@@ -44,7 +44,7 @@ impl Telemetry {
     }
 
     /// Counts `n` duplicate or outdated events that a sink has skipped.
-    pub fn repeated(&self, n: u64) {
+    pub(crate) fn repeated(&self, n: u64) {
         self.update_sink(|figures| figures.duplicate_events += n);
     }
 }

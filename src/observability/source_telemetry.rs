@@ -24,7 +24,7 @@ impl Telemetry {
     }
 
     /// Reports which system a starting source is waiting for. Each start begins with Postgres.
-    pub fn awaits(&self, awaited: Awaited) {
+    pub(crate) fn awaits(&self, awaited: Awaited) {
         self.reporter.board().source.awaits(awaited);
     }
 
@@ -35,7 +35,7 @@ impl Telemetry {
     }
 
     /// Reports the LSNs that a source has received, delivered, stored and confirmed.
-    pub fn progress(&self, progress: &Progress) {
+    pub(crate) fn progress(&self, progress: &Progress) {
         let delivered = self.reporter.delivered.load(Ordering::Relaxed);
         self.reporter
             .board()
@@ -50,12 +50,12 @@ impl Telemetry {
 
     /// Reports a sample of the Postgres server and the slot, or `None` if the query has failed.
     /// Unknown values are absent from the metrics and `null` in the status, never 0 or stale.
-    pub fn server(&self, sample: Option<ServerHealth>) {
+    pub(crate) fn server(&self, sample: Option<ServerHealth>) {
         self.reporter.board().source.server(sample, Now::read());
     }
 
     /// Reports the state of a source's producer queue.
-    pub fn queue(&self, queue: Queue) {
+    pub(crate) fn queue(&self, queue: Queue) {
         let delivered = self.reporter.delivered.load(Ordering::Relaxed);
         self.reporter.board().queue(queue, delivered, Now::read());
     }
@@ -76,7 +76,7 @@ impl Telemetry {
 
     /// Reports a problem that makes a source unready without stopping it; a `text` of `None` clears
     /// the problem. The next start clears all problems but [`Trouble::Slot`].
-    pub fn trouble(&self, with: Trouble, text: Option<String>) {
+    pub(crate) fn trouble(&self, with: Trouble, text: Option<String>) {
         let code = match with {
             Trouble::Publication => LogCode::TableNotPublished,
             Trouble::Kafka => LogCode::KafkaError,
@@ -98,12 +98,12 @@ impl Telemetry {
 
     /// Counts `n` values that were replaced or omitted in published records. `what` names their
     /// kind, and becomes a metric label.
-    pub fn replaced(&self, what: &'static str, n: u64) {
+    pub(crate) fn replaced(&self, what: &'static str, n: u64) {
         self.update_source(|figures| *figures.replaced.entry(what).or_default() += n);
     }
 
     /// Reports how many outbox tables `table.include.list` names under a former name.
-    pub fn renamed_tables(&self, tables: usize) {
+    pub(crate) fn renamed_tables(&self, tables: usize) {
         self.update_source(|figures| figures.renamed_tables = tables);
     }
 
@@ -154,7 +154,7 @@ impl Telemetry {
 
     /// Reports the progress of the initial snapshot, or `None` once it has ended. Records that are
     /// acknowledged meanwhile count as snapshot records.
-    pub fn snapshot(&self, progress: Option<SnapshotView>) {
+    pub(crate) fn snapshot(&self, progress: Option<SnapshotView>) {
         let of_snapshot = &self.reporter.source.in_snapshot;
         of_snapshot.store(progress.is_some(), Ordering::Relaxed);
         self.reporter.board().source.snapshot(progress, Now::read());
@@ -171,7 +171,7 @@ impl Telemetry {
     }
 
     /// Reports that Kafka has acknowledged the whole initial snapshot.
-    pub fn snapshot_completed(&self) {
+    pub(crate) fn snapshot_completed(&self) {
         self.reporter
             .source
             .snapshot_completed

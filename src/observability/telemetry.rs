@@ -37,7 +37,7 @@ const OTHER_TOPICS: &str = "(other)";
 /// methods take a short lock, so call them per batch or tick, and count records with
 /// [`TopicCounter::add`].
 #[derive(Debug, Clone)]
-pub struct Telemetry {
+pub(crate) struct Telemetry {
     pub(super) reporter: Arc<Reporter>,
 }
 
@@ -51,7 +51,7 @@ impl Telemetry {
     }
 
     /// Reports that the connector has entered `state`, which also counts as a liveness heartbeat.
-    pub fn state(&self, state: State) {
+    pub(crate) fn state(&self, state: State) {
         let code = match &state {
             State::Stopped {
                 class: Some(class), ..
@@ -94,7 +94,7 @@ impl Telemetry {
     }
 
     /// Logs the `error` that has ended the connector, and reports the connector as stopped.
-    pub fn failed(&self, class: Class, error: String) {
+    pub(crate) fn failed(&self, class: Class, error: String) {
         self.failed_with(class.code(), class, error);
     }
 
@@ -135,14 +135,14 @@ impl Telemetry {
 
     /// Reports a finished reconciliation run, with the number of keys in each class of finding. The
     /// class becomes a metric label.
-    pub fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
+    pub(crate) fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
         let at_us = Now::read().unix_us;
         self.reporter.board().reconciled = Some(ReconciliationRun { findings, at_us });
     }
 
     /// Returns the event counter of `topic`. The lookup takes a lock, so callers should keep the
     /// counter.
-    pub fn topic(&self, topic: &str) -> TopicCounter {
+    pub(crate) fn topic(&self, topic: &str) -> TopicCounter {
         let mut topics = self.reporter.topics();
         let name = if topics.len() < TOPICS_MAX || topics.contains_key(topic) {
             topic
@@ -211,7 +211,7 @@ impl Telemetry {
     /// Adds events that were just delivered or applied to the latency histogram. Each item is a
     /// commit time or record timestamp, in microseconds since the Unix epoch, and a number of
     /// events.
-    pub fn arrived(&self, events: impl Iterator<Item = (i64, u64)>) {
+    pub(crate) fn arrived(&self, events: impl Iterator<Item = (i64, u64)>) {
         let now_us = self.reporter.board().source.server_clock_us(Now::read());
         for (began_us, count) in events {
             let took = seconds(now_us.saturating_sub(began_us));
@@ -220,23 +220,23 @@ impl Telemetry {
     }
 
     /// Counts an error of `class`, and records it as the connector's last error.
-    pub fn error(&self, class: Class) {
+    pub(crate) fn error(&self, class: Class) {
         self.reporter.errors[class_index(class)].fetch_add(1, Ordering::Relaxed);
         self.reporter.board().error(class, Now::read());
     }
 
     /// Counts a retry after a retriable error.
-    pub fn retry(&self) {
+    pub(crate) fn retry(&self) {
         self.reporter.retries.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a reconnection to Postgres.
-    pub fn reconnected(&self) {
+    pub(crate) fn reconnected(&self) {
         self.reporter.reconnects.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts `n` events that were skipped deliberately. `reason` becomes a metric label.
-    pub fn dropped(&self, reason: &'static str, n: u64) {
+    pub(crate) fn dropped(&self, reason: &'static str, n: u64) {
         *self.reporter.dropped().entry(reason).or_default() += n;
         // The other reasons concern no event, or one that the configuration asks to drop.
         if matches!(reason, "poison" | "not_routed") {
@@ -250,7 +250,7 @@ impl Telemetry {
     }
 
     /// Counts an event that was written to the dead-letter topic. `cause` becomes a metric label.
-    pub fn dead_letter(&self, cause: &'static str) {
+    pub(crate) fn dead_letter(&self, cause: &'static str) {
         *self.reporter.dead_letters().entry(cause).or_default() += 1;
         self.reporter.board().dead_letter_count.written_at = Some(Instant::now());
         let text = format!("an event was written to the dead-letter topic ({cause})");
@@ -296,20 +296,20 @@ impl Telemetry {
 
     /// Reports how many `aggregates` have their later events held back, and how many pending
     /// dead-letter records (`letters`) block them.
-    pub fn blocked(&self, aggregates: usize, letters: usize) {
+    pub(crate) fn blocked(&self, aggregates: usize, letters: usize) {
         self.reporter.board().blocked(aggregates, letters);
     }
 
     /// Records a liveness heartbeat of the connector's thread. After 60 s without one,
     /// `/health/live` fails.
-    pub fn beat(&self) {
+    pub(crate) fn beat(&self) {
         self.reporter.beat();
     }
 
     /// Records liveness heartbeats and history samples forever. Spawn this future on the
     /// connector's thread, so that the heartbeats continue while the connector awaits a server, but
     /// stop if the thread is blocked.
-    pub async fn beating(self) {
+    pub(crate) async fn beating(self) {
         loop {
             self.beat();
             self.reporter.sample_history();
@@ -320,14 +320,14 @@ impl Telemetry {
 
 /// Events and bytes that Kafka acknowledged for one topic.
 #[derive(Debug, Clone)]
-pub struct TopicCounter {
+pub(crate) struct TopicCounter {
     totals: Arc<TopicTotals>,
     reporter: Arc<Reporter>,
 }
 
 impl TopicCounter {
     /// Counts acknowledged records and their bytes, without a lock or an allocation.
-    pub fn add(&self, records: u64, bytes: u64) {
+    pub(crate) fn add(&self, records: u64, bytes: u64) {
         self.totals.events.fetch_add(records, Ordering::Relaxed);
         self.totals.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.reporter
@@ -356,7 +356,7 @@ impl TopicCounter {
 
     /// Counts acknowledged records that had neither a key nor a partition, so that Kafka does not
     /// keep their order.
-    pub fn add_unkeyed(&self, records: u64) {
+    pub(crate) fn add_unkeyed(&self, records: u64) {
         self.totals.unkeyed.fetch_add(records, Ordering::Relaxed);
     }
 }

@@ -4,29 +4,28 @@
 use super::Partial;
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::SourceConnector;
-use crate::config::{OffsetMismatch, SnapshotMode};
+use crate::config::{OffsetMismatch, SnapshotMode, SourceConnector};
 
 /// The slot as `pg_replication_slots` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SlotFacts {
+pub(crate) struct SlotFacts {
     /// Output plugin; `None` for a physical slot.
-    pub plugin: Option<String>,
+    pub(crate) plugin: Option<String>,
     /// Database; `None` for a physical slot.
-    pub database: Option<String>,
+    pub(crate) database: Option<String>,
     /// The client that streams from the slot: pid, application and address, as far as known.
-    pub holder: Option<String>,
+    pub(crate) holder: Option<String>,
     /// `confirmed_flush_lsn`.
-    pub confirmed: Option<Lsn>,
+    pub(crate) confirmed: Option<Lsn>,
     /// `wal_status`.
-    pub wal_status: Option<String>,
+    pub(crate) wal_status: Option<String>,
     /// `invalidation_reason`.
-    pub invalidation_reason: Option<String>,
+    pub(crate) invalidation_reason: Option<String>,
 }
 
 impl SlotFacts {
     /// Whether the server has invalidated the slot, which is permanent.
-    pub fn is_invalidated(&self) -> bool {
+    pub(crate) fn is_invalidated(&self) -> bool {
         self.invalidation().is_some()
     }
 
@@ -40,34 +39,34 @@ impl SlotFacts {
 
 /// The server's identity and WAL position.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerFacts {
+pub(crate) struct ServerFacts {
     /// System identifier.
-    pub system_id: String,
+    pub(crate) system_id: String,
     /// Timeline.
-    pub timeline: u32,
+    pub(crate) timeline: u32,
     /// The database we are connected to.
-    pub database: String,
+    pub(crate) database: String,
     /// Current write position, read after the stored offset.
-    pub wal_position: Lsn,
+    pub(crate) wal_position: Lsn,
     /// From the timeline history: each earlier timeline and where it ended. May be empty.
-    pub past_timelines: Vec<(u32, Lsn)>,
+    pub(crate) past_timelines: Vec<(u32, Lsn)>,
 }
 
 /// The connector's settings that decide whether a start resumes, takes a snapshot or stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Policy {
+pub(crate) struct Policy {
     /// Connector name, for the commands in messages.
-    pub connector: String,
+    pub(crate) connector: String,
     /// `slot.name`.
-    pub slot: String,
+    pub(crate) slot: String,
     /// `snapshot.mode`.
-    pub snapshot: SnapshotMode,
+    pub(crate) snapshot: SnapshotMode,
     /// `snapshot.existing.slot` is `snapshot`.
-    pub over_existing_slot: bool,
+    pub(crate) over_existing_slot: bool,
     /// `offset.mismatch.strategy`.
-    pub mismatch: OffsetMismatch,
+    pub(crate) mismatch: OffsetMismatch,
     /// The process has not streamed yet, so this is a start and not a reconnect.
-    pub starting: bool,
+    pub(crate) starting: bool,
 }
 
 impl Policy {
@@ -86,7 +85,7 @@ impl Policy {
 
 /// How the connector starts.
 #[derive(Debug)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// Create the publication and the slot, and take a snapshot with the slot's exported snapshot
     /// if configured.
     Create {
@@ -128,14 +127,14 @@ pub enum Decision {
 
 impl Decision {
     /// Whether the decision is to stream from the existing slot without a snapshot.
-    pub fn streams(&self) -> bool {
+    pub(crate) fn streams(&self) -> bool {
         matches!(self, Decision::Adopt { .. } | Decision::Resume { .. })
     }
 }
 
 /// What a new snapshot does with the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SlotFate {
+pub(crate) enum SlotFate {
     /// There is no slot: continue as with [`Decision::Create`].
     Create,
     /// The slot is unusable: drop it, then continue as with [`Decision::Create`].

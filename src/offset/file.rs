@@ -21,7 +21,7 @@ use super::others::{FoundOffset, StoreContents};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::operator::{REPLACEMENT_LOSSES, replacement_steps};
 
 const FORMAT: &str = "walpost-offsets";

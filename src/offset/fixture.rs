@@ -9,7 +9,7 @@ use super::{
     SnapshotMembers, WalEvidence, codec,
 };
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 
 pub(crate) struct TestOffset {
     pub(crate) identity: OffsetIdentity,

@@ -19,8 +19,7 @@ use crate::common::error::Failure;
 use crate::common::lasting_losses::LastingLosses;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::wall_clock_ms;
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 
 /// Describes the start that has stored an offset. Offsets of Debezium and of 0.6.0 or earlier have the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -45,7 +45,7 @@ use std::time::Duration;
 use backend::Backend;
 pub(crate) use backlog::Backlog;
 pub(crate) use codec::row_keys;
-pub use decision::{Decision, Policy, ServerFacts, SlotFacts, SlotFate};
+pub(crate) use decision::{Decision, Policy, ServerFacts, SlotFacts, SlotFate};
 use draft::Draft;
 pub(crate) use existing_rows::ExistingRowsLoss;
 use file::FileStore;
@@ -64,19 +64,19 @@ pub(crate) use next_step::NextStep;
 pub(crate) use others::OtherOffset;
 use others::ReadScope;
 pub(crate) use ownership::is_complete;
-pub use ownership::{Own, OwnTables, Ownership};
+pub(crate) use ownership::{Own, OwnTables, Ownership};
 pub(crate) use possible_loss::{PossibleLoss, PossibleLosses, StoredLosses};
 pub(crate) use publication_names::PublicationNames;
 pub(crate) use snapshots::{SnapshotLog, SnapshotMembers};
 use source_time::SourceTime;
 pub(crate) use split::TablesReceipt;
 #[cfg(feature = "fuzzing")]
-pub use split::check_tables_record;
+pub(crate) use split::check_tables_record;
 use state::OffsetState;
 pub(crate) use table_wait::TableWait;
 use value::Metadata;
 pub(crate) use value::Offset;
-pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
+pub(crate) use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
 pub(crate) use wal_evidence::{
     CommitStamp, DecodingOptions, EvidenceLog, SeenCommits, WalEvidence,
 };
@@ -86,20 +86,18 @@ use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
-pub use crate::compat::functions::decide;
-use crate::config::internal::SourceConnector;
-use crate::config::{OffsetStorage, Worker};
+use crate::config::{OffsetStorage, SourceConnector, Worker};
 use crate::producer::{Committed, Delivered};
 
 /// Proof that an offset is durable. Only this module creates one: after writing a
 /// [`crate::producer::Delivered`], or from the [`crate::producer::Committed`] transaction that
 /// contained the offset.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Stored(ResumePoint);
+pub(crate) struct Stored(ResumePoint);
 
 impl Stored {
     /// The durable offset.
-    pub fn resume_point(&self) -> ResumePoint {
+    pub(crate) fn resume_point(&self) -> ResumePoint {
         self.0
     }
 }
@@ -107,13 +105,13 @@ impl Stored {
 impl Stored {
     /// The offset that was committed together with its events; `None` if the Kafka transaction had
     /// no resume point, as during a snapshot.
-    pub fn with(committed: &Committed) -> Option<Self> {
+    pub(crate) fn with(committed: &Committed) -> Option<Self> {
         committed.resume_point().map(Stored)
     }
 }
 
 /// The offset store of one connector: a Kafka topic or a file.
-pub struct OffsetStore {
+pub(crate) struct OffsetStore {
     connector: String,
     /// `slot.name`.
     slot: String,
@@ -196,7 +194,7 @@ impl OffsetStore {
 
     /// Sets the server, database and slot that are stored with each offset and checked at the next
     /// start.
-    pub fn identify(&mut self, identity: OffsetIdentity) {
+    pub(crate) fn identify(&mut self, identity: OffsetIdentity) {
         self.state.identity = Some(identity);
     }
 
@@ -209,7 +207,7 @@ impl OffsetStore {
     /// Initializes `ownership` with the outbox tables listed in `stored`, and stores its tables
     /// with each later offset. Tables of another cluster or database are ignored, because their
     /// OIDs do not apply. Call this after [`OffsetStore::identify`].
-    pub fn recall(&mut self, ownership: Ownership, stored: Option<&StoredOffset>) {
+    pub(crate) fn recall(&mut self, ownership: Ownership, stored: Option<&StoredOffset>) {
         let metadata = stored.and(self.loaded()).map(|it| it.metadata.clone());
         self.state
             .recall(ownership, stored, metadata.unwrap_or_default());
@@ -328,7 +326,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// `Gap` if the stored offset is invalid, `Config` if it was stored with another `change.events`.
-    pub async fn load(&mut self) -> Result<Option<StoredOffset>, Failure> {
+    pub(crate) async fn load(&mut self) -> Result<Option<StoredOffset>, Failure> {
         self.load_in_any_mode().await?;
         self.verify_loaded_mode()?;
         Ok(self
@@ -385,7 +383,7 @@ impl OffsetStore {
 
     /// If the loaded offset records a poison event that stopped the connector: the part of its
     /// transaction that precedes the event. That part has not been delivered.
-    pub fn stopped_behind(&self) -> Option<Partial> {
+    pub(crate) fn stopped_behind(&self) -> Option<Partial> {
         self.loaded()?.metadata.stopped_behind
     }
 
@@ -393,7 +391,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// The offset may not be stored, and must not be confirmed to the slot.
-    pub async fn store(
+    pub(crate) async fn store(
         &self,
         delivered: Delivered,
         partial: Option<Partial>,
@@ -413,7 +411,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// The tables may not be stored.
-    pub async fn store_tables(
+    pub(crate) async fn store_tables(
         &self,
         at: ResumePoint,
         partial: Option<Partial>,
@@ -428,7 +426,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// The snapshot must not begin.
-    pub async fn begin_snapshot(&self) -> Result<(), Failure> {
+    pub(crate) async fn begin_snapshot(&self) -> Result<(), Failure> {
         self.backend.write(Some(self.unfinished_offset())).await
     }
 
@@ -449,7 +447,7 @@ impl OffsetStore {
     }
 
     /// Names the topic or file, for messages.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match &self.backend {
             Backend::Kafka(store) => store.describe(),
             Backend::File(store) => store.describe(),

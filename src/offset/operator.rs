@@ -43,7 +43,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// The offset may still exist.
-    pub async fn reset(&mut self, of_all: bool) -> Result<(), Failure> {
+    pub(crate) async fn reset(&mut self, of_all: bool) -> Result<(), Failure> {
         self.backend.delete(of_all).await
     }
 
@@ -63,7 +63,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// The offset may not be stored.
-    pub async fn set(&mut self, at: Lsn) -> Result<(), Failure> {
+    pub(crate) async fn set(&mut self, at: Lsn) -> Result<(), Failure> {
         self.note_lost_tables();
         let draft = self.state.set(self.loaded.as_deref(), at);
         self.replace(draft).await
@@ -73,7 +73,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// The store cannot be read.
-    pub async fn written(&self) -> Result<Option<Map<String, Value>>, Failure> {
+    pub(crate) async fn written(&self) -> Result<Option<Map<String, Value>>, Failure> {
         match self.backend.read(ReadScope::Own).await?.own {
             Some(own) if own.lacks_tables => {
                 let stored = StoredOffset::decode(&own.members).ok();
@@ -87,7 +87,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// `Config` if the value is not a valid offset. After other errors it may not be stored.
-    pub async fn put(&mut self, members: Map<String, Value>) -> Result<(), Failure> {
+    pub(crate) async fn put(&mut self, members: Map<String, Value>) -> Result<(), Failure> {
         let supplied = codec::decode(members);
         if let Err(problem) = &supplied.stored {
             let failure = Failure::config(format!("invalid offset: {problem}"));

@@ -10,7 +10,7 @@ use crate::common::lsn::Lsn;
 
 /// Why a table counts as an outbox table of the connector.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Own {
+pub(crate) enum Own {
     /// The configuration matches this schema and table name, which the table has or had before a
     /// rename.
     Table(String, String),
@@ -31,7 +31,7 @@ impl Own {
 pub(super) type Roots = BTreeMap<u32, BTreeSet<(String, String)>>;
 
 /// The connector's outbox tables, by OID.
-pub type OwnTables = BTreeMap<u32, Own>;
+pub(crate) type OwnTables = BTreeMap<u32, Own>;
 
 /// Maximum number of partitions stored; the newest are kept, because they receive the rows. With
 /// [`TABLES_MAX`] it limits the list to a few kilobytes.
@@ -47,7 +47,7 @@ const DEPTH_MAX: usize = 32;
 /// The known outbox tables, shared by the stream, the catalog checks and the offset store. Cheap to
 /// clone.
 #[derive(Debug, Clone, Default)]
-pub struct Ownership(Arc<Mutex<OwnershipState>>);
+pub(crate) struct Ownership(Arc<Mutex<OwnershipState>>);
 
 #[derive(Debug, Default)]
 struct OwnershipState {
@@ -77,7 +77,7 @@ struct OwnershipState {
 
 impl Ownership {
     /// Resets the tables to the ones in the stored offset.
-    pub fn recall(&self, stored: OwnTables) {
+    pub(crate) fn recall(&self, stored: OwnTables) {
         let mut state = self.state();
         let renamed = std::mem::take(&mut state.renamed);
         let lost_roots = std::mem::take(&mut state.lost_roots);
@@ -105,7 +105,13 @@ impl Ownership {
     /// Applies the result of a catalog check that started from `known`: `own` are the current
     /// outbox tables, and `former` can still have rows up to `until`. Tables learned during the
     /// check are kept.
-    pub fn settle(&self, known: &OwnTables, mut own: OwnTables, former: OwnTables, until: Lsn) {
+    pub(crate) fn settle(
+        &self,
+        known: &OwnTables,
+        mut own: OwnTables,
+        former: OwnTables,
+        until: Lsn,
+    ) {
         let mut state = self.state();
         state.dirty |= own
             .iter()
@@ -165,7 +171,7 @@ impl Ownership {
     }
 
     /// Adds an outbox table that appeared in the stream, unless it is already known.
-    pub fn learn(&self, oid: u32, own: Own) {
+    pub(crate) fn learn(&self, oid: u32, own: Own) {
         let mut state = self.state();
         if state.find(oid).is_none() {
             state.own.insert(oid, own);
@@ -176,7 +182,7 @@ impl Ownership {
     }
 
     /// Why the table is an outbox table; `None` if it is not known as one.
-    pub fn find(&self, oid: u32) -> Option<Own> {
+    pub(crate) fn find(&self, oid: u32) -> Option<Own> {
         self.state().find(oid).cloned()
     }
 
@@ -232,18 +238,18 @@ impl Ownership {
     }
 
     /// The current outbox tables, and the former ones whose rows may still arrive.
-    pub fn all(&self) -> OwnTables {
+    pub(crate) fn all(&self) -> OwnTables {
         self.state().all()
     }
 
     /// Whether there are changes that are not stored yet.
-    pub fn is_owed(&self) -> bool {
+    pub(crate) fn is_owed(&self) -> bool {
         self.state().dirty
     }
 
     /// Records that the table was renamed. Returns `true` the first time, so that the caller warns
     /// once.
-    pub fn warn_of(&self, oid: u32) -> bool {
+    pub(crate) fn warn_of(&self, oid: u32) -> bool {
         let mut state = self.state();
         let is_new = state.renamed.insert(oid);
         if is_new {

@@ -305,7 +305,7 @@ fn decompress(text: &str) -> Option<Vec<u8>> {
 
 /// Panics if `value` reads as a tables record that its own hash does not find.
 #[cfg(feature = "fuzzing")]
-pub fn check_tables_record(value: &[u8]) {
+pub(crate) fn check_tables_record(value: &[u8]) {
     if let Some(TablesRecord { hash, .. }) = TablesRecord::decode(value) {
         let reference = Reference {
             hash,

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::common::lasting_losses::LastingLosses;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 
 /// The live counterpart of [`Metadata`]. The stream is ahead of the stored offset, so several parts keep
 /// a version for each LSN.

@@ -23,7 +23,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// `Config` if offsets are stored in a file.
-    pub fn record(
+    pub(crate) fn record(
         &self,
         at: ResumePoint,
         partial: Option<Partial>,
@@ -37,7 +37,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// As [`OffsetStore::record`].
-    pub fn stop_record(
+    pub(crate) fn stop_record(
         &self,
         at: ResumePoint,
         partial: Option<Partial>,
@@ -51,7 +51,7 @@ impl OffsetStore {
     ///
     /// # Errors
     /// As [`OffsetStore::record`].
-    pub fn snapshot_record(&self) -> Result<PositionRecord, Failure> {
+    pub(crate) fn snapshot_record(&self) -> Result<PositionRecord, Failure> {
         let draft = self.unfinished_offset();
         Ok(self.topic_store()?.record(draft.into_bytes(), None))
     }

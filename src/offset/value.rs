@@ -117,33 +117,33 @@ impl Offset {
 
 /// The server, database and slot that an offset belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OffsetIdentity {
+pub(crate) struct OffsetIdentity {
     /// System identifier of the cluster.
-    pub system_id: String,
+    pub(crate) system_id: String,
     /// The server's timeline when the offset was stored.
-    pub timeline: u32,
+    pub(crate) timeline: u32,
     /// Replication slot.
-    pub slot: String,
+    pub(crate) slot: String,
     /// Database.
-    pub database: String,
+    pub(crate) database: String,
 }
 
 /// A position inside a transaction: the events up to `lsn` are delivered, the rest are not.
 /// Debezium stores such offsets, and so does walpost when it commits a large transaction in parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Partial {
+pub(crate) struct Partial {
     /// The transaction id, if Debezium recorded it.
-    pub xid: Option<u32>,
+    pub(crate) xid: Option<u32>,
     /// LSN of the last event that was delivered.
-    pub lsn: Lsn,
+    pub(crate) lsn: Lsn,
     /// How many events at `lsn` are delivered; `None` means one. Events can share an LSN, because
     /// COPY writes many rows in one WAL record.
-    pub events: Option<u64>,
+    pub(crate) events: Option<u64>,
 }
 
 /// The snapshot state recorded in an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum SnapshotState {
+pub(crate) enum SnapshotState {
     /// The offset was stored while streaming.
     #[default]
     None,
@@ -155,15 +155,15 @@ pub enum SnapshotState {
 
 /// The decoded offset of an earlier run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredOffset {
+pub(crate) struct StoredOffset {
     /// Where to resume. `None` only with [`SnapshotState::Unfinished`].
-    pub position: Option<ResumePoint>,
+    pub(crate) position: Option<ResumePoint>,
     /// The part of the next transaction that is already delivered.
-    pub partial: Option<Partial>,
+    pub(crate) partial: Option<Partial>,
     /// The server, database and slot of the offset; `None` if Debezium wrote it.
-    pub identity: Option<OffsetIdentity>,
+    pub(crate) identity: Option<OffsetIdentity>,
     /// Snapshot state.
-    pub snapshot: SnapshotState,
+    pub(crate) snapshot: SnapshotState,
     /// The connector's outbox tables; empty if Debezium wrote the offset.
-    pub tables: OwnTables,
+    pub(crate) tables: OwnTables,
 }

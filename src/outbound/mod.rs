@@ -1,6 +1,6 @@
 //! The HTTP client, the services that walpost calls with it, and the backoff between failed attempts.
 
 pub(crate) mod backoff;
-pub mod credentials;
+pub(crate) mod credentials;
 pub(crate) mod http_client;
-pub mod traces;
+pub(crate) mod traces;

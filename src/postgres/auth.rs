@@ -13,8 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::Requirements;
-use crate::config::internal::Database;
+use crate::config::{Database, Requirements};
 
 /// The server does not authenticate as the configuration requires.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -186,7 +185,7 @@ mod tests {
 
     fn binding_required() -> Checked<()> {
         let url = "postgresql://db/l?channel_binding=require";
-        let db = crate::config::internal::database_at(url, "u").unwrap();
+        let db = crate::config::database_at(url, "u").unwrap();
         Checked::new((), AuthCheck::new(&db, true))
     }
 

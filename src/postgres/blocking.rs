@@ -13,7 +13,7 @@ use super::{Session, literal};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::Database;
+use crate::config::Database;
 
 /// Selects the reader for [`BlockingWatch::start`]. The time guards against a reused pid.
 pub(crate) const BACKEND: &str = "SELECT pg_backend_pid() || ' ' || extract(epoch FROM now())";

@@ -26,7 +26,7 @@ use super::sqlstate::{Doing, ServerError};
 use super::watchdog::Watchdog;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::Database;
+use crate::config::Database;
 
 /// Writing blocks only when the server takes nothing any more; then it is gone.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);

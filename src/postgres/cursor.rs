@@ -5,11 +5,11 @@ use std::ops::Range;
 /// Bytes that do not follow the protocol. Carries where and what was expected, never the bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected} at byte {offset}")]
-pub struct Malformed {
+pub(crate) struct Malformed {
     /// Offset in the message.
-    pub offset: usize,
+    pub(crate) offset: usize,
     /// What should have stood there.
-    pub expected: &'static str,
+    pub(crate) expected: &'static str,
 }
 
 /// A position in a message. Values come out as numbers or as ranges of the message.

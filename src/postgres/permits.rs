@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::config::internal::Database;
+use crate::config::Database;
 
 /// Snapshots, recoveries and verification runs, with two sessions each.
 const READS: usize = 3;

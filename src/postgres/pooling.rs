@@ -4,8 +4,7 @@
 
 use super::Session;
 use crate::common::error::Failure;
-use crate::config::Host;
-use crate::config::internal::Database;
+use crate::config::{Database, Host};
 
 /// Sets a parameter that nothing reads: some proxies pin a client to its server connection once it has session
 /// state, and those are as good as a direct connection.

@@ -18,7 +18,7 @@ use crate::config::{SqlType, Statement};
 
 /// A prepared statement of one session.
 #[derive(Clone)]
-pub struct Prepared {
+pub(crate) struct Prepared {
     session: Session,
     /// What running it is, for messages.
     attempt: String,
@@ -32,7 +32,11 @@ impl Session {
     ///
     /// # Errors
     /// The server's own words, with the position of what they are about.
-    pub async fn prepare(&self, attempt: &str, statement: &Statement) -> Result<Prepared, Failure> {
+    pub(crate) async fn prepare(
+        &self,
+        attempt: &str,
+        statement: &Statement,
+    ) -> Result<Prepared, Failure> {
         self.prepare_sql(attempt, &statement.sql, &types(statement))
             .await
     }
@@ -67,7 +71,11 @@ impl Session {
     ///
     /// # Errors
     /// A right is missing.
-    pub async fn check_rights(&self, attempt: &str, statement: &Statement) -> Result<(), Failure> {
+    pub(crate) async fn check_rights(
+        &self,
+        attempt: &str,
+        statement: &Statement,
+    ) -> Result<(), Failure> {
         let plan = Statement {
             sql: format!("EXPLAIN {}", statement.sql),
             parameters: statement.parameters.clone(),
@@ -120,7 +128,7 @@ impl Session {
     ///
     /// # Errors
     /// The role may not create anything temporary, or a function cannot do this.
-    pub async fn define(&self, name: &str, statement: &Statement) -> Result<(), Failure> {
+    pub(crate) async fn define(&self, name: &str, statement: &Statement) -> Result<(), Failure> {
         let types = types(statement);
         let types: Vec<&str> = types.iter().map(Type::name).collect();
         // As a definer we are ourselves. But the planner could make such a function part of the query, which
@@ -153,7 +161,7 @@ impl Prepared {
     /// The same, run for an event: what the server refuses for its content is poison, and what passes by
     /// itself is tried again.
     #[must_use]
-    pub fn for_events(self) -> Self {
+    pub(crate) fn for_events(self) -> Self {
         Self {
             doing: Doing::Applying,
             ..self
@@ -165,7 +173,7 @@ impl Prepared {
     ///
     /// # Errors
     /// The server refuses it, or is gone.
-    pub async fn run(&self, values: &[Option<&str>]) -> Result<u64, Failure> {
+    pub(crate) async fn run(&self, values: &[Option<&str>]) -> Result<u64, Failure> {
         let client = &self.session.client;
         let running = client.execute_raw(&self.handle, values.iter().copied().map(Text));
         self.answered(running).await
@@ -200,7 +208,7 @@ impl Prepared {
 
     /// Runs it for each of these, and returns the answers in order. All are sent before the first answer is
     /// there, each with a Sync of its own, so the server is never left waiting inside one.
-    pub async fn run_each<'v, V: AsRef<[Option<&'v str>]>>(
+    pub(crate) async fn run_each<'v, V: AsRef<[Option<&'v str>]>>(
         &self,
         each: impl IntoIterator<Item = V>,
     ) -> Vec<Result<u64, Failure>> {
@@ -218,7 +226,7 @@ impl Prepared {
     ///
     /// # Errors
     /// As [`Prepared::run`].
-    pub async fn rows(&self, values: &[Option<&str>]) -> Result<Vec<Row>, Failure> {
+    pub(crate) async fn rows(&self, values: &[Option<&str>]) -> Result<Vec<Row>, Failure> {
         let values: Vec<Text<'_>> = values.iter().copied().map(Text).collect();
         let values: Vec<&(dyn ToSql + Sync)> = values.iter().map(|value| value as _).collect();
         self.answered(self.session.client.query(&self.handle, &values))

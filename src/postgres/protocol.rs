@@ -18,7 +18,7 @@ const LONGEST_MESSAGE: usize = 1 << 30;
 
 /// One CopyData body from the walsender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplicationFrame {
+pub(crate) enum ReplicationFrame {
     /// A message of the output plugin.
     XLogData {
         /// WAL position of the message; 0 for messages that have none.
@@ -42,7 +42,7 @@ pub enum ReplicationFrame {
 ///
 /// # Errors
 /// The length is impossible.
-pub fn split_message(bytes: &[u8]) -> Result<Option<(u8, usize)>, Malformed> {
+pub(crate) fn split_message(bytes: &[u8]) -> Result<Option<(u8, usize)>, Malformed> {
     if bytes.len() < MESSAGE_HEADER {
         return Ok(None);
     }
@@ -69,7 +69,7 @@ pub(crate) fn send_time_us(header: &[u8]) -> i64 {
 ///
 /// # Errors
 /// The body is neither XLogData nor a keepalive, or is cut short.
-pub fn parse_frame(body: &[u8]) -> Result<ReplicationFrame, Malformed> {
+pub(crate) fn parse_frame(body: &[u8]) -> Result<ReplicationFrame, Malformed> {
     let mut cursor = Cursor::new(body);
     match cursor.u8("a replication message type")? {
         b'w' => {
@@ -103,7 +103,7 @@ pub fn parse_frame(body: &[u8]) -> Result<ReplicationFrame, Malformed> {
 ///
 /// # Errors
 /// The body is cut short, or goes on behind its last column.
-pub fn parse_data_row(body: &[u8], spans: &mut Vec<Span>) -> Result<(), Malformed> {
+pub(crate) fn parse_data_row(body: &[u8], spans: &mut Vec<Span>) -> Result<(), Malformed> {
     let mut cursor = Cursor::new(body);
     let count = cursor.u16("the number of columns of a row")? as usize;
     // A column takes at least the 4 bytes of its length.
@@ -125,7 +125,7 @@ pub fn parse_data_row(body: &[u8], spans: &mut Vec<Span>) -> Result<(), Malforme
 ///
 /// # Errors
 /// The body is cut short, or goes on behind its last column.
-pub fn parse_row_description(body: &[u8]) -> Result<Vec<Column>, Malformed> {
+pub(crate) fn parse_row_description(body: &[u8]) -> Result<Vec<Column>, Malformed> {
     let columns = parse_described_columns(body)?.into_iter();
     Ok(columns.map(|(column, _)| column).collect())
 }

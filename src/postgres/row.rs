@@ -2,20 +2,20 @@
 
 /// A column as the stream describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Column {
+pub(crate) struct Column {
     /// Column name.
-    pub name: String,
+    pub(crate) name: String,
     /// Part of the replica identity key.
-    pub key: bool,
+    pub(crate) key: bool,
     /// Type oid.
-    pub type_oid: u32,
+    pub(crate) type_oid: u32,
     /// Type modifier; -1 when the type has none.
-    pub type_modifier: i32,
+    pub(crate) type_modifier: i32,
 }
 
 /// Where a cell's bytes stand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Span {
+pub(crate) enum Span {
     /// SQL NULL.
     Null,
     /// An out-of-line value that the UPDATE did not touch, so the server did not send it.
@@ -31,14 +31,14 @@ pub enum Span {
 
 /// A row's values in text form.
 #[derive(Debug, Clone, Copy)]
-pub struct Tuple<'a> {
+pub(crate) struct Tuple<'a> {
     bytes: &'a [u8],
     spans: &'a [Span],
 }
 
 /// One value of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cell<'a> {
+pub(crate) enum Cell<'a> {
     /// SQL NULL.
     Null,
     /// Not sent: see [`Span::Unchanged`].
@@ -87,17 +87,17 @@ impl OwnedTuple {
 impl<'a> Tuple<'a> {
     /// A tuple over `bytes`; every text span must lie inside them (a span that does not reads as
     /// NULL, so parsers check first).
-    pub fn new(bytes: &'a [u8], spans: &'a [Span]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8], spans: &'a [Span]) -> Self {
         Self { bytes, spans }
     }
 
     /// Number of columns.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.spans.len()
     }
 
     /// Whether there is no column at all.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
@@ -113,7 +113,7 @@ impl<'a> Tuple<'a> {
     }
 
     /// The value at `index`; NULL past the end.
-    pub fn cell(&self, index: usize) -> Cell<'a> {
+    pub(crate) fn cell(&self, index: usize) -> Cell<'a> {
         match self.spans.get(index) {
             Some(Span::Unchanged) => Cell::Unchanged,
             Some(&Span::Text { start, end }) => self

@@ -21,13 +21,12 @@ use super::sqlstate::{Doing, ServerError};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::config::Host;
-use crate::config::internal::Database;
+use crate::config::{Database, Host};
 
 /// One ordinary connection. It may be shared: statements queue up behind one another. It ends with
 /// the last clone.
 #[derive(Clone)]
-pub struct Session {
+pub(crate) struct Session {
     pub(super) client: Arc<Client>,
     host: Host,
     pub(super) query_timeout: Option<Duration>,
@@ -37,21 +36,21 @@ pub struct Session {
 
 /// Which server this is, and where it stands.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerIdentity {
+pub(crate) struct ServerIdentity {
     /// System identifier, the same for a cluster and all its copies.
-    pub system_id: String,
+    pub(crate) system_id: String,
     /// Timeline; a promotion starts a new one.
-    pub timeline: u32,
+    pub(crate) timeline: u32,
     /// `server_version_num`, for example 150018.
-    pub version: u32,
+    pub(crate) version: u32,
     /// The database this session is in.
-    pub database: String,
+    pub(crate) database: String,
     /// Current write position; on a standby the replay position.
-    pub wal_position: Lsn,
+    pub(crate) wal_position: Lsn,
     /// Whether it is a standby.
-    pub in_recovery: bool,
+    pub(crate) in_recovery: bool,
     /// `wal_sender_timeout`; `None` when it is off.
-    pub wal_sender_timeout: Option<Duration>,
+    pub(crate) wal_sender_timeout: Option<Duration>,
 }
 
 impl Session {
@@ -98,7 +97,7 @@ impl Session {
     }
 
     /// The server this session is with, out of all that are configured.
-    pub fn host(&self) -> &Host {
+    pub(crate) fn host(&self) -> &Host {
         &self.host
     }
 
@@ -113,7 +112,7 @@ impl Session {
     ///
     /// # Errors
     /// The query fails, or answers nonsense.
-    pub async fn identify(&self) -> Result<ServerIdentity, Failure> {
+    pub(crate) async fn identify(&self) -> Result<ServerIdentity, Failure> {
         self.identify_with(CONTROL_DATA).await
     }
 
@@ -150,12 +149,12 @@ impl Session {
     ///
     /// # Errors
     /// The server refuses it.
-    pub async fn execute(&self, sql: &str) -> Result<(), Failure> {
+    pub(crate) async fn execute(&self, sql: &str) -> Result<(), Failure> {
         self.run("run heartbeat.action.query", sql).await
     }
 
     /// Whether the connection is gone.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
 

@@ -18,8 +18,7 @@ use super::fallback;
 use super::tls::{self, TlsStream};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
-use crate::config::internal::Database;
-use crate::config::{Host, SessionTarget, SslMode};
+use crate::config::{Database, Host, SessionTarget, SslMode};
 
 /// A peer that vanished without a word is noticed after 30 + 3 × 10 seconds of silence.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);

@@ -11,7 +11,7 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::losses;
-use crate::config::internal::Database;
+use crate::config::Database;
 
 /// What was being done when the server refused. The same SQLSTATE means different things.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,8 +15,7 @@ use crate::common::error::Failure;
 use crate::common::keystore::{self, StoreError};
 use crate::common::log::LogCode;
 use crate::common::tls::{self, setup};
-use crate::config::internal::Database;
-use crate::config::{Secret, SslMode, Tls, TlsVersion};
+use crate::config::{Database, Secret, SslMode, Tls, TlsVersion};
 
 /// A walsender writes one TLS record per row; unbuffered, each would cost two system calls.
 const READ_BUFFER: usize = 64 << 10;

@@ -16,8 +16,7 @@ use super::session::{ReadyTls, within};
 use super::sqlstate::{Doing, sqlstate};
 use super::{Prepared, Session, number, session_settings};
 use crate::common::error::Failure;
-use crate::config::internal::Database;
-use crate::config::{Parameter, SqlType, Statement};
+use crate::config::{Database, Parameter, SqlType, Statement};
 
 /// See the module.
 pub(crate) struct Transactional {

@@ -12,8 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Session;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::Host;
-use crate::config::internal::Database;
+use crate::config::{Database, Host};
 
 #[derive(Debug)]
 pub(super) struct Watchdog {

@@ -145,15 +145,15 @@ fn lsn_delta(first: Lsn, lsn: Lsn) -> Option<i64> {
 
 /// The records that are enqueued and not yet acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct InFlight {
+pub(crate) struct InFlight {
     /// The number of records. All records of a batch count until the whole batch is acknowledged.
-    pub records: u64,
+    pub(crate) records: u64,
     /// Bytes of these records.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Batches, the open one included.
-    pub batches: usize,
+    pub(crate) batches: usize,
     /// The oldest resume point that is not acknowledged yet.
-    pub oldest: Option<ResumePoint>,
+    pub(crate) oldest: Option<ResumePoint>,
 }
 
 #[derive(Debug)]

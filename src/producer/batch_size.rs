@@ -16,7 +16,7 @@ use crate::kafka::murmur2;
 /// `max.message.bytes` with whole batches, and do not report by how much one was too large. So the
 /// size is learned from rejections and kept across producers. Clones share their state.
 #[derive(Debug, Clone, Default)]
-pub struct BatchSize(Arc<Mutex<Learned>>);
+pub(crate) struct BatchSize(Arc<Mutex<Learned>>);
 
 #[derive(Debug, Default)]
 struct Learned {
@@ -36,7 +36,7 @@ const MAX_WINDOW_STEPS: u32 = 3;
 
 impl BatchSize {
     /// The learned size in bytes; `None` if no batch has been too large.
-    pub fn learned(&self) -> Option<usize> {
+    pub(crate) fn learned(&self) -> Option<usize> {
         self.lock().bytes
     }
 

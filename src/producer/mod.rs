@@ -35,9 +35,9 @@ use std::time::Duration;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
-pub use ack::InFlight;
+pub(crate) use ack::InFlight;
 use ack::Tracker;
-pub use batch_size::BatchSize;
+pub(crate) use batch_size::BatchSize;
 use batch_size::Suspects;
 #[cfg(feature = "fuzzing")]
 pub(crate) use batching::check_responses;
@@ -53,39 +53,38 @@ pub(crate) use topics::limits::RecordLimits;
 pub(crate) use topics::preparing::Lateness;
 use transaction::window::Window;
 use transaction::{CommitError, Transactions};
-pub use transaction::{Committed, PositionRecord};
+pub(crate) use transaction::{Committed, PositionRecord};
 
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError};
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
-use crate::config::internal::SourceConnector;
-use crate::config::{Delivery, KafkaProperties, Worker};
+use crate::config::{Delivery, KafkaProperties, SourceConnector, Worker};
 use crate::kafka::{self, Fallback, Role, Settings};
 
 /// Proof that Kafka has acknowledged every record up to a resume point. Only this module creates
 /// one.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Delivered(ResumePoint);
+pub(crate) struct Delivered(ResumePoint);
 
 impl Delivered {
     /// The position up to which everything is acknowledged.
-    pub fn resume_point(&self) -> ResumePoint {
+    pub(crate) fn resume_point(&self) -> ResumePoint {
         self.0
     }
 }
 
 /// The configuration of a [`Producer`].
 #[derive(Debug, Clone)]
-pub struct ProducerOptions {
+pub(crate) struct ProducerOptions {
     /// Producer properties, topic creation, in-flight limits and the exactly-once settings.
-    pub delivery: Delivery,
+    pub(crate) delivery: Delivery,
     /// Java client properties for creating topics.
-    pub admin: KafkaProperties,
+    pub(crate) admin: KafkaProperties,
     /// `client.id`, unless the properties give one.
-    pub client_id: String,
+    pub(crate) client_id: String,
     /// The limits that earlier producers have learned. Reuse it for the next producer.
-    pub batch_size: BatchSize,
+    pub(crate) batch_size: BatchSize,
 }
 
 pub(crate) fn producer_options(
@@ -103,7 +102,7 @@ pub(crate) fn producer_options(
 
 /// The progress that [`Producer::progressed`] reports.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Moved {
+pub(crate) enum Moved {
     /// No position has advanced, but there may be room for more records.
     Room,
     /// Kafka has acknowledged everything up to a position.
@@ -125,7 +124,7 @@ pub(crate) struct Anomalies {
 const LAST_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A Kafka producer that tracks its unacknowledged records and its open transaction.
-pub struct Producer {
+pub(crate) struct Producer {
     /// The pool's first client, for metadata and transactions.
     client: Arc<Client>,
     dispatcher: Dispatcher,
@@ -149,7 +148,7 @@ impl Producer {
     ///
     /// # Errors
     /// `Config`, naming the invalid property.
-    pub fn open(options: &ProducerOptions) -> Result<Self, Failure> {
+    pub(crate) fn open(options: &ProducerOptions) -> Result<Self, Failure> {
         let settings = client_settings(options)?;
         let transport = settings.transport().name();
         let producer = Self::start(options, settings)?;
@@ -215,7 +214,7 @@ impl Producer {
     }
 
     /// Whether another record may be enqueued.
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         let fits = |window: &Window| self.tracker.outstanding().1 < window.bytes();
         let open = |transactions: &Transactions| {
             !transactions.is_committing()
@@ -243,7 +242,7 @@ impl Producer {
     /// # Errors
     /// `Poison` if the record itself cannot be sent; the producer remains usable. `Internal` if the
     /// topic was not prepared. After any other class the producer is unusable.
-    pub fn enqueue(&mut self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
+    pub(crate) fn enqueue(&mut self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
         self.enqueue_at(record, origin, Now::read())
     }
 
@@ -312,7 +311,7 @@ impl Producer {
     /// are acknowledged; `None` if the batch ends inside a Postgres transaction. Sealing an empty
     /// batch reports an idle position. With transactions, only [`Producer::commit`] delivers a
     /// position.
-    pub fn seal(&mut self, end: Option<ResumePoint>) {
+    pub(crate) fn seal(&mut self, end: Option<ResumePoint>) {
         #[cfg(feature = "sabotage")]
         if let Some((record, origin)) = crate::common::sabotage::held() {
             let _late = self.validate_and_queue(&record, origin, Now::read());
@@ -328,7 +327,7 @@ impl Producer {
     /// # Errors
     /// The first rejected record, once every earlier position has been returned; a client failure;
     /// or a commit that failed or has an unknown outcome. The producer is then unusable.
-    pub async fn progressed(&mut self) -> Result<Moved, Failure> {
+    pub(crate) async fn progressed(&mut self) -> Result<Moved, Failure> {
         self.dispatch();
         while self.is_committing() && !self.is_ready_to_commit() && !self.client.has_failed() {
             // If the ring was full, the offset record's batch stayed open, and an open batch never
@@ -382,7 +381,7 @@ impl Producer {
     }
 
     /// The used fraction of the in-flight limits, from 0 to 1.
-    pub fn fill_ratio(&self) -> f64 {
+    pub(crate) fn fill_ratio(&self) -> f64 {
         self.tracker.fill_ratio()
     }
 
@@ -431,7 +430,7 @@ impl Producer {
 
     /// Whether every record is acknowledged, and [`Producer::progressed`] has returned every
     /// position.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.tracker.is_idle() && self.acknowledged.is_none()
     }
 
@@ -451,13 +450,13 @@ impl Producer {
     }
 
     /// The records that are enqueued and not yet acknowledged.
-    pub fn in_flight(&self) -> InFlight {
+    pub(crate) fn in_flight(&self) -> InFlight {
         self.tracker.in_flight()
     }
 
     /// The error that the client is retrying, and for how long; `None` if a delivery has succeeded
     /// since.
-    pub fn trouble(&self) -> Option<String> {
+    pub(crate) fn trouble(&self) -> Option<String> {
         self.retried_error().map(|error| error.to_string())
     }
 
@@ -475,7 +474,7 @@ impl Producer {
 
     /// Fails the producer, for an error that only a new client may overcome.
     /// [`Producer::progressed`] then returns the error.
-    pub fn fail(&self) {
+    pub(crate) fn fail(&self) {
         self.client.fail();
     }
 
@@ -494,7 +493,7 @@ impl Producer {
     ///
     /// # Errors
     /// `Config` for rejected credentials or certificates, `Retriable` if no broker responds.
-    pub async fn probe(&self) -> Result<(), Failure> {
+    pub(crate) async fn probe(&self) -> Result<(), Failure> {
         let client = self.client.client().clone();
         kafka::wait_for_broker(client, self.client.errors()).await
     }
@@ -523,7 +522,7 @@ fn translate_settings(options: &ProducerOptions) -> Result<Settings, Failure> {
 }
 
 /// The version and built-in features (codecs, TLS, SASL mechanisms) of librdkafka, for `--version`.
-pub fn client_build() -> String {
+pub(crate) fn client_build() -> String {
     let (_, version) = rdkafka::util::get_rdkafka_version();
     let features = rdkafka::ClientConfig::new()
         .create_native_config()

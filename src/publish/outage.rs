@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::error::Class;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::outbound::backoff::jittered;
 use crate::postgres::Session;
 

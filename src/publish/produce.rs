@@ -9,8 +9,7 @@ use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::common::record::{Origin, Record, TableIndex};
 use crate::common::text::counted;
-use crate::config::Worker;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Worker};
 use crate::producer::{BatchSize, Producer, producer_options};
 
 /// How long a command waits for Kafka's acknowledgements.

@@ -12,7 +12,7 @@ use crate::common::check_result::Outcome;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::is_lock_conflict;
 use crate::source::{Catalog, LastListing, new_tables_warning};
 

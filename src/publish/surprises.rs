@@ -17,7 +17,7 @@ use crate::common::check_result::Outcome;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::records::{
     ChangeColumns, UnchangedToast, null_defaults, replaces_keys, route_table, unknown_type_remedy,
 };

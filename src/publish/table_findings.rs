@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::records::{
     exposed_columns, incomplete_key, publishes_changes, shared_topics, verify_hidden,

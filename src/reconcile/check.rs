@@ -8,7 +8,7 @@ use super::row_security::with_remedy;
 use super::{ReconcileRequest, databases, pooler_rejected, report};
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
-use crate::config::internal::{ReadModel, Reconciliation};
+use crate::config::{ReadModel, Reconciliation};
 use crate::postgres::transaction_pooler;
 
 /// Tries what a run needs and changes nothing. Each outcome stands by itself.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::ReadModel;
+use crate::config::ReadModel;
 use crate::kafka::{CommittedOffset, ConsumerGroup, Inspector, PartitionRange, TopicPartition};
 use crate::postgres::Transactional;
 use crate::sink::{AppliedOffsets, is_sink_commit};

@@ -12,8 +12,7 @@ use super::verdict::KeySides;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::Reconciliation;
-use crate::config::{Query, Statement};
+use crate::config::{Query, Reconciliation, Statement};
 use crate::source::catalog::locked::{CLEANUP_TABLES, policies_hide_nothing};
 
 /// An event carries the start time of its transaction, and its business row often a later time from another

@@ -8,8 +8,7 @@ use super::key_type::KeyType;
 use super::verdict::VersionedState;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::Database;
-use crate::config::{Parameter, Query, Statement};
+use crate::config::{Database, Parameter, Query, Statement};
 use crate::postgres::{BACKEND, BlockingWatch, LockTimeout, LockWait, Prepared, Rows, Session};
 use crate::source::catalog::locked::policies_hide_nothing;
 

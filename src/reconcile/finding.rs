@@ -8,7 +8,7 @@ use super::verdict::{ComparedSides, FindingClass, KeySides, VersionedState};
 
 /// One key that differs.
 #[derive(Debug, Clone, Serialize)]
-pub struct KeyFinding {
+pub(crate) struct KeyFinding {
     pub(super) class: FindingClass,
     pub(super) key: String,
     #[serde(flatten)]
@@ -22,18 +22,18 @@ pub struct KeyFinding {
 
 /// What a run counted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct RunTotals {
+pub(crate) struct RunTotals {
     /// The reconciliation.
-    pub name: String,
+    pub(crate) name: String,
     /// Keys that any side had within the window.
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// Differences that are left.
-    pub differences: u64,
+    pub(crate) differences: u64,
     /// Keys of which nothing can be said yet.
-    pub in_flight: u64,
+    pub(crate) in_flight: u64,
     /// Keys without an event that last changed before the outbox cleanup's cutoff.
     #[serde(skip_serializing_if = "is_zero")]
-    pub unknown: u64,
+    pub(crate) unknown: u64,
 }
 
 fn is_zero(count: &u64) -> bool {

@@ -28,11 +28,10 @@ pub(crate) mod schedule;
 
 mod verdict;
 
-pub use crate::compat::functions::run_reconciliation as run;
 pub(crate) use check::check;
 pub(crate) use finding::json;
-pub use finding::{KeyFinding, RunTotals};
-pub use verdict::FindingClass;
+pub(crate) use finding::{KeyFinding, RunTotals};
+pub(crate) use verdict::FindingClass;
 
 use std::time::Duration;
 
@@ -48,8 +47,7 @@ use verdict::ComparedSides;
 
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::Host;
-use crate::config::internal::{Database, Reconciliation};
+use crate::config::{Database, Host, Reconciliation};
 use crate::postgres::transaction_pooler;
 
 /// Suspects that are judged together. So many are also what a run remembers, however many there are.
@@ -57,7 +55,7 @@ const BATCH: usize = 5_000;
 
 /// How far back a run looks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Since {
+pub(crate) enum Since {
     /// By `reconcile.window.ms`.
     #[default]
     Window,
@@ -71,15 +69,15 @@ pub enum Since {
 
 /// What is asked of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ReconcileRequest {
+pub(crate) struct ReconcileRequest {
     /// Which keys are compared.
-    pub since: Since,
+    pub(crate) since: Since,
     /// Runs `reconcile.repair.log` for each [`FindingClass::MissingEvent`].
-    pub repair_log: bool,
+    pub(crate) repair_log: bool,
     /// Runs `reconcile.repair.read` for each [`FindingClass::MismatchRead`].
-    pub repair_read: bool,
+    pub(crate) repair_read: bool,
     /// Waits for another run of this name.
-    pub patient: bool,
+    pub(crate) patient: bool,
 }
 
 /// Compares once. Findings are told in the order of their keys.

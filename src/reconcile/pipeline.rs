@@ -15,7 +15,7 @@ use super::verdict::Arrival;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::config::internal::{Database, ReadModel};
+use crate::config::{Database, ReadModel};
 use crate::observability::SAMPLE_INTERVAL;
 use crate::postgres::{Session, number};
 use crate::source::{MARKER_PREFIX, ReplicationSlot};

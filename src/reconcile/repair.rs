@@ -13,8 +13,7 @@ use super::verdict::{FindingClass, VersionedState};
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, error, warn};
-use crate::config::Statement;
-use crate::config::internal::{Database, Reconciliation};
+use crate::config::{Database, Reconciliation, Statement};
 use crate::postgres::{Planning, Prepared, Session, WRITE};
 
 /// A repair need not wait for the disk: the last commit of many does for all of them.

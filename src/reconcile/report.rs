@@ -11,8 +11,7 @@ use super::verdict::FindingClass;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, note};
-use crate::config::internal::Reconciliation;
-use crate::config::{Parameter, SqlType, Statement};
+use crate::config::{Parameter, Reconciliation, SqlType, Statement};
 use crate::postgres::{Session, WRITE, literal};
 
 /// Findings in a report, at most.

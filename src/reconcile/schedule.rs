@@ -11,7 +11,7 @@ use super::{FindingClass, ReconcileRequest, Run, Since, with_remedy};
 use crate::common::control::Control;
 use crate::common::error::{Class, Failure};
 use crate::common::log::warn;
-use crate::config::internal::{Connector, Definition, Reconciliation};
+use crate::config::{Connector, Definition, Reconciliation};
 use crate::observability::{About, Direction, State, Telemetry};
 use crate::outbound::credentials::{self, CredentialSource, Credentials};
 use crate::postgres::report_blocked_sessions;

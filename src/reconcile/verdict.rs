@@ -38,7 +38,7 @@ pub(super) struct ComparedSides {
 /// What a finding says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum FindingClass {
+pub(crate) enum FindingClass {
     /// The log has nothing for a business row, or only an earlier version.
     MissingEvent,
     /// The log has an aggregate that the business side lacks.
@@ -53,7 +53,7 @@ pub enum FindingClass {
 
 impl FindingClass {
     /// Every class, for metrics that start at 0.
-    pub const ALL: [FindingClass; 5] = [
+    pub(crate) const ALL: [FindingClass; 5] = [
         FindingClass::MissingEvent,
         FindingClass::OrphanEvent,
         FindingClass::MismatchWrite,
@@ -62,7 +62,7 @@ impl FindingClass {
     ];
 
     /// As it is printed.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             FindingClass::MissingEvent => "MISSING_EVENT",
             FindingClass::OrphanEvent => "ORPHAN_EVENT",

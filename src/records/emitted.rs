@@ -15,8 +15,7 @@ use serde_json::value::RawValue;
 use super::schema::{Field, Kind, Schema};
 use super::transform;
 use super::value::{Struct, Value};
-use crate::config::internal::{SourceConnector, TransformKind};
-use crate::config::{Converter, SchemaSelection};
+use crate::config::{Converter, SchemaSelection, SourceConnector, TransformKind};
 
 const PAYLOAD: &str = "payload";
 

@@ -12,7 +12,7 @@ use super::poison::Poison;
 use super::problem::RowProblem;
 use super::transform::{ChainState, Routed};
 use crate::avro::Side;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 
 /// Stands for a topic's `max.message.bytes`, which is not known here: a little below Kafka's default.
 const DEFAULT_MAX_RECORD_BYTES: usize = 1_000_000;

@@ -15,7 +15,7 @@ use super::{Outcome, RecordBuilder};
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::Record;
 use crate::config;
-use crate::config::internal::{SourceConnector, source_from_pairs};
+use crate::config::{SourceConnector, source_from_pairs};
 use crate::kafka::KeyPartitioner;
 use crate::postgres::row::{Column, Span, Tuple};
 use crate::source::row::{

@@ -10,7 +10,7 @@ use super::value::{Struct, Value};
 use super::{RecordBuilder, transform};
 use crate::common::error::Failure;
 use crate::common::record::Record;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 
 impl RecordBuilder {
     /// The record of `heartbeat.interval.ms`, unless a transform drops it. Only the chain of a connector

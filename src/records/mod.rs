@@ -62,7 +62,7 @@ pub(crate) use expand::Form;
 pub(crate) use exposed::{exposed_columns, verify_hidden};
 pub(crate) use names::{field_name, is_topic};
 pub(crate) use omitted::{incomplete_key, omission_warnings, unknown_type_remedy};
-pub use poison::Poison;
+pub(crate) use poison::Poison;
 pub(crate) use shared_topics::{shared_default_topics, shared_topics};
 pub(crate) use table_router::{
     ChangeColumns, fixed_change_topic, publishes_changes, raw_topic, route_table, routed_topic,
@@ -86,8 +86,7 @@ use crate::avro::Side;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::{FastMap, Record};
-use crate::config::internal::SourceConnector;
-use crate::config::{InvalidOp, RecordTime};
+use crate::config::{InvalidOp, RecordTime, SourceConnector};
 use crate::source::row::{Change, LogicalMessage, Operation, Relation, TableFacts};
 use crate::source::{ResolvedTable, RuleNames};
 
@@ -95,7 +94,7 @@ use crate::source::{ResolvedTable, RuleNames};
 const NOTICES_MAX: usize = 100;
 
 /// Builds the records of one connector run: outbox events or change events.
-pub struct RecordBuilder {
+pub(crate) struct RecordBuilder {
     connector: SourceConnector,
     chain: ChainState,
     context_headers: Vec<(&'static str, String)>,
@@ -119,7 +118,7 @@ pub struct RecordBuilder {
     clippy::large_enum_variant,
     reason = "one at a time, taken apart at once; a box would be an allocation per record"
 )]
-pub enum Outcome<'a> {
+pub(crate) enum Outcome<'a> {
     /// A record to publish.
     Record(Record<'a>),
     /// Nothing to publish, and why.
@@ -135,7 +134,7 @@ pub(crate) enum Conversion<'a> {
 
 /// What may become a record.
 #[derive(Debug, Clone, Copy)]
-pub enum Item<'a> {
+pub(crate) enum Item<'a> {
     /// A change of a table.
     Change(Change<'a>),
     /// A logical message.
@@ -144,7 +143,7 @@ pub enum Item<'a> {
 
 impl Item<'_> {
     /// Its position.
-    pub fn lsn(&self) -> Lsn {
+    pub(crate) fn lsn(&self) -> Lsn {
         match self {
             Item::Change(change) => change.lsn,
             Item::Message(message) => message.lsn,
@@ -152,7 +151,7 @@ impl Item<'_> {
     }
 
     /// Its transaction, if it is known.
-    pub fn commit(&self) -> Option<CommitInfo> {
+    pub(crate) fn commit(&self) -> Option<CommitInfo> {
         match self {
             Item::Change(change) => change.commit,
             Item::Message(message) => message.commit,
@@ -162,16 +161,16 @@ impl Item<'_> {
 
 /// Whom an event is about.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Subject {
+pub(crate) struct Subject {
     /// Event id, where it can be read.
-    pub event_id: Option<String>,
+    pub(crate) event_id: Option<String>,
     /// Aggregate id, where it can be read: the key column as text.
-    pub aggregate: Option<Vec<u8>>,
+    pub(crate) aggregate: Option<Vec<u8>>,
 }
 
 /// Why a change is not published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dropped {
+pub(crate) enum Dropped {
     /// An UPDATE, which an outbox should not see; `Warn` or `Error` says how to log it.
     Update(InvalidOp),
     /// A DELETE.
@@ -190,7 +189,7 @@ pub enum Dropped {
 
 /// What a value of a row was published as instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Replaced {
+pub(crate) enum Replaced {
     /// NULL, because it has no Connect form (`event.converting.failure.handling.mode=warn`).
     Value,
     /// The time of `record.timestamp`, because Kafka has no timestamp for the moment.
@@ -199,28 +198,28 @@ pub enum Replaced {
 
 /// A value that was published otherwise than it stands in the row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Notice {
+pub(crate) struct Notice {
     /// What it was, and so what stands for it.
-    pub what: Replaced,
+    pub(crate) what: Replaced,
     /// `schema.table`.
-    pub table: String,
+    pub(crate) table: String,
     /// Column.
-    pub column: Arc<str>,
+    pub(crate) column: Arc<str>,
     /// Event id, where it can be read.
-    pub event_id: Option<String>,
+    pub(crate) event_id: Option<String>,
     /// WAL position of the row.
-    pub lsn: Lsn,
+    pub(crate) lsn: Lsn,
 }
 
 /// What [`RecordBuilder::take_notices`] gives.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Notices {
+pub(crate) struct Notices {
     /// The first ones since the last call.
-    pub kept: Vec<Notice>,
+    pub(crate) kept: Vec<Notice>,
     /// How many there were of [`Replaced::Value`].
-    pub values: u64,
+    pub(crate) values: u64,
     /// How many there were of [`Replaced::Time`].
-    pub times: u64,
+    pub(crate) times: u64,
 }
 
 impl Notices {
@@ -279,7 +278,11 @@ impl RecordBuilder {
     ///
     /// # Errors
     /// `facts` do not describe the columns of `relation`.
-    pub fn bind(&mut self, relation: &Arc<Relation>, facts: &TableFacts) -> Result<(), Failure> {
+    pub(crate) fn bind(
+        &mut self,
+        relation: &Arc<Relation>,
+        facts: &TableFacts,
+    ) -> Result<(), Failure> {
         let names = RuleNames::own(relation);
         let table = ResolvedTable::new(&self.connector, relation, facts.clone(), &names);
         self.bind_resolved(relation, &table)
@@ -533,7 +536,7 @@ impl RecordBuilder {
     }
 
     /// Whom an event is about, read from its columns whether or not it can become a record.
-    pub fn subject(&self, event: &Item<'_>) -> Subject {
+    pub(crate) fn subject(&self, event: &Item<'_>) -> Subject {
         match event {
             Item::Change(change) => {
                 let (Operation::Insert { new }
@@ -565,14 +568,19 @@ impl RecordBuilder {
 
     /// What of a column's text may leave the database, as `column.*` says; `None` for a column that
     /// may not.
-    pub fn shown<'a>(&'a self, oid: u32, index: usize, text: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    pub(crate) fn shown<'a>(
+        &'a self,
+        oid: u32,
+        index: usize,
+        text: &'a [u8],
+    ) -> Option<Cow<'a, [u8]>> {
         described(&self.tables, &self.by_oid, oid)?
             .table
             .shown(index, text)
     }
 
     /// The topic that raw changes of a table, or messages, would go to without a router.
-    pub fn raw_topic(&self, event: &Item<'_>) -> String {
+    pub(crate) fn raw_topic(&self, event: &Item<'_>) -> String {
         let described = match event {
             Item::Change(change) => described(&self.tables, &self.by_oid, change.relation.oid),
             Item::Message(_) => None,
@@ -584,7 +592,7 @@ impl RecordBuilder {
     }
 
     /// Values that were published otherwise than they stand since the last call.
-    pub fn take_notices(&mut self) -> Notices {
+    pub(crate) fn take_notices(&mut self) -> Notices {
         std::mem::take(&mut self.notices)
     }
 

@@ -1,7 +1,8 @@
 //! Which parts of a connector file publish a column's default in place of NULL.
 
-use crate::config::internal::{SourceConnector, Transform};
-use crate::config::{Converter, EnvelopeEffect, NullEffect, RegistryApi};
+use crate::config::{
+    Converter, EnvelopeEffect, NullEffect, RegistryApi, SourceConnector, Transform,
+};
 
 const OPTION: &str = "replace.null.with.default=false";
 

@@ -13,7 +13,7 @@ impl RecordBuilder {
     ///
     /// # Errors
     /// It cannot become a record, or needs a schema id.
-    pub fn record_of<'a>(
+    pub(crate) fn record_of<'a>(
         &'a mut self,
         item: &Item<'a>,
         now_ms: i64,
@@ -35,7 +35,7 @@ impl RecordBuilder {
     ///
     /// # Errors
     /// As [`RecordBuilder::record_of`].
-    pub fn route<'a>(
+    pub(crate) fn route<'a>(
         &'a mut self,
         change: &Change<'a>,
         now_ms: i64,
@@ -47,7 +47,7 @@ impl RecordBuilder {
     ///
     /// # Errors
     /// As [`RecordBuilder::record_of`].
-    pub fn message<'a>(
+    pub(crate) fn message<'a>(
         &'a mut self,
         message: &LogicalMessage<'a>,
         now_ms: i64,
@@ -59,7 +59,7 @@ impl RecordBuilder {
     ///
     /// # Errors
     /// `Config` when a converter cannot write it, or needs a schema id.
-    pub fn heartbeat(&self, now_ms: i64) -> Result<Record<'static>, Failure> {
+    pub(crate) fn heartbeat(&self, now_ms: i64) -> Result<Record<'static>, Failure> {
         let mut avro = AvroWriters::new(&self.connector.routing.converters);
         let draft = heartbeat::draft(&self.connector, now_ms);
         match heartbeat::convert(&self.connector, draft, &mut avro, now_ms)? {

@@ -7,7 +7,7 @@ use super::columns::Table;
 use super::problem::RowProblem;
 use super::{route_table, transform};
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::source::row::Relation;
 use crate::source::{ResolvedTable, TableRouting};
 

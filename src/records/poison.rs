@@ -8,17 +8,17 @@ use crate::common::lsn::Lsn;
 /// One event that cannot become a record, and why. Never holds a payload, a key or another value
 /// of the row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Poison {
+pub(crate) struct Poison {
     /// What is wrong, and what to do.
-    pub reason: String,
+    pub(crate) reason: String,
     /// Event id, where the event has one that can be read.
-    pub event_id: Option<String>,
+    pub(crate) event_id: Option<String>,
     /// `schema.table`; `None` for a logical message.
-    pub table: Option<String>,
+    pub(crate) table: Option<String>,
     /// The column at fault.
-    pub column: Option<String>,
+    pub(crate) column: Option<String>,
     /// WAL position of the event.
-    pub lsn: Lsn,
+    pub(crate) lsn: Lsn,
 }
 
 impl fmt::Display for Poison {

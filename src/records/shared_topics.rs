@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{names, raw_topic, route_table, transform};
-use crate::config::ChangeTransform;
-use crate::config::internal::{SourceConnector, TransformKind};
+use crate::config::{ChangeTransform, SourceConnector, TransformKind};
 use crate::source::TableRouting;
 use crate::source::catalog::TableName;
 
@@ -76,8 +75,7 @@ fn warning((topic, tables): (&String, &Vec<&TableName>)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::WorkerPairs;
-    use crate::config::internal::source_from_pairs;
+    use crate::config::{WorkerPairs, source_from_pairs};
 
     fn warnings(options: &[(&str, &str)], tables: [&str; 2]) -> Vec<String> {
         let base = [

@@ -8,7 +8,7 @@ use super::changes::with_record_key;
 use super::columns::{BoundColumn, Table, UnchangedToast};
 use super::schema::{Kind, Schema};
 use super::{Dropped, context_header, context_headers, names, transform};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::source::row::Relation;
 use crate::source::{ResolvedTable, TableRouter, TableRouting};
 

@@ -114,8 +114,7 @@ pub(super) fn check(topic: &str) -> Result<(), RowProblem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::WorkerPairs;
-    use crate::config::internal::{TransformKind, source_from_pairs};
+    use crate::config::{TransformKind, WorkerPairs, source_from_pairs};
 
     /// With the defaults of the Event Router.
     fn topics() -> TopicCache {

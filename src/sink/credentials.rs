@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::error::Failure;
-use crate::config::internal::{Definition, SinkConnector};
+use crate::config::{Definition, SinkConnector};
 use crate::outbound::credentials::{CredentialSource, Credentials};
 
 /// The current credentials, and whether each server has ever accepted a connection.

@@ -13,7 +13,7 @@ use super::position::history::IdSuffix;
 use super::position::offsets::{PartitionLag, partition_lags};
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
-use crate::config::internal::SinkConnector;
+use crate::config::SinkConnector;
 use crate::deadletter::{Action, FoundLetter, Log};
 use crate::postgres::Transactional;
 use crate::verify::outbox::{LocatedEvent, RowState};

@@ -34,9 +34,7 @@ use tracing::{Span, info};
 
 use crate::common::control::Control;
 use crate::common::error::Failure;
-use crate::config::Worker;
-use crate::config::internal::{Definition, SinkConnector};
-use crate::config::poison_advice;
+use crate::config::{Definition, SinkConnector, Worker, poison_advice};
 use crate::observability::{About, Direction, State, Telemetry};
 pub(crate) use apply::retention::check_inbox_retention;
 use check::mismatch::Mismatches;
@@ -54,7 +52,7 @@ use monitor::lag_monitor::LagMonitor;
 use monitor::progress::Progress;
 pub(crate) use position::applied::{AppliedOffsets, is_sink_commit};
 #[cfg(feature = "fuzzing")]
-pub use position::check_commit_metadata;
+pub(crate) use position::check_commit_metadata;
 use position::late_commits::LateCommits;
 pub(crate) use position::offsets::{
     NewOffset, PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets,

@@ -8,8 +8,7 @@ use super::catalog::{Catalog, Selection, Table, oid_array, with_descendants};
 use super::change_events::publication::selects_every_table;
 use super::publication::may_be_empty;
 use crate::common::error::Failure;
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::TableWait;
 use crate::postgres::{LockTimeout, ServerIdentity, Session, is_refusal};
 

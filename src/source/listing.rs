@@ -3,7 +3,7 @@
 use super::Inventory;
 use super::catalog::{Catalog, CatalogListing};
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::OwnTables;
 use crate::postgres::{ReadTransaction, Session, sqlstate};
 

@@ -19,11 +19,11 @@ mod listing;
 mod named;
 mod outbox;
 mod ownership;
-pub mod pgoutput;
+pub(crate) mod pgoutput;
 mod preflight;
 mod publication;
 mod resolved;
-pub mod row;
+pub(crate) mod row;
 mod selected;
 mod server;
 mod session_factory;
@@ -44,7 +44,7 @@ pub(crate) use change_events::{
 };
 pub(crate) use listing::list_catalog;
 pub(crate) use named::{UnqualifiedRules, name_warnings, new_tables_warning, unmatched_entries};
-pub use outbox::discovery::{OutboxColumns, OutboxTable};
+pub(crate) use outbox::discovery::{OutboxColumns, OutboxTable};
 pub(crate) use outbox::rows::{
     BlockRange, CLEANUP_AGE_DAYS, CleanupPart, CleanupParts, CleanupSigns, ComparedTable,
     Condition, FoundRow, KeyNumbers, OutboxReader, RowColumns, RowDetails, RowEvent, RowFilters,
@@ -53,13 +53,13 @@ pub(crate) use outbox::rows::{
 };
 #[cfg(test)]
 pub(crate) use outbox::rows::{CleanupRun, has_cutoff};
-pub use ownership::Inventory;
-pub use preflight::Preflight;
+pub(crate) use ownership::Inventory;
+pub(crate) use preflight::Preflight;
 pub(crate) use preflight::{
     PlanRequest, PublicationPlan, RouteTable, TableRouter, TableRouting, publication_problems,
     read_coverage,
 };
-pub use publication::PublicationReport;
+pub(crate) use publication::PublicationReport;
 pub(crate) use publication::coverage::Coverage;
 pub(crate) use publication::coverage::merge_problems;
 pub(crate) use publication::draft::{TABLES_PER_TRANSACTION, create_in_batches};
@@ -78,18 +78,18 @@ pub(crate) use session_factory::SessionFactory;
 pub(crate) use slot::ReplicationSlot;
 pub(crate) use slot::holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub(crate) use slot::holder_settings::HolderSettings;
-pub use slot::lock::SetupLock;
-pub use slot::replication::{CreatedSlot, Foreign, Replication, StartOptions};
+pub(crate) use slot::lock::SetupLock;
+pub(crate) use slot::replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub(crate) use slot::temporary::TemporaryStream;
 pub(crate) use slot::undelivered::UndeliveredChanges;
-pub use slot::{Holder, ServerSample, SlotState};
+pub(crate) use slot::{Holder, ServerSample, SlotState};
 pub(crate) use snapshot::existing_rows::may_have_rows;
-pub use snapshot::{SnapshotProgress, SnapshotReader};
+pub(crate) use snapshot::{SnapshotProgress, SnapshotReader};
 pub(crate) use snapshot::{check_snapshot, check_snapshot_and_partitions};
-pub use stream::Source;
+pub(crate) use stream::Source;
 pub(crate) use stream::facts::StreamFacts;
 pub(crate) use stream::protocol_v2::{ProtocolSwitch, Streaming};
-pub use stream::transaction::Unfinished;
+pub(crate) use stream::transaction::Unfinished;
 pub(crate) use stream::{Replayed, WalReplay};
 pub(crate) use tables::{Hiding, LastListing, LostRestriction};
 

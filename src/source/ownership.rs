@@ -6,22 +6,21 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use super::catalog::{Catalog, Publication, Table};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::config::internal::{SourceConnector, TransformKind};
-use crate::config::{Renamed, TableFilter};
+use crate::config::{Renamed, SourceConnector, TableFilter, TransformKind};
 use crate::offset::{Own, OwnTables};
 use crate::postgres::Session;
 
 /// What the catalog says of the tables that are ours, and of those that were.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Inventory {
+pub(crate) struct Inventory {
     /// Ours.
-    pub own: OwnTables,
+    pub(crate) own: OwnTables,
     /// Ours no longer, but rows that were written before may still come.
-    pub former: OwnTables,
+    pub(crate) former: OwnTables,
     /// Those of ours that the file has under a former name.
-    pub renamed: Vec<Renamed>,
+    pub(crate) renamed: Vec<Renamed>,
     /// Ours until now, and taken out of the file: schema and table.
-    pub given_up: Vec<(String, String)>,
+    pub(crate) given_up: Vec<(String, String)>,
 }
 
 impl Inventory {

@@ -12,57 +12,57 @@ use crate::postgres::row::{Cell, Column, Tuple};
 
 /// A table as the stream last described it. Rows that follow are read with this and no other.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Relation {
+pub(crate) struct Relation {
     /// Postgres' oid of the table.
-    pub oid: u32,
+    pub(crate) oid: u32,
     /// Schema name.
-    pub schema: String,
+    pub(crate) schema: String,
     /// Table name.
-    pub table: String,
+    pub(crate) table: String,
     /// Replica identity: `d`, `n`, `f` or `i`.
-    pub replica_identity: u8,
+    pub(crate) replica_identity: u8,
     /// The published columns, in the order of the rows.
-    pub columns: Vec<Column>,
+    pub(crate) columns: Vec<Column>,
 }
 
 /// What the stream does not say of a table, read from the catalog when its relation arrives.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TableFacts {
+pub(crate) struct TableFacts {
     /// Facts of each column of the relation, in the relation's order. A column that the catalog no
     /// longer has (dropped or renamed since) is nullable without a default.
-    pub columns: Vec<ColumnFacts>,
+    pub(crate) columns: Vec<ColumnFacts>,
 }
 
 /// Catalog facts of one column.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ColumnFacts {
+pub(crate) struct ColumnFacts {
     /// Its type, domains and arrays resolved.
-    pub pg_type: Arc<PgType>,
+    pub(crate) pg_type: Arc<PgType>,
     /// Declared NOT NULL, or part of the primary key.
-    pub not_null: bool,
+    pub(crate) not_null: bool,
     /// Place in the primary key or, in a table without one, in its first unique index; those of
     /// one key in order, whatever the first is. An UPDATE that changes such a column is a new event.
-    pub key: Option<usize>,
+    pub(crate) key: Option<usize>,
     /// The default as `pg_get_expr` prints it, for example `'{}'::jsonb` or `now()`.
-    pub default: Option<String>,
+    pub(crate) default: Option<String>,
 }
 
 /// A Postgres type.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PgType {
+pub(crate) struct PgType {
     /// Oid.
-    pub oid: u32,
+    pub(crate) oid: u32,
     /// Schema, `pg_catalog` for built-in types.
-    pub schema: String,
+    pub(crate) schema: String,
     /// Name as in `pg_type.typname`.
-    pub name: String,
+    pub(crate) name: String,
     /// What kind of type it is.
-    pub kind: PgTypeKind,
+    pub(crate) kind: PgTypeKind,
 }
 
 /// `pg_type.typtype` and what hangs on it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PgTypeKind {
+pub(crate) enum PgTypeKind {
     /// A base type.
     Base,
     /// A domain over another type, with the domain's own type modifier (-1 for none).
@@ -83,7 +83,7 @@ pub enum PgTypeKind {
 
 /// What happened to a row of an outbox table.
 #[derive(Debug, Clone, Copy)]
-pub enum Operation<'a> {
+pub(crate) enum Operation<'a> {
     /// A committed INSERT.
     Insert {
         /// The row.
@@ -109,15 +109,15 @@ pub enum Operation<'a> {
 
 /// One change of an outbox table.
 #[derive(Debug, Clone, Copy)]
-pub struct Change<'a> {
+pub(crate) struct Change<'a> {
     /// The table's layout; [`Event::Relation`] announced it.
-    pub relation: &'a Arc<Relation>,
+    pub(crate) relation: &'a Arc<Relation>,
     /// What happened.
-    pub operation: Operation<'a>,
+    pub(crate) operation: Operation<'a>,
     /// WAL position of the change; for a snapshot row the slot's consistent point.
-    pub lsn: Lsn,
+    pub(crate) lsn: Lsn,
     /// The transaction, known before its commit arrives; `None` in a snapshot.
-    pub commit: Option<CommitInfo>,
+    pub(crate) commit: Option<CommitInfo>,
 }
 
 impl<'a> Change<'a> {
@@ -180,33 +180,33 @@ pub(crate) enum SnapshotPlace {
 
 /// A message written by `pg_logical_emit_message`.
 #[derive(Debug, Clone, Copy)]
-pub struct LogicalMessage<'a> {
+pub(crate) struct LogicalMessage<'a> {
     /// Part of a transaction; otherwise it arrives even if its transaction is rolled back.
-    pub transactional: bool,
+    pub(crate) transactional: bool,
     /// Prefix given by the writer.
-    pub prefix: &'a str,
+    pub(crate) prefix: &'a str,
     /// Content.
-    pub content: &'a [u8],
+    pub(crate) content: &'a [u8],
     /// WAL position of the message.
-    pub lsn: Lsn,
+    pub(crate) lsn: Lsn,
     /// The transaction, for a transactional message.
-    pub commit: Option<CommitInfo>,
+    pub(crate) commit: Option<CommitInfo>,
 }
 
 /// The start or the end of a transaction, for transaction metadata.
 #[derive(Debug, Clone, Copy)]
-pub struct Boundary {
+pub(crate) struct Boundary {
     /// Whether it is the end. [`Event::Commit`] follows it.
-    pub is_end: bool,
+    pub(crate) is_end: bool,
     /// The LSN of the BEGIN message, or the end LSN of the commit.
-    pub lsn: u64,
+    pub(crate) lsn: u64,
     /// The transaction.
-    pub commit: CommitInfo,
+    pub(crate) commit: CommitInfo,
 }
 
 /// What a source yields, in commit order.
 #[derive(Debug)]
-pub enum Event<'a> {
+pub(crate) enum Event<'a> {
     /// A table of ours is described, for the first time or anew. Changes that follow refer to it.
     Relation(Arc<Relation>),
     /// A change of one of our tables.

@@ -6,7 +6,7 @@ use super::change_events::publication::by_partition;
 use super::resolved::{ResolvedTable, RuleNames, expected_relation};
 use super::row::Relation;
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 
 pub(crate) struct SelectedTables<'c> {
     connector: &'c SourceConnector,

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use super::{Catalog, CatalogListing, Inventory, list_catalog};
 use crate::common::error::Failure;
-use crate::config::Worker;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Worker};
 use crate::offset::Ownership;
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;

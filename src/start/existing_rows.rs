@@ -1,8 +1,7 @@
 //! Decides whether Kafka may lack the rows that exist already. No I/O.
 
 use super::{StartupFacts, inheritance};
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{Decision, ExistingRowsLoss, SnapshotState};
 
 /// The possible loss that a start with `decision` raises if the tables have rows.

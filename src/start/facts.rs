@@ -6,8 +6,7 @@ use super::{inheritance, position};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{
     Decision, ExistingRowsLoss, Gap, Horizon, Lineage, LoadedOffsets, Location, Mode, Offset,
     OffsetIdentity, Ownership, Policy, PublicationNames, ServerFacts, SlotFacts, SlotFate,

@@ -9,8 +9,7 @@ use super::takeover::verify_takeover;
 use super::{RecoverOptions, StartupFacts, inheritance, location, position, slot_owner};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::config::Worker;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Worker};
 use crate::offset::{ExistingRowsLoss, LoadedOffsets, Offset, OffsetStore, Policy, WalEvidence};
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{

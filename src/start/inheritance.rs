@@ -2,8 +2,7 @@
 
 use super::StartupFacts;
 use crate::common::error::Failure;
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{Decision, ExistingRowsLoss, Own, OwnTables, Policy};
 use crate::postgres::Session;
 use crate::records::{fixed_change_topic, publishes_changes};

@@ -6,8 +6,7 @@ use super::{RecoverOptions, Recovery, StartupFacts, inheritance};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{Decision, ExistingRowsLoss, Gap, Mode, Policy, SlotFate};
 
 /// The start to plan.

@@ -2,8 +2,7 @@ use super::*;
 use crate::common::error::Class;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::xid::FullXid;
-use crate::config::internal::source_from_pairs;
-use crate::config::{OffsetMismatch, SnapshotMode, WorkerPairs};
+use crate::config::{OffsetMismatch, SnapshotMode, WorkerPairs, source_from_pairs};
 use crate::offset::fixture::TestOffset;
 use crate::offset::{
     CommitStamp, DecodingOptions, Horizon, LateJoin, LoadedOffsets, NextStep, RecoveryMark,

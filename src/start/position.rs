@@ -9,8 +9,7 @@
 use super::StartupFacts;
 use super::facts::Findings;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{Gap, Policy, SlotFate, WalEvidence};
 
 /// The last step of [`StartupFacts::new`]. It also notes a gap that decoding the slot has shown.

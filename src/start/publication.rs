@@ -8,7 +8,7 @@ use super::{RecoverOptions, StartupFacts};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::{Mode, Policy};
 use crate::postgres::Session;
 use crate::source::{Catalog, ProbedSlot, PublicationSwitch, slot_lacks_publication};

@@ -7,8 +7,7 @@ use crate::common::diagnostic::Step;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{Decision, Gap, Horizon, Mode, NextStep, Partial, RecoveryMark, SlotFate};
 
 /// The options of `walpost recover`.

@@ -3,7 +3,7 @@
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::{SourceConnector, Transform};
+use crate::config::{SourceConnector, Transform};
 use crate::offset::StoredOffset;
 
 /// Checks that the connector's defaults keep the record format if Debezium wrote the stored offset.

@@ -11,8 +11,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::Definition;
-use crate::config::{EditedFile, FileContent, WatchedFile};
+use crate::config::{Definition, EditedFile, FileContent, WatchedFile};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

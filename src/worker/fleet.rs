@@ -16,10 +16,8 @@ use crate::common::control::{Control, SlotPermits};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error};
 use crate::common::redact::redact;
-pub use crate::common::state::RunState;
-pub use crate::compat::types::Assignment;
-use crate::config::Worker;
-use crate::config::internal::{Config, Connector, Definition};
+pub(crate) use crate::common::state::RunState;
+use crate::config::{Config, Connector, Definition, Worker};
 use crate::observability::{Observability, Servers, SlotRole, Telemetry};
 use crate::publish::requests::{Clearance, SourceRequests, StreamCall};
 use crate::publish::{self, FinishedSnapshots};
@@ -50,7 +48,7 @@ enum LifecycleCommand {
 
 /// The connectors of a process. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Fleet {
+pub(crate) struct Fleet {
     members: Arc<Mutex<Vec<Member>>>,
     /// Signals that a connector has changed its run state or has been removed.
     changed: watch::Sender<()>,
@@ -76,7 +74,7 @@ struct Member {
 impl Fleet {
     /// Creates an empty fleet, whose connectors all stop when `stop` is cancelled. Must be called
     /// inside a Tokio runtime that outlives the connectors.
-    pub fn new(stop: CancellationToken) -> Self {
+    pub(crate) fn new(stop: CancellationToken) -> Self {
         Self {
             members: Arc::default(),
             changed: watch::Sender::new(()),
@@ -130,7 +128,7 @@ impl Fleet {
     }
 
     /// The state of the connector called `name`, if there is one.
-    pub fn state(&self, name: &str) -> Option<RunState> {
+    pub(crate) fn state(&self, name: &str) -> Option<RunState> {
         let members = self.members();
         let member = members.iter().find(|member| member.name == name)?;
         Some(member.state.borrow().clone())
@@ -144,7 +142,7 @@ impl Fleet {
     }
 
     /// The topics to which connector `name` has written since it was added or last reconfigured.
-    pub fn topics(&self, name: &str) -> Vec<String> {
+    pub(crate) fn topics(&self, name: &str) -> Vec<String> {
         self.observability.topics(name)
     }
 
@@ -173,7 +171,7 @@ impl Fleet {
     }
 
     /// The registry to which the fleet's connectors report their status and metrics.
-    pub fn observability(&self) -> &Observability {
+    pub(crate) fn observability(&self) -> &Observability {
         &self.observability
     }
 
@@ -182,24 +180,24 @@ impl Fleet {
     ///
     /// # Errors
     /// The fleet has no connector called `name`.
-    pub async fn pause(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn pause(&self, name: &str) -> Result<(), Failure> {
         self.send_command(name, LifecycleCommand::Pause).await
     }
 
     /// Resumes a paused connector, or starts a stopped one. A failed connector needs a restart
     /// instead.
-    pub async fn resume(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn resume(&self, name: &str) -> Result<(), Failure> {
         self.send_command(name, LifecycleCommand::Resume).await
     }
 
     /// Stops a connector gracefully, and waits for its thread to finish.
-    pub async fn stop(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn stop(&self, name: &str) -> Result<(), Failure> {
         self.send_command(name, LifecycleCommand::Stop).await
     }
 
     /// Stops a connector gracefully and starts it again, which also acknowledges the losses in its
     /// status. A connector that was stopped on request stays stopped.
-    pub async fn restart(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn restart(&self, name: &str) -> Result<(), Failure> {
         self.send_command(name, LifecycleCommand::Restart).await
     }
 
@@ -212,14 +210,14 @@ impl Fleet {
     }
 
     /// Stops a connector, and removes it from the fleet, the status and the metrics.
-    pub async fn remove(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn remove(&self, name: &str) -> Result<(), Failure> {
         self.send_command(name, LifecycleCommand::Remove).await
     }
 
     /// Waits until every connector has finished or failed, and returns the exit code of the first
     /// failed connector, or 0. Paused and stopped connectors can be resumed, so they keep the
     /// process alive until shutdown.
-    pub async fn finished(&self) -> u8 {
+    pub(crate) async fn finished(&self) -> u8 {
         let mut changed = self.changed.subscribe();
         loop {
             let is_shutting_down = self.stop.is_cancelled();

@@ -17,8 +17,7 @@ pub(crate) mod verdict;
 use tokio_util::sync::CancellationToken;
 
 use crate::common::error::Failure;
-pub use crate::compat::functions::run_worker as run;
-use crate::config::internal::Config;
+use crate::config::Config;
 use fleet::Fleet;
 use herder::Herder;
 use http::Listeners;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::snapshot::check_snapshot_size;
 use crate::common::check_result::{Checks, Subject};
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::publish::{change_senders, change_tables, find_surprises};
 use crate::records::fixed_change_topic;

@@ -11,8 +11,7 @@ use std::collections::BTreeSet;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
-use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
-use crate::config::{OffsetStorage, Worker};
+use crate::config::{Config, Connector, OffsetStorage, SinkConnector, SourceConnector, Worker};
 use crate::deadletter::Log;
 use crate::dry_run::backlog::Backlog;
 use crate::dry_run::relay::{Likeness, RelayRows, RelaySample};
@@ -31,13 +30,13 @@ use topics::{check_topics, topics_of_rows};
 
 /// One line of the report.
 #[derive(Debug)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// The connector it is about.
-    pub connector: String,
+    pub(crate) connector: String,
     /// What was looked at.
-    pub subject: &'static str,
+    pub(crate) subject: &'static str,
     /// What was found.
-    pub outcome: Result<String, Failure>,
+    pub(crate) outcome: Result<String, Failure>,
 }
 
 pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {

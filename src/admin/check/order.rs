@@ -5,8 +5,7 @@
 use crate::common::check_result::{Checks, Subject};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::postgres::{Session, literal, qualified};
 use crate::source::ComparedTable;
 use crate::verify::outbox::sample_versions;

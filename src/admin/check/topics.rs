@@ -6,8 +6,9 @@ use crate::common::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::text::counted;
-use crate::config::internal::{SourceConnector, TransformKind};
-use crate::config::{ChangeTransform, OffsetStorage, Place, Worker};
+use crate::config::{
+    ChangeTransform, OffsetStorage, Place, SourceConnector, TransformKind, Worker,
+};
 use crate::kafka::sample::{Evidence, KeySample, Samples, sample_keys};
 use crate::kafka::{
     Inspector, KeyPartitioner, Leaders, RequestError, TransportKind, TransportMode, spawn_detached,

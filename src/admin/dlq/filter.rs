@@ -4,15 +4,15 @@ use super::Entry;
 
 /// Which letters an action is about: those that every given condition takes.
 #[derive(Debug, Clone, Default)]
-pub struct LetterFilter {
+pub(crate) struct LetterFilter {
     /// Event ids, any of them.
-    pub events: Vec<String>,
+    pub(crate) events: Vec<String>,
     /// Aggregate ids, any of them.
-    pub aggregates: Vec<String>,
+    pub(crate) aggregates: Vec<String>,
     /// Became a letter at this time or later, milliseconds since the Unix epoch.
-    pub since_ms: Option<i64>,
+    pub(crate) since_ms: Option<i64>,
     /// Became a letter before this time.
-    pub until_ms: Option<i64>,
+    pub(crate) until_ms: Option<i64>,
 }
 
 /// The records that a command or request is about.

@@ -12,17 +12,14 @@ use std::collections::HashSet;
 use std::fmt;
 
 pub(crate) use entry::Entry;
-pub use filter::LetterFilter;
+pub(crate) use filter::LetterFilter;
 pub(crate) use filter::Selection;
 pub(crate) use monitor::Monitor;
-#[cfg(not(test))] // for `compat`
-pub(crate) use replay::try_lock_replay;
 
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
-use crate::config::DeadLetters;
-use crate::config::internal::{Config, Connector, SinkConnector};
+use crate::config::{Config, Connector, DeadLetters, SinkConnector};
 use crate::deadletter::{LetterId, Log};
 use crate::mark::mark_published;
 use replay::Replay;

@@ -18,8 +18,7 @@ use tracing::info;
 
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::{Connector, Definition};
-use crate::config::{DeadLetters, Worker};
+use crate::config::{Connector, DeadLetters, Definition, Worker};
 use crate::deadletter::{Action, Ledger, Log, loss_warning};
 use crate::kafka::{Offsets, ScanStart, ScannedPartition};
 use crate::observability::Telemetry;

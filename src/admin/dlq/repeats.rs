@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::record::Record;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::deadletter::{Body, Letter, LetterId, RowOperation};
 use crate::mark::find_table_without_unique_ids;
 use crate::postgres::row::Cell;

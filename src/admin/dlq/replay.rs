@@ -18,7 +18,7 @@ use super::{Entry, Selection, Settled, letters, none};
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::record::{Now, wall_clock_ms};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
 use crate::postgres::{Session, literal};
 use crate::publish::produce::{flush, send};

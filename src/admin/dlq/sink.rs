@@ -5,8 +5,7 @@ use std::sync::Arc;
 use super::{Entry, Selection, Settled, all_blocked, letters, none};
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
-use crate::config::DeadLetters;
-use crate::config::internal::SinkConnector;
+use crate::config::{DeadLetters, SinkConnector};
 use crate::deadletter::{FoundLetter, Log};
 use crate::sink::{self, Replayed, Selector, SinkLetter};
 

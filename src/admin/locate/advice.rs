@@ -2,7 +2,7 @@
 
 use super::Located;
 use crate::common::diagnostic::{Diagnostic, Step};
-use crate::config::internal::{Config, Connector};
+use crate::config::{Config, Connector};
 use crate::sink::{REPLAY_CAVEAT, SinkState, replay_may_reorder};
 use crate::verify::outbox::RowState;
 

@@ -9,8 +9,7 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
-use crate::config::Worker;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Worker};
 use crate::offset::{
     ExistingRowsLoss, Mode, OffsetStore, Ownership, PossibleLoss, SnapshotState, StoredOffset,
 };

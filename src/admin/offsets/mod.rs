@@ -11,8 +11,7 @@ use serde_json::{Map, Value};
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::lsn::Lsn;
-use crate::config::Worker;
-use crate::config::internal::{Connector, SourceConnector};
+use crate::config::{Connector, SourceConnector, Worker};
 use crate::offset::{Mode, OffsetStore, OtherOffset, SnapshotState, StoredOffset};
 use crate::postgres::{ServerIdentity, Session};
 use crate::sink;
@@ -26,11 +25,11 @@ const KAFKA_OFFSET: &str = "kafka_offset";
 
 /// An offset in Kafka Connect's format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartitionOffset {
+pub(crate) struct PartitionOffset {
     /// `{"server": topic.prefix}` for a source, a topic partition for a sink.
-    pub partition: Map<String, Value>,
+    pub(crate) partition: Map<String, Value>,
     /// For a source, the value in the offsets topic. `None` deletes the offset.
-    pub offset: Option<Map<String, Value>>,
+    pub(crate) offset: Option<Map<String, Value>>,
 }
 
 /// A source's stored LSN.

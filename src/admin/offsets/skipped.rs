@@ -4,8 +4,7 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{
     Decision, Gap, Mode, OffsetStore, Policy, SlotFate, SnapshotState, StoredOffset,
     with_repair_of_deletes,

@@ -6,8 +6,7 @@
 use super::change::OffsetChange;
 use super::reset_store;
 use crate::common::error::{Class, Failure};
-use crate::config::Worker;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Worker};
 use crate::kafka::ReadEnd;
 use crate::offset::OffsetStore;
 use crate::postgres::Session;

@@ -6,7 +6,7 @@ use super::validate::notices;
 use crate::admin::check::check_for_command;
 use crate::cli::report::Report;
 use crate::common::check_result::{Checks, render};
-use crate::config::internal::Loaded;
+use crate::config::Loaded;
 use crate::worker::cluster::survey::check_cluster;
 
 pub(crate) async fn check(loaded: &Loaded) -> Report {

@@ -11,8 +11,7 @@ use crate::admin::verify::findings::{Conclusion, Findings};
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
-use crate::config::internal::Config;
-use crate::config::printable;
+use crate::config::{Config, printable};
 use crate::offset::{NextStep, SlotFate};
 use crate::source::{TableSummary, rfc3339};
 use crate::start::{RecoverOptions, RecoveryCause};
@@ -27,24 +26,22 @@ const LISTED_IDS: usize = 1_000;
 
 /// The options of `walpost recover`.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
-pub struct RecoverRequest {
+pub(crate) struct RecoverRequest {
     /// Change nothing.
-    pub dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Also compare the rows since this time, in milliseconds since the epoch.
-    pub since_ms: Option<i64>,
+    pub(crate) since_ms: Option<i64>,
     /// Proceed without evidence.
-    pub force: bool,
+    pub(crate) force: bool,
 }
 
 /// The options of `walpost verify`.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
-pub struct VerifyRequest {
+pub(crate) struct VerifyRequest {
     /// Compare the rows since this time, in milliseconds since the epoch; `None` compares all.
-    pub since_ms: Option<i64>,
+    pub(crate) since_ms: Option<i64>,
     /// Publish the missing events.
-    pub repair: bool,
+    pub(crate) repair: bool,
 }
 
 /// Publishes the rows of a gap that Kafka lacks, and returns what to print.

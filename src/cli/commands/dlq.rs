@@ -5,11 +5,11 @@ use crate::common::diagnostic::Layout;
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::text::line;
-use crate::config::internal::Config;
+use crate::config::Config;
 
 /// How `dlq list` writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ListFormat {
+pub(crate) enum ListFormat {
     /// One line a letter, for people.
     Text,
     /// One JSON object a line.
@@ -83,7 +83,7 @@ pub(crate) async fn discard_letters(
 }
 
 /// Who uses the command line, for the audit topic.
-pub fn user_of_shell() -> String {
+pub(crate) fn user_of_shell() -> String {
     let user = std::env::var("USER").unwrap_or_else(|_| "unknown".to_owned());
     format!("walpost dlq, user {user}")
 }

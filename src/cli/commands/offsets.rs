@@ -10,7 +10,7 @@ use crate::admin::offsets::{self, SourceProgress, no_offsets};
 use crate::cli::report::Report;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
+use crate::config::{Config, Connector, SinkConnector, SourceConnector};
 use crate::offset::Mode;
 use crate::postgres::ServerIdentity;
 use crate::sink;
@@ -185,7 +185,7 @@ pub(crate) async fn reset_offset(config: &Config) -> Result<String, Failure> {
 
 /// An argument of `offsets set`: a source's LSN, or a sink's `TOPIC[:PARTITION]=OFFSET`.
 #[derive(Debug, Clone)]
-pub struct OffsetArgument(Argument);
+pub(crate) struct OffsetArgument(Argument);
 
 #[derive(Debug, Clone)]
 enum Argument {

@@ -1,7 +1,7 @@
 //! A command's advice, as text for a terminal and as the `steps` of its JSON result.
 
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
-use crate::config::internal::Config;
+use crate::config::Config;
 
 #[derive(Default)]
 pub(super) struct Printout {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::ListFormat;
 use crate::common::error::Failure;
 use crate::common::log::error;
-use crate::config::internal::{Config, Connector};
+use crate::config::{Config, Connector};
 use crate::reconcile::{ReconcileRequest, json, run_once};
 
 /// The exit code where differences are left.

@@ -7,7 +7,7 @@ use super::delivery::id_lines;
 use crate::admin::resend::Resent;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
-use crate::config::internal::Config;
+use crate::config::Config;
 
 /// Publishes the rows with these ids again. Returns what to print, and the exit code.
 pub(crate) async fn resend(

@@ -4,8 +4,7 @@ use serde_json::{Value, json};
 
 use crate::cli::report::Report;
 use crate::common::diagnostic::Layout;
-use crate::config::internal::{Connector, Loaded, NoticeKind};
-use crate::config::printable;
+use crate::config::{Connector, Loaded, NoticeKind, printable};
 
 pub(crate) fn report(loaded: &Loaded) -> Report {
     let connectors = loaded.config.connectors.iter();

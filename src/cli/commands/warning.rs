@@ -7,7 +7,7 @@ use super::{ListFormat, worker_url};
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::Failure;
 use crate::common::text::line;
-use crate::config::internal::Config;
+use crate::config::Config;
 use crate::worker::http::snapshot_bodies::{Clearance, Cleared};
 
 /// What a comparison has done to the warning.

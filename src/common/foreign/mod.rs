@@ -40,7 +40,7 @@ pub(crate) use topics::{TopicDescription, describe_topics, describe_topics_with_
 /// Keeps glibc from giving each thread a heap of its own, of which it returns little: every attempt
 /// to connect starts a dozen threads, and memory would rise by tens of kilobytes with each.
 /// `MALLOC_ARENA_MAX` still decides where it is set. To be called before any other thread exists.
-pub fn share_arenas() {
+pub(crate) fn share_arenas() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if std::env::var_os("MALLOC_ARENA_MAX").is_none() {
         #[expect(unsafe_code, reason = "a call into the C library without pointers")]
@@ -64,7 +64,7 @@ pub(crate) fn release_free_memory() {
 /// Ends the process without the exit handlers of C libraries. Threads of Kafka clients that nobody waits for
 /// may end at the same time, and OpenSSL's handler frees what belongs to them without a lock: now and then
 /// "double free or corruption", and SIGABRT in place of a clean stop.
-pub fn exit(code: impl Into<i32>) -> ! {
+pub(crate) fn exit(code: impl Into<i32>) -> ! {
     // What Rust would do on the way out.
     let _ = io::stdout().flush();
     #[expect(unsafe_code, reason = "a call into the C library without pointers")]
@@ -76,7 +76,7 @@ pub fn exit(code: impl Into<i32>) -> ! {
 
 /// Whether a Kafka client knows a broker from the cluster itself, beyond those that it was
 /// configured with.
-pub fn knows_the_cluster<C: ClientContext>(client: &Client<C>) -> bool {
+pub(crate) fn knows_the_cluster<C: ClientContext>(client: &Client<C>) -> bool {
     let mut count = 0;
     #[expect(unsafe_code, reason = "rdkafka does not offer the call")]
     // SAFETY: the client lives as long as its borrow; `count` outlives the call; the list is ours,
@@ -90,7 +90,7 @@ pub fn knows_the_cluster<C: ClientContext>(client: &Client<C>) -> bool {
 
 /// Gives a Kafka client the addresses of brokers, comma-separated as in `bootstrap.servers`, beside
 /// those that it has.
-pub fn add_brokers<C: ClientContext>(client: &Client<C>, servers: &CStr) {
+pub(crate) fn add_brokers<C: ClientContext>(client: &Client<C>, servers: &CStr) {
     #[expect(unsafe_code, reason = "rdkafka does not offer the call")]
     // SAFETY: the client lives as long as its borrow; the text ends with a zero and is copied.
     unsafe {
@@ -138,7 +138,7 @@ pub(crate) fn set_token_failure<C: ClientContext>(client: &Client<C>, reason: &s
 }
 
 /// The events that a Kafka client has for us, and the thread that is woken when there are some.
-pub struct Events<'c> {
+pub(crate) struct Events<'c> {
     queue: *mut rd_kafka_queue_t,
     /// Boxed, since the client keeps its address.
     _sleeper: Box<Thread>,
@@ -147,7 +147,7 @@ pub struct Events<'c> {
 
 impl<'c> Events<'c> {
     /// Unparks the calling thread from now on when the first of them comes.
-    pub fn of<C: ClientContext>(client: &'c Client<C>) -> Self {
+    pub(crate) fn of<C: ClientContext>(client: &'c Client<C>) -> Self {
         /// Runs on the client's threads, with its queue locked.
         extern "C" fn wake(_: *mut rd_kafka_t, sleeper: *mut c_void) {
             #[expect(unsafe_code, reason = "the address comes back from C")]
@@ -173,7 +173,7 @@ impl<'c> Events<'c> {
     }
 
     /// Whether there are any now.
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         #[expect(unsafe_code, reason = "rdkafka does not offer the call")]
         // SAFETY: the queue is ours until `drop`.
         let waiting = unsafe { rd_kafka_queue_length(self.queue) };

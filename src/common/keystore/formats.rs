@@ -25,7 +25,10 @@ type Result<T> = std::result::Result<T, StoreError>;
 ///
 /// # Errors
 /// The store cannot be opened or has none.
-pub fn certificates(bytes: &[u8], password: Option<&str>) -> Result<Vec<CertificateDer<'static>>> {
+pub(crate) fn certificates(
+    bytes: &[u8],
+    password: Option<&str>,
+) -> Result<Vec<CertificateDer<'static>>> {
     let store = Store::open(bytes, password)?;
     non_empty([store.chain, store.trusted].concat())
 }
@@ -34,7 +37,7 @@ pub fn certificates(bytes: &[u8], password: Option<&str>) -> Result<Vec<Certific
 ///
 /// # Errors
 /// There is none, or it cannot be decrypted.
-pub fn private_key(bytes: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<'static>> {
+pub(crate) fn private_key(bytes: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<'static>> {
     Store::open(bytes, password)?.private_key(password)
 }
 
@@ -43,7 +46,7 @@ pub fn private_key(bytes: &[u8], password: Option<&str>) -> Result<PrivateKeyDer
 ///
 /// # Errors
 /// Either part is missing or cannot be decrypted.
-pub fn identity(
+pub(crate) fn identity(
     bytes: &[u8],
     password: Option<&str>,
     key_password: Option<&str>,

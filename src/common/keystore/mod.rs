@@ -7,7 +7,7 @@ use std::fmt;
 
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-pub use formats::{certificates, identity, private_key};
+pub(crate) use formats::{certificates, identity, private_key};
 pub(crate) use formats::{certificates_to_pem, key_to_pem};
 
 use crate::common::error::Failure;
@@ -35,14 +35,14 @@ pub(crate) fn conflict(
 
 /// A private key and its certificate chain, leaf first.
 #[derive(Debug)]
-pub struct Identity {
+pub(crate) struct Identity {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
 }
 
 /// Why a store cannot be decoded. The messages follow the name of its file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
+pub(crate) enum StoreError {
     /// The format is unknown.
     #[error("is not valid PEM, DER, JKS or PKCS#12")]
     Format,

@@ -1,7 +1,8 @@
 use super::ComputedColumn;
-use crate::config::internal::{Connector, Loaded, NoticeKind, TransformKind};
 use crate::config::tests::{load_texts, problems};
-use crate::config::{Problem, Properties, Validation};
+use crate::config::{
+    Connector, Loaded, NoticeKind, Problem, Properties, TransformKind, Validation,
+};
 
 const SOURCE: &str = "name=c\ndatabase.hostname=h\ndatabase.user=u\ndatabase.dbname=d\n\
                       table.include.list=public.outbox\n";

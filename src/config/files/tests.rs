@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use crate::config::LoadRequest;
-use crate::config::internal::{Loaded, NoticeKind, load};
+use crate::config::{LoadRequest, Loaded, NoticeKind, load};
 
 const CONNECTOR: &[u8] =
     b"database.hostname=db\ndatabase.user=u\ndatabase.dbname=d\ntable.include.list=public.outbox\n";

@@ -60,13 +60,13 @@ impl Config {
 
 /// What to load.
 #[derive(Clone, Default)]
-pub struct LoadRequest {
+pub(crate) struct LoadRequest {
     /// The worker file, `.properties`.
-    pub worker_file: Option<PathBuf>,
+    pub(crate) worker_file: Option<PathBuf>,
     /// The connectors' files, JSON or `.properties`.
-    pub connector_files: Vec<PathBuf>,
+    pub(crate) connector_files: Vec<PathBuf>,
     /// The environment, for `CONNECT_*` and `${env:…}`.
-    pub environment: Vec<(String, String)>,
+    pub(crate) environment: Vec<(String, String)>,
 }
 
 /// A configuration and what there is to say about it.
@@ -620,8 +620,7 @@ fn settings(
 mod tests {
     use std::fs;
 
-    use crate::config::LoadRequest;
-    use crate::config::internal::{Connector, load};
+    use crate::config::{Connector, LoadRequest, load};
 
     #[test]
     fn one_of_several_connectors_is_made_anew_of_what_its_files_hold_by_now() {

@@ -9,3 +9,6 @@ pub(super) mod legacy;
 mod precedence;
 mod worker_switch;
 pub(super) mod written;
+
+#[cfg(test)]
+mod tests;

@@ -22,16 +22,16 @@ pub(in crate::config) const MASK: &str = "******";
 /// Names and values, placeholders unresolved.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Properties(pub BTreeMap<String, String>);
+pub(crate) struct Properties(pub(crate) BTreeMap<String, String>);
 
 impl Properties {
     /// `name`.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.0.get("name").map_or("", String::as_str)
     }
 
     /// `connector.class`.
-    pub fn class(&self) -> &str {
+    pub(crate) fn class(&self) -> &str {
         self.0.get("connector.class").map_or("", String::as_str)
     }
 
@@ -48,7 +48,7 @@ impl Properties {
     }
 
     /// Hides the secrets.
-    pub fn mask(&mut self) {
+    pub(crate) fn mask(&mut self) {
         for (name, value) in &mut self.0 {
             if hides(name, value) {
                 MASK.clone_into(value);
@@ -58,7 +58,7 @@ impl Properties {
 
     /// Puts the `stored` values back where a mask has come back, whoever put it there: tools mask by rules
     /// of their own.
-    pub fn unmask(&mut self, stored: &Properties) {
+    pub(crate) fn unmask(&mut self, stored: &Properties) {
         for (name, value) in &mut self.0 {
             if value == MASK
                 && let Some(known) = stored.0.get(name)

@@ -22,13 +22,13 @@ mod worker;
 
 use super::transforms::Offered;
 
-pub use reference::{json, markdown};
+pub(crate) use reference::{json, markdown};
 
-pub use super::value::Kind;
+pub(crate) use super::value::Kind;
 
 /// What walpost does with a property.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Status {
+pub(crate) enum Status {
     /// It does what its documentation says.
     Works,
     /// It is accepted and changes nothing, because of this.
@@ -39,19 +39,19 @@ pub enum Status {
 
 /// One property.
 #[derive(Debug, Clone, Copy)]
-pub struct Property {
+pub(crate) struct Property {
     /// Name below its family's prefix; `<word>` stands for a part the user chooses.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// Type.
-    pub kind: Kind,
+    pub(crate) kind: Kind,
     /// Default as text; empty when there is none.
-    pub default: &'static str,
+    pub(crate) default: &'static str,
     /// What it is for.
-    pub doc: &'static str,
+    pub(crate) doc: &'static str,
     /// What walpost does with it.
-    pub status: Status,
+    pub(crate) status: Status,
     /// Single values that are refused although the property works, each with the reason.
-    pub refused_values: &'static [(&'static str, &'static str)],
+    pub(crate) refused_values: &'static [(&'static str, &'static str)],
 }
 
 impl Property {
@@ -115,15 +115,15 @@ const fn refused(
 
 /// Properties that share a prefix and a purpose.
 #[derive(Debug)]
-pub struct Family {
+pub(crate) struct Family {
     /// Heading of the documentation.
-    pub title: &'static str,
+    pub(crate) title: &'static str,
     /// One paragraph under it.
-    pub intro: &'static str,
+    pub(crate) intro: &'static str,
     /// What stands before each name.
-    pub prefix: &'static str,
+    pub(crate) prefix: &'static str,
     /// The properties.
-    pub properties: &'static [Property],
+    pub(crate) properties: &'static [Property],
 }
 
 impl Family {
@@ -172,7 +172,7 @@ pub(super) use sink::SINK;
 pub(super) use worker::WORKER;
 
 /// Every family, in the order of the documentation.
-pub fn families() -> impl Iterator<Item = &'static Family> {
+pub(crate) fn families() -> impl Iterator<Item = &'static Family> {
     [&DATABASE, &CONNECTOR, &TRANSFORM]
         .into_iter()
         .chain(Offered::all().map(|transform| transform.family))

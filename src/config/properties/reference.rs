@@ -62,7 +62,7 @@ These are errors, unless empty or set to the value shown as allowed.
 ";
 
 /// The reference in Markdown: the content of `docs/configuration.md`.
-pub fn markdown() -> String {
+pub(crate) fn markdown() -> String {
     let mut page = HEAD.to_owned() + COLUMNS;
     page.extend(
         COMMON
@@ -142,7 +142,7 @@ fn by_reason(select: fn(&Family, &Property) -> Listing) -> String {
 }
 
 /// The reference in JSON: an array of families with their properties.
-pub fn json() -> serde_json::Value {
+pub(crate) fn json() -> serde_json::Value {
     let families = families().map(|family| {
         let properties: Vec<_> = family
             .properties

@@ -73,8 +73,7 @@ pub(super) fn validate(source: &SourceConnector, settings: &Settings, findings: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::WorkerPairs;
-    use crate::config::internal::source_from_pairs;
+    use crate::config::{WorkerPairs, source_from_pairs};
 
     #[test]
     fn the_advice_accepts_a_column_with_any_name() {

@@ -13,7 +13,7 @@ use super::regex_size::{self, MAX_MIB};
 
 /// Why an expression was refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RegexError(String);
+pub(crate) struct RegexError(String);
 
 impl fmt::Display for RegexError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -12,7 +12,7 @@ use super::java::{RegexError, refuse};
 /// replaced is the first thing that it finds there, which need not be the whole: of `order`,
 /// `(.*?)(-v1)?` replaces nothing at all.
 #[derive(Debug, Clone)]
-pub struct TopicRewriter {
+pub(crate) struct TopicRewriter {
     whole: Regex,
     first: Regex,
     replacement: Vec<Piece>,
@@ -49,7 +49,7 @@ impl TopicRewriter {
     ///
     /// # Errors
     /// The expression backtracked too often.
-    pub fn rewrite(&self, text: &str) -> fancy_regex::Result<Option<String>> {
+    pub(crate) fn rewrite(&self, text: &str) -> fancy_regex::Result<Option<String>> {
         if !self.whole.is_match(text)? {
             return Ok(None);
         }

@@ -3,7 +3,7 @@
 
 /// What a parameter's text is read as by the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SqlType {
+pub(crate) enum SqlType {
     /// `text`
     Text,
     /// `bigint`
@@ -22,18 +22,18 @@ pub enum SqlType {
 
 /// A value that a statement may ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Parameter {
+pub(crate) struct Parameter {
     /// Its name, without the colon.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The type that it is declared with, so that `:payload->>'status'` needs no cast.
-    pub sql_type: SqlType,
+    pub(crate) sql_type: SqlType,
 }
 
 const BYTEA_CAST: &str = "::bytea";
 
 impl Parameter {
     /// The parameter `:name`.
-    pub const fn new(name: &'static str, sql_type: SqlType) -> Self {
+    pub(crate) const fn new(name: &'static str, sql_type: SqlType) -> Self {
         Self { name, sql_type }
     }
 
@@ -51,12 +51,12 @@ impl Parameter {
 
 /// A statement as the server takes it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Statement {
+pub(crate) struct Statement {
     /// `$1` stands in place of the first parameter. Every character has the position that it has in the
     /// operator's text, so that positions in errors mean the same in both.
-    pub sql: String,
+    pub(crate) sql: String,
     /// The parameters that it asks for, in the order of their numbers.
-    pub parameters: Vec<Parameter>,
+    pub(crate) parameters: Vec<Parameter>,
 }
 
 impl Statement {
@@ -65,7 +65,7 @@ impl Statement {
     ///
     /// # Errors
     /// What is wrong, for the property that has the text.
-    pub fn new(text: &str, offered: &[Parameter]) -> Result<Self, String> {
+    pub(crate) fn new(text: &str, offered: &[Parameter]) -> Result<Self, String> {
         let mut sql = String::with_capacity(text.len());
         let mut parameters: Vec<Parameter> = Vec::new();
         let mut at = 0;

@@ -7,7 +7,7 @@ use crate::config::Secret;
 
 /// Confluent's or Apicurio's `AvroConverter`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct AvroConverter {
+pub(crate) struct AvroConverter {
     pub(crate) api: RegistryApi,
     pub(crate) registry: RegistryAccess,
     pub(crate) framing: Framing,

@@ -77,17 +77,17 @@ impl Database {
 
 /// `database.ssl*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tls {
+pub(crate) struct Tls {
     /// `database.sslmode`.
-    pub mode: SslMode,
+    pub(crate) mode: SslMode,
     /// `database.sslrootcert`: PEM.
-    pub root_cert: Option<PathBuf>,
+    pub(crate) root_cert: Option<PathBuf>,
     /// `database.sslcert`: PEM.
-    pub cert: Option<PathBuf>,
+    pub(crate) cert: Option<PathBuf>,
     /// `database.sslkey`: PEM, DER or PKCS#12.
-    pub key: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
     /// `database.sslpassword`.
-    pub key_password: Option<Secret>,
+    pub(crate) key_password: Option<Secret>,
 }
 
 impl Tls {
@@ -101,20 +101,20 @@ impl Tls {
 
 /// IAM authentication for RDS and Aurora.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RdsIam {
+pub(crate) struct RdsIam {
     /// `driver.iamRegion`.
-    pub region: Option<String>,
+    pub(crate) region: Option<String>,
     /// `driver.iamHost`.
-    pub host: Option<String>,
+    pub(crate) host: Option<String>,
     /// `driver.iamDefaultPort`.
-    pub port: Option<u16>,
+    pub(crate) port: Option<u16>,
     /// `driver.awsProfile`.
-    pub profile: Option<String>,
+    pub(crate) profile: Option<String>,
 }
 
 /// libpq's meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SslMode {
+pub(crate) enum SslMode {
     /// Never TLS.
     Disable,
     /// Plain first, TLS if the server insists.
@@ -140,7 +140,7 @@ impl SslMode {
     ];
 
     /// libpq's word.
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             SslMode::Disable => "disable",
             SslMode::Allow => "allow",

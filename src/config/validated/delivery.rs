@@ -7,34 +7,34 @@ use super::KafkaProperties;
 
 /// How a source's records get to Kafka.
 #[derive(Debug, Clone)]
-pub struct Delivery {
+pub(crate) struct Delivery {
     /// Producer properties: worker `producer.*` overlaid with `producer.override.*`, Java names,
     /// with `bootstrap.servers` and (as a fallback) the worker's security settings.
-    pub producer: KafkaProperties,
+    pub(crate) producer: KafkaProperties,
     /// `topic.creation.*`; `None` leaves creation to the broker.
-    pub topic_creation: Option<TopicCreation>,
+    pub(crate) topic_creation: Option<TopicCreation>,
     /// Bounds on memory.
-    pub limits: Limits,
+    pub(crate) limits: Limits,
     /// Events and position in one Kafka transaction; `None` is at-least-once delivery.
-    pub exactly_once: Option<ExactlyOnce>,
+    pub(crate) exactly_once: Option<ExactlyOnce>,
 }
 
 /// `exactly.once.*` and `transaction.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExactlyOnce {
+pub(crate) struct ExactlyOnce {
     /// `<group.id>-<connector>-0`, as Connect names it, so that each fences the other.
-    pub transactional_id: String,
+    pub(crate) transactional_id: String,
     /// When a transaction ends.
-    pub boundary: Boundary,
+    pub(crate) boundary: Boundary,
     /// The producer's `transaction.timeout.ms`.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
     /// `transaction.max.records`: a larger Postgres transaction is committed in parts.
-    pub max_records: u64,
+    pub(crate) max_records: u64,
 }
 
 /// `transaction.boundary`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Boundary {
+pub(crate) enum Boundary {
     /// When nothing more is waiting, at a bounded rate.
     Poll,
     /// After this time.
@@ -45,69 +45,69 @@ pub enum Boundary {
 
 /// `topic.creation.*`.
 #[derive(Debug, Clone)]
-pub struct TopicCreation {
+pub(crate) struct TopicCreation {
     /// Named groups in order, then the default group.
-    pub groups: Vec<TopicGroup>,
+    pub(crate) groups: Vec<TopicGroup>,
 }
 
 /// One group of `topic.creation.*`.
 #[derive(Debug, Clone)]
-pub struct TopicGroup {
+pub(crate) struct TopicGroup {
     /// Group name; `default` for the last.
-    pub name: String,
+    pub(crate) name: String,
     /// `include`; empty means every topic (the default group).
-    pub include: Vec<fancy_regex::Regex>,
+    pub(crate) include: Vec<fancy_regex::Regex>,
     /// `exclude`; wins over `include`.
-    pub exclude: Vec<fancy_regex::Regex>,
+    pub(crate) exclude: Vec<fancy_regex::Regex>,
     /// `partitions`; -1 is the broker's default.
-    pub partitions: i32,
+    pub(crate) partitions: i32,
     /// `replication.factor`; -1 is the broker's default.
-    pub replication_factor: i32,
+    pub(crate) replication_factor: i32,
     /// Topic configuration.
-    pub settings: BTreeMap<String, String>,
+    pub(crate) settings: BTreeMap<String, String>,
 }
 
 /// `errors.*`.
 #[derive(Debug, Clone)]
-pub struct ErrorPolicy {
+pub(crate) struct ErrorPolicy {
     /// `errors.tolerance` is `all`: a poison event goes to the dead-letter topic or, without one, is
     /// skipped, counted and logged.
-    pub tolerate: bool,
+    pub(crate) tolerate: bool,
     /// `errors.deadletterqueue.*`; `None` without a topic.
-    pub dead_letters: Option<DeadLetters>,
+    pub(crate) dead_letters: Option<DeadLetters>,
     /// `errors.max.retries`: attempts before giving up; `None` is for ever.
-    pub max_retries: Option<u32>,
+    pub(crate) max_retries: Option<u32>,
     /// `errors.retry.timeout`: how long attempts may go on failing; `None` is for ever.
-    pub retry_timeout: Option<Duration>,
+    pub(crate) retry_timeout: Option<Duration>,
     /// `retriable.restart.connector.wait.ms`, or `errors.retry.delay.max.ms` if that is shorter:
     /// longest wait between two attempts.
-    pub max_backoff: Duration,
+    pub(crate) max_backoff: Duration,
 }
 
 impl ErrorPolicy {
     /// Where poison events go; `None` when they stop the connector, or are skipped.
-    pub fn letters_in_use(&self) -> Option<&DeadLetters> {
+    pub(crate) fn letters_in_use(&self) -> Option<&DeadLetters> {
         self.dead_letters.as_ref().filter(|_| self.tolerate)
     }
 }
 
 /// `errors.deadletterqueue.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeadLetters {
+pub(crate) struct DeadLetters {
     /// `errors.deadletterqueue.topic.name`.
-    pub topic: String,
+    pub(crate) topic: String,
     /// `errors.deadletterqueue.topic.replication.factor`; `None` when it is not set.
-    pub replication_factor: Option<i32>,
+    pub(crate) replication_factor: Option<i32>,
     /// `errors.deadletterqueue.context.headers.enable`.
-    pub context_headers: bool,
+    pub(crate) context_headers: bool,
     /// `errors.deadletterqueue.order` is `aggregate`: later events of an aggregate follow its dead
     /// letter.
-    pub by_aggregate: bool,
+    pub(crate) by_aggregate: bool,
 }
 
 impl DeadLetters {
     /// The topic that says what became of dead letters.
-    pub fn audit_topic(&self) -> String {
+    pub(crate) fn audit_topic(&self) -> String {
         format!("{}{}", self.topic, Self::AUDIT)
     }
 
@@ -117,9 +117,9 @@ impl DeadLetters {
 
 /// Bounds on memory.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// Bytes handed to Kafka and not yet acknowledged, at most.
-    pub in_flight_bytes: usize,
+    pub(crate) in_flight_bytes: usize,
     /// Records handed to Kafka and not yet acknowledged, at most.
-    pub in_flight_records: usize,
+    pub(crate) in_flight_records: usize,
 }

@@ -5,19 +5,19 @@ use std::net::SocketAddr;
 
 /// One server of `database.hostname`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Host {
+pub(crate) struct Host {
     /// Name or address, or the folder of a Unix socket (starts with `/`).
-    pub name: String,
+    pub(crate) name: String,
     /// Port.
-    pub port: u16,
+    pub(crate) port: u16,
     /// Where the name led when an attempt began. All connections of the attempt go there: a name
     /// can lead to another server a moment later.
-    pub address: Option<SocketAddr>,
+    pub(crate) address: Option<SocketAddr>,
 }
 
 impl Host {
     /// A server whose address is not known yet.
-    pub fn new(name: impl Into<String>, port: u16) -> Self {
+    pub(crate) fn new(name: impl Into<String>, port: u16) -> Self {
         Self {
             name: name.into(),
             port,
@@ -26,7 +26,7 @@ impl Host {
     }
 
     /// Whether it is the folder of a Unix socket.
-    pub fn is_socket(&self) -> bool {
+    pub(crate) fn is_socket(&self) -> bool {
         self.name.starts_with('/')
     }
 }
@@ -47,7 +47,7 @@ impl fmt::Display for Host {
 
 /// libpq's `target_session_attrs`: which of several servers will do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SessionTarget {
+pub(crate) enum SessionTarget {
     /// The first that lets us in.
     Any,
     /// One that takes writes.
@@ -64,7 +64,7 @@ pub enum SessionTarget {
 
 impl SessionTarget {
     /// libpq's word.
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             SessionTarget::Any => "any",
             SessionTarget::ReadWrite => "read-write",

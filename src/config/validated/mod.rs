@@ -19,20 +19,20 @@ mod transforms;
 mod values;
 mod worker;
 
-pub use avro::*;
+pub(crate) use avro::*;
 pub(crate) use change_transforms::*;
-pub use database::*;
-pub use delivery::*;
+pub(crate) use database::*;
+pub(crate) use delivery::*;
 pub(crate) use effects::{EnvelopeEffect, IdentityEffect, NullEffect};
-pub use hosts::*;
-pub use reconcile::*;
+pub(crate) use hosts::*;
+pub(crate) use reconcile::*;
 pub(crate) use requirements::{Requirements, TlsVersion};
-pub use sink::*;
-pub use source::*;
-pub use tables::*;
-pub use transforms::*;
-pub use values::*;
-pub use worker::*;
+pub(crate) use sink::*;
+pub(crate) use source::*;
+pub(crate) use tables::*;
+pub(crate) use transforms::*;
+pub(crate) use values::*;
+pub(crate) use worker::*;
 
 use std::sync::Arc;
 

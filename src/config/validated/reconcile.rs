@@ -64,16 +64,16 @@ pub(crate) struct ReadModel {
 
 /// A query of the operator's for keys, versions and states.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Query {
+pub(crate) struct Query {
     /// The property that has it, for messages.
-    pub property: &'static str,
+    pub(crate) property: &'static str,
     /// Its text, without a semicolon at the end.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 impl Query {
     /// What it may name.
-    pub const SINCE: Parameter = Parameter {
+    pub(crate) const SINCE: Parameter = Parameter {
         name: "since",
         sql_type: SqlType::Timestamptz,
     };

@@ -83,7 +83,7 @@ impl Default for EventHeaders {
 
 /// Which topics a sink reads.
 #[derive(Debug, Clone)]
-pub enum Topics {
+pub(crate) enum Topics {
     /// `topics`.
     Named(Vec<String>),
     /// `topics.regex`, matched against whole names.
@@ -101,7 +101,7 @@ impl Topics {
 
 /// `apply.versions`: what the header `version` decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Versions {
+pub(crate) enum Versions {
     /// Nothing.
     None,
     /// The order in which events take effect, with none left out.

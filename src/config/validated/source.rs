@@ -71,13 +71,13 @@ pub(crate) struct SourceConnector {
 
 /// Where settings came from that matter when walpost takes over from Debezium.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Provenance {
+pub(crate) struct Provenance {
     /// `name` is not set, so the file's name is used.
-    pub named_after_file: bool,
+    pub(crate) named_after_file: bool,
     /// Neither the connector nor the worker sets `value.converter`.
-    pub default_value_converter: bool,
+    pub(crate) default_value_converter: bool,
     /// The environment has the variables of Debezium's container image.
-    pub debezium_image: bool,
+    pub(crate) debezium_image: bool,
 }
 
 impl SourceConnector {
@@ -199,49 +199,49 @@ pub(crate) struct Routing {
 
 /// The replication slot.
 #[derive(Debug, Clone)]
-pub struct Slot {
+pub(crate) struct Slot {
     /// `slot.name`, `[a-z0-9_]{1,63}`.
-    pub name: String,
+    pub(crate) name: String,
     /// `slot.failover` (Postgres 17 and later).
-    pub failover: bool,
+    pub(crate) failover: bool,
     /// `slot.drop.on.stop`.
-    pub drop_on_stop: bool,
+    pub(crate) drop_on_stop: bool,
     /// `slot.stream.params`: further options of START_REPLICATION.
-    pub stream_params: Vec<(String, String)>,
+    pub(crate) stream_params: Vec<(String, String)>,
     /// `slot.retained.wal.*`.
-    pub retained_wal: RetainedWalLimits,
+    pub(crate) retained_wal: RetainedWalLimits,
 }
 
 /// What to do when the slot holds back too much WAL: bytes from which on, `None` is never.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RetainedWalLimits {
+pub(crate) struct RetainedWalLimits {
     /// `slot.retained.wal.warn.bytes`: say so.
-    pub warn: Option<u64>,
+    pub(crate) warn: Option<u64>,
     /// `slot.retained.wal.unready.bytes`: fail the readiness probe.
-    pub unready: Option<u64>,
+    pub(crate) unready: Option<u64>,
     /// `slot.retained.wal.drop.bytes`: drop the slot and stop.
-    pub drop: Option<u64>,
+    pub(crate) drop: Option<u64>,
     /// `slot.retained.wal.drop.after.ms`: for how long it must not have come down before that.
-    pub drop_after: Duration,
+    pub(crate) drop_after: Duration,
 }
 
 /// The publication.
 #[derive(Debug, Clone)]
-pub struct Publication {
+pub(crate) struct Publication {
     /// `publication.name`.
-    pub name: String,
+    pub(crate) name: String,
     /// `publication.autocreate.mode`.
-    pub autocreate: Autocreate,
+    pub(crate) autocreate: Autocreate,
     /// `publish.via.partition.root`.
-    pub via_partition_root: bool,
+    pub(crate) via_partition_root: bool,
     /// `publication.mismatch.strategy` is `warn`: run although it cannot deliver.
-    pub tolerate_mismatch: bool,
+    pub(crate) tolerate_mismatch: bool,
 }
 
 /// `publication.autocreate.mode`. All modes that create do so for the outbox tables only; see
 /// docs/debezium-compatibility.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Autocreate {
+pub(crate) enum Autocreate {
     /// Create when missing; for every table of the database only on Debezium's explicit word.
     AllTables,
     /// Create when missing for the included tables, and keep the table set in step.
@@ -254,19 +254,19 @@ pub enum Autocreate {
 
 /// Rows that existed before the slot.
 #[derive(Debug, Clone)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     /// `snapshot.mode`.
-    pub mode: SnapshotMode,
+    pub(crate) mode: SnapshotMode,
     /// `snapshot.existing.slot` is `snapshot`: a slot that somebody else made is no reason to leave
     /// existing rows out.
-    pub over_existing_slot: bool,
+    pub(crate) over_existing_slot: bool,
     /// `snapshot.select.statement.overrides.<schema.table>`.
-    pub select_overrides: BTreeMap<String, String>,
+    pub(crate) select_overrides: BTreeMap<String, String>,
 }
 
 /// `snapshot.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SnapshotMode {
+pub(crate) enum SnapshotMode {
     /// Existing rows first when there is neither slot nor stored position.
     Initial,
     /// Existing rows, then stop.
@@ -281,18 +281,18 @@ pub enum SnapshotMode {
 
 /// Heartbeats.
 #[derive(Debug, Clone)]
-pub struct Heartbeat {
+pub(crate) struct Heartbeat {
     /// `heartbeat.interval.ms`; `None` is off.
-    pub interval: Option<Duration>,
+    pub(crate) interval: Option<Duration>,
     /// `heartbeat.action.query`.
-    pub action_query: Option<String>,
+    pub(crate) action_query: Option<String>,
     /// Topic of heartbeat records.
-    pub topic: String,
+    pub(crate) topic: String,
 }
 
 /// `offset.mismatch.strategy`: what to do when stored position and slot disagree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OffsetMismatch {
+pub(crate) enum OffsetMismatch {
     /// Stop (our default).
     Stop,
     /// Debezium's default: do not look.
@@ -313,6 +313,6 @@ impl SourceConnector {
         let required = [("name", "orders"), ("table.include.list", "public.outbox")];
         let pairs = required.iter().chain(properties).map(pair).collect();
         let worker = crate::config::WorkerPairs(vec![pair(&("bootstrap.servers", "unused"))]);
-        crate::config::internal::source_from_pairs("test", pairs, &worker).unwrap()
+        crate::config::source_from_pairs("test", pairs, &worker).unwrap()
     }
 }

@@ -7,29 +7,29 @@ use crate::config::syntax::java::RegexError;
 
 /// A Java regular expression list, matched against whole names without regard to case.
 #[derive(Debug, Clone, Default)]
-pub struct NameFilter {
+pub(crate) struct NameFilter {
     /// Names to take; empty means all.
-    pub include: Vec<Pattern>,
+    pub(crate) include: Vec<Pattern>,
     /// Names to leave.
-    pub exclude: Vec<Pattern>,
+    pub(crate) exclude: Vec<Pattern>,
 }
 
 impl NameFilter {
     /// Whether `name` is taken.
-    pub fn takes(&self, name: &str) -> bool {
+    pub(crate) fn takes(&self, name: &str) -> bool {
         let included = self.include.iter().any(|pattern| pattern.matches(name));
         (self.include.is_empty() || included) && !self.excludes(name)
     }
 
     /// Whether `name` is left out by its own name.
-    pub fn excludes(&self, name: &str) -> bool {
+    pub(crate) fn excludes(&self, name: &str) -> bool {
         self.exclude.iter().any(|pattern| pattern.matches(name))
     }
 }
 
 /// One anchored, case-insensitive expression.
 #[derive(Debug, Clone)]
-pub struct Pattern {
+pub(crate) struct Pattern {
     text: Arc<str>,
     /// The start of every matching name, in lower case. It rules out most entries of a long list cheaply.
     prefix: Arc<str>,
@@ -41,7 +41,7 @@ impl Pattern {
     ///
     /// # Errors
     /// The expression is not valid.
-    pub fn new(text: &str) -> Result<Self, RegexError> {
+    pub(crate) fn new(text: &str) -> Result<Self, RegexError> {
         Ok(Self {
             text: text.into(),
             regex: Arc::new(java::whole_ignoring_case(text)?),
@@ -50,13 +50,13 @@ impl Pattern {
     }
 
     /// The expression as written.
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.text
     }
 
     /// Whether the whole of `name` matches. An expression that runs out of its backtracking budget
     /// does not match.
-    pub fn matches(&self, name: &str) -> bool {
+    pub(crate) fn matches(&self, name: &str) -> bool {
         self.may_match(name) && self.regex.is_match(name).unwrap_or(false)
     }
 
@@ -71,37 +71,37 @@ impl Pattern {
 /// Which tables are outbox tables: `schema.*.list` on schema names, `table.*.list` on
 /// `schema.table`.
 #[derive(Debug, Clone, Default)]
-pub struct TableFilter {
+pub(crate) struct TableFilter {
     /// `schema.include.list` and `schema.exclude.list`.
-    pub schemas: NameFilter,
+    pub(crate) schemas: NameFilter,
     /// `table.include.list` and `table.exclude.list`.
-    pub tables: NameFilter,
+    pub(crate) tables: NameFilter,
     /// `include.partitions`: a partition is ours when its root is.
-    pub partitions: bool,
+    pub(crate) partitions: bool,
     /// Tables of ours that have another name by now than the file says.
-    pub renamed: Vec<Renamed>,
+    pub(crate) renamed: Vec<Renamed>,
 }
 
 /// A table that the file still has under its former name. Names are schema and table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Renamed {
+pub(crate) struct Renamed {
     /// Its oid.
-    pub oid: u32,
+    pub(crate) oid: u32,
     /// What the file calls it.
-    pub before: (String, String),
+    pub(crate) before: (String, String),
     /// Its name in the catalog.
-    pub now: (String, String),
+    pub(crate) now: (String, String),
 }
 
 impl TableFilter {
     /// Whether `schema.table` is one of ours.
-    pub fn takes(&self, schema: &str, table: &str) -> bool {
+    pub(crate) fn takes(&self, schema: &str, table: &str) -> bool {
         self.renamed(schema, table).is_some() || self.names(schema, table)
     }
 
     /// Whether the file's lists take this name. As in Debezium, they never take PostGIS's own table. Nor do they
     /// take the work tables of pg_repack.
-    pub fn names(&self, schema: &str, table: &str) -> bool {
+    pub(crate) fn names(&self, schema: &str, table: &str) -> bool {
         !table.eq_ignore_ascii_case("spatial_ref_sys")
             && !Self::is_repack_table(schema, table)
             && self.schemas.takes(schema)
@@ -118,12 +118,12 @@ impl TableFilter {
     }
 
     /// Whether a list says by this name that the table is not one of ours.
-    pub fn excludes(&self, schema: &str, table: &str) -> bool {
+    pub(crate) fn excludes(&self, schema: &str, table: &str) -> bool {
         self.schemas.excludes(schema) || self.tables.excludes(&format!("{schema}.{table}"))
     }
 
     /// The name under which the rest of the file knows the table: rules for columns, transforms.
-    pub fn known_as<'a>(&'a self, schema: &'a str, table: &'a str) -> (&'a str, &'a str) {
+    pub(crate) fn known_as<'a>(&'a self, schema: &'a str, table: &'a str) -> (&'a str, &'a str) {
         self.renamed(schema, table)
             .map_or((schema, table), |renamed| {
                 (&renamed.before.0, &renamed.before.1)
@@ -137,7 +137,7 @@ impl TableFilter {
 
     /// Whether a partition of a table that is ours is ours as well, which it is not if a list
     /// excludes it by its own name.
-    pub fn takes_leaf(&self, schema: &str, partition: &str) -> bool {
+    pub(crate) fn takes_leaf(&self, schema: &str, partition: &str) -> bool {
         self.takes_child(schema, partition) || self.takes(schema, partition)
     }
 
@@ -156,15 +156,15 @@ impl TableFilter {
 
 /// `column.*` rules, on `schema.table.column`.
 #[derive(Debug, Clone, Default)]
-pub struct ColumnRules {
+pub(crate) struct ColumnRules {
     /// `column.include.list` and `column.exclude.list`.
-    pub filter: NameFilter,
+    pub(crate) filter: NameFilter,
     /// `column.mask.with.N.chars`: length and columns.
-    pub mask: Vec<(usize, Vec<Pattern>)>,
+    pub(crate) mask: Vec<(usize, Vec<Pattern>)>,
     /// `column.truncate.to.N.chars`: length and columns.
-    pub truncate: Vec<(usize, Vec<Pattern>)>,
+    pub(crate) truncate: Vec<(usize, Vec<Pattern>)>,
     /// `column.propagate.source.type`: columns whose schema carries `__debezium.source.column.*`.
-    pub propagate_source_type: Vec<Pattern>,
+    pub(crate) propagate_source_type: Vec<Pattern>,
 }
 
 impl ColumnRules {

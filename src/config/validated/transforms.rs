@@ -42,16 +42,16 @@ impl Transform {
 
 /// A predicate and whether it is negated.
 #[derive(Debug, Clone)]
-pub struct Predicate {
+pub(crate) struct Predicate {
     /// `negate`.
-    pub negate: bool,
+    pub(crate) negate: bool,
     /// The condition.
-    pub test: PredicateTest,
+    pub(crate) test: PredicateTest,
 }
 
 /// Connect's three predicates.
 #[derive(Debug, Clone)]
-pub enum PredicateTest {
+pub(crate) enum PredicateTest {
     /// `TopicNameMatches`, already anchored to match the whole topic name.
     TopicNameMatches(fancy_regex::Regex),
     /// `HasHeaderKey`.
@@ -107,18 +107,18 @@ pub(crate) enum TransformKind {
 
 /// Something with the members of the key, or of the value.
 #[derive(Debug, Clone)]
-pub struct FieldTransform {
+pub(crate) struct FieldTransform {
     /// `$Key` rather than `$Value`.
-    pub of_key: bool,
+    pub(crate) of_key: bool,
     /// `replace.null.with.default`.
-    pub null_to_default: bool,
+    pub(crate) null_to_default: bool,
     /// What.
-    pub action: FieldAction,
+    pub(crate) action: FieldAction,
 }
 
 /// What a transform does with the members of a struct.
 #[derive(Debug, Clone)]
-pub enum FieldAction {
+pub(crate) enum FieldAction {
     /// `HeaderFrom`.
     HeaderFrom {
         /// `fields`.
@@ -209,18 +209,18 @@ impl Router {
 
 /// One entry of `table.fields.additional.placement`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Placement {
+pub(crate) struct Placement {
     /// Column.
-    pub column: String,
+    pub(crate) column: String,
     /// Where its value goes.
-    pub place: Place,
+    pub(crate) place: Place,
     /// Name there; the column's name unless given.
-    pub alias: String,
+    pub(crate) alias: String,
 }
 
 /// Where an additional column goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub(crate) enum Place {
     /// A record header.
     Header,
     /// A field of the value's envelope.
@@ -231,7 +231,7 @@ pub enum Place {
 
 /// `table.op.invalid.behavior`: an UPDATE of an outbox row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InvalidOp {
+pub(crate) enum InvalidOp {
     /// Log a warning, drop the change.
     Warn,
     /// Log an error, drop the change.
@@ -242,11 +242,11 @@ pub enum InvalidOp {
 
 /// Options of JSON expansion.
 #[derive(Debug, Clone)]
-pub struct Expand {
+pub(crate) struct Expand {
     /// `table.json.payload.null.behavior` is `optional_bytes`.
-    pub keep_nulls: bool,
+    pub(crate) keep_nulls: bool,
     /// `table.json.payload.empty.array.behavior` is `optional_string`.
-    pub keep_empty_arrays: bool,
+    pub(crate) keep_empty_arrays: bool,
     /// `field.name.adjustment.mode` of the transform.
-    pub field_names: NameAdjustment,
+    pub(crate) field_names: NameAdjustment,
 }

@@ -2,35 +2,35 @@
 
 /// How column values become Connect values.
 #[derive(Debug, Clone)]
-pub struct ValueOptions {
+pub(crate) struct ValueOptions {
     /// `binary.handling.mode`.
-    pub binary: BinaryMode,
+    pub(crate) binary: BinaryMode,
     /// `decimal.handling.mode`.
-    pub decimal: DecimalMode,
+    pub(crate) decimal: DecimalMode,
     /// `time.precision.mode`.
-    pub time: TimeMode,
+    pub(crate) time: TimeMode,
     /// `interval.handling.mode`.
-    pub interval: IntervalMode,
+    pub(crate) interval: IntervalMode,
     /// `hstore.handling.mode`.
-    pub hstore: HstoreMode,
+    pub(crate) hstore: HstoreMode,
     /// `money.fraction.digits`.
-    pub money_fraction_digits: u16,
+    pub(crate) money_fraction_digits: u16,
     /// `include.unknown.datatypes`.
-    pub include_unknown: bool,
+    pub(crate) include_unknown: bool,
     /// `unavailable.value.placeholder`, the bytes behind `hex:` where it begins like that.
-    pub unavailable_placeholder: Vec<u8>,
+    pub(crate) unavailable_placeholder: Vec<u8>,
     /// `event.converting.failure.handling.mode`.
-    pub converting_failure: FailureMode,
+    pub(crate) converting_failure: FailureMode,
     /// `schema.name.adjustment.mode`.
-    pub schema_names: NameAdjustment,
+    pub(crate) schema_names: NameAdjustment,
     /// `field.name.adjustment.mode` of the connector.
-    pub field_names: NameAdjustment,
+    pub(crate) field_names: NameAdjustment,
 }
 
 /// `binary.handling.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are the property's values")]
-pub enum BinaryMode {
+pub(crate) enum BinaryMode {
     Bytes,
     Base64,
     Base64UrlSafe,
@@ -40,7 +40,7 @@ pub enum BinaryMode {
 /// `decimal.handling.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are the property's values")]
-pub enum DecimalMode {
+pub(crate) enum DecimalMode {
     Precise,
     Double,
     String,
@@ -49,7 +49,7 @@ pub enum DecimalMode {
 /// `time.precision.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are the property's values")]
-pub enum TimeMode {
+pub(crate) enum TimeMode {
     Adaptive,
     AdaptiveTimeMicroseconds,
     Connect,
@@ -61,7 +61,7 @@ pub enum TimeMode {
 /// `interval.handling.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are the property's values")]
-pub enum IntervalMode {
+pub(crate) enum IntervalMode {
     Numeric,
     String,
 }
@@ -69,14 +69,14 @@ pub enum IntervalMode {
 /// `hstore.handling.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are the property's values")]
-pub enum HstoreMode {
+pub(crate) enum HstoreMode {
     Json,
     Map,
 }
 
 /// `event.converting.failure.handling.mode`: a value that does not fit its Connect type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailureMode {
+pub(crate) enum FailureMode {
     /// The event is poison (our default).
     Fail,
     /// Warn and go on with NULL, as Debezium does.
@@ -88,7 +88,7 @@ pub enum FailureMode {
 /// `*.name.adjustment.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are the property's values")]
-pub enum NameAdjustment {
+pub(crate) enum NameAdjustment {
     None,
     Avro,
     AvroUnicode,
@@ -96,7 +96,7 @@ pub enum NameAdjustment {
 
 /// Where the record timestamp comes from when `table.field.event.timestamp` is unset or NULL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RecordTime {
+pub(crate) enum RecordTime {
     /// The transaction's commit time (our default: the same after a restart).
     Commit,
     /// The wall clock when the row was processed, as Debezium does.
@@ -105,18 +105,18 @@ pub enum RecordTime {
 
 /// The three converters.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Converters {
+pub(crate) struct Converters {
     /// `key.converter`.
-    pub key: Converter,
+    pub(crate) key: Converter,
     /// `value.converter`.
-    pub value: Converter,
+    pub(crate) value: Converter,
     /// `header.converter`.
-    pub header: Converter,
+    pub(crate) header: Converter,
 }
 
 /// A converter of Connect or Debezium.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Converter {
+pub(crate) enum Converter {
     /// `StringConverter`.
     String,
     /// `JsonConverter`.
@@ -172,11 +172,11 @@ impl Converters {
 
 /// Options of `JsonConverter`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct JsonConverter {
+pub(crate) struct JsonConverter {
     /// `schemas.enable`.
-    pub schemas: bool,
+    pub(crate) schemas: bool,
     /// `decimal.format` is `NUMERIC`.
-    pub decimal_numeric: bool,
+    pub(crate) decimal_numeric: bool,
     /// `replace.null.with.default`.
-    pub null_to_default: bool,
+    pub(crate) null_to_default: bool,
 }

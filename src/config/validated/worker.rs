@@ -8,43 +8,43 @@ use crate::config::Secret;
 
 /// Settings of the process, in Connect's names.
 #[derive(Debug, Clone)]
-pub struct Worker {
+pub(crate) struct Worker {
     /// `group.id`; part of the transactional id.
-    pub group_id: String,
+    pub(crate) group_id: String,
     /// Where positions are kept.
-    pub offsets: OffsetStorage,
+    pub(crate) offsets: OffsetStorage,
     /// `config.storage.*` and `status.storage.*`, for a process without connector files.
-    pub cluster: Option<ClusterTopics>,
+    pub(crate) cluster: Option<ClusterTopics>,
     /// `offset.flush.interval.ms`: upper bound between two stored positions.
-    pub flush_interval: Duration,
+    pub(crate) flush_interval: Duration,
     /// `task.shutdown.graceful.timeout.ms`: how long a stop may take to reach a commit and flush.
-    pub shutdown_timeout: Duration,
+    pub(crate) shutdown_timeout: Duration,
     /// `listeners`: where metrics, health and status are served.
-    pub listeners: Vec<Listener>,
+    pub(crate) listeners: Vec<Listener>,
     /// `rest.advertised.host.name`.
-    pub advertised_host: Option<String>,
+    pub(crate) advertised_host: Option<String>,
     /// `rest.advertised.port`.
-    pub advertised_port: Option<u16>,
+    pub(crate) advertised_port: Option<u16>,
     /// `listeners.https.ssl.*`, when a listener needs it.
-    pub https: Option<ServerTls>,
+    pub(crate) https: Option<ServerTls>,
     /// `rest.write`.
-    pub writers: Writers,
+    pub(crate) writers: Writers,
     /// Who may use the REST interface at all, when it asks for a login.
-    pub login: Option<Login>,
+    pub(crate) login: Option<Login>,
     /// Top-level Kafka client properties (security included), Java names. They configure the
     /// clients that are not producers: offsets and topic administration. `bootstrap.servers` is in.
-    pub client: KafkaProperties,
+    pub(crate) client: KafkaProperties,
     /// `metrics.compatibility`: metrics have Debezium's and Connect's names, too.
-    pub familiar_metrics: bool,
+    pub(crate) familiar_metrics: bool,
     /// `topic.creation.enable`.
-    pub topic_creation: bool,
+    pub(crate) topic_creation: bool,
     /// `exactly.once.source.support` is `enabled`.
-    pub exactly_once: bool,
+    pub(crate) exactly_once: bool,
 }
 
 /// Kafka client properties in Java's names, secrets included; never printed.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct KafkaProperties(pub BTreeMap<String, String>);
+pub(crate) struct KafkaProperties(pub(crate) BTreeMap<String, String>);
 
 impl std::fmt::Debug for KafkaProperties {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -55,7 +55,7 @@ impl std::fmt::Debug for KafkaProperties {
 impl KafkaProperties {
     /// These properties with `over` laid on top.
     #[must_use]
-    pub fn overlaid(&self, over: &KafkaProperties) -> KafkaProperties {
+    pub(crate) fn overlaid(&self, over: &KafkaProperties) -> KafkaProperties {
         let mut merged = self.0.clone();
         merged.extend(
             over.0
@@ -66,14 +66,14 @@ impl KafkaProperties {
     }
 
     /// The value of `name`.
-    pub fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 }
 
 /// Where positions are kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum OffsetStorage {
+pub(crate) enum OffsetStorage {
     /// A compacted topic in Connect's format.
     Topic(StorageTopic),
     /// `offset.storage.file.filename`.
@@ -82,29 +82,29 @@ pub enum OffsetStorage {
 
 /// `offset.storage.topic`, or one of its sisters, and how to create it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StorageTopic {
+pub(crate) struct StorageTopic {
     /// Topic name.
-    pub name: String,
+    pub(crate) name: String,
     /// `….storage.partitions`; -1 is the broker's default.
-    pub partitions: i32,
+    pub(crate) partitions: i32,
     /// `….storage.replication.factor`; -1 is the broker's default.
-    pub replication_factor: i32,
+    pub(crate) replication_factor: i32,
     /// Other `….storage.*` settings, applied as topic configuration at creation.
-    pub settings: BTreeMap<String, String>,
+    pub(crate) settings: BTreeMap<String, String>,
 }
 
 /// Where a Connect cluster keeps its connectors.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterTopics {
+pub(crate) struct ClusterTopics {
     /// `config.storage.topic`: what there is to run.
-    pub configs: StorageTopic,
+    pub(crate) configs: StorageTopic,
     /// `status.storage.topic`: what became of it.
-    pub states: StorageTopic,
+    pub(crate) states: StorageTopic,
 }
 
 /// `rest.write`: who may change connectors over HTTP without a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Writers {
+pub(crate) enum Writers {
     /// Whoever can only be on this machine: listeners bound to loopback.
     Local,
     /// Whoever reaches a listener.
@@ -113,29 +113,29 @@ pub enum Writers {
 
 /// Connect's basic-auth extension.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Login {
+pub(crate) struct Login {
     /// `rest.users.file`; without it nobody has a login.
-    pub users: Option<PathBuf>,
+    pub(crate) users: Option<PathBuf>,
 }
 
 /// The server's side of TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerTls {
+pub(crate) struct ServerTls {
     /// The certificate and those up to the root.
-    pub certificates: Pem,
+    pub(crate) certificates: Pem,
     /// The private key.
-    pub key: Pem,
+    pub(crate) key: Pem,
     /// Whose certificates clients may have.
-    pub roots: Option<Pem>,
+    pub(crate) roots: Option<Pem>,
     /// `keystore.password`, `key.password` and `truststore.password`, by these names.
-    pub passwords: BTreeMap<String, Secret>,
+    pub(crate) passwords: BTreeMap<String, Secret>,
     /// `ssl.client.auth`.
-    pub client_auth: ClientAuth,
+    pub(crate) client_auth: ClientAuth,
 }
 
 /// Keys or certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Pem {
+pub(crate) enum Pem {
     /// In a file: PEM, JKS or PKCS#12.
     File(PathBuf),
     /// In the property itself.
@@ -144,7 +144,7 @@ pub enum Pem {
 
 /// Whether clients have to show a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClientAuth {
+pub(crate) enum ClientAuth {
     /// They are not asked.
     None,
     /// Those who have one show it.
@@ -155,11 +155,11 @@ pub enum ClientAuth {
 
 /// One address of `listeners`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listener {
+pub(crate) struct Listener {
     /// Host name or address; empty means every address, as in Connect.
-    pub host: String,
+    pub(crate) host: String,
     /// Port; 0 picks a free one.
-    pub port: u16,
+    pub(crate) port: u16,
     /// `https://`.
-    pub tls: bool,
+    pub(crate) tls: bool,
 }

@@ -12,7 +12,7 @@ use super::mask::{Mask, Volatile};
 use super::unpaired::Unpaired;
 use crate::common::lsn::Lsn;
 use crate::common::record::{Origin, Record};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::dry_run::causes::{self, Cause};
 use crate::dry_run::display;
 use crate::dry_run::fingerprint::{Encoding, Fingerprint, Fingerprinter, Time};

@@ -25,7 +25,7 @@ use self::poison::PoisonRows;
 use super::{Prediction, Router};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::kafka::KeyPartitioner;
 use crate::kafka::sample::{KeySample, Samples, sample_records, topic_names};
 use crate::postgres::row::Cell;

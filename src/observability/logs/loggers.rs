@@ -24,7 +24,7 @@ struct Loggers {
 
 /// The level of a logger.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Logger {
+pub(crate) struct Logger {
     level: String,
     /// When the logger's level was last changed, in milliseconds since the Unix epoch; `None` if it
     /// is unchanged since startup.
@@ -48,7 +48,7 @@ pub(super) fn begin(filter: &EnvFilter, reload: Reload) {
 }
 
 /// The loggers whose level was set, by name.
-pub fn loggers() -> BTreeMap<String, Logger> {
+pub(crate) fn loggers() -> BTreeMap<String, Logger> {
     LOGGERS
         .get()
         .map(|loggers| loggers.set().clone())
@@ -57,7 +57,7 @@ pub fn loggers() -> BTreeMap<String, Logger> {
 
 /// Sets the level of the logger `name` and its descendants. Returns the names of the loggers that
 /// have changed, or `None` if `level` is invalid.
-pub fn set_logger(name: &str, level: &str) -> Option<Vec<String>> {
+pub(crate) fn set_logger(name: &str, level: &str) -> Option<Vec<String>> {
     let level = level.trim().to_uppercase();
     word(&level)?;
     let Some(loggers) = LOGGERS.get() else {

@@ -170,7 +170,7 @@ impl Write for LogWriter {
 }
 
 /// Writes whole lines to stderr, in order with the log. After [`queue_logs`](crate::observability::queue_logs) it never blocks.
-pub fn write_log(lines: &[u8]) {
+pub(crate) fn write_log(lines: &[u8]) {
     // The writer's own warning bypasses the queue, so that it appears where lines are missing.
     match QUEUE.get().filter(|_| !IS_WRITER.get()) {
         Some(queue) => queue.push(lines),
@@ -192,7 +192,7 @@ pub(super) fn start_writer() -> Result<(), Failure> {
 
 /// Waits until the queued log lines are written, or stderr is blocked. After `limit`, all but the
 /// newest lines are dropped.
-pub fn flush_log(limit: Duration) {
+pub(crate) fn flush_log(limit: Duration) {
     if let Some(queue) = QUEUE.get()
         && queue.flush(limit)
     {

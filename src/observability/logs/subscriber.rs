@@ -36,7 +36,7 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 ///
 /// # Errors
 /// `Config`: the level or the filter is not valid. `Internal`: called twice.
-pub fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failure> {
+pub(crate) fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failure> {
     codes::set_format(format);
     let variable = std::env::var(FILTER_VARIABLE).ok();
     let filter = filter(level, variable.as_deref())?;
@@ -62,7 +62,7 @@ pub fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failur
 ///
 /// # Errors
 /// `Internal`: the thread cannot be started.
-pub fn queue_logs() -> Result<(), Failure> {
+pub(crate) fn queue_logs() -> Result<(), Failure> {
     queue::start_writer()?;
     std::panic::set_hook(Box::new(log_panic));
     Ok(())

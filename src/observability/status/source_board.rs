@@ -24,7 +24,7 @@ pub(super) const WAL_SAMPLES_MAX: usize = 128;
 
 /// The four stages through which a source moves each WAL position, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// The changes up to an LSN have been read from Postgres.
     Received,
     /// Kafka has acknowledged the records up to an LSN.

@@ -53,7 +53,7 @@ impl StoredOffset {
     ///
     /// # Errors
     /// A message that names the invalid member.
-    pub fn decode(members: &Map<String, Value>) -> Result<Self, String> {
+    pub(crate) fn decode(members: &Map<String, Value>) -> Result<Self, String> {
         let lsn = |name: &str| -> Result<Option<Lsn>, String> {
             Ok(integer_member(members, name)?.and_then(Lsn::new))
         };

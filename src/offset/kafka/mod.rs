@@ -19,8 +19,7 @@ use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
-use crate::config::internal::SourceConnector;
-use crate::config::{KafkaProperties, OffsetStorage, StorageTopic, Worker};
+use crate::config::{KafkaProperties, OffsetStorage, SourceConnector, StorageTopic, Worker};
 use crate::kafka::{
     BATCH_BYTES, ClientErrors, Creation, Inspector, LoggingContext, PolledProducer, ReadEnd,
     StorageKind, offset_write_failure, storage_producer,

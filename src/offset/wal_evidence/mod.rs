@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::log::EvidenceLog;
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 
 /// Identifies a commit, or a non-transactional logical message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,6 @@ mod kubernetes;
 pub(crate) mod providers;
 mod source;
 
-pub use crate::compat::functions::{fetch, load_when_available, load_with_providers as load};
 pub(crate) use aws::msk::{MskIam, Token};
 pub(crate) use aws::rds::with_iam_token;
 pub(crate) use aws::{AssumeRole, AwsIdentity, StaticKeys};

@@ -11,9 +11,8 @@ use super::cache::{Cache, Lease};
 use super::kubernetes;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
-use crate::config::Secret;
-use crate::config::internal::Definition;
 use crate::config::placeholder::remote::{Reference, Resource, Service};
+use crate::config::{Definition, Secret};
 
 /// How long a response is reused. Values are only requested when a connection is opened or fails.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(5);

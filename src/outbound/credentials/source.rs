@@ -13,10 +13,10 @@ use tokio::task::JoinHandle;
 
 use super::providers::{self, MAX_AGE};
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::{
-    Config, Connector, Database, Definition, SinkConnector, SourceConnector,
+use crate::config::{
+    Config, Connector, Converters, Database, Definition, KafkaProperties, Secret, SinkConnector,
+    SourceConnector, Worker,
 };
-use crate::config::{Converters, KafkaProperties, Secret, Worker};
 
 /// How often credentials that do not work are compared with the configured ones.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -301,8 +301,7 @@ impl CredentialSource {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::LoadRequest;
-    use crate::config::internal::load;
+    use crate::config::{LoadRequest, load};
 
     #[test]
     fn invalid_values_are_validated_again_only_after_a_change_or_the_interval() {

@@ -51,7 +51,7 @@ struct Export {
 
 /// Sends spans from now on, if the environment asks for it. Whatever is wrong there is said, and keeps
 /// no event from being delivered.
-pub fn start() {
+pub(crate) fn start() {
     let environment = Environment(&|name| std::env::var(name).ok());
     let started = match environment.asks_for_spans() {
         Ok(false) => return,
@@ -69,7 +69,7 @@ pub fn start() {
 }
 
 /// Sends what is left, for a bounded time.
-pub fn finish() {
+pub(crate) fn finish() {
     if let Some(export) = EXPORT.get()
         && !export.queue.is_stuck()
     {

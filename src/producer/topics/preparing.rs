@@ -51,7 +51,7 @@ impl Producer {
     /// # Errors
     /// As [`Producer::prepare`]; `Retriable` if the topic needs smaller batches than this producer
     /// sends.
-    pub async fn prepare_for(&mut self, record: &Record<'_>) -> Result<(), Failure> {
+    pub(crate) async fn prepare_for(&mut self, record: &Record<'_>) -> Result<(), Failure> {
         self.prepare(&record.topic).await?;
         // The first result may come from a listing that predates the record's partition.
         if record.partition.is_some_and(|partition| {
@@ -94,7 +94,7 @@ impl Producer {
     ///
     /// # Errors
     /// `Config`, naming the topic, property or ACL; `Retriable` on a broker timeout.
-    pub async fn prepare(&mut self, topic: &str) -> Result<(), Failure> {
+    pub(crate) async fn prepare(&mut self, topic: &str) -> Result<(), Failure> {
         if self.topics.partitions(topic).is_none() {
             let lookup = self.topics.prepare(topic, &self.client);
             let (leaders, at) = self.dispatcher.keep_sending_during(lookup).await?;

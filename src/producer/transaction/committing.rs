@@ -17,7 +17,7 @@ impl Producer {
     ///
     /// # Errors
     /// `Config` for a missing ACL, `Retriable` if the transaction coordinator times out.
-    pub async fn fence(&self) -> Result<(), Failure> {
+    pub(crate) async fn fence(&self) -> Result<(), Failure> {
         match &self.transactions {
             Some(transactions) => transactions.fence(&self.client).await,
             None => Ok(()),
@@ -25,12 +25,12 @@ impl Producer {
     }
 
     /// Records in the open transaction.
-    pub fn uncommitted(&self) -> u64 {
+    pub(crate) fn uncommitted(&self) -> u64 {
         self.transactions.as_ref().map_or(0, Transactions::records)
     }
 
     /// Whether a commit is in progress.
-    pub fn is_committing(&self) -> bool {
+    pub(crate) fn is_committing(&self) -> bool {
         self.transactions
             .as_ref()
             .is_some_and(Transactions::is_committing)
@@ -59,7 +59,7 @@ impl Producer {
 
     /// Marks the end of a Postgres transaction, which restarts the count for
     /// `transaction.max.records`.
-    pub fn source_committed(&mut self) {
+    pub(crate) fn source_committed(&mut self) {
         if let Some(transactions) = &mut self.transactions {
             transactions.mark_source_commit();
         }
@@ -70,7 +70,7 @@ impl Producer {
     ///
     /// # Errors
     /// The producer has failed and cannot be used again.
-    pub fn commit(&mut self, position: &PositionRecord) -> Result<(), Failure> {
+    pub(crate) fn commit(&mut self, position: &PositionRecord) -> Result<(), Failure> {
         self.commit_records(slice::from_ref(position))
     }
 
@@ -114,7 +114,10 @@ impl Producer {
     ///
     /// # Errors
     /// The producer has failed and cannot be used again.
-    pub async fn commit_now(&mut self, position: &PositionRecord) -> Result<Committed, Failure> {
+    pub(crate) async fn commit_now(
+        &mut self,
+        position: &PositionRecord,
+    ) -> Result<Committed, Failure> {
         self.commit_records_now(slice::from_ref(position)).await
     }
 
@@ -135,7 +138,10 @@ impl Producer {
     ///
     /// # Errors
     /// The producer has failed and cannot be used again.
-    pub async fn replace(&mut self, position: &PositionRecord) -> Result<Committed, Failure> {
+    pub(crate) async fn replace(
+        &mut self,
+        position: &PositionRecord,
+    ) -> Result<Committed, Failure> {
         self.replace_with_records(slice::from_ref(position)).await
     }
 
@@ -165,7 +171,7 @@ impl Producer {
     }
 
     /// Whether the producer is still usable: no client, commit or abort has failed.
-    pub fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         let broken = self
             .transactions
             .as_ref()
@@ -175,7 +181,7 @@ impl Producer {
 
     /// Aborts the open transaction, if any, so that none of it becomes visible. Without
     /// transactions, only checks whether the last records went to a recreated topic.
-    pub async fn abandon(&mut self) {
+    pub(crate) async fn abandon(&mut self) {
         if let Some(transactions) = &mut self.transactions {
             // Records that are still queued must not reach a later transaction.
             if self.tracker.in_flight().records > 0 {

@@ -53,26 +53,26 @@ const DEBUG_LINES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Proof that Kafka has committed a transaction that contains an offset record. Only this module
 /// creates one.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Committed(Option<ResumePoint>);
+pub(crate) struct Committed(Option<ResumePoint>);
 
 impl Committed {
     /// The resume point of the offset record; `None` during a snapshot.
-    pub fn resume_point(&self) -> Option<ResumePoint> {
+    pub(crate) fn resume_point(&self) -> Option<ResumePoint> {
         self.0
     }
 }
 
 /// An offset record, to be sent in the same transaction as the events before it.
 #[derive(Debug)]
-pub struct PositionRecord {
+pub(crate) struct PositionRecord {
     /// The offsets topic.
-    pub topic: String,
+    pub(crate) topic: String,
     /// The record's key.
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     /// The record's value.
-    pub value: Vec<u8>,
+    pub(crate) value: Vec<u8>,
     /// The resume point in the value, if it has one.
-    pub at: Option<ResumePoint>,
+    pub(crate) at: Option<ResumePoint>,
 }
 
 /// Applies the transactional id and timeouts on top of the producer's other settings.

@@ -9,8 +9,7 @@ use tokio::time::timeout;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
-use crate::config::TopicCreation;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, TopicCreation};
 use crate::kafka::{BrokerSettings, Creation, Inspector, TopicSpec};
 
 const TIMEOUT: Duration = Duration::from_secs(5);

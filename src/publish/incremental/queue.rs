@@ -16,9 +16,8 @@ use super::rewrites::Rewrites;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
-use crate::config::SnapshotRequest;
-use crate::config::internal::SourceConnector;
 use crate::config::syntax::key_list::NamedKeys;
+use crate::config::{SnapshotRequest, SourceConnector};
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::{Backlog, SnapshotMembers};
 use crate::source::LostRestriction;
@@ -701,8 +700,7 @@ pub(super) fn wholly_requested<'r>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::WorkerPairs;
-    use crate::config::internal::source_from_pairs;
+    use crate::config::{WorkerPairs, source_from_pairs};
 
     #[test]
     fn a_list_of_tables_is_stored_only_if_it_has_changed() {

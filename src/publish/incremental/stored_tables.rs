@@ -6,8 +6,7 @@ use tracing::info;
 
 use super::findings::log_findings;
 use crate::common::error::Failure;
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{Offset, OffsetStore, Ownership};
 use crate::postgres::Session;
 use crate::publish::startup::Prepared;

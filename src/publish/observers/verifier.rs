@@ -22,7 +22,7 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, error, warn};
 use crate::common::xid::FullXid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::{Telemetry, UnverifiedReport, VerificationReport};
 use crate::offset::{HorizonTracker, UnverifiedPeriod, VerifiedPosition};
 use crate::postgres::{Session, SessionPermits, is_any_locked};

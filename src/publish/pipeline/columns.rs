@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::records::{Item, Poison, field_name, router_of};
 use crate::source::ResolvedTable;
 use crate::source::row::Relation;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::record::FastMap;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::publish::context::Context;
 use crate::publish::tasks::publication::TableLog;
 use crate::records::{exposed_columns, route_table, verify_hidden};

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{EventSource, Pipeline};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::source::ReplicationSlot;
 

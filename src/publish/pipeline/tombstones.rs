@@ -4,8 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::common::record::Record;
-use crate::config::ComputedColumn;
-use crate::config::internal::{Router, SourceConnector, TransformKind};
+use crate::config::{ComputedColumn, Router, SourceConnector, TransformKind};
 use crate::observability::{ConcernKind, Telemetry};
 use crate::publish::context::Context;
 use crate::records::{Item, router_of};

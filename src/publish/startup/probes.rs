@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::common::error::{Class, Failure};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::HorizonTracker;
 use crate::postgres::Session;
 use crate::source::{Catalog, Server, may_have_rows};

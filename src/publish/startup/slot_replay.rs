@@ -11,7 +11,7 @@ use super::Prepared;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError, progress};
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::{Telemetry, Trouble};
 use crate::offset::{DecodingOptions, WalEvidence};
 use crate::postgres::Session;

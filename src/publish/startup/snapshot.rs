@@ -13,7 +13,7 @@ use crate::common::error::Failure;
 use crate::common::foreign::release_free_memory;
 use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::ResumePoint;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::mark::checked_tables;
 use crate::observability::{SnapshotView, State};
 use crate::offset::{OffsetStore, Partial, Stored};

@@ -18,7 +18,7 @@ use tracing::Instrument;
 use super::context::Context;
 use super::startup::Prepared;
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use heartbeat::{Publisher, run_action_query};
 use publication::PublicationCheck;
 

@@ -15,7 +15,7 @@ use super::heartbeat::LastWarning;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError, warn};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::{ConcernKind, Telemetry, Trouble};
 use crate::offset::{HorizonTracker, OffsetStore, Ownership};
 use crate::outbound::credentials::CredentialSource;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Op, key_part, message};
 use crate::common::lsn::{CommitInfo, Lsn};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::records::columns::{Row, Table};
 use crate::records::draft::Part;
 use crate::records::names;

@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
-use crate::config::internal::{SourceConnector, Transform};
-use crate::config::{Converter, IdentityEffect, JsonConverter};
+use crate::config::{Converter, IdentityEffect, JsonConverter, SourceConnector, Transform};
 use crate::postgres::row::{Cell, OwnedTuple};
 use crate::records::{Item, RecordBuilder, described, fixed_change_topic, raw_topic, transform};
 use crate::source::incremental::Plan;

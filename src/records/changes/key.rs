@@ -1,7 +1,6 @@
 //! Which columns are the key of a table's change events.
 
-use crate::config::internal::{SourceConnector, TransformKind};
-use crate::config::{ChangeEvents, ChangeTransform};
+use crate::config::{ChangeEvents, ChangeTransform, SourceConnector, TransformKind};
 use crate::postgres::row::{Cell, Tuple};
 use crate::records::columns::Table;
 use crate::source::row::{Relation, TableFacts};

@@ -1,7 +1,9 @@
 //! What a reader of a table's topic needs to know: where the row is in a value, and what its columns can hide.
 
-use crate::config::internal::{SourceConnector, TransformKind};
-use crate::config::{ChangeTransform, DeleteHandling, FieldAction, FieldTransform, Unwrap};
+use crate::config::{
+    ChangeTransform, DeleteHandling, FieldAction, FieldTransform, SourceConnector, TransformKind,
+    Unwrap,
+};
 use crate::records::columns::UnchangedToast;
 use crate::records::types::Codec;
 use crate::records::{RecordBuilder, described, raw_topic, transform};

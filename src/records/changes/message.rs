@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Op;
 use super::envelope::{Envelope, text};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::records::draft::Part;
 use crate::records::schema::{Field, Kind, Schema};
 use crate::records::types::{binary_schema, present_binary};

@@ -46,7 +46,7 @@ use super::{
     undescribed,
 };
 use crate::common::record::Record;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::row::Tuple;
 use crate::source::ResolvedTable;
 use crate::source::row::{Change, Details, Operation, Relation};

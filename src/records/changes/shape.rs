@@ -2,7 +2,7 @@
 
 use super::destination::PublishedTable;
 use super::with_record_key;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::records::columns::Table;
 use crate::records::{null_defaults, transform};
 use crate::source::row::{Relation, TableFacts};

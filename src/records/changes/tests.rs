@@ -5,8 +5,7 @@ use std::sync::Arc;
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::Record;
 use crate::common::xid::FullXid;
-use crate::config::WorkerPairs;
-use crate::config::internal::source_from_pairs;
+use crate::config::{WorkerPairs, source_from_pairs};
 use crate::postgres::row::{Column, Span, Tuple};
 use crate::records::{Item, RecordBuilder};
 use crate::source::row::{

@@ -6,8 +6,9 @@ use serde::de::IgnoredAny;
 
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
-use crate::config::internal::{SourceConnector, TransformKind, source_from_pairs};
-use crate::config::{ComputedColumn, WorkerPairs};
+use crate::config::{
+    ComputedColumn, SourceConnector, TransformKind, WorkerPairs, source_from_pairs,
+};
 use crate::postgres::row::{Cell, Column, OwnedTuple};
 use crate::records::{Item, Outcome, Poison, RecordBuilder};
 use crate::source::row::{

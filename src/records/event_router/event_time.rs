@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::{Content, Roles, require};
-use crate::config::internal::Router;
+use crate::config::Router;
 use crate::records::problem::RowProblem;
 use crate::records::schema::Kind;
 use crate::records::value::Value;

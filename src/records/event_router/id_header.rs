@@ -2,8 +2,7 @@
 
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::Place;
-use crate::config::internal::{Router, SourceConnector, TransformKind};
+use crate::config::{Place, Router, SourceConnector, TransformKind};
 
 /// The header that has the event id in the connector's records.
 ///

@@ -9,8 +9,7 @@ use std::sync::Arc;
 use super::{Dropped, Item, Notices, Outcome, RecordBuilder};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{CommitInfo, Lsn};
-use crate::config::internal::source_from_pairs;
-use crate::config::{self, InvalidOp};
+use crate::config::{self, InvalidOp, source_from_pairs};
 use crate::postgres::row::{Column, Span, Tuple};
 use crate::source::row::{
     Change, ColumnFacts, LogicalMessage, Operation, PgType, PgTypeKind, Relation, TableFacts,

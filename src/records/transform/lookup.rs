@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 
 use super::{logical_table, structs};
-use crate::config::internal::{Router, SourceConnector, Transform, TransformKind};
-use crate::config::{ChangeTransform, FieldAction, FieldTransform, Predicate, PredicateTest};
+use crate::config::{
+    ChangeTransform, FieldAction, FieldTransform, Predicate, PredicateTest, Router,
+    SourceConnector, Transform, TransformKind,
+};
 use crate::records::Dropped;
 use crate::records::draft::DraftHeader;
 use crate::source::TableRouter;

@@ -2,7 +2,7 @@
 
 use super::record::{ChainRecord, RawContent};
 use super::{Effect, routers};
-use crate::config::internal::{Transform, TransformKind};
+use crate::config::{Transform, TransformKind};
 use crate::records::expand::{Form, Forms};
 use crate::records::problem::RowProblem;
 use crate::records::value::Value;

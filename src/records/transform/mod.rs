@@ -40,8 +40,10 @@ use super::expand::{Form, Forms};
 use super::guess::literal;
 use super::problem::RowProblem;
 use super::{Dropped, event_router, topic};
-use crate::config::internal::{Router, SourceConnector, Transform, TransformKind};
-use crate::config::{ChangeTransform, DatePattern, Predicate, PredicateTest};
+use crate::config::{
+    ChangeTransform, DatePattern, Predicate, PredicateTest, Router, SourceConnector, Transform,
+    TransformKind,
+};
 
 /// What a chain remembers from record to record.
 #[derive(Debug)]

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use super::{ChainState, Routed, final_topic, router_for, run_draft};
-use crate::config::WorkerPairs;
-use crate::config::internal::{SourceConnector, source_from_pairs};
+use crate::config::{SourceConnector, WorkerPairs, source_from_pairs};
 use crate::records::Dropped;
 use crate::records::convert::avro::AvroWriters;
 use crate::records::draft::{Draft, Part};

@@ -10,8 +10,7 @@ use serde_json::value::RawValue;
 
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
-use crate::config::internal::SinkConnector;
-use crate::config::{Parameter, SqlType, Statement, Versions};
+use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::postgres::{Transactional, literal, sqlstate};
 use crate::sink::consume::event::Event;
 

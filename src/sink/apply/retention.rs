@@ -12,7 +12,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
 use crate::common::text::counted;
-use crate::config::internal::SinkConnector;
+use crate::config::SinkConnector;
 use crate::kafka::{Inspector, TopicSettings};
 use crate::postgres::{Transactional, literal};
 use crate::sink::Context;

@@ -6,8 +6,7 @@
 
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
-use crate::config::Versions;
-use crate::config::internal::SinkConnector;
+use crate::config::{SinkConnector, Versions};
 use crate::postgres::{Transactional, is_refusal, literal, too_short_type};
 
 /// An identifier, as a group of a regular expression.

@@ -9,8 +9,7 @@ use serde_json::json;
 
 use super::inbox::{ATTEMPT, with_json_parameter};
 use crate::common::error::Failure;
-use crate::config::Versions;
-use crate::config::internal::SinkConnector;
+use crate::config::{SinkConnector, Versions};
 use crate::postgres::{Transactional, literal};
 use crate::sink::consume::event::{Event, wrapping_of};
 use crate::sink::consume::original::Original;

@@ -1,7 +1,7 @@
 //! Detects that `apply.id.header` has changed since the sink last ran.
 
 use crate::common::error::Failure;
-use crate::config::internal::{EventHeaders, SinkConnector};
+use crate::config::{EventHeaders, SinkConnector};
 use crate::postgres::{Transactional, literal};
 use crate::sink::apply::inbox::ATTEMPT;
 use crate::sink::position::store::{self, ID_HEADER};

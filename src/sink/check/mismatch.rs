@@ -17,7 +17,7 @@ use crate::common::check_result::{Outcome, name_topics};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::{CodedMessage, LogCode};
-use crate::config::internal::SinkConnector;
+use crate::config::SinkConnector;
 use crate::kafka::{Offsets, scan_ranges, spawn_detached};
 use crate::sink::consume::event::{Decoder, Event};
 use crate::sink::consume::group::settings;

@@ -16,8 +16,7 @@ use crate::common::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SinkConnector;
-use crate::config::{Statement, Topics, Versions};
+use crate::config::{SinkConnector, Statement, Topics, Versions};
 use crate::postgres::{Planning, Transactional};
 
 /// Checks the server, `apply.statement`, the inbox and the settings.

@@ -11,8 +11,7 @@ use serde_json::value::RawValue;
 use super::placeholder;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::record::FastMap;
-use crate::config::internal::SinkConnector;
-use crate::config::{Converter, Statement, Versions};
+use crate::config::{Converter, SinkConnector, Statement, Versions};
 use crate::sink::consume::event::Event;
 
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";

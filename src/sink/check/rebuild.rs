@@ -10,8 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
-use crate::config::Versions;
-use crate::config::internal::SinkConnector;
+use crate::config::{SinkConnector, Versions};
 use crate::kafka::{Inspector, Offsets, scan_ranges};
 use crate::sink::consume::group::settings;
 use crate::sink::consume::offset_client::OffsetClient;

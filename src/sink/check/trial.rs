@@ -15,8 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::{Class, Failure};
-use crate::config::internal::SinkConnector;
-use crate::config::poison_advice;
+use crate::config::{SinkConnector, poison_advice};
 use crate::kafka::{Offsets, scan_ranges};
 use crate::postgres::sqlstate;
 use crate::sink::apply::read_model::{COLLISION, ReadModel};

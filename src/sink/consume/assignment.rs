@@ -18,7 +18,7 @@ use super::event::{Decoder, Event, UndecodableRecord};
 use super::group::Group;
 use crate::common::error::Failure;
 use crate::common::log::{CodedMessage, LogCode};
-use crate::config::internal::SinkConnector;
+use crate::config::SinkConnector;
 use crate::sink::apply::foreign_keys::Blocked;
 use crate::sink::dlq::blocks::Block;
 use crate::sink::monitor::progress::PartitionReport;

@@ -21,8 +21,7 @@ use crate::common::event_id::{
     EventId, InvalidJson, Wrapping, parse_json_string, strip_envelope, unwrap_scalar,
 };
 use crate::common::text::hex_digits;
-use crate::config::internal::{EventHeaders, SinkConnector};
-use crate::config::{Converter, Converters, JsonConverter, Versions};
+use crate::config::{Converter, Converters, EventHeaders, JsonConverter, SinkConnector, Versions};
 use crate::registry::Reader;
 use crate::sink::apply::jsonb;
 use crate::sink::position::history::IdSuffix;

@@ -19,7 +19,7 @@ use super::topics;
 use crate::common::error::{Class, Failure};
 use crate::common::foreign::with_utf8_header_names;
 use crate::common::log::{CodedMessage, LogCode, warn};
-use crate::config::internal::SinkConnector;
+use crate::config::SinkConnector;
 use crate::kafka::{
     CachedClusterId, Role, Settings, classify, failed, partition_list, rebootstrap_if_lost,
 };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::event::Event;
 use crate::avro::Schema;
 use crate::common::error::Failure;
-use crate::config::internal::SinkConnector;
+use crate::config::SinkConnector;
 use crate::postgres::Transactional;
 use crate::sink::apply::inbox::{self, ATTEMPT};
 

@@ -21,8 +21,7 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 
 use crate::common::error::Failure;
-use crate::config::internal::SinkConnector;
-use crate::config::{Parameter, SqlType, Statement};
+use crate::config::{Parameter, SinkConnector, SqlType, Statement};
 use crate::deadletter::LetterId;
 use crate::postgres::{Transactional, literal, number};
 

@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::TopicId;
 use crate::common::foreign::leader_epoch;
-use crate::config::internal::{EventHeaders, SinkConnector};
+use crate::config::{EventHeaders, SinkConnector};
 use crate::sink::consume::event::id_from_headers;
 
 /// Records with ids only show how far to rewind. Without ids, the match must be unique.

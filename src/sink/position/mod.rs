@@ -389,7 +389,7 @@ pub(super) fn resume(
 
 /// Panics unless a commit with this metadata resumes within the log, at a checkpoint that reads back.
 #[cfg(feature = "fuzzing")]
-pub fn check_commit_metadata(metadata: &str) {
+pub(crate) fn check_commit_metadata(metadata: &str) {
     let log = PartitionLog {
         topic_id: TopicId(0xa),
         partitions: 1,

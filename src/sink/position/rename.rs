@@ -12,7 +12,7 @@ use super::{PartitionLog, TopicPartition};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SinkConnector;
+use crate::config::SinkConnector;
 use crate::deadletter::Log;
 use crate::postgres::{Transactional, literal};
 use crate::sink::apply::waiting;

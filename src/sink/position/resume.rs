@@ -15,7 +15,7 @@ use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::text::counted;
-use crate::config::internal::SinkConnector;
+use crate::config::SinkConnector;
 use crate::sink::apply::read_model::ReadModel;
 use crate::sink::apply::retention::compacted_topics;
 use crate::sink::consume::offset_client::OffsetClient;

@@ -9,8 +9,7 @@ use rdkafka::message::Message as _;
 
 use super::Task;
 use crate::common::error::{Class, Failure};
-use crate::config::Versions;
-use crate::config::internal::SinkConnector;
+use crate::config::{SinkConnector, Versions};
 use crate::deadletter::Cause;
 use crate::outbound::traces;
 use crate::sink::apply::bisector::BatchBisector;

@@ -19,7 +19,7 @@ use serde::Deserialize;
 use super::{Catalog, Member, Publication, Table, oid_array, with_descendants};
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::{LockTimeout, is_refusal, literal};
 
 /// A table that was added to the publication under another transaction id than the one that created it.

@@ -4,8 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::{Catalog, Publication, Selection, Table};
 use crate::common::error::Failure;
-use crate::config::TableFilter;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, TableFilter};
 use crate::postgres::Session;
 
 /// [`Catalog::listed`] answers from this what it has, and queries the rest.

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::{Catalog, Column, Table, TableName, oid_array, with_ancestors, with_descendants};
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::{LockWait, literal};
 
 /// First version whose publications can hold all tables of a schema.

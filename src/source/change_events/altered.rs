@@ -21,7 +21,7 @@ use tracing::info;
 
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::{Session, literal};
 use crate::source::RouteTable;
 use crate::source::catalog::{Catalog, Table};

@@ -4,8 +4,7 @@
 //!
 //! A rename stops nothing, because the new name is a new topic, which needs a snapshot anyway.
 
-use crate::config::internal::SourceConnector;
-use crate::config::{Pattern, Renamed};
+use crate::config::{Pattern, Renamed, SourceConnector};
 use crate::offset::Own;
 use crate::source::catalog::TableName;
 use crate::source::{Inventory, RouteTable, TableRouting};

@@ -6,8 +6,7 @@
 //! identity.
 
 use crate::common::diagnostic::Step;
-use crate::config::Autocreate;
-use crate::config::internal::SourceConnector;
+use crate::config::{Autocreate, SourceConnector};
 use crate::postgres::{identifier, literal};
 use crate::source::catalog::{Publication, Table};
 

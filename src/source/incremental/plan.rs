@@ -8,7 +8,7 @@ use super::{Key, Range, Wanted, key_of};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::xid::Xid;
-use crate::config::internal::{Database, SourceConnector};
+use crate::config::{Database, SourceConnector};
 use crate::postgres::row::{Cell, Column, OwnedTuple, Tuple};
 use crate::postgres::{
     Connection, Doing, LockTimeout, LockWait, Purpose, Session, identifier, literal,

@@ -14,7 +14,7 @@ use super::plan::Plan;
 use super::{Chunk, LatestKeys, Range, Wanted};
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::source::tables::{CapturedTables, ShapeOf, StreamTables, streamed_tables};
 use crate::source::{CatalogListing, RouteTable, SessionFactory, follow_outboxes};

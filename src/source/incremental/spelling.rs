@@ -8,7 +8,7 @@ use super::partition_tree::LocatedKey;
 use super::plan::Plan;
 use super::{Key, Wanted};
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::config::syntax::key_list::{KeyColumn, KeyTerms};
 use crate::postgres::{Connection, Doing, Session, literal, number, sqlstate};
 use crate::source::slot::replication::first;

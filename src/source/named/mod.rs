@@ -8,7 +8,7 @@ mod unqualified;
 
 use super::catalog::Catalog;
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use new_tables::{include_list_warning, stops_at_unlisted_tables};
 pub(crate) use unmatched::unmatched_entries;
 pub(crate) use unqualified::{UnqualifiedRule, UnqualifiedRules};

@@ -1,8 +1,7 @@
 //! Finds out whether the table lists select new tables that `column.include.list` leaves without columns.
 
 use super::NEW_NAME;
-use crate::config::internal::SourceConnector;
-use crate::config::{ColumnMismatch, Pattern};
+use crate::config::{ColumnMismatch, Pattern, SourceConnector};
 use crate::source::catalog::CatalogNames;
 
 /// Whether a table without a column in `column.include.list` stops the connector.

@@ -1,8 +1,7 @@
 use super::new_tables::selects_unlisted_tables;
 use super::unmatched::warnings;
 use super::unqualified::suspects;
-use crate::config::Renamed;
-use crate::config::internal::SourceConnector;
+use crate::config::{Renamed, SourceConnector};
 use crate::source::Hiding;
 use crate::source::catalog::CatalogNames;
 

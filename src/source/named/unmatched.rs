@@ -4,8 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::NEW_NAME;
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
-use crate::config::{Matching, NamedEntry, NamedObject, Pattern, TableFilter};
+use crate::config::{Matching, NamedEntry, NamedObject, Pattern, SourceConnector, TableFilter};
 use crate::source::catalog::{Catalog, CatalogNames};
 
 /// How many entries get the nearest name, whose search may compare an entry with every column.

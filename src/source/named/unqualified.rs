@@ -5,8 +5,7 @@
 use std::collections::HashMap;
 
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
-use crate::config::{ColumnMismatch, ColumnRules, Pattern};
+use crate::config::{ColumnMismatch, ColumnRules, Pattern, SourceConnector};
 use crate::source::Hiding;
 use crate::source::catalog::Catalog;
 use crate::source::resolved::ResolvedTable;

@@ -31,17 +31,17 @@ pub(super) fn event_type_column(columns: &[String]) -> Option<String> {
 
 /// The columns that every outbox has, under the names that a table gives them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OutboxColumns {
+pub(crate) struct OutboxColumns {
     /// `table.field.event.id`.
-    pub id: String,
+    pub(crate) id: String,
     /// `route.by.field`.
-    pub aggregate_type: String,
+    pub(crate) aggregate_type: String,
     /// `table.field.event.key`.
-    pub aggregate_id: String,
+    pub(crate) aggregate_id: String,
     /// `table.field.event.payload`.
-    pub payload: String,
+    pub(crate) payload: String,
     /// What has happened; the router does not need it.
-    pub event_type: Option<String>,
+    pub(crate) event_type: Option<String>,
 }
 
 impl OutboxColumns {
@@ -60,13 +60,13 @@ impl OutboxColumns {
 
 /// A table that looks like an outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OutboxTable {
+pub(crate) struct OutboxTable {
     /// Its schema.
-    pub schema: String,
+    pub(crate) schema: String,
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// Its columns.
-    pub columns: OutboxColumns,
+    pub(crate) columns: OutboxColumns,
 }
 
 impl OutboxTable {
@@ -80,12 +80,12 @@ impl OutboxTable {
     }
 
     /// `schema.table`, for people.
-    pub fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         format!("{}.{}", self.schema, self.name)
     }
 
     /// `"schema"."table"`, for the server.
-    pub fn qualified(&self) -> String {
+    pub(crate) fn qualified(&self) -> String {
         qualified(&self.schema, &self.name)
     }
 

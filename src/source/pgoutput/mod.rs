@@ -17,7 +17,7 @@ use crate::postgres::{Cursor, Malformed};
 /// One message. Ranges named `..spans` index the caller's list of spans; other ranges index the
 /// message's own bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Message {
+pub(crate) enum Message {
     /// A transaction starts. All of it follows, up to its commit.
     Begin {
         /// Position of the commit record that is to come.
@@ -93,7 +93,7 @@ pub(crate) struct TypeName {
 
 /// Why a message was not understood.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ParseError {
+pub(crate) enum ParseError {
     /// A message of a later version of the protocol, which only comes when it was asked for.
     #[error("unexpected pgoutput message \"{0}\" for {1}, which walpost did not request")]
     Unasked(char, &'static str),
@@ -112,7 +112,7 @@ const PREPARED: &str = "a prepared transaction (option two_phase)";
 ///
 /// # Errors
 /// See [`ParseError`].
-pub fn parse(bytes: &[u8], spans: &mut Vec<Span>) -> Result<Message, ParseError> {
+pub(crate) fn parse(bytes: &[u8], spans: &mut Vec<Span>) -> Result<Message, ParseError> {
     let mut cursor = Cursor::new(bytes);
     let tag = cursor.u8("a pgoutput message byte")?;
     let message = match tag {

@@ -6,8 +6,7 @@ use tokio_postgres::types::{Kind, Type};
 
 use super::{Check, Severity};
 use crate::common::diagnostic::Diagnostic;
-use crate::config::internal::{Router, SourceConnector};
-use crate::config::{NameAdjustment, Place, closest_spelling};
+use crate::config::{NameAdjustment, Place, Router, SourceConnector, closest_spelling};
 use crate::source::catalog::{Column, Table, TableName};
 use crate::source::tables::ProbeChain;
 

@@ -30,8 +30,7 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::losses::{OF_DROPPED_SLOT, OF_NO_SNAPSHOT};
-use crate::config::internal::SourceConnector;
-use crate::config::{NamedEntry, SnapshotMode};
+use crate::config::{NamedEntry, SnapshotMode, SourceConnector};
 use crate::postgres::{ServerIdentity, Session, number};
 pub(crate) use columns::{RouteTable, TableRouter, TableRouting};
 pub(super) use lists::lists_as_read;
@@ -39,18 +38,18 @@ pub(crate) use preparation::{PlanRequest, PublicationPlan};
 
 /// What a server that is fit looks like.
 #[derive(Debug)]
-pub struct Preflight {
+pub(crate) struct Preflight {
     /// The server.
-    pub identity: ServerIdentity,
+    pub(crate) identity: ServerIdentity,
     /// The slot; `None` when it is still to be created.
-    pub slot: Option<SlotState>,
+    pub(crate) slot: Option<SlotState>,
     /// The outbox tables, `schema.table`.
-    pub tables: Vec<String>,
+    pub(crate) tables: Vec<String>,
     /// What `run` will do, and what an operator may want to know.
-    pub notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
     /// Wanted tables and columns that the catalog no longer has, although the slot is there: rows
     /// that were written before they were renamed or dropped may still wait in it and are fit.
-    pub outdated: Vec<Failure>,
+    pub(crate) outdated: Vec<Failure>,
 }
 
 impl Preflight {
@@ -143,7 +142,7 @@ impl Preflight {
     }
 
     /// What rows of tables mean that are not ours.
-    pub fn foreign(&self) -> Foreign {
+    pub(crate) fn foreign(&self) -> Foreign {
         if self.has_lost_all_tables() {
             Foreign::Stop
         } else {
@@ -152,7 +151,7 @@ impl Preflight {
     }
 
     /// One line for people.
-    pub fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let mut parts = vec![format!("tables: {}", self.tables.join(", "))];
         parts.extend(self.notes.iter().cloned());
         parts.join("; ")

@@ -7,8 +7,7 @@
 use super::{Check, RouteTable};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
-use crate::config::{Autocreate, NamedEntry};
+use crate::config::{Autocreate, NamedEntry, SourceConnector};
 use crate::postgres::Session;
 use crate::source::catalog::{Catalog, Publication, Table};
 use crate::source::named::unmatched_entries;

@@ -24,8 +24,7 @@ use super::tables::{LastListing, LostRestriction};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
-use crate::config::internal::{SourceConnector, TransformKind};
-use crate::config::{Autocreate, InvalidOp};
+use crate::config::{Autocreate, InvalidOp, SourceConnector, TransformKind};
 use crate::postgres::{
     LockWait, Session, identifier, is_refusal, is_unknown_table, qualified, try_with_locks,
 };
@@ -45,11 +44,11 @@ pub(super) const CHECK_FAILS: &str = "Until then, a check with the new name fail
 
 /// What was done to the publication.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PublicationReport {
+pub(crate) struct PublicationReport {
     /// It did not exist before.
-    pub created: bool,
+    pub(crate) created: bool,
     /// The statements that were run; empty when it was left as it was.
-    pub statements: Vec<String>,
+    pub(crate) statements: Vec<String>,
 }
 
 /// Creates the publication if the connector's mode says so, for the outbox tables only. Adds

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::Ownership;
 use crate::postgres::{Session, is_missing_publication, literal};
 use crate::source::slot::temporary::copy_slot;

@@ -4,7 +4,7 @@
 use super::Server;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::Database;
+use crate::config::Database;
 use crate::postgres::{Doing, ServerIdentity, Session, number};
 use crate::source::slot::replication::{Replication, first};
 

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::{Session, literal};
 
 /// First key of the lock. Both keys must stay the same across versions.

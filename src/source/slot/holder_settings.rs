@@ -6,8 +6,7 @@
 use sha2::{Digest, Sha256};
 
 use crate::common::error::Failure;
-use crate::config::TableFilter;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, TableFilter};
 use crate::postgres::Session;
 
 /// The first keys of the locks.

@@ -23,7 +23,7 @@ const BEAT: Duration = Duration::from_secs(4);
 const CLASS: &str = "hashtext('walpost')";
 
 /// The lock, held until it is released or its session ends.
-pub struct SetupLock {
+pub(crate) struct SetupLock {
     session: Session,
     slot: String,
     /// Keeps the session awake.
@@ -87,7 +87,7 @@ impl SetupLock {
     ///
     /// # Errors
     /// It is lost (retriable).
-    pub async fn check(&self) -> Result<(), Failure> {
+    pub(crate) async fn check(&self) -> Result<(), Failure> {
         self.session.run("check the slot setup lock", "").await
     }
 
@@ -95,7 +95,7 @@ impl SetupLock {
     ///
     /// # Errors
     /// It was lost before (retriable).
-    pub async fn release(self) -> Result<(), Failure> {
+    pub(crate) async fn release(self) -> Result<(), Failure> {
         let sql = format!(
             "SELECT pg_advisory_unlock({}), (SELECT set_config(name, '0', false) FROM pg_settings \
              WHERE name = 'idle_session_timeout')",

@@ -21,7 +21,7 @@ use super::server::synchronous::MATCHES;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::{Doing, Session, literal, number};
 use lock::holders_query;
 
@@ -31,53 +31,53 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A slot as the server describes it. What this server's version does not tell is `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SlotState {
+pub(crate) struct SlotState {
     /// Output plugin; `None` for a physical slot.
-    pub plugin: Option<String>,
+    pub(crate) plugin: Option<String>,
     /// Database it belongs to; `None` for a physical slot.
-    pub database: Option<String>,
+    pub(crate) database: Option<String>,
     /// Process that streams from it.
-    pub active_pid: Option<i32>,
+    pub(crate) active_pid: Option<i32>,
     /// Application and address of that process, as far as our rights show them.
-    pub active_client: Option<String>,
+    pub(crate) active_client: Option<String>,
     /// `confirmed_flush_lsn`.
-    pub confirmed: Option<Lsn>,
+    pub(crate) confirmed: Option<Lsn>,
     /// `restart_lsn`; `None` also when its WAL is lost.
-    pub restart: Option<Lsn>,
+    pub(crate) restart: Option<Lsn>,
     /// `wal_status`: `reserved`, `extended`, `unreserved`, `lost`.
-    pub wal_status: Option<String>,
+    pub(crate) wal_status: Option<String>,
     /// Bytes that may still be written before the slot is in danger of losing WAL.
-    pub safe_wal_size: Option<i64>,
+    pub(crate) safe_wal_size: Option<i64>,
     /// Bytes of WAL that the slot keeps on disk.
-    pub retained_bytes: Option<u64>,
+    pub(crate) retained_bytes: Option<u64>,
     /// Why it was invalidated (17 and later; on 16 a recovery conflict).
-    pub invalidation_reason: Option<String>,
+    pub(crate) invalidation_reason: Option<String>,
     /// For how many seconds nobody has used it, by the server's clock (17 and later; `None` also
     /// while it is in use).
-    pub inactive_seconds: Option<u64>,
+    pub(crate) inactive_seconds: Option<u64>,
     /// Whether it is synchronised to standbys (17 and later).
-    pub failover: Option<bool>,
+    pub(crate) failover: Option<bool>,
     /// Whether it is the copy of a primary's slot on a standby, which serves nobody before the
     /// standby is promoted (17 and later).
-    pub synced: bool,
+    pub(crate) synced: bool,
     /// Whether it dies with its session.
-    pub temporary: bool,
+    pub(crate) temporary: bool,
     /// Whether prepared transactions come through it when they are prepared, not when they commit.
-    pub two_phase: bool,
+    pub(crate) two_phase: bool,
 }
 
 impl SlotState {
     /// Whether the server has given it up for good.
-    pub fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         self.invalidation_reason.is_some() || self.wal_status.as_deref() == Some("lost")
     }
 }
 
 /// Whoever has a transaction open that something waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Holder {
+pub(crate) struct Holder {
     /// The server's process; 0 for a prepared transaction, which has none.
-    pub pid: i32,
+    pub(crate) pid: i32,
     user: Option<String>,
     /// Since when the transaction is open, as far as our rights show it.
     open_for: Option<Duration>,
@@ -101,13 +101,13 @@ impl fmt::Display for Holder {
 
 /// Where the server and the slot stand, for lag.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerSample {
+pub(crate) struct ServerSample {
     /// Current write position; on a standby the replay position.
-    pub wal_position: Lsn,
+    pub(crate) wal_position: Lsn,
     /// The server's clock, microseconds since the Unix epoch.
-    pub clock_us: Option<i64>,
+    pub(crate) clock_us: Option<i64>,
     /// The slot; `None` when there is none.
-    pub slot: Option<SlotState>,
+    pub(crate) slot: Option<SlotState>,
 }
 
 /// What the slot monitor reads.

@@ -5,8 +5,7 @@ use std::time::Duration;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::{Database, SourceConnector};
-use crate::config::{Slot, TableFilter};
+use crate::config::{Database, Slot, SourceConnector, TableFilter};
 use crate::offset::{Ownership, Partial};
 use crate::postgres::{
     Connection, Doing, Purpose, ServerIdentity, TextRow, identifier, is_refusal, unexpected_tag,
@@ -23,7 +22,7 @@ const VANISHED_AFTER: Duration = Duration::from_secs(15);
 const FAILOVER_SINCE: u32 = 17;
 
 /// A replication connection that does not stream yet.
-pub struct Replication {
+pub(crate) struct Replication {
     pub(in crate::source) connection: Connection,
     database: Database,
     /// Replaces both the server's `wal_sender_timeout` and our cap.
@@ -32,36 +31,36 @@ pub struct Replication {
 
 /// A slot just created.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CreatedSlot {
+pub(crate) struct CreatedSlot {
     /// Everything that commits from here on is in the slot, everything before in the snapshot.
-    pub consistent_point: ResumePoint,
+    pub(crate) consistent_point: ResumePoint,
     /// Name of the exported snapshot; it lives as long as this connection does nothing else.
-    pub snapshot_name: String,
+    pub(crate) snapshot_name: String,
 }
 
 /// What to stream, and from where.
 #[derive(Debug, Clone)]
-pub struct StartOptions {
+pub(crate) struct StartOptions {
     /// The slot.
-    pub slot: String,
+    pub(crate) slot: String,
     /// The publication.
-    pub publication: String,
+    pub(crate) publication: String,
     /// Where to start; everything that commits at or after it arrives.
-    pub at: Lsn,
+    pub(crate) at: Lsn,
     /// Ask for logical messages (Postgres 14 and later; ignored before).
-    pub messages: bool,
+    pub(crate) messages: bool,
     /// The tables that are ours, by the names in the file.
-    pub tables: TableFilter,
+    pub(crate) tables: TableFilter,
     /// The same as far as they are known beyond their names.
-    pub ownership: Ownership,
+    pub(crate) ownership: Ownership,
     /// What to do with all others.
-    pub foreign: Foreign,
+    pub(crate) foreign: Foreign,
     /// Further options of START_REPLICATION.
-    pub stream_params: Vec<(String, String)>,
+    pub(crate) stream_params: Vec<(String, String)>,
     /// How often to tell the server that we are alive.
-    pub status_interval: Duration,
+    pub(crate) status_interval: Duration,
     /// A transaction of which a part was delivered before.
-    pub skip: Option<Partial>,
+    pub(crate) skip: Option<Partial>,
 }
 
 /// The server's process that streams to us.
@@ -81,7 +80,7 @@ impl Walsender {
 
 /// What changes of tables mean that are not ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Foreign {
+pub(crate) enum Foreign {
     /// The publication is shared; they are passed over.
     PassOver,
     /// The file names no table that exists, so it may be about to name this one: the stream ends
@@ -128,7 +127,7 @@ impl Replication {
     ///
     /// # Errors
     /// The server refuses: `wal_level`, no slot free, a right, somebody was faster.
-    pub async fn create_slot(&mut self, slot: &Slot) -> Result<CreatedSlot, Failure> {
+    pub(crate) async fn create_slot(&mut self, slot: &Slot) -> Result<CreatedSlot, Failure> {
         self.create(slot, "").await
     }
 
@@ -136,7 +135,10 @@ impl Replication {
     ///
     /// # Errors
     /// As [`Replication::create_slot`].
-    pub async fn create_temporary_slot(&mut self, slot: &Slot) -> Result<CreatedSlot, Failure> {
+    pub(crate) async fn create_temporary_slot(
+        &mut self,
+        slot: &Slot,
+    ) -> Result<CreatedSlot, Failure> {
         let unsynchronised = Slot {
             failover: false,
             ..slot.clone()
@@ -197,7 +199,7 @@ impl Replication {
     ///
     /// # Errors
     /// It does not (retriable).
-    pub async fn expect(&mut self, server: &ServerIdentity) -> Result<(), Failure> {
+    pub(crate) async fn expect(&mut self, server: &ServerIdentity) -> Result<(), Failure> {
         const ATTEMPT: &str = "identify the server of the replication connection";
         let rows = self
             .connection
@@ -223,7 +225,7 @@ impl Replication {
 
     /// Where each timeline before `timeline` ended. Empty, with a warning, when the server has lost
     /// its history.
-    pub async fn past_timelines(&mut self, timeline: u32) -> Vec<(u32, Lsn)> {
+    pub(crate) async fn past_timelines(&mut self, timeline: u32) -> Vec<(u32, Lsn)> {
         let history = self.timeline_history(timeline).await;
         history.unwrap_or_else(warn_history_unknown)
     }
@@ -243,7 +245,7 @@ impl Replication {
     }
 
     /// Ends the connection without having streamed.
-    pub async fn close(self) {
+    pub(crate) async fn close(self) {
         self.connection.terminate().await;
     }
 
@@ -251,7 +253,7 @@ impl Replication {
     ///
     /// # Errors
     /// The slot is held by somebody else or cannot serve (retriable, gap).
-    pub async fn start(mut self, options: StartOptions) -> Result<Source, Failure> {
+    pub(crate) async fn start(mut self, options: StartOptions) -> Result<Source, Failure> {
         let walsender = self
             .start_replication(&options, Protocol::Committed)
             .await?;

@@ -7,7 +7,7 @@ use tracing::debug;
 
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::Ownership;
 use crate::postgres::Session;
 use crate::source::row::Event;

@@ -3,7 +3,7 @@
 use super::tables_to_read;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::{LockTimeout, Session, is_refusal};
 
 /// False only if every table is known to be empty. Streaming needs no access to the rows, so a missing

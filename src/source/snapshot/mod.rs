@@ -21,8 +21,7 @@ use crate::common::diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::Pattern;
-use crate::config::internal::{Database, SourceConnector};
+use crate::config::{Database, Pattern, SourceConnector};
 use crate::postgres::protocol::{parse_data_row, parse_described_columns};
 use crate::postgres::row::{Span, Tuple};
 use crate::postgres::{
@@ -35,7 +34,7 @@ use locks::{
 use projection::Projection;
 
 /// The rows of all outbox tables at one moment.
-pub struct SnapshotReader {
+pub(crate) struct SnapshotReader {
     connection: Connection,
     at: ResumePoint,
     /// The statements to read, each with its table.
@@ -63,17 +62,17 @@ pub struct SnapshotReader {
 
 /// How far a snapshot has come.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SnapshotProgress {
+pub(crate) struct SnapshotProgress {
     /// Tables to read.
-    pub tables_total: usize,
+    pub(crate) tables_total: usize,
     /// Tables read to their end.
-    pub tables_done: usize,
+    pub(crate) tables_done: usize,
     /// The table being read, `schema.table`.
-    pub table: Option<String>,
+    pub(crate) table: Option<String>,
     /// Rows handed out so far, of all tables.
-    pub rows: u64,
+    pub(crate) rows: u64,
     /// The planner's estimate of all rows, where it has one for every table.
-    pub estimated_rows: Option<u64>,
+    pub(crate) estimated_rows: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -338,7 +337,7 @@ impl SnapshotReader {
     }
 
     /// How far it has come.
-    pub fn progress(&self) -> SnapshotProgress {
+    pub(crate) fn progress(&self) -> SnapshotProgress {
         self.progress.clone()
     }
 
@@ -347,7 +346,7 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// The connection broke.
-    pub async fn fill(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn fill(&mut self) -> Result<(), Failure> {
         if !self.is_busy() {
             self.locks.pause().await;
             return Ok(());
@@ -361,7 +360,7 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// The connection broke.
-    pub async fn ask(&mut self) -> Result<bool, Failure> {
+    pub(crate) async fn ask(&mut self) -> Result<bool, Failure> {
         if self.is_busy() {
             return Ok(true);
         }
@@ -423,7 +422,7 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// The server reported an error, or what it sent cannot be understood.
-    pub fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
+    pub(crate) fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
         let Some(step) = self.step()? else {
             return Ok(None);
         };
@@ -441,7 +440,7 @@ impl SnapshotReader {
     }
 
     /// Ends the transaction and the connection.
-    pub async fn close(self) {
+    pub(crate) async fn close(self) {
         self.connection.terminate().await;
     }
 

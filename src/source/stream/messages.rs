@@ -5,7 +5,7 @@
 //! `walpost check` warns unless `message.prefix.exclude.list=.*` is set.
 
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 
 /// First version whose `pgoutput` sends logical messages.
 pub(in crate::source) const MESSAGES_SINCE: u32 = 14;

@@ -37,7 +37,7 @@ use super::slot::replication::{Foreign, StartOptions, Walsender};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::{Database, SourceConnector};
+use crate::config::{Database, SourceConnector};
 use crate::observability::Telemetry;
 use crate::offset::{CommitStamp, SeenCommits, Stored};
 use crate::postgres::protocol::status_update;
@@ -56,7 +56,7 @@ const DEFAULT_SENDER_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A slot being streamed.
-pub struct Source {
+pub(crate) struct Source {
     /// `None` during a change of protocol, and after one has failed.
     connection: Option<Connection>,
     backend_pid: i32,
@@ -191,7 +191,7 @@ impl Source {
     }
 
     /// The pid of the walsender, as in `pg_replication_slots.active_pid`.
-    pub fn backend_pid(&self) -> i32 {
+    pub(crate) fn backend_pid(&self) -> i32 {
         self.backend_pid
     }
 
@@ -201,7 +201,7 @@ impl Source {
     }
 
     /// Whether to yield [`Event::Boundary`] and [`Event::Skipped`].
-    pub fn provide_transaction_metadata(&mut self, provide: bool) {
+    pub(crate) fn provide_transaction_metadata(&mut self, provide: bool) {
         self.metadata = provide;
         self.yields_skipped = provide;
     }
@@ -252,7 +252,7 @@ impl Source {
     ///
     /// # Errors
     /// The connection broke, or the server's reply timed out (retriable).
-    pub async fn fill(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn fill(&mut self) -> Result<(), Failure> {
         if self.partitions.is_asking() {
             return self.partitions.answer().await;
         }
@@ -323,7 +323,7 @@ impl Source {
     ///
     /// # Errors
     /// The server reported an error or sent an invalid message.
-    pub fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
+    pub(crate) fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
         Ok(self.next_with_details()?.map(|(event, _)| event))
     }
 
@@ -374,17 +374,17 @@ impl Source {
     }
 
     /// The newest LSN that the server has reported.
-    pub fn received(&self) -> Lsn {
+    pub(crate) fn received(&self) -> Lsn {
         self.position.received
     }
 
     /// The LSN last confirmed to the slot on this connection.
-    pub fn confirmed(&self) -> Option<Lsn> {
+    pub(crate) fn confirmed(&self) -> Option<Lsn> {
         self.position.confirmed
     }
 
     /// When [`Source::report`] must be called at the latest.
-    pub fn status_due(&self) -> Instant {
+    pub(crate) fn status_due(&self) -> Instant {
         self.status.due
     }
 
@@ -395,18 +395,18 @@ impl Source {
     }
 
     /// Whether a transaction is partly read.
-    pub fn in_transaction(&self) -> bool {
+    pub(crate) fn in_transaction(&self) -> bool {
         self.transactions.is_open()
     }
 
     /// When the transaction that is partly read was committed: microseconds since the Unix epoch, on
     /// the server's clock.
-    pub fn receiving_since_us(&self) -> Option<i64> {
+    pub(crate) fn receiving_since_us(&self) -> Option<i64> {
         self.transactions.current().map(|commit| commit.time_us)
     }
 
     /// How much of the open transaction has been read.
-    pub fn unfinished(&self) -> Unfinished {
+    pub(crate) fn unfinished(&self) -> Unfinished {
         self.transactions.unfinished()
     }
 
@@ -415,7 +415,7 @@ impl Source {
     ///
     /// # Errors
     /// The connection broke (retriable).
-    pub async fn report(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn report(&mut self) -> Result<(), Failure> {
         let now = Instant::now();
         // The blocks of an in-progress transaction have no resume point; a keepalive provides one.
         let is_streaming = self.in_progress().is_some_and(|buffer| !buffer.is_empty());
@@ -448,7 +448,7 @@ impl Source {
     ///
     /// # Errors
     /// The connection broke (retriable).
-    pub async fn confirm(&mut self, stored: Stored) -> Result<(), Failure> {
+    pub(crate) async fn confirm(&mut self, stored: Stored) -> Result<(), Failure> {
         self.confirm_at(stored.resume_point()).await
     }
 
@@ -492,7 +492,7 @@ impl Source {
     ///
     /// # Errors
     /// The connection broke before the final status update was sent. Later errors are ignored.
-    pub async fn stop(mut self) -> Result<(), Failure> {
+    pub(crate) async fn stop(mut self) -> Result<(), Failure> {
         if self.connection.is_none() {
             let reconnected = tokio::time::timeout(STOP_TIMEOUT, self.finish_streaming_task());
             reconnected.await.map_err(|_| disconnected())??;

@@ -7,7 +7,7 @@ use std::pin::Pin;
 
 use super::facts::StreamFacts;
 use crate::common::error::Failure;
-use crate::config::internal::Database;
+use crate::config::Database;
 use crate::offset::Ownership;
 use crate::postgres::Session;
 use crate::source::catalog::Table;

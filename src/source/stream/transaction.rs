@@ -9,15 +9,15 @@ use crate::source::row::Boundary;
 
 /// What is read of a transaction, or of the existing rows, that has not come to its end.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Unfinished {
+pub(crate) struct Unfinished {
     /// Whether there is one.
-    pub is_open: bool,
+    pub(crate) is_open: bool,
     /// What a restart may leave out once all that was handed out is delivered.
-    pub read: Option<Partial>,
+    pub(crate) read: Option<Partial>,
     /// The same without the last event: the stream may end on it.
-    pub read_but_last: Option<Partial>,
+    pub(crate) read_but_last: Option<Partial>,
     /// What was delivered before this stream began of a transaction still to be read to its end.
-    pub left_out: Option<Partial>,
+    pub(crate) left_out: Option<Partial>,
 }
 
 /// The transaction that is open, if any, and what of it to skip.

@@ -15,7 +15,7 @@ use super::known::entry::fingerprint;
 use super::listing::{Additions, CapturedTable, CapturedTables, ShapeOf, captured_tables};
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::{Session, literal};
 use crate::source::RouteTable;
 use crate::source::catalog::{Catalog, Publication, Table};

@@ -3,8 +3,7 @@
 use super::server::Server;
 use super::support::tls::Authority;
 use crate::common::error::{Class, Failure};
-use crate::config::internal::Database;
-use crate::config::{Host, SessionTarget, SslMode};
+use crate::config::{Database, Host, SessionTarget, SslMode};
 use crate::postgres::Session;
 use crate::source::Replication;
 
@@ -40,7 +39,7 @@ async fn channel_binding_follows_the_digest_of_the_certificate() {
         server.host_based_access("hostssl all,replication all all scram-sha-256\n");
         let port = server.port;
         let url = format!("postgresql://cdc:secret@localhost:{port}?channel_binding=require");
-        let mut database = crate::config::internal::database_at(&url, "").unwrap();
+        let mut database = crate::config::database_at(&url, "").unwrap();
         database.dbname = server.database().dbname;
         database.tls.root_cert = Some(authority.certificate());
         for mode in [SslMode::Require, SslMode::VerifyCa, SslMode::VerifyFull] {

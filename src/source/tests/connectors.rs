@@ -1,7 +1,6 @@
 //! A connector with defaults.
 
-use crate::config::WorkerPairs;
-use crate::config::internal::{Database, SourceConnector, TransformKind, source_from_pairs};
+use crate::config::{Database, SourceConnector, TransformKind, WorkerPairs, source_from_pairs};
 use crate::source::{TableRouter, TableRouting};
 
 pub(super) fn connector(database: Database, include: &str) -> SourceConnector {

@@ -9,7 +9,7 @@ use super::server::Server;
 use super::snapshots::read;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::{LockWait, Session, sample_row, sqlstate};
 use crate::source::{
     Catalog, SnapshotReader, TABLES_PER_TRANSACTION, create_in_batches, prepare_publication,

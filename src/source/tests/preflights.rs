@@ -3,8 +3,7 @@
 use super::connectors::{connector, route_table};
 use super::server::Server;
 use super::support::postgres::PASSWORD;
-use crate::config::internal::SourceConnector;
-use crate::config::{Autocreate, Secret};
+use crate::config::{Autocreate, Secret, SourceConnector};
 use crate::postgres::Session;
 use crate::source::{Catalog, Preflight, prepare_publication, publication_problems};
 

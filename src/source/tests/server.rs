@@ -6,9 +6,8 @@ use std::time::Duration;
 use super::support::postgres::{PASSWORD, Postgres, Shutdown, USER};
 use super::support::tls::{Authority, Identity};
 use crate::common::lsn::Lsn;
-use crate::config::internal::Database;
 use crate::config::{
-    Host, NameFilter, Pattern, Secret, SessionTarget, Slot, SslMode, TableFilter, Tls,
+    Database, Host, NameFilter, Pattern, Secret, SessionTarget, Slot, SslMode, TableFilter, Tls,
 };
 use crate::postgres::Session;
 use crate::source::{Replication, Source, StartOptions};

@@ -110,7 +110,7 @@ async fn partitions_and_overrides_decide_what_is_read() {
     let mut replication = Replication::open(&server.database()).await.unwrap();
     let created = replication.create_slot(&slot("s")).await.unwrap();
     let mut connector = connector(server.database(), "public.outbox");
-    let open = async |connector: &crate::config::internal::SourceConnector| {
+    let open = async |connector: &crate::config::SourceConnector| {
         let name = &created.snapshot_name;
         let at = created.consistent_point;
         let mut snapshot = SnapshotReader::start(&connector.database, connector, Some(name), at)

@@ -95,7 +95,7 @@ pub(super) fn key_parts(converter: &Converter, key: &[u8]) -> Option<Vec<KeyPart
 
 /// Panics unless a payload is a part of its text, whatever has preceded it. Each line is a key.
 #[cfg(feature = "fuzzing")]
-pub fn check_change_keys(text: &str) {
+pub(crate) fn check_change_keys(text: &str) {
     let json = Converter::Json(crate::config::JsonConverter {
         schemas: true,
         decimal_numeric: false,

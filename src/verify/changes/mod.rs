@@ -46,7 +46,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[cfg(feature = "fuzzing")]
-pub use decoder::check_change_keys;
+pub(crate) use decoder::check_change_keys;
 use evidence::ComparedRoot;
 use key_shape::RegistryAccess;
 pub(crate) use old_keys::OldKeyDeletion;
@@ -60,8 +60,7 @@ use units::{ConnectorTables, LeftBehind};
 
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
-use crate::config::Worker;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Worker};
 use crate::kafka::{Offsets, TopicReader};
 pub(crate) use crate::observability::ComparisonVerdict as Verdict;
 use crate::observability::MarkedTable;

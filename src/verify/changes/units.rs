@@ -10,8 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
-use crate::config::{Autocreate, SnapshotRequest};
+use crate::config::{Autocreate, SnapshotRequest, SourceConnector};
 use crate::records::{fixed_change_topic, route_table};
 use crate::source::TableRouting;
 use crate::source::tables::{

@@ -15,7 +15,7 @@ use foldhash::quality::FixedState;
 use super::Comparison;
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::records::{KeyAndRoute, RecordBuilder};
 use crate::source::row::Change;

@@ -15,7 +15,7 @@ use super::rows::Row;
 use super::topics::explain_missing_acl;
 use crate::common::error::Failure;
 use crate::common::xid::Xid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::deadletter::{Action, Body, Letter, Log};
 use crate::postgres::row::Cell;
 use crate::records::timestamp_micros;

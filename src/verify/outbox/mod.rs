@@ -53,7 +53,7 @@ use tokio_util::sync::DropGuard;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
 use crate::records::{id_header, router_of};
@@ -67,7 +67,7 @@ pub(crate) use background::{
 pub(crate) use computed::{sample_routing_values, sample_versions};
 use decision::MAX_ZONE_OFFSET_MS;
 pub(crate) use letters::blocked_aggregates;
-pub use locate::Target;
+pub(crate) use locate::Target;
 pub(crate) use locate::{EventQuery, LocateRequest, LocatedEvent, Locator, may_publish_to};
 pub(crate) use pending::PendingRows;
 pub(crate) use period::{Verifier, VerifyRequest, wait_for_connector};

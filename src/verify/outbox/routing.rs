@@ -6,8 +6,7 @@
 use super::horizon::ServerReading;
 use crate::common::hash::fnv1a;
 use crate::common::xid::XidTime;
-use crate::config::Converter;
-use crate::config::internal::SourceConnector;
+use crate::config::{Converter, SourceConnector};
 use crate::offset::{Horizon, HorizonTracker, StoredRouting};
 
 /// The placeholder for when the routing settings changed, until the connector starts with the new

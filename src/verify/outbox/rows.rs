@@ -15,7 +15,7 @@ use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
 use crate::common::record::{FastMap, Record, wall_clock_ms};
 use crate::common::xid::FullXid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::kafka::KeyPartitioner;
 use crate::postgres::Session;
 use crate::records::{Conversion, Form, Item, RecordBuilder, timestamp_micros};

@@ -19,7 +19,7 @@ use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
 use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
-use crate::config::internal::{SourceConnector, TransformKind};
+use crate::config::{SourceConnector, TransformKind};
 use crate::kafka::{
     ScanStart, ScannedPartition, TopicReader, TopicSettings, short_topic_id, spawn_detached,
 };

@@ -8,7 +8,7 @@ use super::absent::find_absent;
 use super::decision::{Rules, TableRules};
 use crate::common::error::Failure;
 use crate::common::xid::FullXid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
 use crate::source::{Condition, TableActivity};

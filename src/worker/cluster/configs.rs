@@ -23,31 +23,31 @@ const LOGGER: &str = "logger-cluster-";
 
 /// The contents of the config topic for one connector.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// The connector's properties, with placeholders unresolved.
-    pub properties: Properties,
+    pub(crate) properties: Properties,
     /// The state that was requested for the connector: running, paused or stopped.
-    pub target: Target,
+    pub(crate) target: Target,
     /// The committed configurations of the connector's tasks.
-    pub tasks: Vec<Properties>,
+    pub(crate) tasks: Vec<Properties>,
     /// The most recent request to restart the connector.
-    pub restart: Option<Restart>,
+    pub(crate) restart: Option<Restart>,
 }
 
 /// A restart request in the config topic. Only workers that are running when it is written act on
 /// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Restart {
+pub(crate) struct Restart {
     /// The sequence number that this process gave the restart request, to distinguish it from
     /// earlier requests.
-    pub number: u64,
+    pub(crate) number: u64,
     /// Whether to restart the connector only if it has failed.
-    pub only_failed: bool,
+    pub(crate) only_failed: bool,
 }
 
 /// The current contents of Connect's config topic: connectors, restart requests and log levels.
 #[derive(Debug, Default)]
-pub struct Configs {
+pub(crate) struct Configs {
     connectors: BTreeMap<String, Entry>,
     /// The target states by connector name, including those that precede their connector's record
     /// in the topic.
@@ -62,24 +62,24 @@ pub struct Configs {
 
 impl Configs {
     /// The connector called `name`.
-    pub fn get(&self, name: &str) -> Option<&Entry> {
+    pub(crate) fn get(&self, name: &str) -> Option<&Entry> {
         self.connectors.get(name)
     }
 
     /// Iterates over the cluster's connectors in the order of their names.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Entry)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Entry)> {
         let all = self.connectors.iter();
         all.map(|(name, entry)| (name.as_str(), entry))
     }
 
     /// The number of restart and log level requests that have been read from the config topic.
-    pub fn orders(&self) -> u64 {
+    pub(crate) fn orders(&self) -> u64 {
         self.orders
     }
 
     /// Returns the name and latest level of each logger that was changed after the first `orders`
     /// restart and log level requests.
-    pub fn levels_after(&self, orders: u64) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn levels_after(&self, orders: u64) -> impl Iterator<Item = (&str, &str)> {
         let newer = self.levels.range(orders + 1..);
         newer.map(|(_, (logger, level))| (logger.as_str(), level.as_str()))
     }
@@ -274,7 +274,7 @@ impl Configs {
 }
 
 /// Derives a task's configuration from its connector's `properties` by adding `task.class`.
-pub fn task(properties: &Properties) -> Properties {
+pub(crate) fn task(properties: &Properties) -> Properties {
     let mut task = properties.clone();
     let class = format!("{}Task", taken::full_class(properties.class()));
     task.0.insert("task.class".to_owned(), class);

@@ -24,17 +24,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-pub use crate::common::state::Target;
-pub use crate::compat::functions::{check_cluster as check, definition, run_cluster as run};
+pub(crate) use crate::common::state::Target;
 pub(crate) use config_loss::CONFIG_LOSS_REMEDY;
-pub use configs::{Configs, Entry, Restart, task};
-pub(crate) use states::PublishedStatus;
-pub use states::{PublishedStatus as Known, States, StatusRecord, StatusRecord as Said};
+pub(crate) use configs::{Configs, Entry, Restart, task};
+pub(crate) use states::{PublishedStatus, States, StatusRecord};
 
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
-use crate::config::internal::{Config, Definition};
-use crate::config::{OffsetStorage, Properties};
+use crate::config::{Config, Definition, OffsetStorage, Properties};
 use crate::kafka::{CompactedTopic, Inspector, Record, SharedCredentials, StorageKind};
 use crate::outbound::credentials::{CredentialSource, Credentials};
 use crate::worker::fleet::Fleet;
@@ -67,10 +64,10 @@ const GROUP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A handle for reading and writing the config and status topics of a Connect cluster. Cheap to
 /// clone.
 #[derive(Clone)]
-pub struct Cluster(Arc<Shared>);
+pub(crate) struct Cluster(Arc<Shared>);
 
 /// The topics and the Kafka client that all clones of a [`Cluster`] share.
-pub struct Shared {
+pub(crate) struct Shared {
     configs: CompactedTopic<Configs>,
     states: CompactedTopic<States>,
     /// The decision on each connector, with the log code of the cause if it is invalid.
@@ -85,7 +82,7 @@ pub struct Shared {
 
 /// This process's decision on whether it can run a connector of the config topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// This process is responsible for the connector, and follows its target state.
     Taken,
     /// The connector cannot start because its configuration is invalid or cannot be resolved. The
@@ -195,7 +192,7 @@ impl Cluster {
     }
 
     /// The names of the connectors in the config topic.
-    pub fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         let configs = self.0.configs.borrow();
         configs.iter().map(|(name, _)| name.to_owned()).collect()
     }
@@ -209,7 +206,7 @@ impl Cluster {
     }
 
     /// Returns a connector's configuration, target state and tasks from the config topic.
-    pub fn entry(&self, name: &str) -> Option<Entry> {
+    pub(crate) fn entry(&self, name: &str) -> Option<Entry> {
         self.0.configs.borrow().get(name).cloned()
     }
 
@@ -237,13 +234,13 @@ impl Cluster {
 
     /// Returns the states and used topics that workers have published for a connector in the status
     /// topic.
-    pub fn known(&self, name: &str) -> Option<PublishedStatus> {
+    pub(crate) fn known(&self, name: &str) -> Option<PublishedStatus> {
         self.0.states.borrow().get(name).cloned()
     }
 
     /// Returns whether this process can run a connector, or `None` until the configuration has been
     /// evaluated.
-    pub fn verdict(&self, name: &str) -> Option<Verdict> {
+    pub(crate) fn verdict(&self, name: &str) -> Option<Verdict> {
         self.verdicts()
             .get(name)
             .map(|(verdict, _)| verdict.clone())
@@ -259,7 +256,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The records cannot be written to the config topic, or are not read back in time.
-    pub async fn configure(
+    pub(crate) async fn configure(
         &self,
         name: &str,
         properties: &Properties,
@@ -270,7 +267,7 @@ impl Cluster {
     }
 
     /// Resumes, pauses or stops a connector by writing its target state to the config topic.
-    pub async fn aim(&self, name: &str, target: Target) -> Result<(), Failure> {
+    pub(crate) async fn aim(&self, name: &str, target: Target) -> Result<(), Failure> {
         let records = if self.has_tasks_here(name) {
             self.0.configs.borrow().aim(name, target)
         } else {
@@ -280,24 +277,24 @@ impl Cluster {
     }
 
     /// Restarts a connector on the workers that run it, by writing a request to the config topic.
-    pub async fn restart(&self, name: &str, only_failed: bool) -> Result<(), Failure> {
+    pub(crate) async fn restart(&self, name: &str, only_failed: bool) -> Result<(), Failure> {
         self.write_configs(&Configs::restart(name, only_failed))
             .await
     }
 
     /// Sets a logger's level on every worker of the cluster.
-    pub async fn log_at(&self, logger: &str, level: &str) -> Result<(), Failure> {
+    pub(crate) async fn log_at(&self, logger: &str, level: &str) -> Result<(), Failure> {
         self.write_configs(&Configs::log_at(logger, level)).await
     }
 
     /// Deletes a connector from the config topic. Its stored offsets are retained.
-    pub async fn delete(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), Failure> {
         self.write_configs(&Configs::delete(name)).await
     }
 
     /// Deletes the status records that list a connector's topics. A topic that is still in use is
     /// listed again.
-    pub async fn forget_topics(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn forget_topics(&self, name: &str) -> Result<(), Failure> {
         let topics = self.known(name).unwrap_or_default().topics;
         let records = topics
             .iter()
@@ -307,7 +304,7 @@ impl Cluster {
 
     /// Deletes all status records of connector `name`, so that a new connector with that name does
     /// not inherit them.
-    pub async fn forget(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn forget(&self, name: &str) -> Result<(), Failure> {
         let known = self.known(name).unwrap_or_default();
         let mut records = Vec::from_iter(known.connector.map(|_| status_record(name, None, None)));
         records.extend(
@@ -341,7 +338,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The brokers cannot describe the group.
-    pub async fn workers(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn workers(&self) -> Result<Vec<String>, Failure> {
         self.0.admin.group_members(&self.0.group, "connect").await
     }
 

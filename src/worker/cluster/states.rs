@@ -16,24 +16,24 @@ const TOPIC: &str = "status-topic-";
 
 /// The state of a connector or task, as a worker has published it in the status topic.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct StatusRecord {
+pub(crate) struct StatusRecord {
     /// The Connect state: `RUNNING`, `PAUSED`, `STOPPED`, `FAILED`, `UNASSIGNED`, `RESTARTING` or
     /// `DESTROYED`.
-    pub state: String,
+    pub(crate) state: String,
     /// The error message or stack trace of a failed connector or task.
     #[serde(default)]
-    pub trace: Option<String>,
+    pub(crate) trace: Option<String>,
     /// Host and port of the worker.
-    pub worker_id: String,
+    pub(crate) worker_id: String,
     /// Version of the connector.
     #[serde(default)]
-    pub version: Option<String>,
+    pub(crate) version: Option<String>,
 }
 
 impl StatusRecord {
     /// Whether the record's worker claims to hold the connector or task: the state is `RUNNING`,
     /// `PAUSED` or `RESTARTING`.
-    pub fn is_claim(&self) -> bool {
+    pub(crate) fn is_claim(&self) -> bool {
         self.parsed_state().is_assigned()
     }
 
@@ -44,29 +44,29 @@ impl StatusRecord {
 
 /// The contents of the status topic for one connector.
 #[derive(Debug, Clone, Default)]
-pub struct PublishedStatus {
+pub(crate) struct PublishedStatus {
     /// The latest status record of the connector itself, as opposed to its tasks.
-    pub connector: Option<StatusRecord>,
+    pub(crate) connector: Option<StatusRecord>,
     /// The latest status record of each task, by task number.
-    pub tasks: BTreeMap<u32, StatusRecord>,
+    pub(crate) tasks: BTreeMap<u32, StatusRecord>,
     /// The topics that the connector has written to or read from.
-    pub topics: Vec<String>,
+    pub(crate) topics: Vec<String>,
 }
 
 /// The current contents of Connect's status topic, by connector.
 #[derive(Debug, Default)]
-pub struct States {
+pub(crate) struct States {
     by_name: BTreeMap<String, PublishedStatus>,
 }
 
 impl States {
     /// Returns the published states and used topics of connector `name`.
-    pub fn get(&self, name: &str) -> Option<&PublishedStatus> {
+    pub(crate) fn get(&self, name: &str) -> Option<&PublishedStatus> {
         self.by_name.get(name)
     }
 
     /// The names of the connectors that have records in the status topic.
-    pub fn names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.by_name.keys().map(String::as_str)
     }
 

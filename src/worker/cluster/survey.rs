@@ -9,8 +9,7 @@ use crate::admin::check::check_for_command;
 use crate::admin::load;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::{Class, Failure};
-use crate::config::Worker;
-use crate::config::internal::{Config, Definition};
+use crate::config::{Config, Definition, Worker};
 use crate::kafka::{CompactedTopic, Inspector};
 
 /// The name under which `walpost check` reports results that concern the whole cluster.

@@ -1,7 +1,6 @@
 //! Decides which connectors of a Connect cluster walpost supports, without I/O.
 
-use crate::config::internal::Definition;
-use crate::config::{POSTGRES_CLASSES, Properties, RECONCILIATION_CLASS, SINK_CLASS};
+use crate::config::{Definition, POSTGRES_CLASSES, Properties, RECONCILIATION_CLASS, SINK_CLASS};
 
 /// The connector classes that exist only in walpost.
 const WALPOST_CLASSES: [&str; 2] = [SINK_CLASS, RECONCILIATION_CLASS];

@@ -13,7 +13,7 @@ use crate::worker::fleet::RunState;
 /// Which way a connector moves data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub(crate) enum Kind {
     /// The connector writes to Kafka, or is a reconciliation.
     Source,
     /// The connector reads from Kafka.
@@ -24,70 +24,70 @@ pub enum Kind {
 
 /// A connector's configuration and task ids, as `GET /connectors/{name}` returns them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Info {
+pub(crate) struct Info {
     /// The connector's name.
-    pub name: String,
+    pub(crate) name: String,
     /// The connector's properties as submitted, including `name`.
-    pub config: Properties,
+    pub(crate) config: Properties,
     /// The ids of the connector's tasks.
-    pub tasks: Vec<TaskId>,
+    pub(crate) tasks: Vec<TaskId>,
     /// Whether the connector is a source or a sink.
     #[serde(rename = "type")]
-    pub kind: Kind,
+    pub(crate) kind: Kind,
 }
 
 /// Identifies a Connect task by its connector and its number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct TaskId {
+pub(crate) struct TaskId {
     /// The connector's name.
-    pub connector: String,
+    pub(crate) connector: String,
     /// The task's number within its connector, starting at 0.
-    pub task: u32,
+    pub(crate) task: u32,
 }
 
 /// The states of a connector and its tasks, as `GET /connectors/{name}/status` returns them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Status {
+pub(crate) struct Status {
     /// The connector's name.
-    pub name: String,
+    pub(crate) name: String,
     /// The status of the connector itself, which Connect reports separately from that of its tasks.
-    pub connector: InstanceStatus,
+    pub(crate) connector: InstanceStatus,
     /// The status of each task. A stopped connector has no tasks.
-    pub tasks: Vec<TaskStatus>,
+    pub(crate) tasks: Vec<TaskStatus>,
     /// Whether the connector is a source or a sink.
     #[serde(rename = "type")]
-    pub kind: Kind,
+    pub(crate) kind: Kind,
 }
 
 /// The state of a connector or task, and the worker that has reported that state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct InstanceStatus {
+pub(crate) struct InstanceStatus {
     /// The Connect state of the connector or task, such as `RUNNING` or `FAILED`.
-    pub state: State,
+    pub(crate) state: State,
     /// The host and port of the worker that runs the connector or task, or ran it last.
-    pub worker_id: String,
+    pub(crate) worker_id: String,
     /// The version of walpost or of the Java plugin that runs the connector; `None` if no worker
     /// has reported one.
-    pub version: Option<String>,
+    pub(crate) version: Option<String>,
     /// Why the connector or task has failed or is unassigned, with the remedy.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub trace: Option<String>,
+    pub(crate) trace: Option<String>,
 }
 
 /// The status of one task, as `GET /connectors/{name}/tasks/{task}/status` returns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct TaskStatus {
+pub(crate) struct TaskStatus {
     /// The task's number.
-    pub id: u32,
+    pub(crate) id: u32,
     /// The task's state, worker and error.
     #[serde(flatten)]
-    pub standing: InstanceStatus,
+    pub(crate) standing: InstanceStatus,
 }
 
 /// Why a management request was rejected or has failed. Where Connect has a message for the error,
 /// the text is Connect's, because clients match on it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     /// The connector, task, plugin or logger does not exist (HTTP 404).
     Unknown(String),
     /// The request conflicts with an existing connector, its state or a running operation (HTTP
@@ -107,7 +107,7 @@ pub enum Refusal {
 impl Kind {
     /// Infers source or sink from `connector.class` and the subscribed topics, also for classes
     /// that walpost does not support.
-    pub fn of(config: &Properties) -> Self {
+    pub(crate) fn of(config: &Properties) -> Self {
         let reads = |name| config.0.contains_key(name);
         let class = config.class();
         if POSTGRES_CLASSES.contains(&class) || class == RECONCILIATION_CLASS {

@@ -20,11 +20,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An outage in which the worker can reach no Kafka broker.
 #[derive(Debug, Clone)]
-pub struct KafkaOutage {
+pub(crate) struct KafkaOutage {
     /// When a probe first detected the outage.
-    pub since: Instant,
+    pub(crate) since: Instant,
     /// Which brokers do not answer, and the Kafka client's error if it has reported one.
-    pub cause: Option<String>,
+    pub(crate) cause: Option<String>,
 }
 
 /// Holds the Kafka client that probes the brokers, and the last result, for as long as probes are
@@ -44,7 +44,7 @@ struct ProbeState {
 impl Herder {
     /// Probes the brokers in the worker's `bootstrap.servers`. Returns the outage, or `None` if a
     /// broker responds.
-    pub async fn kafka_away(&self) -> Option<KafkaOutage> {
+    pub(crate) async fn kafka_away(&self) -> Option<KafkaOutage> {
         let admin = self.brokers.admin(|| Inspector::open(&self.client).ok())?;
         let brokers = self.brokers.clone();
         let asked = tokio::spawn(async move {

@@ -9,26 +9,26 @@ use super::offsets::run_local_on_thread;
 use super::{ConfigStore, Herder, REQUEST_TIMEOUT, Refusal, find};
 use crate::admin::dlq::{LetterFilter, Queue, Selection, waiting_letters};
 use crate::common::error::Failure;
-use crate::config::internal::{Config, Definition};
+use crate::config::{Config, Definition};
 
 /// The maximum number of dead-letter records in a listing. Further records are only counted.
 const MAX_LISTED_RECORDS: usize = 100;
 
 /// A connector's pending dead-letter records, which have been neither replayed nor discarded.
 #[derive(Debug, Default, Serialize)]
-pub struct WaitingLetters {
+pub(crate) struct WaitingLetters {
     /// The total number of pending dead-letter records.
-    pub waiting: usize,
+    pub(crate) waiting: usize,
     /// Summaries of the oldest pending dead-letter records, without keys and payloads.
-    pub letters: Vec<Value>,
+    pub(crate) letters: Vec<Value>,
     /// The timestamp of the newest pending dead-letter record. A client passes it to a replay or
     /// discard to exclude records that arrived after the listing.
-    pub until: Option<String>,
+    pub(crate) until: Option<String>,
 }
 
 /// An operator's decision about pending dead-letter records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LetterAction {
+pub(crate) enum LetterAction {
     /// Publishes the dead-lettered events of a source, or applies those of a sink.
     Replay,
     /// Marks the dead-letter records as settled without delivering their events.
@@ -41,7 +41,7 @@ impl Herder {
     /// # Errors
     /// The connector does not exist or has no dead-letter topic, or the topic cannot be read in
     /// time.
-    pub async fn letters(&self, name: &str) -> Result<WaitingLetters, Refusal> {
+    pub(crate) async fn letters(&self, name: &str) -> Result<WaitingLetters, Refusal> {
         let definition = self.definition_of(name)?;
         let reading = run_local_on_thread(move || async move {
             let mut found = WaitingLetters::default();
@@ -69,7 +69,7 @@ impl Herder {
     /// # Errors
     /// The connector does not exist, its dead-letter topic cannot be read, no record matches, or a
     /// replayed event is rejected again.
-    pub async fn settle_letters(
+    pub(crate) async fn settle_letters(
         &self,
         name: &str,
         action: LetterAction,

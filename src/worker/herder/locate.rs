@@ -14,8 +14,7 @@ use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::locate::{Located, locate};
 use crate::admin::verify::SlotUse;
 use crate::common::error::Failure;
-use crate::config::Topics;
-use crate::config::internal::{Config, Connector, Definition, SinkConnector, SourceConnector};
+use crate::config::{Config, Connector, Definition, SinkConnector, SourceConnector, Topics};
 use crate::verify::outbox::{EventQuery, may_publish_to};
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);

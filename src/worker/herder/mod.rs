@@ -27,26 +27,21 @@ use tokio::time::timeout;
 
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::{Config, Definition};
-use crate::config::{EditedFile, Endpoints, KafkaProperties, Properties};
+use crate::config::{Config, Definition, EditedFile, Endpoints, KafkaProperties, Properties};
 use crate::kafka::Inspector;
 use crate::observability::{MetricsFormat, Observability, StatusLevel, render};
 use crate::worker::cluster::{self, Cluster};
 use crate::worker::edits::EditWatcher;
 use crate::worker::fleet::{ConnectorAssignment, Fleet, RunState};
 
-pub use crate::admin::offsets::PartitionOffset;
-pub use crate::common::state::{ConnectorState as State, Target};
-pub use answers::{Info, Kind, Refusal, Status, TaskId};
+pub(crate) use crate::admin::offsets::PartitionOffset;
+pub(crate) use crate::common::state::{ConnectorState as State, Target};
+pub(crate) use answers::{Info, Kind, Refusal, Status, TaskId};
 pub(crate) use answers::{InstanceStatus, TaskStatus};
 pub(crate) use brokers::KafkaOutage;
-pub use letters::{LetterAction, WaitingLetters};
+pub(crate) use letters::{LetterAction, WaitingLetters};
 pub(crate) use locate::EventSearchResult;
 pub(crate) use old_keys::DeletedOldKeys;
-
-// The names under which these types were released.
-pub use answers::{InstanceStatus as Standing, TaskStatus as TaskStanding};
-pub use brokers::KafkaOutage as Away;
 
 use brokers::BrokerProbe;
 use offsets::run_on_thread;
@@ -62,7 +57,7 @@ const CLUSTER_ID_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Manages a worker's connectors on behalf of the REST API and the web UI. Cheap to clone.
 #[derive(Clone)]
-pub struct Herder {
+pub(crate) struct Herder {
     fleet: Fleet,
     /// The advertised host and port of this process, by which Connect identifies a worker.
     worker_id: Arc<str>,
@@ -96,11 +91,11 @@ enum ConfigStore {
 /// The options of Connect's restart request. If they select the connector or its task, walpost
 /// restarts the whole connector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Restart {
+pub(crate) struct Restart {
     /// Whether the restart selects the connector's tasks too (`includeTasks`).
-    pub include_tasks: bool,
+    pub(crate) include_tasks: bool,
     /// Whether the restart selects only a connector or task that has failed (`onlyFailed`).
-    pub only_failed: bool,
+    pub(crate) only_failed: bool,
 }
 
 impl Herder {
@@ -148,7 +143,7 @@ impl Herder {
 
     /// Gives the herder of a distributed worker the opened config and status topics, so that it can
     /// serve requests for connectors.
-    pub fn take_over(&self, cluster: Cluster) {
+    pub(crate) fn take_over(&self, cluster: Cluster) {
         if let ConfigStore::Topics(topics) = &self.store {
             topics.open(cluster);
         }
@@ -185,7 +180,7 @@ impl Herder {
     }
 
     /// The registry to which this process's connectors report their status and metrics.
-    pub fn observability(&self) -> &Observability {
+    pub(crate) fn observability(&self) -> &Observability {
         self.fleet.observability()
     }
 
@@ -211,13 +206,13 @@ impl Herder {
     }
 
     /// The advertised host and port of this process, by which Connect identifies a worker.
-    pub fn worker_id(&self) -> &str {
+    pub(crate) fn worker_id(&self) -> &str {
         &self.worker_id
     }
 
     /// Returns Kafka's cluster id, or `None` if the id is not cached and no broker responds in
     /// time.
-    pub async fn cluster_id(&self) -> Option<String> {
+    pub(crate) async fn cluster_id(&self) -> Option<String> {
         let ask = || {
             let client = Arc::clone(&self.client);
             run_on_thread(async move {
@@ -237,7 +232,7 @@ impl Herder {
     ///
     /// # Errors
     /// The cluster's topics have not been read yet.
-    pub fn names(&self) -> Result<Vec<String>, Refusal> {
+    pub(crate) fn names(&self) -> Result<Vec<String>, Refusal> {
         match &self.store {
             ConfigStore::Files(files) => {
                 let names = files.iter().map(|one| one.connector.name().to_owned());
@@ -251,7 +246,7 @@ impl Herder {
     ///
     /// # Errors
     /// The connector does not exist, or the cluster's topics have not been read yet.
-    pub fn info(&self, name: &str) -> Result<Info, Refusal> {
+    pub(crate) fn info(&self, name: &str) -> Result<Info, Refusal> {
         let found = match &self.store {
             ConfigStore::Files(files) => find(files, name).map(|one| {
                 let tasks = self.status(name).map_or(0, |status| status.tasks.len());
@@ -265,7 +260,7 @@ impl Herder {
     }
 
     /// Returns the configuration of each task of a connector.
-    pub fn tasks(&self, name: &str) -> Result<Vec<Properties>, Refusal> {
+    pub(crate) fn tasks(&self, name: &str) -> Result<Vec<Properties>, Refusal> {
         if let ConfigStore::Topics(topics) = &self.store
             && let Some(entry) = topics.entry(name)?
         {
@@ -277,7 +272,7 @@ impl Herder {
 
     /// Returns the states of a connector and its tasks. A distributed worker takes them from the
     /// status topic, and a connector without a record there is `UNASSIGNED`.
-    pub fn status(&self, name: &str) -> Result<Status, Refusal> {
+    pub(crate) fn status(&self, name: &str) -> Result<Status, Refusal> {
         self.status_or_new(name, State::Unassigned)
     }
 
@@ -327,7 +322,7 @@ impl Herder {
     /// # Errors
     /// The connector already exists, the configuration is invalid or cannot be stored, or the
     /// worker uses connector files.
-    pub async fn create(&self, config: Properties, target: Target) -> Result<Info, Refusal> {
+    pub(crate) async fn create(&self, config: Properties, target: Target) -> Result<Info, Refusal> {
         match &self.store {
             ConfigStore::Files(_) => Err(Refusal::of_files()),
             ConfigStore::Topics(topics) => {
@@ -343,7 +338,7 @@ impl Herder {
     ///
     /// # Errors
     /// The configuration is invalid or cannot be stored, or the worker uses connector files.
-    pub async fn configure(&self, mut config: Properties) -> Result<(Info, bool), Refusal> {
+    pub(crate) async fn configure(&self, mut config: Properties) -> Result<(Info, bool), Refusal> {
         match &self.store {
             ConfigStore::Files(_) => Err(Refusal::of_files()),
             ConfigStore::Topics(topics) => {
@@ -361,7 +356,7 @@ impl Herder {
     /// # Errors
     /// The connector does not exist, the resulting configuration is invalid or cannot be stored, or
     /// the worker uses connector files.
-    pub async fn patch(
+    pub(crate) async fn patch(
         &self,
         name: &str,
         changes: BTreeMap<String, Option<String>>,
@@ -378,7 +373,7 @@ impl Herder {
     }
 
     /// Deletes a connector from the cluster, which stops it. Its stored offsets are retained.
-    pub async fn delete(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), Refusal> {
         self.info(name)?;
         match &self.store {
             ConfigStore::Files(_) => Err(Refusal::of_files()),
@@ -399,7 +394,7 @@ impl Herder {
     }
 
     /// Resumes, pauses or stops a connector, according to `target`.
-    pub async fn direct(&self, name: &str, target: Target) -> Result<(), Refusal> {
+    pub(crate) async fn direct(&self, name: &str, target: Target) -> Result<(), Refusal> {
         self.info(name).map_err(|refusal| {
             refusal.with_not_found_message(format!("Unknown connector {name}"))
         })?;
@@ -425,7 +420,7 @@ impl Herder {
 
     /// Restarts a connector if `restart` selects it or one of its tasks. Returns the status with
     /// the selected connector and tasks marked `RESTARTING`.
-    pub async fn restart(&self, name: &str, restart: Restart) -> Result<Status, Refusal> {
+    pub(crate) async fn restart(&self, name: &str, restart: Restart) -> Result<Status, Refusal> {
         let status = self.status(name);
         let mut status = status.map_err(|refusal| {
             refusal.with_not_found_message(format!("Unknown connector: {name}"))
@@ -450,7 +445,7 @@ impl Herder {
 
     /// Sets a logger's level on every worker of the cluster. Does nothing on a worker that uses
     /// connector files.
-    pub async fn log_at_everywhere(&self, logger: &str, level: &str) -> Result<(), Refusal> {
+    pub(crate) async fn log_at_everywhere(&self, logger: &str, level: &str) -> Result<(), Refusal> {
         let ConfigStore::Topics(topics) = &self.store else {
             return Ok(());
         };
@@ -461,7 +456,7 @@ impl Herder {
     }
 
     /// Restarts a task by restarting its connector, because walpost runs the two as one unit.
-    pub async fn restart_task(&self, name: &str, task: u32) -> Result<(), Refusal> {
+    pub(crate) async fn restart_task(&self, name: &str, task: u32) -> Result<(), Refusal> {
         let status = self.status(name);
         let status = status.map_err(|refusal| {
             refusal.with_not_found_message(format!("Unknown connector: {name}"))
@@ -474,7 +469,7 @@ impl Herder {
 
     /// Returns the topics that a connector has used. An unknown connector has an empty list, and is
     /// not an error.
-    pub fn topics(&self, name: &str) -> Result<Vec<String>, Refusal> {
+    pub(crate) fn topics(&self, name: &str) -> Result<Vec<String>, Refusal> {
         self.require_topic_tracking()?;
         match &self.store {
             ConfigStore::Files(_) => Ok(self.fleet.topics(name)),
@@ -491,7 +486,7 @@ impl Herder {
     /// # Errors
     /// Topic tracking or its reset is disabled, the worker uses connector files, or the status
     /// topic cannot be written.
-    pub async fn forget_topics(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) async fn forget_topics(&self, name: &str) -> Result<(), Refusal> {
         self.require_topic_tracking()?;
         match &self.store {
             ConfigStore::Topics(topics) if self.endpoints.topics_reset => {

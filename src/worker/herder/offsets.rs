@@ -9,8 +9,7 @@ use super::{ConfigStore, Herder, Refusal, State, Target, find};
 use crate::admin::offsets::{self, PartitionOffset};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::Worker;
-use crate::config::internal::Connector;
+use crate::config::{Connector, Worker};
 use crate::offset::row_keys;
 
 impl Herder {
@@ -18,7 +17,7 @@ impl Herder {
     ///
     /// # Errors
     /// The connector does not exist, or its offsets cannot be read.
-    pub async fn offsets(&self, name: &str) -> Result<Vec<PartitionOffset>, Refusal> {
+    pub(crate) async fn offsets(&self, name: &str) -> Result<Vec<PartitionOffset>, Refusal> {
         let (worker, connector) = self.connector(name).await?;
         run_on_thread(async move { offsets::list(&worker, &connector).await }).await
     }
@@ -36,7 +35,7 @@ impl Herder {
     ///
     /// # Errors
     /// The connector does not exist or is not stopped, or `offsets` are invalid for it or cannot be stored.
-    pub async fn alter_offsets(
+    pub(crate) async fn alter_offsets(
         &self,
         name: &str,
         offsets: Vec<PartitionOffset>,
@@ -54,7 +53,7 @@ impl Herder {
     ///
     /// # Errors
     /// The connector does not exist or is not stopped, or its offsets cannot be deleted.
-    pub async fn reset_offsets(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) async fn reset_offsets(&self, name: &str) -> Result<(), Refusal> {
         let (worker, connector) = self.connector(name).await?;
         self.require_stopped(name)?;
         run_on_thread(async move { offsets::reset(&worker, &connector).await }).await

@@ -18,7 +18,7 @@ use super::offsets::run_local_on_thread;
 use super::snapshots::call;
 use super::{Herder, Refusal};
 use crate::common::error::Failure;
-use crate::config::internal::Definition;
+use crate::config::Definition;
 use crate::publish::requests::{StreamCall, StreamRequest};
 use crate::verify::changes::Comparison;
 

@@ -8,8 +8,7 @@ use super::offsets::run_local_on_thread;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::{LogCode, warn};
 use crate::common::losses::OF_DROPPED_SLOT;
-use crate::config::internal::{Connector, Database, Definition};
-use crate::config::{Host, Problem, Properties};
+use crate::config::{Connector, Database, Definition, Host, Problem, Properties};
 use crate::postgres::{Session, literal};
 use crate::source::ReplicationSlot;
 

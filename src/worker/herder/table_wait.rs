@@ -11,8 +11,7 @@ use super::Refusal;
 use super::offsets::run_local_on_thread;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::config::Worker;
-use crate::config::internal::SourceConnector;
+use crate::config::{SourceConnector, Worker};
 use crate::publish::register_table_wait;
 
 /// The timeout for recording that a new source waits for its table. The connector cannot start

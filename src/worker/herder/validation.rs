@@ -7,8 +7,9 @@ use tokio::time::timeout;
 use super::{Herder, Refusal, offsets::run_on_thread, table_wait};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::{Config, Connector, Definition};
-use crate::config::{Field, Plugin, Problem, Properties, Validation, Worker, plugins};
+use crate::config::{
+    Config, Connector, Definition, Field, Plugin, Problem, Properties, Validation, Worker, plugins,
+};
 use crate::postgres::Session;
 use crate::worker::cluster::Cluster;
 
@@ -21,7 +22,7 @@ impl Herder {
     ///
     /// # Errors
     /// There is no such plugin.
-    pub fn plugin_fields(name: &str) -> Result<Vec<Field>, Refusal> {
+    pub(crate) fn plugin_fields(name: &str) -> Result<Vec<Field>, Refusal> {
         let found = plugins().into_iter().find(|plugin| plugin.is_called(name));
         found
             .map(|plugin| plugin.fields())
@@ -33,7 +34,7 @@ impl Herder {
     ///
     /// # Errors
     /// The configuration is not for `plugin`, or there is no such plugin.
-    pub async fn validate(
+    pub(crate) async fn validate(
         &self,
         plugin: &str,
         mut config: Properties,

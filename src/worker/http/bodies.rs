@@ -15,22 +15,22 @@ use crate::worker::herder::{PartitionOffset, Refusal, Target};
 
 /// The parsed body of `POST /connectors`.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Creation {
+pub(crate) struct Creation {
     /// The new connector's properties, including `name`.
-    pub config: Properties,
+    pub(crate) config: Properties,
     /// The state in which the new connector starts (`initial_state`).
-    pub target: Target,
+    pub(crate) target: Target,
 }
 
 /// Properties to set, or to remove where there is no value.
-pub type Changes = BTreeMap<String, Option<String>>;
+pub(crate) type Changes = BTreeMap<String, Option<String>>;
 
 /// Parses the body of `POST /connectors`. The extra members of `GET /connectors/{name}` are
 /// ignored, because clients often submit that response unchanged.
 ///
 /// # Errors
 /// The body is malformed, or its `name` differs from the name in its `config`.
-pub fn creation(bytes: &[u8]) -> Result<Creation, Refusal> {
+pub(crate) fn creation(bytes: &[u8]) -> Result<Creation, Refusal> {
     let mut body = members(bytes)?;
     let config = body
         .remove("config")
@@ -58,7 +58,7 @@ pub fn creation(bytes: &[u8]) -> Result<Creation, Refusal> {
 ///
 /// # Errors
 /// The body is not a JSON object of properties, or names another connector.
-pub fn config(name: Option<&str>, bytes: &[u8]) -> Result<Properties, Refusal> {
+pub(crate) fn config(name: Option<&str>, bytes: &[u8]) -> Result<Properties, Refusal> {
     named(name, set(members(bytes)?)?)
 }
 
@@ -66,7 +66,7 @@ pub fn config(name: Option<&str>, bytes: &[u8]) -> Result<Properties, Refusal> {
 ///
 /// # Errors
 /// The body is not a JSON object of scalar values and nulls.
-pub fn changes(bytes: &[u8]) -> Result<Changes, Refusal> {
+pub(crate) fn changes(bytes: &[u8]) -> Result<Changes, Refusal> {
     let members = members(bytes)?.into_iter();
     members
         .map(|(name, value)| text(&name, &value).map(|value| (name, value)))
@@ -79,7 +79,7 @@ pub fn changes(bytes: &[u8]) -> Result<Changes, Refusal> {
 ///
 /// # Errors
 /// The body is malformed or has an unknown member, or its lists contain no id.
-pub fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
+pub(crate) fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
     let mut filter = LetterFilter::default();
     if bytes.trim_ascii().is_empty() {
         return Ok(filter);
@@ -140,7 +140,7 @@ fn exclusive_bound_ms(time: &Value) -> Result<i64, Refusal> {
 ///
 /// # Errors
 /// The body is malformed, or contains no offset.
-pub fn offsets(bytes: &[u8]) -> Result<Vec<PartitionOffset>, Refusal> {
+pub(crate) fn offsets(bytes: &[u8]) -> Result<Vec<PartitionOffset>, Refusal> {
     match object(bytes)?.remove("offsets") {
         Some(Value::Array(offsets)) if !offsets.is_empty() => {
             let read = serde_json::from_value(Value::Array(offsets));
@@ -161,7 +161,7 @@ pub fn offsets(bytes: &[u8]) -> Result<Vec<PartitionOffset>, Refusal> {
 ///
 /// # Errors
 /// The body is malformed, or has no `level`.
-pub fn level(bytes: &[u8]) -> Result<String, Refusal> {
+pub(crate) fn level(bytes: &[u8]) -> Result<String, Refusal> {
     let level = members(bytes)?.remove("level");
     let level = level.map_or(Ok(None), |level| text("level", &level))?;
     level.ok_or_else(|| invalid("Desired 'level' parameter was not specified in request."))

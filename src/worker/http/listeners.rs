@@ -44,7 +44,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The HTTP listeners of a process, which are bound but do not serve requests yet.
 #[derive(Debug)]
-pub struct Listeners {
+pub(crate) struct Listeners {
     sockets: Vec<(StdListener, Option<Arc<ListenerTls>>)>,
     worker_id: String,
     writers: Writers,
@@ -66,7 +66,7 @@ impl Listeners {
     ///
     /// # Errors
     /// `Config`: an address cannot be bound, or the TLS configuration is invalid.
-    pub async fn open(worker: &Worker) -> Result<Self, Failure> {
+    pub(crate) async fn open(worker: &Worker) -> Result<Self, Failure> {
         let mut sockets = Vec::new();
         let tls = worker.https.as_ref().map(ListenerTls::new).map(Arc::new);
         for listener in &worker.listeners {
@@ -99,13 +99,13 @@ impl Listeners {
     ///
     /// # Errors
     /// The operating system cannot report a socket's address.
-    pub fn addresses(&self) -> Result<Vec<SocketAddr>, Failure> {
+    pub(crate) fn addresses(&self) -> Result<Vec<SocketAddr>, Failure> {
         let sockets = self.sockets.iter();
         sockets.map(|(socket, _)| address(socket)).collect()
     }
 
     /// The advertised host and port of this process, by which Connect identifies a worker.
-    pub fn worker_id(&self) -> &str {
+    pub(crate) fn worker_id(&self) -> &str {
         &self.worker_id
     }
 
@@ -113,7 +113,11 @@ impl Listeners {
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub async fn serve(self, herder: Herder, shutdown: CancellationToken) -> Result<(), Failure> {
+    pub(crate) async fn serve(
+        self,
+        herder: Herder,
+        shutdown: CancellationToken,
+    ) -> Result<(), Failure> {
         if self.sockets.is_empty() {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 //! The server has its own thread and runtime, and delegates operations on connectors to the herder.
 
 mod access;
-pub mod bodies;
+pub(crate) mod bodies;
 mod connect;
 mod gather;
 mod letters;
@@ -27,8 +27,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router, middleware};
 
-pub use listeners::Listeners;
-pub use probe::probe;
+pub(crate) use listeners::Listeners;
+pub(crate) use probe::probe;
 
 use crate::config::{EditedFile, Login, Writers};
 use crate::observability::{Health, MetricsFormat, Observability, ProcessStatus};

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// `Config`: the URL is not of that form. `Retriable`: no response, or another status.
-pub fn probe(url: &str) -> Result<(), Failure> {
+pub(crate) fn probe(url: &str) -> Result<(), Failure> {
     let request = Request::get(url).body(Bytes::new()).ok();
     let request =
         request.filter(|request| url.starts_with("http://") && request.uri().port().is_some());

@@ -8,8 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::listeners::{CONNECTION_TIMEOUT, CONNECTIONS_MAX, REQUEST_BYTES_MAX};
 use super::*;
 use crate::common::error::{Class, Failure};
-use crate::config::internal::{Config, load};
-use crate::config::{Listener, LoadRequest};
+use crate::config::{Config, Listener, LoadRequest, load};
 use crate::observability::{About, Direction, State as Doing, Telemetry};
 use crate::worker::fleet::Fleet;
 

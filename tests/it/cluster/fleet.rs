@@ -1,60 +1,54 @@
 //! Connectors of one process, each moved by itself while the others run.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::thread;
+use serde_json::Value;
 
-use tokio_util::sync::CancellationToken;
-use walpost::config::{LoadRequest, load};
-use walpost::fleet::{Assignment, Fleet, RunState};
+use crate::http::rest::send;
+use crate::support::{Connector, Scene, Walpost, connect, wait};
 
-use crate::support::connector::write_files;
-use crate::support::{Connector, Scene, Worker, wait};
+#[track_caller]
+fn request(walpost: &mut Walpost, method: &str, path: &str, body: &str, expected: u16) {
+    let answer = send(walpost, method, path, body);
+    assert_eq!(answer.status, expected, "{method} {path}: {}", answer.body);
+}
 
-/// What a file of the operator's asks to be run.
-fn assignment(worker: &Worker, connector: &Connector) -> Assignment {
-    let mut files = write_files(worker, &[connector]).into_iter().skip(1);
-    let request = LoadRequest {
-        worker_file: files.next().map(PathBuf::from),
-        connector_files: files.map(PathBuf::from).collect(),
-        environment: Vec::new(),
-    };
-    let mut config = load(&request).unwrap().config;
-    Assignment {
-        worker: Arc::new(config.worker),
-        definition: config.definition,
-        connector: config.connectors.remove(0),
-    }
+#[track_caller]
+fn replace(walpost: &mut Walpost, connector: &Connector) {
+    let file: Value = serde_json::from_str(&connector.json()).unwrap();
+    let path = format!("/connectors/{}/config", connector.name);
+    request(walpost, "PUT", &path, &file["config"].to_string(), 200);
+}
+
+/// Waits for the state of the connector's task, or of the connector if it has none.
+#[track_caller]
+fn wait_state(walpost: &mut Walpost, path: &str, expected: &str) {
+    wait::until(expected, wait::SOON, || {
+        let status = walpost.get(&format!("{path}/status")).json();
+        status["tasks"].get(0).unwrap_or(&status["connector"])["state"] == expected
+    });
 }
 
 #[test]
 fn one_is_paused_stopped_restarted_and_replaced_while_its_neighbour_streams() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    let handle = runtime.handle().clone();
-    let stop = CancellationToken::new();
-    let fleet = {
-        let _inside = runtime.enter();
-        Fleet::new(stop.clone())
-    };
     let (mut scene, mut neighbour) = (Scene::new("fleet"), Scene::new("fleet"));
-    let name = scene.name.clone();
-    let worker = scene.worker();
-    fleet
-        .add(assignment(&worker, &scene.connector()), false)
-        .unwrap();
-    fleet
-        .add(assignment(&worker, &neighbour.connector()), false)
-        .unwrap();
-    assert!(
-        fleet
-            .add(assignment(&worker, &scene.connector()), false)
-            .is_err()
+    let mut process = Walpost::start(&connect::worker_topics(&scene), &[]).allowing_any_warning();
+    let walpost = &mut process;
+    walpost.wait_ready();
+    for connector in [scene.connector(), neighbour.connector()] {
+        request(walpost, "POST", "/connectors", &connector.json(), 201);
+        wait_state(
+            walpost,
+            &format!("/connectors/{}", connector.name),
+            "RUNNING",
+        );
+    }
+    request(
+        walpost,
+        "POST",
+        "/connectors",
+        &scene.connector().json(),
+        409,
     );
-    let until_finished = fleet.clone();
-    let process = thread::spawn(move || runtime.block_on(until_finished.finished()));
+    let path = format!("/connectors/{}", scene.name);
     let (mut tail, mut others) = (scene.tail("order"), neighbour.tail("order"));
     let mut n = 0;
     let mut both = |scene: &mut Scene, arrives: bool| {
@@ -72,46 +66,41 @@ fn one_is_paused_stopped_restarted_and_replaced_while_its_neighbour_streams() {
     };
     both(&mut scene, true);
 
-    handle.block_on(fleet.pause(&name)).unwrap();
-    assert_eq!(fleet.state(&name), Some(RunState::Paused));
+    request(walpost, "PUT", &format!("{path}/pause"), "", 202);
+    wait_state(walpost, &path, "PAUSED");
     both(&mut scene, false);
     assert!(scene.walsender().is_some(), "a paused one keeps its slot");
-    handle.block_on(fleet.resume(&name)).unwrap();
-    assert_eq!(fleet.state(&name), Some(RunState::Running));
+    request(walpost, "PUT", &format!("{path}/resume"), "", 202);
+    wait_state(walpost, &path, "RUNNING");
     both(&mut scene, true);
 
-    handle.block_on(fleet.stop(&name)).unwrap();
-    assert_eq!(fleet.state(&name), Some(RunState::Stopped));
-    assert_eq!(scene.walsender(), None, "a stopped one has let go of it");
+    request(walpost, "PUT", &format!("{path}/stop"), "", 204);
+    wait_state(walpost, &path, "STOPPED");
+    assert_eq!(scene.walsender(), None, "a stopped one has released it");
     both(&mut scene, false);
-    // Somebody may stop it for good: a restart does not overrule that.
-    handle.block_on(fleet.restart(&name)).unwrap();
-    assert_eq!(fleet.state(&name), Some(RunState::Stopped));
-    handle.block_on(fleet.resume(&name)).unwrap();
+    // A restart does not overrule the operator who has stopped it.
+    request(walpost, "POST", &format!("{path}/restart"), "", 204);
+    let status = walpost.get(&format!("{path}/status")).json();
+    assert_eq!(status["connector"]["state"], "STOPPED");
+    assert_eq!(scene.walsender(), None);
+    request(walpost, "PUT", &format!("{path}/resume"), "", 202);
     both(&mut scene, true);
 
-    handle.block_on(fleet.restart(&name)).unwrap();
+    request(walpost, "POST", &format!("{path}/restart"), "", 204);
     both(&mut scene, true);
 
-    // Its last file asks for what the database does not have.
     let broken = scene
         .connector()
         .set("publication.autocreate.mode", "disabled")
         .set("publication.name", "absent");
-    let replaced = fleet.replace(assignment(&worker, &broken));
-    handle.block_on(replaced).unwrap();
-    wait::until("it has failed", wait::SOON, || {
-        matches!(fleet.state(&name), Some(RunState::Failed { .. }))
-    });
+    replace(walpost, &broken);
+    wait_state(walpost, &path, "FAILED");
     both(&mut scene, false);
-    let mended = fleet.replace(assignment(&worker, &scene.connector()));
-    handle.block_on(mended).unwrap();
+    replace(walpost, &scene.connector());
     both(&mut scene, true);
 
-    handle.block_on(fleet.remove(&name)).unwrap();
-    assert_eq!(fleet.state(&name), None);
-    assert!(handle.block_on(fleet.pause(&name)).is_err());
+    request(walpost, "DELETE", &path, "", 204);
+    request(walpost, "PUT", &format!("{path}/pause"), "", 404);
     both(&mut scene, false);
-    stop.cancel();
-    assert_eq!(process.join().unwrap(), 0);
+    process.stop();
 }

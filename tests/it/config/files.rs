@@ -1,8 +1,5 @@
 //! Configuration files as people have them: formats, encodings, old names and common mistakes.
 
-use proptest::prelude::*;
-use walpost::config::{self, LoadRequest, SourceConnector, TransformKind};
-
 use crate::support::command::{Finished, run, run_with};
 use crate::support::{Scene, Walpost, cleanup, postgres};
 
@@ -31,21 +28,6 @@ pub(crate) fn debezium(more: &str) -> String {
     format!("{MINIMAL}{DEBEZIUM}{more}\n")
 }
 
-fn request(content: impl AsRef<[u8]>) -> LoadRequest {
-    LoadRequest {
-        connector_files: vec![write(content).into()],
-        environment: vec![(PASSWORD.0.to_owned(), PASSWORD.1.to_owned())],
-        ..LoadRequest::default()
-    }
-}
-
-pub(crate) fn source(content: impl AsRef<[u8]>) -> SourceConnector {
-    match &config::load(&request(content)).unwrap().config.connectors[..] {
-        [config::Connector::Source(source)] => (**source).clone(),
-        other => panic!("{other:?}"),
-    }
-}
-
 #[track_caller]
 pub(crate) fn assert_warns(finished: Finished, text: &str) {
     let log = finished.expect(0).unwrapped();
@@ -71,16 +53,6 @@ fn every_format_is_read_in_every_encoding() {
                 .says(&["database \"shop\" at büro:5432"]);
         }
     }
-}
-
-#[test]
-fn properties_follow_java() {
-    let user = |line: &[u8]| source([MINIMAL.as_bytes(), line].concat()).database.user;
-    assert_eq!(
-        user("! note\ndatabase.user:  a \\u00e9é \\\n   c".as_bytes()),
-        "a éé c"
-    );
-    assert_eq!(user(b"database.user=\xe9"), "é");
 }
 
 #[test]
@@ -221,44 +193,9 @@ fn common_mistakes_are_warnings() {
 }
 
 #[test]
-fn names_of_version_1_apply_only_where_they_did() {
-    let meaning = |more: &str| {
-        let old = "database.server.name=old\ncolumn.blacklist=c\ntransforms.outbox.table.field.event.payload.id=stream";
-        let source = source(debezium(&format!("{old}\n{more}")));
-        let TransformKind::EventRouter(router) = &source.routing.transforms[0].kind else {
-            panic!("no router")
-        };
-        format!(
-            "{} {} {}",
-            source.topic_prefix,
-            router.key,
-            source.routing.columns.filter.excludes("c")
-        )
-    };
-    assert_eq!(meaning(""), "old stream true");
-    assert_eq!(meaning("topic.prefix=new"), "new aggregateid false");
-    assert_eq!(
-        meaning("unknown.properties=warn"),
-        "orders aggregateid false"
-    );
-}
-
-#[test]
-fn debezium_server_expressions_follow_quarkus() {
-    let with = |value: &str| {
-        format!(
-            "{SERVER}role=a\n%prod.role=b\n%dev.role=c\nloop=${{loop}}\ndebezium.source.database.user={value}"
-        )
-    };
-    for (written, value) in [
-        ("${role}", "b"),
-        ("${no:${nor:x:y}}z", "x:yz"),
-        ("$${role}$1", "${role}$1"),
-        (r"\\${role}", "${role}"),
-        ("${walpost.db.password}", PASSWORD.1),
-    ] {
-        assert_eq!(source(with(written)).database.user, value);
-    }
+fn debezium_server_expressions_that_cannot_be_resolved_are_errors() {
+    let with =
+        |value: &str| format!("{SERVER}loop=${{loop}}\ndebezium.source.database.user={value}");
     validate(with("${loop}")).expect(2).says(&["circular"]);
     validate(with("${ROLE_NAME}"))
         .expect(2)
@@ -331,23 +268,6 @@ fn a_name_from_the_file_that_finds_no_offset_is_a_warning() {
     walpost.wait_complaint(&[warning]);
     walpost.wait_streaming();
     walpost.stop();
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
-
-    #[test]
-    fn a_damaged_file_is_loaded_or_rejected(
-        sample in prop::sample::select(vec![STRIMZI, EXPORT, SERVER, VERSION_1]),
-        at: prop::sample::Index,
-        damage in r#"[\[\]{}":,$&*/#\\ \né-]{1,6}"#,
-    ) {
-        let (before, after) = sample.split_at(at.index(sample.len()));
-        match config::load(&request(format!("{before}{damage}{after}"))) {
-            Ok(loaded) => prop_assert_eq!(loaded.config.connectors.len(), 1),
-            Err(problems) => prop_assert!(!problems.is_empty()),
-        }
-    }
 }
 
 #[test]

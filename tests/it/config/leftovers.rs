@@ -16,11 +16,7 @@ fn worker_properties_in_a_debezium_connector_warn() {
         "\"plugin.name\"",
         "\"bootstrap.servers\": \"old:1\", \"plugin.name\"",
     );
-    assert_warns(validate(&export), "bootstrap.servers: ignored");
-    assert_eq!(
-        source(export).delivery.producer.get("bootstrap.servers"),
-        Some("localhost:9092")
-    );
+    assert_warns(validate(export), "bootstrap.servers: ignored");
 }
 
 #[test]
@@ -124,8 +120,7 @@ fn harmless_json_and_yaml_variations_load() {
     let yaml = format!(
         "{STRIMZI}    plugin.name: pgoutput\n    slot.failover: yes\n    slot.name: no\n  pause: off\n"
     );
-    validate(&yaml).expect(0).says(&["slot \"no\""]);
-    assert!(source(yaml).slot.failover);
+    validate(yaml).expect(0).says(&["slot \"no\""]);
     validate(format!("{STRIMZI}    slot.failover: 'yes'")).expect(2);
     for key in ["description", "$schema"] {
         assert_warns(
@@ -136,21 +131,13 @@ fn harmless_json_and_yaml_variations_load() {
 }
 
 #[test]
-fn leftover_client_and_driver_settings_load() {
+fn leftover_client_settings_load() {
     let kerberos = "sasl.kerberos.service.name=kafka";
     with_worker(kerberos, MINIMAL).expect(0);
     for mechanism in ["", "sasl.mechanism=GSSAPI"] {
         let worker = format!("{kerberos}\nsecurity.protocol=SASL_SSL\n{mechanism}");
         with_worker(&worker, MINIMAL).expect(2).says(&["Kerberos"]);
     }
-    let database = source(format!(
-        "{MINIMAL}database.connectTimeout=7\ndatabase.socketTimeout=8"
-    ))
-    .database;
-    assert_eq!(
-        [database.connect_timeout, database.query_timeout].map(|it| it.as_secs()),
-        [7, 8]
-    );
     validate(format!(
         "{MINIMAL}value.converter=io.confluent.connect.avro.AvroConverter\n\
          value.converter.schema.registry.url=http://127.0.0.1:1\n\
@@ -161,18 +148,7 @@ fn leftover_client_and_driver_settings_load() {
 }
 
 #[test]
-fn the_ssl_mode_of_other_connectors_is_enforced_unless_it_conflicts() {
-    let mode = |lines: &str| format!("{:?}", source(debezium(lines)).database.tls.mode);
-    for (lines, expected) in [
-        ("database.ssl.mode=verify-full", "VerifyFull"),
-        ("database.ssl.mode=REQUIRED", "Require"),
-        (
-            "database.ssl.mode=verify_ca\ndatabase.sslmode=verify-ca",
-            "VerifyCa",
-        ),
-    ] {
-        assert_eq!(mode(lines), expected, "{lines}");
-    }
+fn the_ssl_mode_of_other_connectors_is_an_error_if_it_conflicts() {
     for other in ["database.sslmode", "driver.sslmode"] {
         validate(debezium(&format!(
             "database.ssl.mode=require\n{other}=disable"

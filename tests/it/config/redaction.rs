@@ -1,7 +1,7 @@
 //! Messages show a placeholder, never its value. The test kit searches all output for `planted-`.
 
 use serde_json::{Value, json};
-use walpost::config::properties::{self, Family, Status};
+use walpost::testing::{PropertyRow, properties};
 
 use crate::config::files::{MINIMAL, validate, write};
 use crate::support::command::{no_secret, run, run_with};
@@ -24,10 +24,10 @@ fn markers(n: usize) -> [String; 3] {
     ]
 }
 
-/// A connector file in which the properties of `family` apply, and their prefix in it.
-fn context(family: &Family) -> (String, String) {
+/// A connector file in which `property` applies, and its prefix in that file.
+fn context(property: &PropertyRow) -> (String, String) {
     let source = |more: &str| format!("{MINIMAL}{more}");
-    let file = match (family.title, family.prefix) {
+    let file = match (property.family, property.prefix) {
         ("Sink" | "Kafka consumers", _) => SINK.to_owned(),
         ("Reconciliation", _) => source("connector.class=walpost.Reconcile\n"),
         ("Apicurio's Avro converter", _) => source(APICURIO),
@@ -47,7 +47,7 @@ fn context(family: &Family) -> (String, String) {
         }
         _ => source(""),
     };
-    let prefix = match family.prefix {
+    let prefix = match property.prefix {
         prefix if prefix.ends_with(".converter.") => "value.converter.".to_owned(),
         prefix => prefix.replace("<alias>", "a").replace("<group>", "default"),
     };
@@ -67,18 +67,16 @@ fn validation_shows_the_placeholder_for_every_property() {
     for shape in 0..3 {
         let (mut files, mut environment) = (Vec::new(), Vec::new());
         let mut worker = String::new();
-        for family in properties::families() {
-            let (file, prefix) = context(family);
-            for property in family.properties {
-                let (n, name) = (environment.len(), instance(property.name));
-                environment.push((format!("V{n}"), markers(n)[shape].clone()));
-                let line = format!("{name}=${{env:V{n}}}\n");
-                match family.title {
-                    "Worker" => worker.push_str(&line),
-                    _ => files.push(write(format!(
-                        "name=c{n}\nslot.name=c{n}\n{file}{prefix}{line}"
-                    ))),
-                }
+        for property in properties() {
+            let (file, prefix) = context(&property);
+            let (n, name) = (environment.len(), instance(property.name));
+            environment.push((format!("V{n}"), markers(n)[shape].clone()));
+            let line = format!("{name}=${{env:V{n}}}\n");
+            match property.family {
+                "Worker" => worker.push_str(&line),
+                _ => files.push(write(format!(
+                    "name=c{n}\nslot.name=c{n}\n{file}{prefix}{line}"
+                ))),
             }
         }
         let environment: Vec<_> = environment.iter().map(|(a, b)| (&**a, &**b)).collect();
@@ -221,10 +219,14 @@ impl Cluster {
 fn the_rest_api_shows_the_placeholder_when_postgres_or_a_file_rejects_its_value() {
     let scene = Scene::new("redaction");
     let mut cluster = Cluster::start(&scene);
-    let database = properties::families().next().unwrap().properties.iter();
+    let database: Vec<PropertyRow> = properties()
+        .filter(|property| property.family == "Database connection")
+        .collect();
+    assert!(!database.is_empty());
     // A host name would be looked up outside this machine.
-    for property in
-        database.filter(|it| it.status == Status::Works && it.name != "database.hostname")
+    for property in database
+        .iter()
+        .filter(|property| property.works && property.name != "database.hostname")
     {
         for shape in 0..3 {
             let mut connector = scene.connector().set(property.name, &cluster.plant(shape));

@@ -3,7 +3,7 @@
 use std::os::unix::fs::symlink;
 
 use serde_json::Value;
-use walpost::config::properties::{self, Status};
+use walpost::testing::properties;
 
 use crate::config::files::{MINIMAL, write};
 use crate::support::command::{Finished, run_with};
@@ -22,10 +22,8 @@ fn validate(worker: &str, connector: &str) -> Finished {
 
 #[test]
 fn every_spelling_of_a_policy_rejects_every_override() {
-    let families = properties::families().filter(|it| it.prefix == "producer.override.");
-    let names: Vec<_> = families
-        .flat_map(|family| family.properties)
-        .filter(|property| property.status == Status::Works)
+    let names: Vec<_> = properties()
+        .filter(|property| property.prefix == "producer.override." && property.works)
         .map(|property| format!("producer.override.{}", property.name))
         .chain(
             [

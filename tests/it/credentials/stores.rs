@@ -114,7 +114,7 @@ fn kafka_accepts_every_store_format() {
     let bytes = fs::read(&jks_trust).unwrap();
     for length in 0..bytes.len() {
         assert!(
-            walpost::keystore::certificates(&bytes[..length], None).is_err(),
+            !walpost::testing::is_trust_store(&bytes[..length]),
             "truncated at {length}"
         );
     }

@@ -16,8 +16,8 @@ fn layers() -> Vec<BTreeSet<String>> {
 
 /// The other top-level modules that the code of `module` names, each with one such file.
 fn imports(module: &str) -> BTreeMap<String, String> {
-    // A comment may link upwards, and a module re-exports its released items from `compat`.
-    let exempt = Regex::new(r"(?m)^\s*//.*|pub use (\{\s*)?crate::compat|crate::test_support");
+    // A comment may link upwards.
+    let exempt = Regex::new(r"(?m)^\s*//.*|crate::test_support");
     let (exempt, path) = (exempt.unwrap(), Regex::new(r"\bcrate::(\w+|\{)").unwrap());
     let mut imports = BTreeMap::new();
     let directory = root().join("src").join(module);
@@ -110,9 +110,8 @@ fn queries_are_not_methods_of_the_session() {
     strays.retain(|file| {
         !file.starts_with(src.join("postgres")) && block.is_match(&read(file)).unwrap()
     });
-    assert_eq!(
-        strays,
-        [src.join("compat/methods.rs")],
-        "see Threads and queries in docs/architecture.md"
+    assert!(
+        strays.is_empty(),
+        "see Threads and queries in docs/architecture.md: {strays:?}"
     );
 }

@@ -156,12 +156,7 @@ fn the_worker_file_for_cluster_mode_is_valid() {
 #[test]
 fn the_offsets_request_is_valid() {
     let body = sample("docs/rest-api.md", "json");
-    assert_eq!(
-        walpost::http::bodies::offsets(body.as_bytes())
-            .unwrap()
-            .len(),
-        1
-    );
+    assert_eq!(walpost::testing::count_requested_offsets(&body), Some(1));
 }
 
 #[test]

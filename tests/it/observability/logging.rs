@@ -1,12 +1,10 @@
 //! The log: its levels, a pipe that is not read, and names with control characters.
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Lines, PipeReader, Read as _};
-use std::process::Stdio;
+use std::io::{BufRead as _, BufReader, Lines, PipeReader};
 use std::time::Duration;
 
 use serde_json::Value;
-use walpost::observability::{flush_log, queue_logs, write_log};
 
 use crate::support::cleanup::{self, Service, Signal};
 use crate::support::command::{binary, run_files};
@@ -111,36 +109,6 @@ fn a_blocked_log_does_not_block_shutdown() {
     walpost.deliver_after(&mut scene, 300);
     walpost.process.signal(Signal::TERM);
     assert!(walpost.process.wait("the exit", wait::SOON).success());
-}
-
-#[test]
-#[ignore = "the child process of the next test"]
-fn panics_behind_a_long_line() {
-    queue_logs().unwrap();
-    write_log(&[b'\n'; 1 << 20]);
-    assert!(std::thread::spawn(|| panic!("planted")).join().is_err());
-    flush_log(Duration::from_secs(5));
-}
-
-#[test]
-fn a_panic_is_logged_and_does_not_wait_for_a_blocked_log() {
-    for is_read in [true, false] {
-        let (mut reader, writer) = std::io::pipe().unwrap();
-        let mut child = Service::start(
-            plain(std::env::current_exe().unwrap())
-                .args(["--ignored", "--nocapture", "logging::panics_behind"])
-                .stdout(Stdio::null())
-                .stderr(writer),
-            "KILL",
-        );
-        if is_read {
-            let mut log = String::new();
-            reader.read_to_string(&mut log).unwrap();
-            assert!(log.contains("panicked at") && log.contains("planted"));
-            assert!(log.contains("code=\"panic\""));
-        }
-        assert!(child.wait("the exit", wait::SOON).success());
-    }
 }
 
 #[test]

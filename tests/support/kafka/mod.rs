@@ -27,7 +27,7 @@ use rdkafka::error::KafkaResult;
 use rdkafka::metadata::Metadata;
 use rdkafka::{ClientConfig, ClientContext};
 
-use walpost::foreign::{add_brokers, knows_the_cluster};
+use walpost::testing::{add_brokers, knows_the_cluster};
 
 pub(crate) use super::services::cache;
 

@@ -17,7 +17,7 @@ use crate::common::diagnostic::{Layout, Step};
 use crate::common::error::Failure;
 use crate::common::shell::quoted;
 use crate::common::text::counted;
-use crate::config::internal::Database;
+use crate::config::Database;
 use crate::postgres::{Session, identifier, literal};
 use crate::source::{CLEANUP_AGE_DAYS, Catalog, CleanupParts, OutboxTable};
 

@@ -11,8 +11,7 @@ use super::polled::Polled;
 use super::server::Login;
 use super::survey::{PUBLICATION, Stream};
 use crate::common::error::Failure;
-use crate::config::internal::Database;
-use crate::config::{Host, SslMode};
+use crate::config::{Database, Host, SslMode};
 use crate::source::OutboxTable;
 
 /// Names and values in the order in which they are written.

@@ -13,7 +13,7 @@ use crate::cli::commands::sql::{
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::Failure;
 use crate::common::shell::{join, program};
-use crate::config::internal::Database;
+use crate::config::Database;
 use crate::postgres::{LockWait, Session, identifier, literal, lock_against_migrations, qualified};
 use crate::source::catalog::Table;
 use crate::source::{OutboxTable, TABLES_PER_TRANSACTION, create_in_batches};

@@ -35,14 +35,13 @@ use self::existing_file::{NewFile, check_new_file};
 use self::files::{Pairs, Place};
 use self::install::Plan;
 use self::outbox::Outbox;
-pub use self::polled::RelayOptions;
+pub(crate) use self::polled::RelayOptions;
 use self::server::Login;
 use self::survey::{Rights, Stream};
 use self::trial::{Probe, probe_kafka, report_missing_publication, try_out};
 use crate::common::diagnostic::{ConnectorFiles, Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
-use crate::config::internal::{Connector, SourceConnector};
-use crate::config::{LoadRequest, Secret, Worker, load_unwritten};
+use crate::config::{Connector, LoadRequest, Secret, SourceConnector, Worker, load_unwritten};
 use crate::postgres::Session;
 use crate::source::{OutboxTable, Server};
 
@@ -52,41 +51,41 @@ const RUN: [&str; 2] = ["run", "--keep-running"];
 
 /// What was said on the command line; the rest is asked for, or has a default.
 #[derive(Clone, Default)]
-pub struct InitRequest {
+pub(crate) struct InitRequest {
     /// The database, as libpq or JDBC writes it.
-    pub url: Option<String>,
+    pub(crate) url: Option<String>,
     /// Its host.
-    pub host: Option<String>,
+    pub(crate) host: Option<String>,
     /// Its port.
-    pub port: Option<u16>,
+    pub(crate) port: Option<u16>,
     /// Whom to log in as.
-    pub user: Option<String>,
+    pub(crate) user: Option<String>,
     /// Its name.
-    pub dbname: Option<String>,
+    pub(crate) dbname: Option<String>,
     /// The variable that holds the password.
-    pub password_env: Option<String>,
+    pub(crate) password_env: Option<String>,
     /// The outbox, `schema.table`.
-    pub table: Option<String>,
+    pub(crate) table: Option<String>,
     /// The slot to use.
-    pub slot: Option<String>,
+    pub(crate) slot: Option<String>,
     /// Kafka.
-    pub bootstrap_servers: Option<String>,
+    pub(crate) bootstrap_servers: Option<String>,
     /// A worker file that says how to reach Kafka.
-    pub worker: Option<PathBuf>,
+    pub(crate) worker: Option<PathBuf>,
     /// The file to write; with `sample` the folder.
-    pub output: Option<PathBuf>,
+    pub(crate) output: Option<PathBuf>,
     /// Install what the database lacks.
-    pub install: bool,
+    pub(crate) install: bool,
     /// Print the statements that `install` runs, and do nothing else.
-    pub print_sql: bool,
+    pub(crate) print_sql: bool,
     /// Write a whole example.
-    pub sample: bool,
+    pub(crate) sample: bool,
     /// Take every default, and agree to every change.
-    pub yes: bool,
+    pub(crate) yes: bool,
     /// Replace files.
-    pub force: bool,
+    pub(crate) force: bool,
     /// The environment.
-    pub environment: Vec<(String, String)>,
+    pub(crate) environment: Vec<(String, String)>,
 }
 
 /// Looks at the database, writes a connector file for its outbox, and tries it. Returns the exit code:
@@ -94,7 +93,7 @@ pub struct InitRequest {
 ///
 /// # Errors
 /// The database cannot be reached, an answer is missing, or a file cannot be written.
-pub async fn init(
+pub(crate) async fn init(
     request: &InitRequest,
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
@@ -105,7 +104,7 @@ pub async fn init(
 ///
 /// # Errors
 /// As [`init`].
-pub async fn init_with(
+pub(crate) async fn init_with(
     request: &InitRequest,
     relay: &RelayOptions,
     answer: impl Fn(&str) -> Result<(), Failure>,

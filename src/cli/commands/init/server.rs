@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use super::InitRequest;
 use super::dialogue::Dialogue;
 use crate::common::error::Failure;
-use crate::config::internal::{Database, database_at};
-use crate::config::{Host, Secret, SslMode, url_query};
+use crate::config::{Database, Host, Secret, SslMode, database_at, url_query};
 use crate::outbound::http_client::encode_component;
 use crate::postgres::Session;
 

@@ -9,8 +9,7 @@ use crate::admin::check::order::check_recovery_order;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
-use crate::config::Worker;
-use crate::config::internal::{Config, Connector, SourceConnector, load};
+use crate::config::{Config, Connector, SourceConnector, Worker, load};
 use crate::publish::check::{check_source, probe};
 use crate::verify::outbox::outbox_tables;
 

@@ -8,7 +8,7 @@ use super::server::Login;
 use super::{InitRequest, Probe, probe_kafka};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::verify::outbox::Comparison;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::output::Outcome;
 use crate::common::diagnostic::Step;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::{MarkCause, MarkKind};
 use crate::verify::changes::{SnapshotEffect, Subject};
 

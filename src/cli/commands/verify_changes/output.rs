@@ -14,8 +14,7 @@ use crate::cli::commands::warning::Warning;
 use crate::common::diagnostic::Layout;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
-use crate::config::internal::SourceConnector;
-use crate::config::printable;
+use crate::config::{SourceConnector, printable};
 use crate::verify::changes::{KeyStatus, Report, TableReport, Verdict};
 
 /// The states whose keys are listed.

@@ -35,7 +35,7 @@ const DAYS: [&str; 7] = [
 
 /// A pattern of `SimpleDateFormat`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DatePattern {
+pub(crate) struct DatePattern {
     pieces: Vec<Piece>,
 }
 
@@ -51,7 +51,7 @@ impl DatePattern {
     ///
     /// # Errors
     /// Java would refuse it, or its text depends on the country that the JVM believes to be in.
-    pub fn new(text: &str) -> Result<Self, DatePatternError> {
+    pub(crate) fn new(text: &str) -> Result<Self, DatePatternError> {
         let mut pieces = Vec::new();
         let mut quoted = false;
         let mut chars = text.chars().peekable();
@@ -78,7 +78,7 @@ impl DatePattern {
     }
 
     /// The moment so many milliseconds after the epoch.
-    pub fn format(&self, epoch_ms: i64) -> String {
+    pub(crate) fn format(&self, epoch_ms: i64) -> String {
         let mut out = String::new();
         for piece in &self.pieces {
             match piece {
@@ -100,7 +100,7 @@ impl DatePattern {
 /// Why a pattern was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct DatePatternError(String);
+pub(crate) struct DatePatternError(String);
 
 fn check(letter: char, count: usize) -> Result<(), DatePatternError> {
     let refusal = match letter {

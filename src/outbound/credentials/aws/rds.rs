@@ -4,8 +4,7 @@ use std::borrow::Cow;
 
 use super::{AwsIdentity, region_of};
 use crate::common::error::Failure;
-use crate::config::internal::Database;
-use crate::config::{Host, Secret};
+use crate::config::{Database, Host, Secret};
 use crate::outbound::http_client::encode_component;
 
 /// `database` with a new token for `host` as its password, if it uses IAM authentication.

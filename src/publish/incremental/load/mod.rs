@@ -26,7 +26,7 @@ use super::jobs::Job;
 use super::queue::{Queue, StoredQueue, decode, index_by_oid};
 use super::stored_tables::list_tables;
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::SnapshotPhase;
 use crate::offset::ExistingRowsLoss;
 use crate::publish::possible_loss;

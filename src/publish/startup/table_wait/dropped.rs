@@ -8,7 +8,7 @@ use tracing::info;
 use super::{CatalogVersion, report_wait, table_problem};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::Awaited;
 use crate::offset::is_complete;
 use crate::postgres::Session;

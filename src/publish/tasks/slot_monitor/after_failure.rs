@@ -12,8 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{AttemptState, SlotMonitor};
 use crate::common::background;
 use crate::common::error::{Class, Failure};
-use crate::config::Worker;
-use crate::config::internal::{Definition, SourceConnector};
+use crate::config::{Definition, SourceConnector, Worker};
 use crate::observability::{Progress, SAMPLE_INTERVAL, Telemetry};
 use crate::outbound::credentials::{CredentialSource, Credentials};
 

@@ -21,7 +21,7 @@ use tracing::debug;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, OngoingError, warn};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::{SAMPLE_INTERVAL, ServerHealth, Telemetry, Trouble};
 use crate::offset::{Mode, NextStep};
 use crate::outbound::credentials::CredentialSource;

@@ -1,10 +1,10 @@
 //! Lists the settings that shape the bytes of a table's key, or choose its partition.
 
 use super::{PublishedTable, predicate_text};
-use crate::config::internal::{Transform, TransformKind};
 use crate::config::{
     AvroConverter, ChangeTransform, Converter, Effect, FieldAction, Framing, Hashing, IdKind,
-    JsonConverter, LogicalTable, RegistryApi, SchemaSelection, SubjectStrategy, ValueOptions,
+    JsonConverter, LogicalTable, RegistryApi, SchemaSelection, SubjectStrategy, Transform,
+    TransformKind, ValueOptions,
 };
 use crate::kafka::KeyPartitioner;
 use crate::records::columns::BoundColumn;

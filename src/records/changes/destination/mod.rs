@@ -10,9 +10,9 @@ mod key;
 mod tests;
 
 use crate::common::hash::fnv1a;
-use crate::config::internal::{SourceConnector, Transform, TransformKind};
 use crate::config::{
     ChangeTransform, DeleteHandling, DestinationSettings, Effect, Predicate, PredicateTest,
+    SourceConnector, Transform, TransformKind,
 };
 use crate::records::columns::Table;
 use crate::records::transform::{self, ChainStep};

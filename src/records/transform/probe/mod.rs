@@ -11,8 +11,7 @@ use std::sync::Arc;
 
 use super::record::ChainRecord;
 use super::{Caches, Effect, apply, holds};
-use crate::config::PredicateTest;
-use crate::config::internal::SourceConnector;
+use crate::config::{PredicateTest, SourceConnector};
 use crate::records::changes::{Blocks, with_record_key};
 use crate::records::draft::{Draft, Part};
 use crate::records::expand::{Form, Forms};

@@ -27,7 +27,7 @@ use super::history::{Fingerprint, History, time_ms};
 use super::{Checkpoint, PartitionLog, Position, TopicPartition, store};
 use crate::common::error::Failure;
 use crate::common::foreign::leader_epoch;
-use crate::config::internal::SinkConnector;
+use crate::config::SinkConnector;
 use crate::kafka::{Offsets, scan_ranges};
 use crate::postgres::Transactional;
 use crate::sink::apply::inbox;

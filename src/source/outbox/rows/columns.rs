@@ -1,7 +1,6 @@
 //! Which columns of an outbox table identify, date and order its events.
 
-use crate::config::RecoveryOptions;
-use crate::config::internal::Router;
+use crate::config::{RecoveryOptions, Router};
 
 pub(super) const UUID: u32 = 2950;
 pub(super) const INTEGERS: [u32; 3] = [20, 21, 23];

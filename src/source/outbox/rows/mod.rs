@@ -25,7 +25,7 @@ use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::FastMap;
 use crate::common::xid::{FullXid, Xid};
-use crate::config::internal::Database;
+use crate::config::Database;
 use crate::postgres::Session;
 use crate::postgres::row::{Cell, Tuple};
 use crate::source::SnapshotProgress;

@@ -10,8 +10,7 @@ use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables, insert_o
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::xid::{FullXid, Xid};
-use crate::config::RecoveryOptions;
-use crate::config::internal::{Router, SourceConnector};
+use crate::config::{RecoveryOptions, Router, SourceConnector};
 use crate::postgres::{
     LockWait, Session, epoch_microseconds, identifier, literal, number, qualified, sample_row,
     sample_rows,

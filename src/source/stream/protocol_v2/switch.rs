@@ -22,7 +22,7 @@ use super::{CommitCheck, Fallback};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::{Connection, NEWEST_TESTED_MAJOR, ServerIdentity, Session, literal, number};
 use crate::source::{Replication, ReplicationSlot, SetupLock, StartOptions};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::config::Converter;
-use crate::config::internal::SourceConnector;
+use crate::config::{Converter, SourceConnector};
 use crate::observability::MarkCause;
 use crate::source::tables::known::facts::{
     ColumnFact, ColumnMark, ColumnType, Layout, StoredTable, short_hash,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use super::columns::{Finding, ListedTable};
 use super::obstacles::snapshot_exclusion;
 use super::unsent::Interval;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::{MarkCause, MarkKind};
 use crate::source::catalog::TableName;
 use crate::source::tables::known::KnownTables;

@@ -21,7 +21,7 @@ use super::known::{KnownTables, ListingScope};
 use super::listing::{CapturedTable, CapturedTables};
 use super::restrictions::{LastListing, LostRestriction};
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::MarkKind;
 use crate::source::catalog::Renamed;
 pub(crate) use columns::Finding;

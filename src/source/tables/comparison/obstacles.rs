@@ -1,7 +1,6 @@
 //! Why a table must not get an automatic snapshot.
 
-use crate::config::SnapshotMode;
-use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, SourceConnector};
 use crate::observability::{MarkCause, MarkKind};
 use crate::source::tables::known::KnownTables;
 use crate::source::tables::listing::CapturedTable;

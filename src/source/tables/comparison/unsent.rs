@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::obstacles::snapshot_exclusion;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::source::tables::known::KnownTables;
 use crate::source::tables::known::entry::{Membership, fingerprint};
 use crate::source::tables::known::published::Parent;

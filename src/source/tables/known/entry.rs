@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::facts::{ColumnMark, StoredTable};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::MarkCause;
 use crate::source::catalog::{Renamed, TableName};
 use crate::source::tables::listing::{CapturedTable, Origin};

@@ -4,7 +4,7 @@
 
 use super::destination::StoredDestination;
 use crate::common::hash::fnv1a;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::row::Column;
 use crate::source::row::{Change, Relation};
 

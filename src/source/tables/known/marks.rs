@@ -18,7 +18,7 @@ use super::facts::Layout;
 use super::layouts::LayoutEffect;
 use super::{KnownTables, MAX_LAYOUTS};
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::{MarkCause, MarkKind, MarkedTable};
 use crate::source::row::Change;
 

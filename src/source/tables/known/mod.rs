@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::detached::KnownPartitions;
 use super::listing::CapturedTable;
 use super::restrictions::{GuardedTables, LastListing, Restriction};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::observability::LastComparison;
 use crate::offset::{Own, OwnTables, StoredLosses, TableWait};
 use entry::{Membership, TableEntry, Unprobed, hash_of_lists};

@@ -5,7 +5,7 @@
 //! version of the publication's catalog row counts, even if it has the same operations.
 
 use crate::common::xid::Xid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::source::catalog::Publication;
 use crate::source::change_events::publication::Operations;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde::{Deserialize, Serialize};
 
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::source::catalog::{Catalog, Publication, Table, Types, oid_array};
 use crate::source::resolved::{ColumnRule, ResolvedTable, RuleNames, expected_relation};
 use crate::source::row::{PgType, PgTypeKind, Relation, TableFacts};

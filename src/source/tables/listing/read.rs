@@ -15,7 +15,7 @@ use super::partitioned::PartitionedTable;
 use super::{CapturedTable, CapturedTables, Exposure};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::OwnTables;
 use crate::postgres::{ReadTransaction, Session};
 use crate::source::catalog::{Catalog, CatalogListing, Publication, Selection, Table, TableName};

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::row::Column;
 use crate::source::catalog::{Table, TableName, Types};
 use crate::source::resolved::ColumnRule;

@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::source::catalog::{Catalog, Column, Publication, Table, TableName};
 use crate::source::resolved::RuleNames;
 

@@ -4,7 +4,7 @@
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::xid::{FullXid, Xid, XidTime};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::{
     Horizon, HorizonTracker, RowScope, TableBaseline, VerifiedPosition, VerifiedRouting,
 };

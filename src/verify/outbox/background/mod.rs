@@ -61,7 +61,7 @@ use crate::common::error::Failure;
 use crate::common::lasting_losses::UnprovenReason;
 use crate::common::log::{LogCode, warn};
 use crate::common::xid::{FullXid, XidTime};
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::{ComparedEvents, HorizonTracker, VerifiedPosition};
 use crate::postgres::Session;
 use crate::records::id_header;

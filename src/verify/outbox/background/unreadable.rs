@@ -3,7 +3,7 @@
 use super::logs::Follower;
 use super::reasons::TOPIC_UNREADABLE;
 use crate::common::error::Failure;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::VerifiedPosition;
 use crate::verify::outbox::topics::Topics;
 

@@ -20,7 +20,7 @@ use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
 use crate::common::xid::Xid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::kafka::WrittenEnds;
 use crate::offset::{
     Horizon, HorizonTracker, LateJoin, OwnTables, Ownership, RowScope, XminSample, is_complete,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{FastMap, wall_clock_ms};
 use crate::common::xid::Xid;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::offset::{HorizonTracker, Ownership, Witness, event_key};
 use crate::postgres::row::Cell;
 use crate::records::{router_of, timestamp_micros};

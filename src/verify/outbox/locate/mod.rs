@@ -25,7 +25,7 @@ use crate::config::Topics as Subscription;
 use crate::offset::Horizon;
 use crate::source::Condition;
 use crate::verify::outbox::PendingRows;
-pub use search::Target;
+pub(crate) use search::Target;
 pub(crate) use search::{EventQuery, may_publish_to};
 use search::{FoundRecord, RecordSearch};
 

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::avro::Side;
 use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
-use crate::config::internal::{SourceConnector, TransformKind};
+use crate::config::{SourceConnector, TransformKind};
 use crate::registry::Reader;
 use crate::verify::outbox::fingerprints::Fingerprint;
 
@@ -20,8 +20,7 @@ const DEAD_LETTER_HEADERS: [&str; 2] = ["__walpost.errors.", "__connect.errors."
 
 /// What `walpost locate` looks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Target {
+pub(crate) enum Target {
     /// The event with this id.
     Id(String),
     /// All events whose key column or record key has this text.

@@ -15,7 +15,7 @@ use super::words::{many, sentence};
 use crate::admin::locate::Located;
 use crate::admin::locate::advice::advice;
 use crate::common::diagnostic::{Diagnostic, Step};
-use crate::config::internal::Config;
+use crate::config::Config;
 use crate::source::rfc3339;
 use crate::verify::outbox::{EventQuery, Target};
 use crate::worker::herder::{EventSearchResult, Herder};

@@ -11,8 +11,7 @@ use crate::cli::commands::init::InitRequest;
 use crate::cli::commands::init::dialogue::Dialogue;
 use crate::cli::commands::init::server::address;
 use crate::common::error::Failure;
-use crate::config::Host;
-use crate::config::internal::{Database, SourceConnector};
+use crate::config::{Database, Host, SourceConnector};
 use crate::postgres::Session;
 
 const ATTEMPT: &str = "compare the database with the file's";

@@ -7,8 +7,7 @@ use crate::admin::load::{load, prepare};
 use crate::cli::commands::init::InitRequest;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
-use crate::config::internal::{Config, Connector, Definition, SourceConnector};
-use crate::config::{Problem, load_with};
+use crate::config::{Config, Connector, Definition, Problem, SourceConnector, load_with};
 
 const PASSWORD: &str = "database.password";
 

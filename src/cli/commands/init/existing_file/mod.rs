@@ -25,7 +25,7 @@ use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::shell::{option, program};
-use crate::config::internal::{Database, SourceConnector};
+use crate::config::{Database, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::publish::ownership::recall_tables;
 use crate::records::route_table;

@@ -10,8 +10,7 @@ use crate::cli::commands::init::dialogue::Dialogue;
 use crate::cli::commands::init::survey::replication_grant;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
-use crate::config::Secret;
-use crate::config::internal::SourceConnector;
+use crate::config::{Secret, SourceConnector};
 use crate::postgres::{
     LockWait, Session, identifier, is_refusal, literal, lock_against_migrations,
 };

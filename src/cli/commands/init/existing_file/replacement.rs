@@ -12,7 +12,7 @@ use crate::cli::commands::init::InitRequest;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::file;
-use crate::config::internal::Database;
+use crate::config::Database;
 use crate::postgres::Session;
 
 /// The connector that `init` is about to write.

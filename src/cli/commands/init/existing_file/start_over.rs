@@ -8,8 +8,7 @@ use crate::cli::commands::init::dialogue::Dialogue;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::internal::SourceConnector;
-use crate::config::{OffsetStorage, SnapshotMode};
+use crate::config::{OffsetStorage, SnapshotMode, SourceConnector};
 use crate::postgres::literal;
 use crate::source::{PublicationPlan, SetupLock};
 

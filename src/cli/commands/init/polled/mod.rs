@@ -45,7 +45,7 @@ use crate::source::{OutboxColumns, OutboxTable};
 /// What the command line says about a polling relay.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "Polling relay", about = None, long_about = None)]
-pub struct RelayOptions {
+pub(crate) struct RelayOptions {
     /// Topic, which may contain one column: `shop.{aggregate_type}`.
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use super::loss::{LostRestriction, UnhiddenColumn};
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::source::resolved::{ResolvedTable, RuleNames};
 use crate::source::row::Relation;
 use crate::source::tables::{CapturedTable, CapturedTables};

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use super::names::{GuardedNames, is_current};
 use super::origins::{Origin, origins, settled};
-use crate::config::ColumnMismatch;
-use crate::config::internal::SourceConnector;
+use crate::config::{ColumnMismatch, SourceConnector};
 use crate::source::RouteTable;
 use crate::source::resolved::{ResolvedTable, RuleNames};
 use crate::source::row::Relation;

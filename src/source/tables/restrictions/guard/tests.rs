@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::{ColumnGuard, Review, Update};
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::SourceConnector;
 use crate::postgres::row::Column;
 use crate::source::catalog::text_type;
 use crate::source::row::{ColumnFacts, Relation, TableFacts};
