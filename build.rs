@@ -29,16 +29,14 @@ fn write_manual(is_release: bool) -> io::Result<()> {
     fs::write(Path::new(&directory).join("manual.rs"), files)
 }
 
-/// The elements of a slice with the name and text of each Markdown and SVG file in `docs/`, and of its redirects.
+/// The elements of a slice with the name and text of each Markdown and SVG file in `docs/`.
 fn list_manual() -> io::Result<String> {
     writeln!(io::stdout(), "cargo::rerun-if-changed=docs")?;
     let mut entries = Vec::new();
     for file in fs::read_dir("docs")? {
         let name = file?.file_name().to_string_lossy().into_owned();
         // Editors keep their lock files under hidden names.
-        if !name.starts_with('.')
-            && (name.ends_with(".md") || name.ends_with(".svg") || name == "redirects.txt")
-        {
+        if !name.starts_with('.') && (name.ends_with(".md") || name.ends_with(".svg")) {
             let path = format!(r#"concat!(env!("CARGO_MANIFEST_DIR"), "/docs/", {name:?})"#);
             entries.push(format!("({name:?}, include_str!({path})),\n"));
         }

@@ -1,9 +1,9 @@
-//! The table of contents is complete, its guides are few, and the manual keeps the addresses that releases know.
+//! The table of contents is complete, and its guides are few.
 
 use fancy_regex::Regex;
 
-use super::links::{is_markdown, redirected, resolves};
-use super::{captures, files, read, root};
+use super::links::is_markdown;
+use super::{captures, files, read};
 
 fn listed_pages(summary: &str) -> Vec<&str> {
     captures(&Regex::new(r"\]\(([^)]+)\)").unwrap(), summary)
@@ -30,17 +30,4 @@ fn the_guides_have_at_most_30_pages() {
     );
     let pages = listed_pages(guides);
     assert!(pages.len() <= 30, "{} pages: {pages:#?}", pages.len());
-}
-
-/// The list has what the alerts, messages and web UI of any release link to. A page that merges into another one
-/// needs a line in `docs/redirects.txt`, and a heading that disappears needs an invisible anchor. `packaging/book`
-/// checks the same list in the book.
-#[test]
-fn the_links_of_released_versions_resolve() {
-    let list = read("tests/it/manual/released-links.txt");
-    let summary = root().join("docs/SUMMARY.md");
-    let mut links: Vec<_> = list.lines().collect();
-    assert!(links.len() > 50, "only {} links", links.len());
-    links.retain(|link| !resolves(&summary, &redirected(link)));
-    assert!(links.is_empty(), "broken links: {links:#?}");
 }

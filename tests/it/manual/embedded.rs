@@ -13,10 +13,8 @@ const MAIN: &str = r##"
 mod manual_files;
 
 fn main() {
-    let names = ["page.md", "picture.svg", ".hidden.md", "notes.txt", "../docs/page.md", "redirects.txt"];
+    let names = ["page.md", "picture.svg", ".hidden.md", "notes.txt", "../docs/page.md"];
     print!("{}", names.map(|name| manual_files::file(name).unwrap_or("-")).join(" "));
-    let names = ["old.md", "page.md", "#old.md"];
-    print!("; {}", names.map(|name| manual_files::redirect(name).unwrap_or("-")).join(" "));
 }
 "##;
 
@@ -42,8 +40,6 @@ fn a_release_build_embeds_the_manual_and_a_debug_build_reads_it() {
     for name in ["page.md", "picture.svg", ".hidden.md", "notes.txt"] {
         fs::write(docs.join(name), name).unwrap();
     }
-    let redirects = docs.join("redirects.txt");
-    fs::write(&redirects, "#old.md comment.md\n\nold.md page.md\n").unwrap();
     let module = read("src/worker/http/page/manual_files.rs");
     fs::write(package.join("manual_files.rs"), module).unwrap();
     fs::write(package.join("main.rs"), MAIN).unwrap();
@@ -60,11 +56,10 @@ fn a_release_build_embeds_the_manual_and_a_debug_build_reads_it() {
 
     let run = |program: &str| stdout(&package, &mut Command::new(package.join(program)));
     fs::write(docs.join("page.md"), "edited").unwrap();
-    fs::write(&redirects, "old.md edited.md\n").unwrap();
-    assert_eq!(run("debug"), "edited picture.svg - - - -; edited.md - -");
+    assert_eq!(run("debug"), "edited picture.svg - - -");
     fs::remove_dir_all(&docs).unwrap();
-    assert_eq!(run("debug"), "- - - - - -; - - -");
-    assert_eq!(run("release"), "page.md picture.svg - - - -; page.md - -");
+    assert_eq!(run("debug"), "- - - - -");
+    assert_eq!(run("release"), "page.md picture.svg - - -");
 }
 
 #[test]

@@ -1,7 +1,6 @@
-//! Links within the repository lead to an existing file, and to a heading or an invisible anchor.
+//! Links within the repository lead to an existing file, and to a heading.
 //! External URLs are not fetched.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use fancy_regex::Regex;
@@ -46,32 +45,9 @@ pub(super) fn resolves(page: &Path, link: &str) -> bool {
 }
 
 fn has_anchor(prose: &str, name: &str) -> bool {
-    prose.contains(&format!("<a id=\"{name}\"></a>"))
-        || prose
-            .lines()
-            .any(|line| line.starts_with('#') && anchor(line) == name)
-}
-
-/// Each page that has merged into another one, with that other page.
-pub(super) fn redirects() -> BTreeMap<String, String> {
-    let mut redirects = BTreeMap::new();
-    for line in read("docs/redirects.txt").lines() {
-        if !line.is_empty() && !line.starts_with('#') {
-            let (old, new) = line.split_once(' ').expect(line);
-            let earlier = redirects.insert(old.to_owned(), new.to_owned());
-            assert_eq!(earlier, None, "{old} is redirected twice");
-        }
-    }
-    redirects
-}
-
-/// Where an address within `docs/` leads after its redirect, if it has one.
-pub(super) fn redirected(link: &str) -> String {
-    let (page, fragment) = link.split_at(link.find('#').unwrap_or(link.len()));
-    match redirects().get(page) {
-        Some(new) => format!("{new}{fragment}"),
-        None => link.to_owned(),
-    }
+    prose
+        .lines()
+        .any(|line| line.starts_with('#') && anchor(line) == name)
 }
 
 #[test]
@@ -81,13 +57,6 @@ fn a_missing_file_or_heading_is_detected() {
     assert!(!resolves(&page, "#exit-code"));
     assert!(!resolves(&page, "kafka.md#exit-codes"));
     assert!(!resolves(&page, "missing.md"));
-}
-
-#[test]
-fn an_invisible_anchor_is_a_target() {
-    let page = "<a id=\"old-name\"></a>\n\n## New name\n";
-    assert!(has_anchor(page, "old-name") && has_anchor(page, "new-name"));
-    assert!(!has_anchor(page, "old"));
 }
 
 #[test]
@@ -108,28 +77,14 @@ fn markdown_links_resolve() {
 fn references_in_alerts_errors_and_the_web_ui_resolve() {
     let pattern = Regex::new(r"[^/a-z]docs/([a-z0-9-]+\.md(?:#[a-z0-9_-]+)?)").unwrap();
     let mut links = Vec::new();
-    for file in searched() {
-        // What a release has recorded cannot be edited, so only its addresses may need a redirect.
-        let is_released = file.starts_with(root().join("tests/releases"));
+    // What a release has recorded cannot be edited, and links to the manual of that release.
+    let releases = root().join("tests/releases");
+    for file in searched().filter(|file| !file.starts_with(&releases)) {
         for link in captures(&pattern, &read(&file)) {
-            let link = if is_released {
-                redirected(link)
-            } else {
-                link.to_owned()
-            };
-            links.push((file.clone(), link));
+            links.push((file.clone(), link.to_owned()));
         }
     }
     assert!(links.len() > 30, "only {} references found", links.len());
     links.retain(|(_, link)| !resolves(&root().join("docs/SUMMARY.md"), link));
     assert!(links.is_empty(), "broken references: {links:#?}");
-}
-
-#[test]
-fn every_redirect_leads_from_a_deleted_page_to_an_existing_one() {
-    let docs = root().join("docs");
-    let mut redirects = redirects();
-    assert!(redirects.len() > 10, "only {redirects:?}");
-    redirects.retain(|old, new| docs.join(old).exists() || !docs.join(new).is_file());
-    assert!(redirects.is_empty(), "{redirects:#?}");
 }

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fancy_regex::Regex;
 
-use super::links::redirects;
 use super::{captures, files, read};
-use crate::support::{Scene, Walpost, http, wait};
+use crate::support::{Scene, Walpost};
 
 /// The elements that Markdown has syntax for.
 const ELEMENTS: &str = "a blockquote br code del div em h1 h2 h3 h4 h5 h6 hr img li ol p pre strong \
@@ -83,45 +82,12 @@ fn every_runbook_and_every_link_in_the_manual_is_served() {
     assert!(served["configuration.md"].contains("column.mask.with.&lt;n&gt;.chars"));
     for name in [
         "missing.md",
-        "redirects.txt",
+        "cluster.json",
         "%23",
         "..%2FCargo.toml",
         "%3Cb%3E.md",
     ] {
         let answer = walpost.get(&format!("/page/docs/{name}"));
         assert!(answer.status == 404 && !answer.body.contains("<b>"));
-    }
-}
-
-/// A worker of an earlier release sends these addresses, and the web UI links to them as they are.
-#[test]
-fn the_links_of_released_versions_are_served() {
-    let scene = Scene::new("released");
-    let mut walpost = scene.start();
-    let mut served = BTreeMap::new();
-    let list = read("tests/it/manual/released-links.txt");
-    let mut links: Vec<_> = list.lines().collect();
-    links.retain(|link| {
-        let (name, anchor) = link.split_once('#').unwrap_or((link, ""));
-        // The client follows redirects.
-        let html = served
-            .entry(name)
-            .or_insert_with(|| request(&mut walpost, name));
-        !anchor.is_empty() && !html.contains(&format!(" id=\"{anchor}\""))
-    });
-    assert!(links.is_empty(), "broken links: {links:#?}");
-
-    // A browser keeps a proxy's path prefix and the fragment only if the target is a bare name.
-    let port = walpost.port();
-    for (old, new) in redirects() {
-        let answer = http::agent(wait::SOON)
-            .get(format!("http://127.0.0.1:{port}/page/docs/{old}"))
-            .config()
-            .max_redirects(0)
-            .build()
-            .call()
-            .unwrap();
-        assert_eq!(answer.status(), 307, "{old}");
-        assert_eq!(answer.headers()["location"], new, "{old}");
     }
 }

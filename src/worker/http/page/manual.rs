@@ -20,15 +20,14 @@ pub(super) struct Page {
     pub(super) html: String,
 }
 
-/// Renders a page. Raw HTML loses its tags, except for an invisible anchor. A link or image whose
-/// file is not served becomes text.
+/// Renders a page. Raw HTML loses its tags. A link or image whose file is not served becomes text.
 pub(super) fn render(markdown: &str) -> Page {
     let mut page = Page::default();
     let mut anchors = HashSet::new();
     let mut events = Vec::new();
     // The indexes in `events` of the elements that have not ended yet.
     let mut open = Vec::new();
-    for (event, range) in Parser::new_ext(markdown, EXTENSIONS).into_offset_iter() {
+    for event in Parser::new_ext(markdown, EXTENSIONS) {
         match event {
             Event::Start(_) => {
                 open.push(events.len());
@@ -42,11 +41,7 @@ pub(super) fn render(markdown: &str) -> Page {
                 events.extend(element(content, &mut anchors));
             }
             Event::InlineHtml(tag) if tag.starts_with("<br") => events.push(Event::HardBreak),
-            Event::InlineHtml(_) => {
-                if let Some(name) = markdown.get(range.start..).and_then(invisible_anchor) {
-                    events.push(Event::InlineHtml(format!("<a id=\"{name}\"></a>").into()));
-                }
-            }
+            Event::InlineHtml(_) => {}
             Event::Html(line) => events.push(Event::Text(line)),
             _ => events.push(event),
         }
@@ -65,8 +60,6 @@ fn element<'a>(mut content: Vec<Event<'a>>, anchors: &mut HashSet<String>) -> Ve
         Tag::Heading { id, .. } => *id = Some(anchor(&text(&content), anchors).into()),
         // An alignment is an inline style, which the content security policy forbids.
         Tag::Table(columns) => columns.fill(Alignment::None),
-        // A paragraph around invisible anchors would add its margin to the page.
-        Tag::Paragraph if has_only_anchors(&content) => return content,
         Tag::HtmlBlock => {
             content = vec![Event::Text(without_tags(&text(&content)).into())];
             tag = Tag::Paragraph;
@@ -84,23 +77,6 @@ fn element<'a>(mut content: Vec<Event<'a>>, anchors: &mut HashSet<String>) -> Ve
     content.push(Event::End(tag.to_end()));
     content.insert(0, Event::Start(tag));
     content
-}
-
-/// Returns the name if `source` begins with `<a id="name"></a>`. Such an anchor keeps the address of
-/// a former heading working. The name may have only characters that need no escaping.
-fn invisible_anchor(source: &str) -> Option<&str> {
-    let (name, rest) = source.strip_prefix("<a id=\"")?.split_once('"')?;
-    let is_safe = name
-        .chars()
-        .all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_'));
-    (is_safe && !name.is_empty() && rest.starts_with("></a>")).then_some(name)
-}
-
-/// Invisible anchors are the only HTML that `render` keeps among the events.
-fn has_only_anchors(events: &[Event<'_>]) -> bool {
-    events
-        .iter()
-        .all(|event| matches!(event, Event::InlineHtml(_) | Event::SoftBreak))
 }
 
 fn text(events: &[Event<'_>]) -> String {
@@ -154,25 +130,16 @@ mod tests {
     use super::render;
 
     #[test]
-    fn invisible_anchors_get_no_paragraph() {
-        let page = render("<a id=\"old-1\"></a>\n<a id=\"old_2\"></a>\n\n## New\n");
-        let expected = "<a id=\"old-1\"></a>\n<a id=\"old_2\"></a>\n<h2 id=\"new\">New</h2>\n";
-        assert_eq!(page.html, expected);
-        assert_eq!(page.title, "New");
+    fn a_heading_gets_an_anchor_and_is_the_title() {
+        let page = render("## New name\n");
+        assert_eq!(page.html, "<h2 id=\"new-name\">New name</h2>\n");
+        assert_eq!(page.title, "New name");
     }
 
     #[test]
-    fn an_invisible_anchor_can_be_within_a_paragraph() {
-        let page = render("<a id=\"old\"></a>Text");
-        assert_eq!(page.html, "<p><a id=\"old\"></a>Text</p>\n");
-    }
-
-    #[test]
-    fn any_other_html_loses_its_tags() {
+    fn html_loses_its_tags() {
         for html in [
-            r#"<a id=""></a>"#,
-            r#"<a id="two words"></a>"#,
-            r#"<a id="a&quot;b"></a>"#,
+            r#"<a id="old"></a>"#,
             r#"<a id="a>b"></a>"#,
             r#"<a id='old'></a>"#,
             r#"<a name="old"></a>"#,

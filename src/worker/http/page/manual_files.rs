@@ -1,4 +1,4 @@
-//! The Markdown and SVG files of `docs/`, and its table of redirects.
+//! The Markdown and SVG files of `docs/`.
 //!
 //! A release build embeds them, so that its runbooks match the version and need no internet access. A debug build
 //! reads them from its checkout, so that an edit recompiles nothing.
@@ -12,26 +12,10 @@ use std::sync::LazyLock;
 /// The name and text of each file, as listed by `build.rs`; `None` in a debug build.
 const EMBEDDED: Option<&[(&str, &str)]> = include!(concat!(env!("OUT_DIR"), "/manual.rs"));
 
-/// Each line of this file has a page that no longer exists, and the page that has its text.
-const REDIRECTS: &str = "redirects.txt";
-
 static IN_CHECKOUT: LazyLock<BTreeMap<String, String>> = LazyLock::new(read_checkout);
 
 /// Returns the text of a page or picture of the manual, by its name in `docs/`.
 pub(super) fn file(name: &str) -> Option<&'static str> {
-    if name == REDIRECTS { None } else { text(name) }
-}
-
-/// Returns the page into which the page `name` has merged.
-pub(super) fn redirect(name: &str) -> Option<&'static str> {
-    text(REDIRECTS)?
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .filter_map(|line| line.split_once(' '))
-        .find_map(|(old, new)| (old == name).then_some(new))
-}
-
-fn text(name: &str) -> Option<&'static str> {
     match EMBEDDED {
         Some(files) => {
             let (_, text) = files.iter().find(|(file, _)| *file == name)?;
@@ -51,7 +35,7 @@ fn read_checkout() -> BTreeMap<String, String> {
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if !name.starts_with('.')
-            && (name.ends_with(".md") || name.ends_with(".svg") || name == REDIRECTS)
+            && (name.ends_with(".md") || name.ends_with(".svg"))
             && let Ok(text) = fs::read_to_string(entry.path())
         {
             files.insert(name, text);

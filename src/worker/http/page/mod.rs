@@ -20,7 +20,7 @@ use std::time::SystemTime;
 use askama::Template;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 
@@ -110,13 +110,7 @@ async fn manual_file(PathParams(name): PathParams<String>) -> Response {
             let page = manual::render(markdown);
             html(&Text::new(&page.title, page.html))
         }
-        // A worker of an earlier release can name a page that has since merged into another one.
-        // The target is relative and has no fragment, so a browser keeps the path prefix and the
-        // fragment. It would cache a permanent redirect, even after a rollback restores the page.
-        None => match manual_files::redirect(&name) {
-            Some(page) => Redirect::temporary(page).into_response(),
-            None => not_found().await,
-        },
+        None => not_found().await,
     }
 }
 
