@@ -14,5 +14,4 @@ pub(crate) mod resend;
 mod validate;
 pub(crate) mod verify;
 
-pub(crate) use check::Finding;
 pub(crate) use validate::validate;

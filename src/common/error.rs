@@ -351,11 +351,6 @@ impl Failure {
         self.restarting(Restart::SlotTaken)
     }
 
-    /// Whether another process streams from the slot.
-    pub(crate) fn is_about_held_slot(&self) -> bool {
-        self.restart == Some(Restart::SlotTaken)
-    }
-
     /// A retriable failure that reading again from the stored offset avoids.
     pub(crate) fn reread(message: impl Into<String>, cause: &'static str) -> Self {
         Self::retriable(message)

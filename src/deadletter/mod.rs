@@ -26,7 +26,6 @@ mod waiting;
 
 pub(crate) use advice::{loss_warning, replay_step};
 pub(crate) use audit::{Action, Audit};
-pub(crate) use json::Unreadable;
 pub(crate) use ledger::Ledger;
 pub(crate) use letter::{Body, Cause, ErrorStage, Kept, Letter, LetterId, RowOperation};
 pub(crate) use log::{FoundLetter, Log, News, Tail, Unlike};

@@ -61,7 +61,7 @@ use inspect::ANY_TOPIC;
 pub(crate) use inspect::{
     BrokerSettings, CommittedOffset, Inspector, Leaders, Offsets, RequestError, TopicPartition,
     TopicSettings, find_topic, leaders_of, list_topics, partition_counts, partition_list,
-    partitions_of, ping, spawn_detached, wait_for_broker,
+    partitions_of, ping, spawn_detached,
 };
 pub(crate) use outage::{no_broker_answers, plain_error};
 pub(crate) use partitioner::{KeyPartitioner, murmur2};

@@ -24,7 +24,7 @@ pub(crate) use logs::console::{has_log_filter, init_console, print_error, repeat
 pub(crate) use logs::format::LogFormat;
 pub(crate) use logs::loggers::{Logger, loggers, set_logger};
 #[doc(hidden)] // public for the binary
-pub(crate) use logs::queue::{flush_log, write_log};
+pub(crate) use logs::queue::flush_log;
 pub(crate) use logs::subscriber::init_logging;
 #[doc(hidden)] // public for the binary
 pub(crate) use logs::subscriber::queue_logs;

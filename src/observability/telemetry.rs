@@ -93,11 +93,6 @@ impl Telemetry {
         self.enter(state, failure.code(), Some(failure.diagnostic()));
     }
 
-    /// Logs the `error` that has ended the connector, and reports the connector as stopped.
-    pub(crate) fn failed(&self, class: Class, error: String) {
-        self.failed_with(class.code(), class, error);
-    }
-
     /// Logs the `error` that has ended the connector under the log code `code`, and reports the
     /// connector as stopped.
     pub(crate) fn failed_with(&self, code: LogCode, class: Class, error: impl Into<Diagnostic>) {

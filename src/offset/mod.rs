@@ -280,7 +280,7 @@ impl OffsetStore {
         self.state.lasting_losses.on_stored();
     }
 
-    /// Makes [`OffsetStore::begin_snapshot`] and [`OffsetStore::snapshot_record`] keep the loaded offset,
+    /// Makes [`OffsetStore::begin_snapshot`] and [`OffsetStore::snapshot_records`] keep the loaded offset,
     /// so that an interrupted recovery is repeated. Without one, the first LSN stands in for it.
     pub(crate) fn prepare_recovery(&self, horizon: &Horizon) {
         let horizon = Some(horizon.encode());

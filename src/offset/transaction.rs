@@ -1,7 +1,6 @@
 //! The records that store an offset in the Kafka transaction of its events.
 //!
-//! The public methods return the whole offset as one record, whatever its size. A connector uses those
-//! that may [split](super::split) it.
+//! A large offset is [split](super::split) into several records.
 
 use super::draft::Draft;
 use super::kafka::KafkaStore;
@@ -18,45 +17,11 @@ pub(crate) struct OffsetRecords {
 }
 
 impl OffsetStore {
-    /// Builds the offset record to commit in one Kafka transaction with the events up to `at` and
-    /// the `partial` part of the next Postgres transaction.
+    /// Builds the offset to commit in one Kafka transaction with the events up to `at` and the
+    /// `partial` part of the next Postgres transaction.
     ///
     /// # Errors
     /// `Config` if offsets are stored in a file.
-    pub(crate) fn record(
-        &self,
-        at: ResumePoint,
-        partial: Option<Partial>,
-    ) -> Result<PositionRecord, Failure> {
-        let draft = self.state.encode(at, partial);
-        Ok(self.topic_store()?.record(draft.into_bytes(), Some(at)))
-    }
-
-    /// Like [`OffsetStore::record`], for a poison event that stops the connector. `behind` is the
-    /// part of its transaction that precedes the event.
-    ///
-    /// # Errors
-    /// As [`OffsetStore::record`].
-    pub(crate) fn stop_record(
-        &self,
-        at: ResumePoint,
-        partial: Option<Partial>,
-        behind: Partial,
-    ) -> Result<PositionRecord, Failure> {
-        let draft = self.stopped_offset(at, partial, behind);
-        Ok(self.topic_store()?.record(draft.into_bytes(), Some(at)))
-    }
-
-    /// Builds the offset record that marks a snapshot as in progress.
-    ///
-    /// # Errors
-    /// As [`OffsetStore::record`].
-    pub(crate) fn snapshot_record(&self) -> Result<PositionRecord, Failure> {
-        let draft = self.unfinished_offset();
-        Ok(self.topic_store()?.record(draft.into_bytes(), None))
-    }
-
-    /// Like [`OffsetStore::record`], but splits a large offset.
     pub(crate) fn records(
         &self,
         at: ResumePoint,
@@ -66,7 +31,8 @@ impl OffsetStore {
         self.topic_store()?.records(draft, Some(at))
     }
 
-    /// Like [`OffsetStore::stop_record`], but splits a large offset.
+    /// Like [`OffsetStore::records`], for a poison event that stops the connector. `behind` is the
+    /// part of its transaction that precedes the event.
     pub(crate) fn stop_records(
         &self,
         at: ResumePoint,
@@ -77,7 +43,7 @@ impl OffsetStore {
         self.topic_store()?.records(draft, Some(at))
     }
 
-    /// Like [`OffsetStore::snapshot_record`], but splits a large offset.
+    /// Builds the offset that marks a snapshot as in progress.
     pub(crate) fn snapshot_records(&self) -> Result<OffsetRecords, Failure> {
         self.topic_store()?.records(self.unfinished_offset(), None)
     }

@@ -96,11 +96,6 @@ impl<'a> Tuple<'a> {
         self.spans.len()
     }
 
-    /// Whether there is no column at all.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.spans.is_empty()
-    }
-
     /// The size of the message that holds the row.
     pub(crate) fn message_bytes(&self) -> usize {
         self.bytes.len()

@@ -533,7 +533,7 @@ mod tests {
     fn only_a_slot_that_somebody_streams_from_is_held() {
         let held = |doing| {
             let error = ServerError::new(SLOT_HELD, "m").into_failure("try", doing);
-            error.is_about_held_slot()
+            error.restart() == Some(crate::common::error::Restart::SlotTaken)
         };
         assert!(held(Doing::Streaming) && !held(Doing::Applying));
     }

@@ -142,9 +142,9 @@ pub(crate) struct Producer {
 }
 
 impl Producer {
-    /// Creates the producer. It connects in the background; [`Producer::prepare`] and
-    /// [`Producer::probe`] report connection errors. `transport=auto` means librdkafka here, because
-    /// a fallback needs a caller that starts again.
+    /// Creates the producer. It connects in the background; [`Producer::prepare`] reports
+    /// connection errors. `transport=auto` means librdkafka here, because a fallback needs a caller
+    /// that starts again.
     ///
     /// # Errors
     /// `Config`, naming the invalid property.
@@ -487,15 +487,6 @@ impl Producer {
             )
             .coded(LogCode::SlotInUse),
         );
-    }
-
-    /// Checks, with a timeout, that a broker is reachable and accepts the credentials.
-    ///
-    /// # Errors
-    /// `Config` for rejected credentials or certificates, `Retriable` if no broker responds.
-    pub(crate) async fn probe(&self) -> Result<(), Failure> {
-        let client = self.client.client().clone();
-        kafka::wait_for_broker(client, self.client.errors()).await
     }
 }
 

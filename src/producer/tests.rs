@@ -542,7 +542,6 @@ fn its_futures_may_move_between_threads() {
     is_send(&producer);
     is_send(&producer.prepare(TOPIC));
     is_send(&producer.progressed());
-    is_send(&producer.probe());
 }
 
 /// Waits until there is room. An open batch frees nothing, so it is sealed first.

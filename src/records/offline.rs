@@ -1,19 +1,29 @@
-//! Routing for callers without a schema registry client. A record that needs one is an error here.
+//! Routing for tests, which have no schema registry client. A record that needs one is an error here.
 
 use super::convert::avro::AvroWriters;
-use super::{Conversion, Item, Outcome, Poison, RecordBuilder, heartbeat};
+use super::{Conversion, Dropped, Item, Poison, RecordBuilder, heartbeat};
 use crate::common::error::Failure;
 use crate::common::record::Record;
 use crate::source::row::{Change, LogicalMessage};
 
 const NO_REGISTRY: &str = "Avro records cannot be written without a schema registry";
 
+/// What became of a change.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "as for `Conversion`")]
+pub(super) enum Outcome<'a> {
+    /// A record to publish.
+    Record(Record<'a>),
+    /// Nothing to publish, and why.
+    Dropped(Dropped),
+}
+
 impl RecordBuilder {
     /// What becomes of an item. `now_ms` is the wall clock.
     ///
     /// # Errors
     /// It cannot become a record, or needs a schema id.
-    pub(crate) fn record_of<'a>(
+    pub(super) fn record_of<'a>(
         &'a mut self,
         item: &Item<'a>,
         now_ms: i64,
@@ -35,7 +45,7 @@ impl RecordBuilder {
     ///
     /// # Errors
     /// As [`RecordBuilder::record_of`].
-    pub(crate) fn route<'a>(
+    pub(super) fn route<'a>(
         &'a mut self,
         change: &Change<'a>,
         now_ms: i64,
@@ -47,7 +57,7 @@ impl RecordBuilder {
     ///
     /// # Errors
     /// As [`RecordBuilder::record_of`].
-    pub(crate) fn message<'a>(
+    pub(super) fn message<'a>(
         &'a mut self,
         message: &LogicalMessage<'a>,
         now_ms: i64,
@@ -59,7 +69,7 @@ impl RecordBuilder {
     ///
     /// # Errors
     /// `Config` when a converter cannot write it, or needs a schema id.
-    pub(crate) fn heartbeat(&self, now_ms: i64) -> Result<Record<'static>, Failure> {
+    pub(super) fn heartbeat(&self, now_ms: i64) -> Result<Record<'static>, Failure> {
         let mut avro = AvroWriters::new(&self.connector.routing.converters);
         let draft = heartbeat::draft(&self.connector, now_ms);
         match heartbeat::convert(&self.connector, draft, &mut avro, now_ms)? {

@@ -28,26 +28,7 @@ use database::check_database;
 use order::check_recovery_order;
 use topics::{check_topics, topics_of_rows};
 
-/// One line of the report.
-#[derive(Debug)]
-pub(crate) struct Finding {
-    /// The connector it is about.
-    pub(crate) connector: String,
-    /// What was looked at.
-    pub(crate) subject: &'static str,
-    /// What was found.
-    pub(crate) outcome: Result<String, Failure>,
-}
-
-pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {
-    let mut report = Vec::new();
-    for connector in &config.connectors {
-        report.push(check_connector(&config.worker, connector).await);
-    }
-    report
-}
-
-/// As [`check_connectors`], and the steps of each finding name the files of its connector. Only a command may call
+/// Checks every connector. The steps of each finding name the files of its connector. Only a command may call
 /// this, because it must have the thread to itself.
 pub(crate) async fn check_for_command(config: &Config) -> Vec<Checks> {
     let mut report = Vec::new();

@@ -37,19 +37,6 @@ pub(crate) use produce::{RawHeader, RawRecord, TopicHandle};
 pub(crate) use signature_digest::signature_digest;
 pub(crate) use topics::{TopicDescription, describe_topics, describe_topics_with_acls};
 
-/// Keeps glibc from giving each thread a heap of its own, of which it returns little: every attempt
-/// to connect starts a dozen threads, and memory would rise by tens of kilobytes with each.
-/// `MALLOC_ARENA_MAX` still decides where it is set. To be called before any other thread exists.
-pub(crate) fn share_arenas() {
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    if std::env::var_os("MALLOC_ARENA_MAX").is_none() {
-        #[expect(unsafe_code, reason = "a call into the C library without pointers")]
-        // SAFETY: sets one number in the allocator.
-        let accepted = unsafe { libc::mallopt(libc::M_ARENA_MAX, 2) };
-        debug_assert_eq!(accepted, 1, "glibc knows the setting");
-    }
-}
-
 /// Returns the calling thread's free memory to the system. The allocator would keep it until this thread
 /// is busy again, while other threads take more.
 pub(crate) fn release_free_memory() {

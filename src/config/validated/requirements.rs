@@ -32,10 +32,6 @@ impl Requirements {
         !self.forbidden.contains(&method)
     }
 
-    pub(crate) fn forbid_all(&mut self) {
-        self.forbidden = METHODS.to_vec();
-    }
-
     /// Adds a value of `require_auth`: the allowed methods, or the forbidden ones, each after `!`.
     pub(crate) fn require_auth(&mut self, list: &str) -> Result<(), String> {
         let is_negated = list.starts_with('!');

@@ -53,18 +53,6 @@ impl std::fmt::Debug for KafkaProperties {
 }
 
 impl KafkaProperties {
-    /// These properties with `over` laid on top.
-    #[must_use]
-    pub(crate) fn overlaid(&self, over: &KafkaProperties) -> KafkaProperties {
-        let mut merged = self.0.clone();
-        merged.extend(
-            over.0
-                .iter()
-                .map(|(name, value)| (name.clone(), value.clone())),
-        );
-        KafkaProperties(merged)
-    }
-
     /// The value of `name`.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)

@@ -257,16 +257,6 @@ pub(crate) async fn find_topic<C: ProducerContext + RebootstrapContext + 'static
     found.await.map_err(|error| lookup_failure(topic, &error))
 }
 
-/// Waits until some broker responds.
-pub(crate) async fn wait_for_broker<C: ProducerContext + RebootstrapContext + 'static>(
-    producer: Arc<BaseProducer<C>>,
-    errors: &ClientErrors,
-) -> Result<(), Failure> {
-    let servers = bootstrap_servers(producer.client()).to_owned();
-    let response = ask_producer(errors, &servers, move || ping(producer.client())).await;
-    response.map_err(|error| error.failure("connect to Kafka"))
-}
-
 /// Checks that some broker responds to a metadata request. Blocks.
 pub(crate) fn ping<C: RebootstrapContext>(client: &Client<C>) -> Result<(), Code> {
     fetch_metadata(client, Some(ANY_TOPIC), REQUEST_TIMEOUT).map(drop)

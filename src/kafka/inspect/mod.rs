@@ -29,7 +29,6 @@ use tokio::sync::oneshot;
 pub(super) use crate::common::foreign::ANY_TOPIC;
 pub(crate) use metadata::{
     Leaders, find_topic, leaders_of, list_topics, partition_counts, partitions_of, ping,
-    wait_for_broker,
 };
 pub(crate) use offsets::{CommittedOffset, Offsets, TopicPartition, partition_list};
 pub(crate) use retry::RequestError;

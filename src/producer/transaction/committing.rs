@@ -1,7 +1,5 @@
 //! The producer's methods for Kafka transactions.
 
-use std::slice;
-
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::{Committed, PositionRecord, Transactions};
@@ -65,17 +63,12 @@ impl Producer {
         }
     }
 
-    /// Adds the offset record `position` to the open transaction, or to a new one, and starts the
+    /// Adds the `records` of an offset to the open transaction, or to a new one, and starts the
     /// commit. [`Producer::progressed`] returns the result; until then there is no room.
     ///
     /// # Errors
     /// The producer has failed and cannot be used again.
-    pub(crate) fn commit(&mut self, position: &PositionRecord) -> Result<(), Failure> {
-        self.commit_records(slice::from_ref(position))
-    }
-
-    /// As [`Producer::commit`], for an offset that consists of several records.
-    pub(crate) fn commit_records(&mut self, records: &[PositionRecord]) -> Result<(), Failure> {
+    pub(crate) fn commit(&mut self, records: &[PositionRecord]) -> Result<(), Failure> {
         let Some(transactions) = &mut self.transactions else {
             return Err(Failure::internal("commit without transactions"));
         };
@@ -116,17 +109,9 @@ impl Producer {
     /// The producer has failed and cannot be used again.
     pub(crate) async fn commit_now(
         &mut self,
-        position: &PositionRecord,
-    ) -> Result<Committed, Failure> {
-        self.commit_records_now(slice::from_ref(position)).await
-    }
-
-    /// As [`Producer::commit_now`], for an offset that consists of several records.
-    pub(crate) async fn commit_records_now(
-        &mut self,
         records: &[PositionRecord],
     ) -> Result<Committed, Failure> {
-        self.commit_records(records)?;
+        self.commit(records)?;
         loop {
             if let Moved::Committed(committed) = self.progressed().await? {
                 return Ok(committed);
@@ -134,24 +119,16 @@ impl Producer {
         }
     }
 
-    /// Aborts the open transaction and commits `position` in a new one.
+    /// Aborts the open transaction and commits the `records` of an offset in a new one.
     ///
     /// # Errors
     /// The producer has failed and cannot be used again.
     pub(crate) async fn replace(
         &mut self,
-        position: &PositionRecord,
-    ) -> Result<Committed, Failure> {
-        self.replace_with_records(slice::from_ref(position)).await
-    }
-
-    /// As [`Producer::replace`], for an offset that consists of several records.
-    pub(crate) async fn replace_with_records(
-        &mut self,
         records: &[PositionRecord],
     ) -> Result<Committed, Failure> {
         self.abort_when_acknowledged().await?;
-        self.commit_records_now(records).await
+        self.commit_now(records).await
     }
 
     /// Waits until Kafka has accepted or rejected the records of the open transaction, and aborts it.

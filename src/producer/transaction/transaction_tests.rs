@@ -44,7 +44,7 @@ fn position(raw: u64) -> PositionRecord {
 }
 
 async fn commit(producer: &mut Producer, raw: u64) -> Result<Committed, Failure> {
-    tokio::time::timeout(PATIENCE, producer.commit_now(&position(raw)))
+    tokio::time::timeout(PATIENCE, producer.commit_now(&[position(raw)]))
         .await
         .expect("the commit is answered in time")
 }
@@ -89,9 +89,9 @@ async fn nothing_enters_while_a_commit_is_under_way_or_the_limit_is_reached() {
         "five in one transaction"
     );
     producer.seal(None);
-    producer.commit(&position(9)).unwrap();
+    producer.commit(&[position(9)]).unwrap();
     assert!(producer.is_committing() && !producer.has_room());
-    assert!(producer.commit(&position(9)).is_err(), "one at a time");
+    assert!(producer.commit(&[position(9)]).is_err(), "one at a time");
 }
 
 #[tokio::test]
@@ -122,7 +122,7 @@ fn assert_no_transaction_follows(producer: &mut Producer, failure: &Failure, cau
     assert!(failure.to_string().contains(cause), "{failure}");
     assert!(!producer.is_sound());
     assert!(enqueue(producer, 2).is_err());
-    assert!(producer.commit(&position(2)).is_err());
+    assert!(producer.commit(&[position(2)]).is_err());
 }
 
 #[tokio::test]

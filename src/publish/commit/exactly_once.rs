@@ -65,7 +65,7 @@ impl Committer for ExactlyOnce {
     fn begin_snapshot<'a>(&'a self, producer: &'a mut Producer) -> Write<'a, ()> {
         Box::pin(async move {
             let offset = self.store.snapshot_records()?;
-            producer.commit_records_now(&offset.records).await?;
+            producer.commit_now(&offset.records).await?;
             if let Some(tables) = offset.tables {
                 self.store.on_tables_committed(tables);
             }
@@ -201,7 +201,7 @@ impl Committer for ExactlyOnce {
         self.idle_schedule
             .on_write(producer.uncommitted() > 0, Instant::now());
         self.tables = offset.tables;
-        producer.commit_records(&offset.records)
+        producer.commit(&offset.records)
     }
 
     /// `None` if there are complete transactions to commit.

@@ -314,7 +314,7 @@ impl Pipeline {
     pub(in crate::publish) async fn store_poison_position(&mut self) -> Result<(), Failure> {
         let producer = &mut self.sender.producer;
         if let Some(records) = self.committer.poison_position(&self.position, producer)? {
-            producer.replace_with_records(&records).await?;
+            producer.replace(&records).await?;
         }
         Ok(())
     }

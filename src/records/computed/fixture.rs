@@ -10,7 +10,7 @@ use crate::config::{
     ComputedColumn, SourceConnector, TransformKind, WorkerPairs, source_from_pairs,
 };
 use crate::postgres::row::{Cell, Column, OwnedTuple};
-use crate::records::{Item, Outcome, Poison, RecordBuilder};
+use crate::records::{Conversion, Item, Poison, RecordBuilder};
 use crate::source::row::{
     Change, ColumnFacts, Operation, PgType, PgTypeKind, Relation, TableFacts,
 };
@@ -64,9 +64,9 @@ pub(super) fn route(
 }
 
 fn record(builder: &mut RecordBuilder, change: &Change<'_>) -> Result<Record<'static>, Poison> {
-    match builder.route(change, 1)? {
-        Outcome::Record(record) => Ok(record.into_owned()),
-        Outcome::Dropped(why) => panic!("the row was dropped: {why:?}"),
+    match builder.convert(&Item::Change(*change), 1)? {
+        Conversion::Record(record, _) => Ok(record.into_owned()),
+        Conversion::Dropped(why) => panic!("the row was dropped: {why:?}"),
     }
 }
 

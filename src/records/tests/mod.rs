@@ -6,7 +6,8 @@ mod forms;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::{Dropped, Item, Notices, Outcome, RecordBuilder};
+use super::offline::Outcome;
+use super::{Dropped, Item, Notices, RecordBuilder};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::config::{self, InvalidOp, source_from_pairs};

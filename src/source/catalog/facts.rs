@@ -53,14 +53,7 @@ pub(in crate::source) struct Generated {
 impl Catalog<'_> {
     /// The facts of a relation's columns, from the catalog as it is now.
     ///
-    /// # Errors
-    /// A query fails.
-    pub(crate) async fn facts(self, relation: &Relation) -> Result<TableFacts, Failure> {
-        let hints = Hints::default();
-        Ok(self.description(relation, None, &hints).await?.facts)
-    }
-
-    /// As [`Catalog::facts`]. For `change_events`, a table without a primary key has the key that Debezium
+    /// For `change_events`, a table without a primary key has the key that Debezium
     /// chooses: all columns of the unique index whose name sorts first. A table that is gone has the key of
     /// its replacement.
     pub(in crate::source) async fn description(

@@ -53,10 +53,8 @@ pub(crate) struct Preflight {
 }
 
 impl Preflight {
-    /// Checks the server against the connector's needs and changes nothing.
-    ///
-    /// # Errors
-    /// All problems found.
+    /// What [`Preflight::outcomes`] finds, before it becomes text.
+    #[cfg(all(test, target_os = "linux"))]
     pub(crate) async fn run(
         session: &Session,
         connector: &SourceConnector,
@@ -68,8 +66,8 @@ impl Preflight {
         check.finish(found)
     }
 
-    /// [`Preflight::run`] as check results: a summary and the warnings, or else the failures. The tables that
-    /// have lost one of the `earlier` restrictions are named in both cases.
+    /// Checks the server against the connector's needs, and changes nothing. Returns a summary and the warnings,
+    /// or else the failures. The tables that have lost one of the `earlier` restrictions are named in both cases.
     pub(crate) async fn outcomes(
         session: &Session,
         connector: &SourceConnector,
@@ -101,7 +99,7 @@ impl Preflight {
         outcomes
     }
 
-    /// [`Preflight::run`] without the problems of individual tables, which must not stop the
+    /// The checks of [`Preflight::outcomes`], without the problems of individual tables, which must not stop the
     /// others. `run` reports those from its [`Coverage`].
     pub(crate) async fn for_run(
         session: &Session,

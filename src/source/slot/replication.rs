@@ -224,13 +224,7 @@ impl Replication {
     }
 
     /// Where each timeline before `timeline` ended. Empty, with a warning, when the server has lost
-    /// its history.
-    pub(crate) async fn past_timelines(&mut self, timeline: u32) -> Vec<(u32, Lsn)> {
-        let history = self.timeline_history(timeline).await;
-        history.unwrap_or_else(warn_history_unknown)
-    }
-
-    /// As [`Replication::past_timelines`], but a broken connection is an error: it would hide a fork.
+    /// its history. A broken connection is an error, because it would hide a fork.
     pub(crate) async fn timeline_history(
         &mut self,
         timeline: u32,

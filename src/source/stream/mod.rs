@@ -378,11 +378,6 @@ impl Source {
         self.position.received
     }
 
-    /// The LSN last confirmed to the slot on this connection.
-    pub(crate) fn confirmed(&self) -> Option<Lsn> {
-        self.position.confirmed
-    }
-
     /// When [`Source::report`] must be called at the latest.
     pub(crate) fn status_due(&self) -> Instant {
         self.status.due

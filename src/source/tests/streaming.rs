@@ -187,7 +187,6 @@ async fn only_a_confirmed_position_is_skipped_after_a_restart() {
     read(&mut source, 1).await;
     source.report().await.unwrap();
     source.confirm_at(first).await.unwrap();
-    assert_eq!(source.confirmed(), Some(first.lsn()));
     assert!(source.received() > first.lsn());
     source.stop().await.unwrap();
     let state = ReplicationSlot::new(&sql, "s")
@@ -428,7 +427,9 @@ async fn the_catalog_tells_types_nullability_and_defaults() {
             break relation;
         }
     };
-    let facts = Catalog::new(&sql).facts(&found).await.unwrap().columns;
+    let hints = Default::default();
+    let description = Catalog::new(&sql).description(&found, None, &hints).await;
+    let facts = description.unwrap().facts.columns;
     assert_eq!(facts.len(), 4);
     assert!(facts[0].not_null && facts[1].not_null && facts[2].not_null && !facts[3].not_null);
     assert_eq!(facts[3].default.as_deref(), Some("'{}'::jsonb"));

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use crate::common::state::Target;
 pub(crate) use config_loss::CONFIG_LOSS_REMEDY;
-pub(crate) use configs::{Configs, Entry, Restart, task};
+pub(crate) use configs::{Configs, Entry, task};
 pub(crate) use states::{PublishedStatus, States, StatusRecord};
 
 use crate::common::error::{Class, Failure};

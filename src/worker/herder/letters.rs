@@ -62,24 +62,6 @@ impl Herder {
         })
     }
 
-    /// Replays or discards the dead-letter records that match `filter`. Returns a summary, or
-    /// `None` if the operation continues in the background. `by` identifies the requester in the
-    /// audit topic.
-    ///
-    /// # Errors
-    /// The connector does not exist, its dead-letter topic cannot be read, no record matches, or a
-    /// replayed event is rejected again.
-    pub(crate) async fn settle_letters(
-        &self,
-        name: &str,
-        action: LetterAction,
-        filter: LetterFilter,
-        by: String,
-    ) -> Result<Option<String>, Refusal> {
-        self.settle(name, action, Selection::Matching(filter), by)
-            .await
-    }
-
     /// Replays or discards the selected dead-letter records. Returns a summary, or `None` if the
     /// operation continues in the background. `by` identifies the requester in the audit topic.
     pub(crate) async fn settle(

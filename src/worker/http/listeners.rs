@@ -96,9 +96,7 @@ impl Listeners {
     }
 
     /// The addresses that are bound.
-    ///
-    /// # Errors
-    /// The operating system cannot report a socket's address.
+    #[cfg(test)]
     pub(crate) fn addresses(&self) -> Result<Vec<SocketAddr>, Failure> {
         let sockets = self.sockets.iter();
         sockets.map(|(socket, _)| address(socket)).collect()
