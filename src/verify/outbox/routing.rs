@@ -13,7 +13,7 @@ use crate::offset::{Horizon, HorizonTracker, StoredRouting};
 /// settings. It is later than every row.
 const NOT_YET: XidTime = XidTime::MAX;
 
-/// The checksum of a connector that was built through the Rust API, and so has no properties.
+/// The checksum in a stored offset whose writer did not know the properties. It matches every checksum.
 const UNKNOWN_PROPERTIES: u32 = 0;
 
 /// The point before which rows may have been published with another routing than that of `connector`.
