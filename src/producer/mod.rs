@@ -60,7 +60,7 @@ use crate::common::log::{LogCode, OngoingError};
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
 use crate::config::{Delivery, KafkaProperties, SourceConnector, Worker};
-use crate::kafka::{self, Fallback, Role, Settings};
+use crate::kafka::{Fallback, Role, Settings};
 
 /// Proof that Kafka has acknowledged every record up to a resume point. Only this module creates
 /// one.

@@ -11,8 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value as Json;
 
-use super::RecordBuilder;
-use super::offline::Outcome;
+use super::{Outcome, RecordBuilder};
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::Record;
 use crate::config;

@@ -113,11 +113,21 @@ pub(crate) struct RecordBuilder {
     splits_key_updates: bool,
 }
 
-/// What became of an item. Its record may still wait for schema ids.
+/// What became of a change.
+#[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
     reason = "one at a time, taken apart at once; a box would be an allocation per record"
 )]
+pub(crate) enum Outcome<'a> {
+    /// A record to publish.
+    Record(Record<'a>),
+    /// Nothing to publish, and why.
+    Dropped(Dropped),
+}
+
+/// An [`Outcome`] whose record may still wait for schema ids.
+#[expect(clippy::large_enum_variant, reason = "as for `Outcome`")]
 pub(crate) enum Conversion<'a> {
     Record(Record<'a>, Option<Box<Pending>>),
     Dropped(Dropped),

@@ -1,22 +1,12 @@
 //! Routing for tests, which have no schema registry client. A record that needs one is an error here.
 
 use super::convert::avro::AvroWriters;
-use super::{Conversion, Dropped, Item, Poison, RecordBuilder, heartbeat};
+use super::{Conversion, Item, Outcome, Poison, RecordBuilder, heartbeat};
 use crate::common::error::Failure;
 use crate::common::record::Record;
 use crate::source::row::{Change, LogicalMessage};
 
 const NO_REGISTRY: &str = "Avro records cannot be written without a schema registry";
-
-/// What became of a change.
-#[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "as for `Conversion`")]
-pub(super) enum Outcome<'a> {
-    /// A record to publish.
-    Record(Record<'a>),
-    /// Nothing to publish, and why.
-    Dropped(Dropped),
-}
 
 impl RecordBuilder {
     /// What becomes of an item. `now_ms` is the wall clock.

@@ -78,7 +78,7 @@ impl Committer for ExactlyOnce {
             if let Some(record) = self.store.last_tables_record()?
                 && producer.is_sound()
             {
-                producer.replace(&record).await?;
+                producer.replace(&[record]).await?;
             }
             Ok(())
         })

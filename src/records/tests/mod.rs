@@ -6,8 +6,7 @@ mod forms;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::offline::Outcome;
-use super::{Dropped, Item, Notices, RecordBuilder};
+use super::{Dropped, Item, Notices, Outcome, RecordBuilder};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::config::{self, InvalidOp, source_from_pairs};

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::claim::Claim;
 use super::offsets::run_local_on_thread;
 use super::{ConfigStore, Herder, REQUEST_TIMEOUT, Refusal, find};
-use crate::admin::dlq::{LetterFilter, Queue, Selection, waiting_letters};
+use crate::admin::dlq::{Queue, Selection, waiting_letters};
 use crate::common::error::Failure;
 use crate::config::{Config, Definition};
 
