@@ -126,7 +126,7 @@ fn routines_in_another_schema_and_a_lost_privilege_are_restored() {
 #[test]
 fn neither_an_earlier_release_nor_the_index_of_the_guards_is_an_incomplete_cleanup() {
     let mut outbox = Outbox::new("parts");
-    for release in ["4929990", "b6df2ad", "4f747ce4", "e350fbc7"] {
+    for release in ["4929990", "b6df2ad", "4f747ce4", "e350fbc7", "bc0ea161"] {
         let file = read(format!("tests/releases/{release}/sql/cleanup.sql"));
         outbox.scene.sql(&file);
         assert_eq!(warning(&outbox), None, "{release}");

@@ -2,7 +2,7 @@
 
 mod large;
 mod lock;
-mod renamed_database;
+pub(crate) mod renamed_database;
 mod restores;
 mod stores;
 mod warnings;

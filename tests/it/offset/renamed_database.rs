@@ -15,7 +15,7 @@ fn from_outside(scene: &mut Scene, statement: &str, database: &str) {
     scene.reconnect_to(database);
 }
 
-fn rename(scene: &mut Scene, from: &str, to: &str) {
+pub(crate) fn rename(scene: &mut Scene, from: &str, to: &str) {
     from_outside(scene, &format!("alter database {from} rename to {to}"), to);
 }
 

@@ -58,7 +58,8 @@ fn deployment(scene: Scene) -> Outbox {
 
 /// The newest offset, with the table state of its tables record, if it has one.
 pub(super) fn offset(scene: &Scene) -> Value {
-    let offsets = consumer::read(&scene.kafka.bootstrap(), &[&scene.offset_topic()]);
+    let mut offsets = consumer::read(&scene.kafka.bootstrap(), &[&scene.offset_topic()]);
+    offsets.retain(|record| record.value.is_some());
     let newest_first = || offsets.iter().rev().map(Record::json);
     let mut offset = newest_first()
         .find(|it| it[TABLE_STATE].is_null())

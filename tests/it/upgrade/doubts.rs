@@ -30,19 +30,14 @@ const DOUBTS: [(&str, &str); 7] = [
 ];
 
 /// Only 0.8.0 and earlier raise these.
-const RETIRED: [&str; 4] = [
-    "offset_set",
-    "skipped_snapshot",
-    "other_transforms",
-    "other_host",
-];
+const RETIRED: [&str; 3] = ["skipped_snapshot", "other_transforms", "other_host"];
 
 /// The beginning of the doubt's member, as it appears in the JSON text of an offset.
 fn member(doubt: &str) -> String {
     format!(r#"\"doubt\":\"{doubt}"#)
 }
 
-fn create_slot(scene: &mut Scene, connector: &Connector) {
+pub(super) fn create_slot(scene: &mut Scene, connector: &Connector) {
     let slot = connector.get("slot.name");
     scene.sql(&format!(
         "select pg_create_logical_replication_slot('{slot}', 'pgoutput')"
@@ -89,6 +84,10 @@ pub(super) fn record(release: &Path) {
             "abandoned_snapshot" => {
                 interrupt_a_snapshot(&mut it);
                 it = it.set("snapshot.mode", "no_data");
+            }
+            "offset_set" => {
+                it.start().stop();
+                it.lose(2..=2);
             }
             "renamed" => run_predecessor(&it, "snapshot.mode", "initial"),
             _ => panic!("nothing raises {doubt}"),

@@ -2,11 +2,13 @@
 //! `tests/releases`.
 
 mod change_events;
+mod destinations;
 mod doubts;
 mod fixtures;
 mod guarded;
 mod initial_load;
 mod lineage;
+mod losses;
 mod marks;
 mod raw_records;
 mod replay;
@@ -32,7 +34,7 @@ fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(root().join("tests/releases")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
-    assert!(releases.len() >= 10);
+    assert!(releases.len() >= 11);
     releases
 }
 
@@ -58,6 +60,8 @@ fn record_a_release() {
         record(doubts::FILE, doubts::record),
         record(raw_records::FILE, raw_records::record),
         record(unpublished::FILE, unpublished::record),
+        record(losses::FILE, losses::record),
+        record(destinations::FILE, destinations::record),
     ];
     assert!(!results.contains(&false), "a recording has failed");
 }

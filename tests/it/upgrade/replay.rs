@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::fixtures::{Stored, confirm_commits};
 use super::releases;
 use super::scenario::{self, RECORDED_LSN, request};
-use crate::support::{Postgres, Scene, Walpost, random};
+use crate::support::{Postgres, Scene, Walpost, random, wait};
 
 /// How many OIDs a statement takes depends on the major version.
 const MAJOR: u32 = 17;
@@ -67,6 +67,17 @@ pub(super) fn restore(file: &Path, replay: impl FnOnce(&mut Scene)) -> Scene {
     scenario::advance_wal(&mut scene, RECORDED_LSN + 0x100_0000);
     confirm_commits(&mut scene, &stored.offsets());
     scene
+}
+
+/// As [`Scene::wait_confirmed`], for the slot of a further connector.
+#[track_caller]
+pub(super) fn wait_confirmed(scene: &mut Scene, slot: &str, position: i64) {
+    let query = format!(
+        "select (confirmed_flush_lsn - '0/0')::bigint from pg_replication_slots where slot_name = '{slot}'"
+    );
+    wait::until("the slot has confirmed the position", wait::SOON, || {
+        scene.number(&query) >= Some(position)
+    });
 }
 
 /// Posts to a route of the scene's connector.

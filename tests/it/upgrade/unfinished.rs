@@ -52,7 +52,7 @@ fn unfinished_work_of_every_release_is_resumed() {
         confirm_commits(&mut scene, &stored.offsets());
         resume_snapshots(&mut scene);
         resume_blocks(&mut scene);
-        resume_verification(&scene);
+        resume_verification(&scene, &stored);
         rewrite_verification(scene, &stored);
     }
 }
@@ -253,7 +253,7 @@ fn record_verification(scene: Scene) -> Scene {
 
 /// Cleanup has deleted rows 1 and 2, and the other rows are too old to be judged. So only the
 /// offset knows how many events were verified, and that 4 and 5 are missing rather than unknown like 3.
-fn resume_verification(scene: &Scene) {
+fn resume_verification(scene: &Scene, stored: &Stored) {
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
     let source = scene.connector().set("verify.interval.ms", "3600000");
     let began = verification::unix_seconds();
@@ -272,7 +272,10 @@ fn resume_verification(scene: &Scene) {
     let finished = run_files(&words, &scene.worker(), &[&source]);
     let records = scene.records("order");
     let repaired = records.iter().filter_map(|it| it.json()["n"].as_i64());
-    assert_eq!(Vec::from_iter(repaired), [4, 5], "{}", finished.text());
+    // Since 0.9.0, `offsets set` stores a doubt. No row then counts as older than the connector, and the new topic lacks 3.
+    let has_doubt = json!(stored.offsets()).to_string().contains("offset_set");
+    let expected: &[i64] = if has_doubt { &[3, 4, 5] } else { &[4, 5] };
+    assert_eq!(Vec::from_iter(repaired), expected, "{}", finished.text());
 }
 
 /// `offsets set` decodes the state of verification and encodes it again, which drops any member that this build
