@@ -71,7 +71,7 @@ fn record_stores_and_surface(release: &Path) {
     let mut lines = surface::declared(&mut deployment.scene);
     lines.extend(surface::observed(&mut deployment));
     let text: String = lines.into_iter().map(|line| line + "\n").collect();
-    fs::write(release.join("surface.txt"), text).unwrap();
+    fs::write(release.join(surface::FILE), text).unwrap();
     deployment.walpost.stop();
     scenario::run_other_stores(&mut deployment.scene, release);
     scenario::interrupt_a_recovery(&mut deployment.scene, release);

@@ -193,7 +193,7 @@ impl Deployment {
         let position = scene.position();
         scene.wait_confirmed(position);
         run_files(
-            &["dlq", "discard", "--aggregate", "b"],
+            &["dlq", "discard", "--key", "b"],
             &scene.worker(),
             &[&misrouted],
         )

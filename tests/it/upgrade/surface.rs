@@ -1,4 +1,5 @@
-//! The public surface as a set of lines, read from the binary and the catalog. It may only grow.
+//! The public surface as a set of lines, read from the binary and the catalog. It is compared with that of the previous
+//! release.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,13 +8,13 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::scenario::{Deployment, request};
-use super::{releases, root};
+use super::{replay, root};
 use crate::support::command::{listed_commands, run, show_files};
 use crate::support::{Scene, Walpost, wait};
 
 type Lines = BTreeSet<String>;
 
-const HIDDEN_ALIASES: [&str; 2] = ["--event", "--aggregate"];
+pub(super) const FILE: &str = "surface.txt";
 
 const ROUTES: &str = "/ /health /health/live /health/ready /livez /readyz /status /metrics /connectors
     /connectors/{} /connectors/{}/config /connectors/{}/status /connectors/{}/restart /connectors/{}/pause
@@ -26,19 +27,38 @@ const ROUTES: &str = "/ /health /health/live /health/ready /livez /readyz /statu
     /connector-plugins /connector-plugins/PostgresConnector/config
     /connector-plugins/PostgresConnector/config/validate /admin/loggers /admin/loggers/root";
 
-#[test]
-fn the_public_surface_only_grows() {
-    let mut missing = Lines::new();
-    for release in releases() {
-        let text = fs::read_to_string(release.join("surface.txt")).unwrap();
-        missing.extend(text.lines().map(str::to_owned));
+/// Only the previous release keeps its surface.
+fn previous_surface() -> Lines {
+    let files = replay::recordings(FILE);
+    assert_eq!(files.len(), 1, "keep only the newest of {files:?}");
+    let text = fs::read_to_string(&files[0]).unwrap();
+    text.lines().map(str::to_owned).collect()
+}
+
+/// The lines of `removed.txt`. Each of its paragraphs begins with its reason, as a comment.
+fn removed() -> Vec<String> {
+    let text = fs::read_to_string(root().join("tests/releases/removed.txt")).unwrap();
+    let mut removed = Vec::new();
+    let mut has_reason = false;
+    for line in text.lines() {
+        if line.is_empty() || line.starts_with('#') {
+            has_reason = !line.is_empty();
+        } else {
+            assert!(has_reason, "removed.txt: {line:?} has no reason");
+            removed.push(line.to_owned());
+        }
     }
-    let changed = fs::read_to_string(root().join("tests/releases/changed.txt")).unwrap();
-    for line in changed
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-    {
-        assert!(missing.remove(line), "changed.txt: no release has {line:?}");
+    removed
+}
+
+#[test]
+fn the_surface_of_the_previous_release_is_still_offered() {
+    let mut missing = previous_surface();
+    for line in removed() {
+        assert!(
+            missing.remove(&line),
+            "removed.txt: the previous release lacks {line:?}"
+        );
     }
     let mut deployment = Deployment::run(root());
     missing = &missing - &declared(&mut deployment.scene);
@@ -88,15 +108,6 @@ fn options(command: &[&str], lines: &mut Lines) {
             .take_while(|word| word.starts_with('-'));
         let flags = flags.filter(|_| !line.starts_with("       "));
         lines.extend(flags.map(|flag| format!("{name} {}", flag.trim_end_matches(','))));
-    }
-    // Help does not list an earlier name of an option.
-    for alias in HIDDEN_ALIASES
-        .iter()
-        .filter(|_| command.first() == Some(&"dlq"))
-    {
-        if run(&[command, &[alias, "1", "-h"]].concat()).code == Some(0) {
-            lines.insert(format!("{name} {alias}"));
-        }
     }
     for word in listed_commands(&help) {
         options(&[command, &[word]].concat(), lines);
