@@ -43,7 +43,7 @@ fn role(walpost: &mut Walpost) -> String {
 }
 
 /// Each event of each key once, and in order.
-fn check_once(records: &[Record], committed: &HashMap<String, i64>) {
+pub(crate) fn check_once(records: &[Record], committed: &HashMap<String, i64>) {
     let mut newest: HashMap<&str, i64> = HashMap::new();
     for record in records {
         let value = record.json();

@@ -3,7 +3,7 @@
 mod acknowledgements;
 pub(crate) mod batching;
 mod batching_faults;
-mod exactly_once;
+pub(crate) mod exactly_once;
 mod fallback;
 mod late_commit;
 mod many_partitions;

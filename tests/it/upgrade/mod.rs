@@ -18,6 +18,7 @@ mod snapshot_queue;
 mod stored;
 mod surface;
 mod table_waits;
+mod takeover;
 mod unfinished;
 mod unpublished;
 mod version;

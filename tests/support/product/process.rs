@@ -15,6 +15,7 @@ use super::command::{no_secret, through};
 use super::connector::{Connector, Worker, write_files};
 use super::http::{self, Answer, Metrics};
 use crate::support::cleanup::{self, Service, Signal};
+use crate::support::plain::plain;
 use crate::support::{logs, random, usage, wait};
 
 /// A running `walpost run`. Its log goes to a file, so that it may outlive its starter.
@@ -65,6 +66,14 @@ impl Walpost {
         connectors: &[&Connector],
     ) -> Self {
         Self::launch(write_files(worker, connectors), Vec::new(), surroundings)
+    }
+
+    /// As [`Walpost::start`], with another `binary` than the one under test. It cannot be started [`Walpost::again`].
+    pub(crate) fn start_binary(binary: &Path, worker: &Worker, connectors: &[&Connector]) -> Self {
+        let mut command = plain(binary);
+        command.args(["run", "--log-format", "json"]);
+        command.args(write_files(worker, connectors));
+        Self::watch(command)
     }
 
     /// Starts once more with the files of a former process.
