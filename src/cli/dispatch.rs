@@ -102,7 +102,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             Ok(0)
         }
         Command::Sql { name } => answer(commands::sql::file(name.as_deref())?).map(|()| 0),
-        Command::Init(told) => block_on(told.run(answer)),
+        Command::Init(request) => block_on(commands::init::init(&request, answer)),
         Command::Validate(options) => {
             let loaded = admin::validate(&options.files.request());
             report_on(loaded, options.format, |loaded| {

@@ -6,7 +6,6 @@ mod delivery;
 mod dispatch;
 mod dry_run;
 mod help;
-mod init;
 mod manual;
 #[cfg(test)]
 mod message_tests;
@@ -20,13 +19,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+use crate::cli::commands::init::{self, InitRequest};
 use crate::cli::commands::{LetterFilter, ListFormat, OffsetArgument};
 use crate::config::LoadRequest;
 use crate::observability::LogFormat;
 use crate::reconcile::{ReconcileRequest, Since};
 
 pub use dispatch::main;
-pub(crate) use init::Init;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -163,7 +162,7 @@ impl Logging {
 pub(crate) enum Command {
     /// Inspect a database and generate a connector file.
     #[command(after_help = init::AFTER_HELP)]
-    Init(Box<Init>),
+    Init(Box<InitRequest>),
     /// Run connectors until stopped.
     ///
     /// SIGTERM, SIGINT and SIGHUP shut down gracefully: the current transaction is delivered and its offset

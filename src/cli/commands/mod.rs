@@ -4,7 +4,7 @@ pub(crate) mod checks;
 mod connector_api;
 pub(crate) mod delivery;
 pub(crate) mod dlq;
-mod init;
+pub(crate) mod init;
 pub(crate) mod locate;
 pub(crate) mod offsets;
 mod printout;
@@ -26,8 +26,4 @@ pub(crate) use crate::admin::dlq::LetterFilter;
 pub(crate) use crate::verify::outbox::Target;
 pub(crate) use delivery::{RecoverRequest, VerifyRequest};
 pub(crate) use dlq::{ListFormat, user_of_shell};
-pub(crate) use init::{
-    CutOverOptions, InitRequest, RelayOptions, Retention, init_change_events, init_cut_over,
-    init_for_file,
-};
 pub(crate) use offsets::OffsetArgument;

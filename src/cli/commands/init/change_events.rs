@@ -30,11 +30,9 @@ const CONSUMERS: &str = "Snapshots and repairs publish rows again, which ClickHo
 /// librdkafka visits all its partitions for each request, which is noticeable above this many topics.
 const MANY_TABLES: usize = 500;
 
-/// As [`super::init`], for the tables with these `names` and those in the named schemas.
-pub(crate) async fn init_change_events(
+/// Writes a connector file for the changes of the named tables and of those in the named schemas, and tries it.
+pub(super) async fn init_change_events(
     request: &InitRequest,
-    names: &[String],
-    schema_names: &[String],
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
     let dialogue = &mut Dialogue::new(request.yes);
@@ -47,10 +45,10 @@ pub(crate) async fn init_change_events(
     if let Some(problem) = Server::new(&session).wal_level_problem().await? {
         return Err(unchanged(problem));
     }
-    let schemas = Schemas::find(&session, schema_names)
+    let schemas = Schemas::find(&session, &request.schemas)
         .await
         .map_err(unchanged)?;
-    let named = find(&session, names).await.map_err(unchanged)?;
+    let named = find(&session, &request.tables).await.map_err(unchanged)?;
     let comment = schemas.comment(&named);
     let mut members = select(&session, named, &schemas).await.map_err(unchanged)?;
     let database = &login.database.dbname;
@@ -102,7 +100,7 @@ pub(crate) async fn init_change_events(
             Ok(login) => break (plan, login),
             Err(failure) => failure,
         };
-        members = select_again(&session, names, &schemas, &members, failure).await?;
+        members = select_again(&session, &request.tables, &schemas, &members, failure).await?;
         // With many tables, the publication is committed before the grants.
         let existing = has_exactly(&session, publication, &members, comment.as_deref()).await?;
         stream.published = existing == Some(true);

@@ -7,29 +7,13 @@
 
 use super::dialogue::Dialogue;
 use super::files::Pairs;
-use super::polled::Polled;
+use super::polled::{Polled, RelayOptions};
 use super::server::Login;
 use super::{InitRequest, Probe, probe_kafka};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::dry_run::relay::{Comparison, Likeness, MarkerDoubt, RelaySample};
 use crate::postgres::sqlstate;
-
-/// The options about a polling relay that [`super::RelayOptions`], a released type, lacks.
-#[derive(Debug, Clone, Default, clap::Args)]
-#[command(next_help_heading = "Polling relay", about = None, long_about = None)]
-pub(crate) struct CutOverOptions {
-    /// Publish only rows that meet this SQL. Needs Postgres 15.
-    #[arg(long = "where", value_name = "SQL", conflicts_with_all = ["sample", "print_sql"])]
-    pub(super) filter: Option<String>,
-    /// Build a column of KIND text, json or base64. One named value, key, topic or headers becomes that
-    /// part of the record. Repeatable.
-    #[arg(long, value_name = "KIND.NAME=TEMPLATE", conflicts_with_all = ["sample", "print_sql"])]
-    pub(super) computed: Vec<String>,
-    /// Write the file even if the old relay's records differ, or its sent rows are poison or not in Kafka.
-    #[arg(long)]
-    accept_differences: bool,
-}
 
 /// `pairs` are those of the new file, without a password. Fails if they are invalid. Also returns whether
 /// Kafka responds.
@@ -50,87 +34,80 @@ pub(super) async fn sample(
     Ok((sample, probe))
 }
 
-impl CutOverOptions {
-    /// Whether any option describes a relay.
-    pub(super) fn describe_relay(&self) -> bool {
-        self.filter.is_some() || !self.computed.is_empty()
+/// Explains an installation that failed because a row filter allows less than a query.
+pub(super) fn explain(options: &RelayOptions, failure: Failure) -> Failure {
+    const FEATURE_NOT_SUPPORTED: &str = "0A000";
+    if options.filter.is_none() || sqlstate(&failure) != Some(FEATURE_NOT_SUPPORTED) {
+        return failure;
     }
-
-    /// Explains an installation that failed because a row filter allows less than a query.
-    pub(super) fn explain(&self, failure: Failure) -> Failure {
-        const FEATURE_NOT_SUPPORTED: &str = "0A000";
-        if self.filter.is_none() || sqlstate(&failure) != Some(FEATURE_NOT_SUPPORTED) {
-            return failure;
-        }
-        Failure::config("nothing was changed")
+    Failure::config("nothing was changed")
             .caused_by(failure)
             .detail(
                 "--where may use only columns of built-in types (no enums or domains), constants, and immutable \
                  built-in operators and functions.",
             )
             .detail("For a varchar column, write v = 'a' OR v = 'b' instead of IN.")
-    }
+}
 
-    /// Reports the comparison and the warnings. Fails if `init` must not go on.
-    pub(super) fn decide(
-        &self,
-        comparison: &Comparison,
-        polled: &Polled,
-        dialogue: &mut Dialogue,
-    ) -> Result<(), Failure> {
-        dialogue.list(&format!("records   {}", comparison.likeness));
-        for warning in comparison.warnings() {
-            dialogue.warn(warning.clone());
-        }
-        let mut warnings: Vec<Diagnostic> = polled.warnings.clone();
-        if !comparison.is_conclusive {
-            warnings.extend_from_slice(&polled.guesses);
-        }
-        for warning in warnings {
-            dialogue.warn(warning);
-        }
-        if comparison.rejects_sent_rows && !self.accept_differences {
-            return Err(Failure::config(
+/// Reports the comparison and the warnings. Fails if `init` must not go on.
+pub(super) fn decide(
+    options: &RelayOptions,
+    comparison: &Comparison,
+    polled: &Polled,
+    dialogue: &mut Dialogue,
+) -> Result<(), Failure> {
+    dialogue.list(&format!("records   {}", comparison.likeness));
+    for warning in comparison.warnings() {
+        dialogue.warn(warning.clone());
+    }
+    let mut warnings: Vec<Diagnostic> = polled.warnings.clone();
+    if !comparison.is_conclusive {
+        warnings.extend_from_slice(&polled.guesses);
+    }
+    for warning in warnings {
+        dialogue.warn(warning);
+    }
+    if comparison.rejects_sent_rows && !options.accept_differences {
+        return Err(Failure::config(
                 "nothing was changed: rows that the old relay has sent would be poison events",
             )
             .detail("Correct --computed, or give --accept-differences if the application no longer writes such rows."));
-        }
-        if comparison.changes_values() && !self.accept_differences {
-            return Err(Failure::config(
-                "nothing was changed: consumers would get other values than from the old relay",
-            )
-            .detail("If they can read both, give --accept-differences."));
-        }
-        let is_unproven = matches!(comparison.likeness, Likeness::NotProven(_));
-        let (doubt, options, is_answered) = match comparison.marker {
-            Some(doubt @ MarkerDoubt::Lacking(_)) => (
-                doubt.to_string(),
-                "--sent-value, --sent-column, --delete-sent, --topic or --computed to correct \
+    }
+    if comparison.changes_values() && !options.accept_differences {
+        return Err(Failure::config(
+            "nothing was changed: consumers would get other values than from the old relay",
+        )
+        .detail("If they can read both, give --accept-differences."));
+    }
+    let is_unproven = matches!(comparison.likeness, Likeness::NotProven(_));
+    let (doubt, remedy, is_answered) = match comparison.marker {
+        Some(doubt @ MarkerDoubt::Lacking(_)) => (
+            doubt.to_string(),
+            "--sent-value, --sent-column, --delete-sent, --topic or --computed to correct \
                  that, or --accept-differences",
-                self.accept_differences,
-            ),
-            _ if polled.is_marker_ambiguous && is_unproven => (
-                "the marker's columns disagree, and Kafka does not show which is right".to_owned(),
-                "--sent-column or --sent-value to correct that, or --accept-differences",
-                self.accept_differences,
-            ),
-            Some(doubt @ MarkerDoubt::Unused) => (
-                doubt.to_string(),
-                "--delete-sent if it does, or else --sent-column",
-                polled.is_marker_given,
-            ),
-            None => return Ok(()),
-        };
-        let doubt = format!("{doubt} (marker: {})", polled.marker);
-        if is_answered || dialogue.asks() {
-            dialogue.warn(doubt.as_str());
-        }
-        let answers = ["stop".to_owned(), "keep this marker".to_owned()];
-        if is_answered || dialogue.choose("What now", &answers)? == Some(1) {
-            Ok(())
-        } else {
-            Err(Failure::config(format!("nothing was changed: {doubt}"))
-                .detail(format!("Give {options}.")))
-        }
+            options.accept_differences,
+        ),
+        _ if polled.is_marker_ambiguous && is_unproven => (
+            "the marker's columns disagree, and Kafka does not show which is right".to_owned(),
+            "--sent-column or --sent-value to correct that, or --accept-differences",
+            options.accept_differences,
+        ),
+        Some(doubt @ MarkerDoubt::Unused) => (
+            doubt.to_string(),
+            "--delete-sent if it does, or else --sent-column",
+            polled.is_marker_given,
+        ),
+        None => return Ok(()),
+    };
+    let doubt = format!("{doubt} (marker: {})", polled.marker);
+    if is_answered || dialogue.asks() {
+        dialogue.warn(doubt.as_str());
+    }
+    let answers = ["stop".to_owned(), "keep this marker".to_owned()];
+    if is_answered || dialogue.choose("What now", &answers)? == Some(1) {
+        Ok(())
+    } else {
+        Err(Failure::config(format!("nothing was changed: {doubt}"))
+            .detail(format!("Give {remedy}.")))
     }
 }

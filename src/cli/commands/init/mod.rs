@@ -10,6 +10,7 @@ mod dialogue;
 mod existing_file;
 mod files;
 mod install;
+mod options;
 mod outbox;
 mod partitioner;
 mod polled;
@@ -25,17 +26,14 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-pub(crate) use self::change_events::init_change_events;
-use self::cleanup::Cleanup;
-pub(crate) use self::cleanup::Retention;
-pub(crate) use self::cut_over::CutOverOptions;
+use self::change_events::init_change_events;
+use self::cleanup::{Cleanup, Retention};
 use self::dialogue::Dialogue;
-pub(crate) use self::existing_file::init_for_file;
-use self::existing_file::{NewFile, check_new_file};
+use self::existing_file::{NewFile, check_new_file, init_for_file};
 use self::files::{Pairs, Place};
 use self::install::Plan;
+pub(crate) use self::options::{AFTER_HELP, InitRequest};
 use self::outbox::Outbox;
-pub(crate) use self::polled::RelayOptions;
 use self::server::Login;
 use self::survey::{Rights, Stream};
 use self::trial::{Probe, probe_kafka, report_missing_publication, try_out};
@@ -49,47 +47,7 @@ const CHECK: &str = "Check the connections and privileges";
 const START: &str = "Start walpost";
 const RUN: [&str; 2] = ["run", "--keep-running"];
 
-/// What was said on the command line; the rest is asked for, or has a default.
-#[derive(Clone, Default)]
-pub(crate) struct InitRequest {
-    /// The database, as libpq or JDBC writes it.
-    pub(crate) url: Option<String>,
-    /// Its host.
-    pub(crate) host: Option<String>,
-    /// Its port.
-    pub(crate) port: Option<u16>,
-    /// Whom to log in as.
-    pub(crate) user: Option<String>,
-    /// Its name.
-    pub(crate) dbname: Option<String>,
-    /// The variable that holds the password.
-    pub(crate) password_env: Option<String>,
-    /// The outbox, `schema.table`.
-    pub(crate) table: Option<String>,
-    /// The slot to use.
-    pub(crate) slot: Option<String>,
-    /// Kafka.
-    pub(crate) bootstrap_servers: Option<String>,
-    /// A worker file that says how to reach Kafka.
-    pub(crate) worker: Option<PathBuf>,
-    /// The file to write; with `sample` the folder.
-    pub(crate) output: Option<PathBuf>,
-    /// Install what the database lacks.
-    pub(crate) install: bool,
-    /// Print the statements that `install` runs, and do nothing else.
-    pub(crate) print_sql: bool,
-    /// Write a whole example.
-    pub(crate) sample: bool,
-    /// Take every default, and agree to every change.
-    pub(crate) yes: bool,
-    /// Replace files.
-    pub(crate) force: bool,
-    /// The environment.
-    pub(crate) environment: Vec<(String, String)>,
-}
-
-/// Looks at the database, writes a connector file for its outbox, and tries it. Returns the exit code:
-/// that of the first thing that is still to be done.
+/// Runs `walpost init`. Returns the exit code: that of the first thing that is still to be done.
 ///
 /// # Errors
 /// The database cannot be reached, an answer is missing, or a file cannot be written.
@@ -97,32 +55,39 @@ pub(crate) async fn init(
     request: &InitRequest,
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
-    init_with(request, &RelayOptions::default(), answer).await
+    if let Some(file) = &request.for_file {
+        return Box::pin(init_for_file(request, file, answer)).await;
+    }
+    if request.start_over {
+        return Err(Failure::config(
+            "--start-over needs --for with the connector's file",
+        ));
+    }
+    if request.change_events {
+        return Box::pin(init_change_events(request, answer)).await;
+    }
+    if !request.schemas.is_empty() {
+        return Err(Failure::config(
+            "--schema needs --change-events; name an outbox with --table",
+        ));
+    }
+    if request.tables.len() > 1 {
+        return Err(Failure::config(
+            "an outbox has one --table; for the changes of several tables, add --change-events",
+        ));
+    }
+    Box::pin(init_outbox(request, answer)).await
 }
 
-/// [`init`], with options that describe a polling relay.
-///
-/// # Errors
-/// As [`init`].
-pub(crate) async fn init_with(
+/// Looks at the database, writes a connector file for its outbox, and tries it.
+async fn init_outbox(
     request: &InitRequest,
-    relay: &RelayOptions,
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
-    init_cut_over(request, relay, &CutOverOptions::default(), None, answer).await
-}
-
-/// [`init`], with all options.
-pub(crate) async fn init_cut_over(
-    request: &InitRequest,
-    relay: &RelayOptions,
-    cut_over: &CutOverOptions,
-    retention: Option<Retention>,
-    answer: impl Fn(&str) -> Result<(), Failure>,
-) -> Result<u8, Failure> {
+    let relay = &request.relay;
     if request.print_sql {
         let mut sql = install::everything(request.sample);
-        sql.extend(retention.map(Retention::printed_sql));
+        sql.extend(request.cleanup.map(Retention::printed_sql));
         return answer(&sql).map(|()| 0);
     }
     let mut dialogue = Dialogue::new(request.yes);
@@ -134,8 +99,8 @@ pub(crate) async fn init_cut_over(
         return Err(problem.within("nothing was changed"));
     }
     let database = &login.database.dbname;
-    let outbox = outbox::find(&session, request, (relay, cut_over), database, dialogue).await?;
-    let mut cleanup = match retention {
+    let outbox = outbox::find(&session, request, database, dialogue).await?;
+    let mut cleanup = match request.cleanup {
         Some(retention) => {
             Some(Cleanup::read(&session, &outbox, &login.database, retention).await?)
         }
@@ -185,7 +150,8 @@ pub(crate) async fn init_cut_over(
             chosen = found.partitioner;
             choice = Some(found);
         }
-        cut_over.decide(
+        cut_over::decide(
+            relay,
             &sample.compare(chosen.unwrap_or_default()),
             polled,
             dialogue,
@@ -214,7 +180,7 @@ pub(crate) async fn init_cut_over(
         cleanup.as_ref(),
     );
     let login = install(&session, request, dialogue, &plan, login).await;
-    let login = login.map_err(|failure| cut_over.explain(failure))?;
+    let login = login.map_err(|failure| cut_over::explain(relay, failure))?;
     warn_of_own_credentials(&login, &rights, &["sql", "role"], dialogue);
     let table = match table {
         Some(table) => table,

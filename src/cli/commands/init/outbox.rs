@@ -3,11 +3,11 @@
 //! Without a terminal, a single table with the router's usual columns is preferred to other candidates. A table
 //! with an aggregate type and an aggregate id is read as Debezium's if it has neither a marker nor a retry
 //! time, or if another connector's slot streams it. Every option for polled tables overrides that, except
-//! `--no-marker` and `--partitioner`.
+//! `--no-marker`, `--partitioner` and `--accept-differences`.
 
 use super::dialogue::Dialogue;
-use super::polled::{self, Polled, RelayOptions, Signs};
-use super::{CutOverOptions, InitRequest, survey};
+use super::polled::{self, Polled, Signs};
+use super::{InitRequest, survey};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::shell::quoted;
@@ -28,11 +28,11 @@ pub(super) struct Outbox {
 pub(super) async fn find(
     session: &Session,
     request: &InitRequest,
-    (relay, cut_over): (&RelayOptions, &CutOverOptions),
     database: &str,
     dialogue: &mut Dialogue,
 ) -> Result<Outbox, Failure> {
-    let is_described = relay.describe_relay() || cut_over.describe_relay();
+    let relay = &request.relay;
+    let is_described = relay.describe_relay();
     let routed = OutboxTable::find_all(session).await?;
     let mut labels = candidates(session, request, &routed).await?;
     let mut outbox = Outbox {
@@ -43,7 +43,7 @@ pub(super) async fn find(
     };
     let wanted = match &routed[..] {
         // Scripts that were written for 0.1.0 get the table that it chose.
-        [only] if request.table.is_none() && !is_described && !dialogue.asks() => {
+        [only] if request.tables.is_empty() && !is_described && !dialogue.asks() => {
             Some(only.label())
         }
         _ => choose(request, &labels, dialogue)?,
@@ -118,7 +118,7 @@ pub(super) async fn find(
             "--sample would insert events into {label}, which looks like the outbox of a polling relay"
         )).detail("Use an empty database for the sample."));
     }
-    let polled = polled::examine(session, &label, (relay, cut_over), dialogue).await?;
+    let polled = polled::examine(session, &label, relay, dialogue).await?;
     if let Some(filter) = &polled.filter {
         outbox.name = survey::tagged(&outbox.name, &filter.tag);
     }
@@ -150,8 +150,8 @@ fn choose(
     labels: &[String],
     dialogue: &mut Dialogue,
 ) -> Result<Option<String>, Failure> {
-    if request.table.is_some() || labels.len() < 2 {
-        return Ok(request.table.as_ref().or(labels.first()).cloned());
+    if !request.tables.is_empty() || labels.len() < 2 {
+        return Ok(request.tables.first().or(labels.first()).cloned());
     }
     match dialogue.choose("Several tables look like an outbox; which one", labels)? {
         Some(index) => Ok(labels.get(index).cloned()),

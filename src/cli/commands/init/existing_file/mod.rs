@@ -49,20 +49,18 @@ struct Preparation<'a> {
     /// Reads and drops the slot, which is on the file's server even if that is a standby.
     at_file: Access,
     slot: Option<SlotState>,
-    starts_over: bool,
 }
 
 /// Returns the exit code.
-pub(crate) async fn init_for_file(
+pub(super) async fn init_for_file(
     request: &InitRequest,
     path: &Path,
-    starts_over: bool,
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
     let dialogue = &mut Dialogue::new(request.yes);
     let file = ExistingFile::load(request, path).await?;
     request.connector_files(path).assign_to_thread();
-    let preparation = Preparation::connect(request, path, file, starts_over, dialogue).await;
+    let preparation = Preparation::connect(request, path, file, dialogue).await;
     let preparation = preparation.map_err(unchanged)?;
     Box::pin(preparation.run(dialogue, answer)).await
 }
@@ -76,7 +74,6 @@ impl<'a> Preparation<'a> {
         request: &'a InitRequest,
         path: &'a Path,
         file: ExistingFile,
-        starts_over: bool,
         dialogue: &mut Dialogue,
     ) -> Result<Self, Failure> {
         let source = &file.source;
@@ -100,7 +97,6 @@ impl<'a> Preparation<'a> {
             admin,
             at_file,
             slot,
-            starts_over,
         })
     }
 
@@ -112,7 +108,7 @@ impl<'a> Preparation<'a> {
         let mut connector = self.at_file.connector(&self.file.source);
         let mut earlier = LastListing::default();
         let mut unread_offset = None;
-        if self.starts_over {
+        if self.request.start_over {
             // The next start will know no earlier names and rules, so neither does the plan.
             start_over::verify(self).await.map_err(unchanged)?;
         } else {
@@ -146,13 +142,13 @@ impl<'a> Preparation<'a> {
         }
 
         if self.request.print_sql {
-            if self.starts_over {
+            if self.request.start_over {
                 start_over::warn_for_script(self, &plan, dialogue).await?;
             }
             answer(&self.script(&plan, &privileges, dialogue))?;
             return Ok(report_problems(&plan.problems, dialogue));
         }
-        if self.starts_over {
+        if self.request.start_over {
             start_over::confirm_and_run(self, &plan, dialogue).await?;
         }
         // The privileges come first, because a running connector reads a table as soon as it is published.
@@ -165,7 +161,7 @@ impl<'a> Preparation<'a> {
         let code = self.try_out(dialogue).await;
         if code == 0 {
             let has_changed =
-                self.starts_over || !plan.statements.is_empty() || !privileges.is_empty();
+                self.request.start_over || !plan.statements.is_empty() || !privileges.is_empty();
             answer(&self.result(&plan, has_changed))?;
         }
         Ok(code)
@@ -179,12 +175,12 @@ impl<'a> Preparation<'a> {
         dialogue: &Dialogue,
     ) -> Result<(), Failure> {
         let source = &self.file.source;
-        if plan.is_new && self.slot.is_some() && !self.starts_over {
+        if plan.is_new && self.slot.is_some() && !self.request.start_over {
             return Err(self.slot_precedes_publication());
         }
         // Before an offset is discarded, the next start must be known to work.
         let is_blocked =
-            self.starts_over || (plan.statements.is_empty() && plan.published.is_empty());
+            self.request.start_over || (plan.statements.is_empty() && plan.published.is_empty());
         if is_blocked && !plan.problems.is_empty() {
             report_problems(&plan.problems, dialogue);
             return Err(Failure::config(format!(
@@ -244,7 +240,7 @@ impl<'a> Preparation<'a> {
         dialogue: &Dialogue,
     ) -> String {
         let mut statements = Vec::new();
-        if self.starts_over {
+        if self.request.start_over {
             statements.extend(start_over::printed_statement(self));
         }
         let mut changes = privileges.printed_statements(dialogue);
@@ -353,7 +349,7 @@ impl<'a> Preparation<'a> {
             dialogue,
         );
         let code = Box::pin(trial).await.code;
-        if code == Class::Gap.exit_code() && !self.starts_over {
+        if code == Class::Gap.exit_code() && !self.request.start_over {
             let note = Diagnostic::new("a database that was reset on purpose needs no recovery");
             dialogue.note(note.step(self.start_over_step()).see(START_OVER));
         }
@@ -375,7 +371,7 @@ impl<'a> Preparation<'a> {
             self.path.display()
         );
         let mut text = layout.item(0, &summary);
-        let kept_slot = if self.starts_over {
+        let kept_slot = if self.request.start_over {
             None
         } else {
             self.slot.as_ref()

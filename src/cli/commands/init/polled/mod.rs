@@ -31,7 +31,6 @@ use self::computed::Computed;
 use self::filter::Filter;
 use self::layout::Layout;
 use self::questions::Questions;
-use super::CutOverOptions;
 use super::dialogue::Dialogue;
 use super::files::Pairs;
 use crate::common::diagnostic::{Diagnostic, Step};
@@ -45,7 +44,7 @@ use crate::source::{OutboxColumns, OutboxTable};
 /// What the command line says about a polling relay.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "Polling relay", about = None, long_about = None)]
-pub(crate) struct RelayOptions {
+pub(super) struct RelayOptions {
     /// Topic, which may contain one column: `shop.{aggregate_type}`.
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
@@ -88,6 +87,16 @@ pub(crate) struct RelayOptions {
     /// The relay's partitioner; by default, the one that fits its records.
     #[arg(long, value_name = "NAME", value_parser = KeyPartitioner::ALL.map(KeyPartitioner::name))]
     partitioner: Option<String>,
+    /// Publish only rows that meet this SQL. Needs Postgres 15.
+    #[arg(long = "where", value_name = "SQL", conflicts_with_all = ["sample", "print_sql"])]
+    pub(super) filter: Option<String>,
+    /// Build a column of KIND text, json or base64. One named value, key, topic or headers becomes that
+    /// part of the record. Repeatable.
+    #[arg(long, value_name = "KIND.NAME=TEMPLATE", conflicts_with_all = ["sample", "print_sql"])]
+    computed: Vec<String>,
+    /// Write the file even if the old relay's records differ, or its sent rows are poison or not in Kafka.
+    #[arg(long)]
+    pub(super) accept_differences: bool,
 }
 
 impl RelayOptions {
@@ -96,6 +105,7 @@ impl RelayOptions {
         let none = Self {
             no_marker: self.no_marker,
             partitioner: self.partitioner.clone(),
+            accept_differences: self.accept_differences,
             ..Self::default()
         };
         *self != none
@@ -212,16 +222,16 @@ pub(super) async fn event_id_warning(
 pub(super) async fn examine(
     session: &Session,
     table: &str,
-    (options, cut_over): (&RelayOptions, &CutOverOptions),
+    options: &RelayOptions,
     dialogue: &mut Dialogue,
 ) -> Result<Polled, Failure> {
     let mut table = catalog::named(session, table).await?;
-    for argument in &cut_over.computed {
+    for argument in &options.computed {
         let column = Computed::parse(&table, argument)?;
         table.computed.push(column);
     }
     let options = &computed::with_defaults(&table, options);
-    let filter = match &cut_over.filter {
+    let filter = match &options.filter {
         Some(text) => Some(Filter::new(session, &table.sql, text).await?),
         None => None,
     };
