@@ -18,13 +18,12 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::Record;
 use crate::config::{SourceConnector, Worker};
 use crate::kafka::{Inspector, Leaders, missing_key_advice};
-use crate::offset::{Decision, Policy, SlotFate};
 use crate::producer::{BatchSize, RecordLimits, producer_options};
 use crate::records::route_table;
 use crate::registry::is_unregistered_schema;
 use crate::source::row::{Details, Event};
 use crate::source::{Server, SnapshotReader, TemporaryStream};
-use crate::start::{StartupFacts, listing_in};
+use crate::start::{Decision, Policy, SlotFate, StartupFacts, listing_in};
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 const MAX_SNAPSHOT_ROWS: u64 = 100_000;

@@ -1,8 +1,9 @@
 //! Decides whether Kafka may lack the rows that exist already. No I/O.
 
+use super::decision::Decision;
 use super::{StartupFacts, inheritance};
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::{Decision, ExistingRowsLoss, SnapshotState};
+use crate::offset::{ExistingRowsLoss, SnapshotState};
 
 /// The possible loss that a start with `decision` raises if the tables have rows.
 pub(super) fn loss_if_rows_exist(

@@ -1,5 +1,6 @@
 //! What the plan of a start is based on. [`StartupFacts::new`] derives it from the [`Readings`], without I/O.
 
+use super::decision::{Decision, Policy, ServerFacts, SlotFate};
 use super::rules::StartupState;
 use super::slot_owner::OwnerWarning;
 use super::{inheritance, position};
@@ -8,9 +9,9 @@ use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{
-    Decision, ExistingRowsLoss, Gap, Horizon, Lineage, LoadedOffsets, Location, Mode, Offset,
-    OffsetIdentity, Ownership, Policy, PublicationNames, ServerFacts, SlotFacts, SlotFate,
-    SnapshotMembers, SnapshotState, StoredLosses, StoredOffset, WalEvidence,
+    ExistingRowsLoss, Gap, Horizon, Lineage, LoadedOffsets, Location, Mode, Offset, OffsetIdentity,
+    Ownership, PublicationNames, SlotFacts, SnapshotMembers, SnapshotState, StoredLosses,
+    StoredOffset, WalEvidence,
 };
 use crate::postgres::ServerIdentity;
 use crate::source::{Replayed, SlotState};

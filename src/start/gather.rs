@@ -2,6 +2,7 @@
 
 use tracing::debug;
 
+use super::decision::Policy;
 use super::existing_rows::loss_if_rows_exist;
 use super::facts::{Findings, Readings};
 use super::publication::{self, SwitchCheck};
@@ -10,7 +11,7 @@ use super::{RecoverOptions, StartupFacts, inheritance, location, position, slot_
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::{SourceConnector, Worker};
-use crate::offset::{ExistingRowsLoss, LoadedOffsets, Offset, OffsetStore, Policy, WalEvidence};
+use crate::offset::{ExistingRowsLoss, LoadedOffsets, Offset, OffsetStore, WalEvidence};
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{
     ProbedSlot, Replayed, Replication, ReplicationSlot, Server, SlotState, WalReplay,

@@ -1,9 +1,10 @@
 //! What an inherited offset, or a new `topic.prefix`, adds to the plan. `offset/lineage` chooses that offset.
 
 use super::StartupFacts;
+use super::decision::{Decision, Policy};
 use crate::common::error::Failure;
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::{Decision, ExistingRowsLoss, Own, OwnTables, Policy};
+use crate::offset::{ExistingRowsLoss, Own, OwnTables};
 use crate::postgres::Session;
 use crate::records::{fixed_change_topic, publishes_changes};
 use crate::source::Inventory;

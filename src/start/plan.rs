@@ -1,5 +1,6 @@
 //! The whole plan of a start, as a pure function of the facts. It uses no connection and no clock.
 
+use super::decision::{Decision, Policy, SlotFate};
 use super::existing_rows::loss_if_rows_exist;
 use super::probes::{Answers, Probe};
 use super::{RecoverOptions, Recovery, StartupFacts, inheritance};
@@ -7,7 +8,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::{Decision, ExistingRowsLoss, Gap, Mode, Policy, SlotFate};
+use crate::offset::{ExistingRowsLoss, Gap, Mode};
 
 /// The start to plan.
 pub(crate) struct Request<'c> {

@@ -7,10 +7,11 @@
 //! position, overrides a fork.
 
 use super::StartupFacts;
+use super::decision::{Policy, SlotFate};
 use super::facts::Findings;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::{Gap, Policy, SlotFate, WalEvidence};
+use crate::offset::{Gap, WalEvidence};
 
 /// The last step of [`StartupFacts::new`]. It also notes a gap that decoding the slot has shown.
 pub(super) fn correct(
@@ -193,9 +194,8 @@ fn applicable_wal_evidence(facts: &StartupFacts) -> Option<WalEvidence> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::offset::{
-        CommitStamp, Decision, DecodingOptions, Partial, RecoveryMark, SeenCommits,
-    };
+    use crate::offset::{CommitStamp, DecodingOptions, Partial, RecoveryMark, SeenCommits};
+    use crate::start::Decision;
     use crate::start::plan::tests::{connector, healthy, lsn};
 
     /// The offset is at 100, and its timeline has ended at 80.

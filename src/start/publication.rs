@@ -4,12 +4,13 @@
 //! slot without confirming it: after a stream has failed that way, and before a recovery that would keep the
 //! stored offset. `check` never occupies the slot.
 
+use super::decision::Policy;
 use super::{RecoverOptions, StartupFacts};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::SourceConnector;
-use crate::offset::{Mode, Policy};
+use crate::offset::Mode;
 use crate::postgres::Session;
 use crate::source::{Catalog, ProbedSlot, PublicationSwitch, slot_lacks_publication};
 

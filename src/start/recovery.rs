@@ -1,5 +1,6 @@
 //! Decides whether a start begins with a recovery, and of which kind. No I/O.
 
+use super::decision::{Decision, SlotFate};
 use super::plan::{NoPlan, Request};
 use super::probes::Answers;
 use super::{GapRequest, SlotContent, SlotStart, StartupFacts, WalHistory};
@@ -8,7 +9,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::{Decision, Gap, Horizon, Mode, NextStep, Partial, RecoveryMark, SlotFate};
+use crate::offset::{Gap, Horizon, Mode, NextStep, Partial, RecoveryMark};
 
 /// The options of `walpost recover`.
 #[derive(Debug, Clone, Copy, Default)]

@@ -2,15 +2,13 @@
 //!
 //! Each row of the table in docs/architecture.md has a test here.
 
+use super::decision::{Decision, Policy, ServerFacts, SlotFate};
 use crate::common::diagnostic::Step;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{OffsetMismatch, SnapshotMode};
-use crate::offset::{
-    Decision, Gap, Mode, NextStep, Partial, Policy, ServerFacts, SlotFacts, SlotFate,
-    SnapshotState, StoredOffset,
-};
+use crate::offset::{Gap, Mode, NextStep, Partial, SlotFacts, SnapshotState, StoredOffset};
 use crate::postgres::literal;
 
 /// Decides whether a connector for an outbox or for change events creates the slot, takes a

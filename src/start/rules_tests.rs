@@ -1,6 +1,16 @@
 use super::*;
 use crate::common::error::Class;
-use crate::offset::{OffsetIdentity, OwnTables, decide};
+use crate::offset::{OffsetIdentity, OwnTables};
+
+/// Decides for an outbox.
+fn decide(
+    stored: Option<&StoredOffset>,
+    slot: Option<&SlotFacts>,
+    server: &ServerFacts,
+    policy: &Policy,
+) -> Decision {
+    decide_in_mode(stored, slot, server, policy, Mode::Outbox)
+}
 
 fn lsn(raw: u64) -> Lsn {
     Lsn::new(raw).unwrap()

@@ -5,14 +5,13 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::{
-    Decision, Gap, Mode, OffsetStore, Policy, SlotFate, SnapshotState, StoredOffset,
-    with_repair_of_deletes,
-};
+use crate::offset::{Gap, Mode, OffsetStore, SnapshotState, StoredOffset, with_repair_of_deletes};
 use crate::postgres::{ServerIdentity, Session};
 use crate::records::id_header;
 use crate::source::SlotState;
-use crate::start::{Gatherer, Purpose, StartupFacts, location, slot_owner};
+use crate::start::{
+    Decision, Gatherer, Policy, Purpose, SlotFate, StartupFacts, location, slot_owner,
+};
 
 /// The facts from before a change. The change does not depend on them, since it is also the remedy for
 /// an offset that cannot be read.

@@ -15,14 +15,14 @@ use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::common::xid::{FullXid, XidTime};
 use crate::config::{Config, SnapshotMode, SourceConnector, Worker};
-use crate::offset::{ExistingRowsLoss, Gap, Own, Policy, RowScope, SlotFate, SnapshotState};
+use crate::offset::{ExistingRowsLoss, Gap, Own, RowScope, SnapshotState};
 use crate::postgres::Session;
 use crate::publish::produce::{self, flush, send};
 use crate::records::{Item, Outcome, RecordBuilder, exposed_columns, verify_hidden};
 use crate::registry::Resolver;
 use crate::source::row::Event;
 use crate::source::{OutboxReader, ReplicationSlot, ResolvedTable, SetupLock, TableSummary};
-use crate::start::{Purpose, SlotStart, StartupFacts, gather};
+use crate::start::{Policy, Purpose, SlotFate, SlotStart, StartupFacts, gather};
 use crate::verify::outbox::horizon::ServerReading;
 use crate::verify::outbox::{
     Comparison, ComparisonReport, PendingRows, RowState, Verifier, VerifyRequest,

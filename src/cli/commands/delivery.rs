@@ -12,9 +12,9 @@ use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
 use crate::config::{Config, printable};
-use crate::offset::{NextStep, SlotFate};
+use crate::offset::NextStep;
 use crate::source::{TableSummary, rfc3339};
-use crate::start::{RecoverOptions, RecoveryCause};
+use crate::start::{RecoverOptions, RecoveryCause, SlotFate};
 use crate::verify::outbox::{AbsenceReason, ComparisonReport, RowState};
 
 /// The most ids in a text result.

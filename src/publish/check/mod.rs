@@ -17,7 +17,7 @@ use crate::common::text::counted;
 use crate::config::{DeadLetters, SnapshotMode, SourceConnector, Worker};
 use crate::deadletter::Log;
 use crate::kafka::{Inspector, TransportMode};
-use crate::offset::{Decision, OffsetStore};
+use crate::offset::OffsetStore;
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits, probe_transport, producer_options};
 use crate::records::{route_table, verify_hidden};
@@ -26,7 +26,9 @@ use crate::source::{
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot,
     check_snapshot_and_partitions, find_table_wait, follow_outboxes, name_warnings,
 };
-use crate::start::{Gatherer, Purpose, Request, Start, StartupFacts, Step, known_in, listing_in};
+use crate::start::{
+    Decision, Gatherer, Purpose, Request, Start, StartupFacts, Step, known_in, listing_in,
+};
 use crate::verify::outbox::{Comparison, RowState};
 use broker::{check_transaction_timeout, topic_creation_warning};
 use repetition::{add_preflight_outcome, is_part_of_failure, without_repeated_steps};

@@ -16,9 +16,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
 use crate::config::SnapshotMode;
-use crate::offset::{
-    Decision, Horizon, Mode, Partial, PossibleLoss, RowScope, SlotFate, with_repair_of_deletes,
-};
+use crate::offset::{Horizon, Mode, Partial, PossibleLoss, RowScope, with_repair_of_deletes};
 use crate::postgres::SessionPermit;
 use crate::publish::context::{Context, Learned};
 use crate::publish::incremental::{StreamStart, adopt_tables, follow_publication};
@@ -26,7 +24,7 @@ use crate::publish::pipeline::dead_letters::ReadFrom;
 use crate::publish::tasks::publication;
 use crate::publish::{Recovered, possible_loss};
 use crate::source::{Replication, ReplicationSlot, check_snapshot};
-use crate::start::{Plan, SlotAction, Start};
+use crate::start::{Decision, Plan, SlotAction, SlotFate, Start};
 use crate::verify::outbox::begin_with_snapshot;
 
 /// What follows once the publication and the slot exist.

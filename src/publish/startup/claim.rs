@@ -12,7 +12,6 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError, warn};
 use crate::observability::{Awaited, State, Trouble};
-use crate::offset::Decision;
 use crate::postgres::Session;
 use crate::producer::Producer;
 use crate::publish::attempt::open_producer;
@@ -20,7 +19,7 @@ use crate::publish::context::{Context, Learned};
 use crate::source::{
     Replication, ReplicationSlot, SetupLock, SlotHolder, SlotState, UNIDENTIFIED_HOLDER,
 };
-use crate::start::{Plan, Start, StartupFacts};
+use crate::start::{Decision, Plan, Start, StartupFacts};
 
 /// How often a waiting instance checks whether the slot is free. Each check is one query.
 const POLL_INTERVAL: Duration = Duration::from_millis(420);

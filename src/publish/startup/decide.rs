@@ -9,14 +9,15 @@ use super::wait::Opened;
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::observability::Awaited;
-use crate::offset::{Decision, LoadedOffsets, OffsetStore, Policy};
+use crate::offset::{LoadedOffsets, OffsetStore};
 use crate::postgres::Session;
 use crate::publish::context::{Context, Learned};
 use crate::publish::incremental::upgrade_listing;
 use crate::publish::possible_loss;
 use crate::source::{Replication, Server, SlotState};
 use crate::start::{
-    Gatherer, Plan, Purpose, Request, Start, StartupFacts, Step, location, wal_evidence_to_keep,
+    Decision, Gatherer, Plan, Policy, Purpose, Request, Start, StartupFacts, Step, location,
+    wal_evidence_to_keep,
 };
 
 /// Reads the stored offset and the server's state for `slot`, and lets the store continue from that offset.

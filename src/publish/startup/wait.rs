@@ -10,16 +10,16 @@ use crate::common::log::LogCode;
 use crate::common::lsn::ResumePoint;
 use crate::config::OffsetStorage;
 use crate::observability::Awaited;
-use crate::offset::{
-    Decision, Mode, OffsetStore, OwnTables, Policy, SlotFacts, SnapshotState, StoredOffset,
-};
+use crate::offset::{Mode, OffsetStore, OwnTables, SlotFacts, SnapshotState, StoredOffset};
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, probe_transport_at_start, producer_options};
 use crate::publish::context::{Context, Learned};
 use crate::publish::ownership;
 use crate::publish::table_findings::verify_first_start;
 use crate::source::{Catalog, Preflight, ReplicationSlot, SlotState};
-use crate::start::{Purpose, Step, decide_in_mode, gather, server_facts, slot_facts};
+use crate::start::{
+    Decision, Policy, Purpose, Step, decide_in_mode, gather, server_facts, slot_facts,
+};
 
 /// The result of the wait.
 pub(super) struct Opened {

@@ -64,11 +64,11 @@ use crate::config::{SourceConnector, Worker};
 use crate::kafka::{Offsets, TopicReader};
 pub(crate) use crate::observability::ComparisonVerdict as Verdict;
 use crate::observability::MarkedTable;
-use crate::offset::{ExistingRowsLoss, Policy, SnapshotState};
+use crate::offset::{ExistingRowsLoss, SnapshotState};
 use crate::postgres::Session;
 use crate::records::{record_shape, route_table};
 use crate::source::tables::{captured_tables, changed_keys};
-use crate::start::{Purpose, StartupFacts, gather, known_in};
+use crate::start::{Policy, Purpose, StartupFacts, gather, known_in};
 
 /// How often a table is compared if its definition keeps changing.
 const MAX_ROUNDS: usize = 3;
