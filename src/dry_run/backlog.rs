@@ -70,7 +70,7 @@ impl Backlog {
         facts: &StartupFacts,
         wanted: BTreeSet<String>,
     ) -> Result<Self, Failure> {
-        let decision = facts.decide(&Policy::for_source(connector));
+        let decision = facts.decide(&Policy::of(connector));
         let has_unread_slot = matches!(
             decision,
             Decision::SnapshotAgain {

@@ -28,8 +28,7 @@ pub(super) async fn startup(
         checks.add(Subject::SchemaRegistry, Outcome::Failed(failure));
     }
     if connector.heartbeat.interval.is_some()
-        && let Err(failure) =
-            RecordBuilder::for_run(connector, "").convert_heartbeat(wall_clock_ms())
+        && let Err(failure) = RecordBuilder::new(connector, "").convert_heartbeat(wall_clock_ms())
     {
         checks.add(Subject::Heartbeat, Outcome::Failed(failure));
     }

@@ -78,7 +78,7 @@ impl Router {
         let run_id = uuid::Uuid::new_v4().to_string();
         Ok(Self {
             session: Session::open(&connector.database, purpose).await?,
-            record_builder: RecordBuilder::for_run(connector, &run_id).with_marking(),
+            record_builder: RecordBuilder::new(connector, &run_id).with_marking(),
             resolver: Resolver::read_only(&connector.routing.converters, patience),
             run_id,
             publishes_changes: connector.change_events.is_some(),

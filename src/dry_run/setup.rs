@@ -72,7 +72,7 @@ fn compare_transaction_metadata(
 /// Heartbeats can be rarer than the window is long, so only their topic's existence is compared.
 fn compare_heartbeat_topic(connector: &SourceConnector, topics: &Topics, report: &mut Report) {
     // Transforms may rename or drop them. The startup checks report an error.
-    let heartbeat = RecordBuilder::for_run(connector, "").convert_heartbeat(wall_clock_ms());
+    let heartbeat = RecordBuilder::new(connector, "").convert_heartbeat(wall_clock_ms());
     let Ok(Some((heartbeat, _))) = heartbeat else {
         return;
     };

@@ -95,7 +95,7 @@ impl Telemetry {
 
     /// Logs the `error` that has ended the connector under the log code `code`, and reports the
     /// connector as stopped.
-    pub(crate) fn failed_with(&self, code: LogCode, class: Class, error: impl Into<Diagnostic>) {
+    pub(crate) fn failed(&self, code: LogCode, class: Class, error: impl Into<Diagnostic>) {
         let parts = error.into();
         let error = parts.to_string();
         error!(code, error, class = class.label(), "stopped");

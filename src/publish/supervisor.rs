@@ -362,6 +362,6 @@ fn give_up(context: &Context, failure: Failure) -> Failure {
     };
     context
         .telemetry
-        .failed_with(failure.code(), failure.class(), text);
+        .failed(failure.code(), failure.class(), text);
     failure
 }

@@ -150,7 +150,7 @@ fn bear(
 ) -> Result<(), Failure> {
     telemetry.error(failure.class());
     if failure.class() != Class::Retriable {
-        telemetry.failed_with(failure.code(), failure.class(), failure.diagnostic());
+        telemetry.failed(failure.code(), failure.class(), failure.diagnostic());
         return Err(failure);
     }
     match attempt {

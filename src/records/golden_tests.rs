@@ -189,7 +189,7 @@ enum Way {
 }
 
 fn replay(connector: &SourceConnector, rows: &Json, partitions: u64, way: Way) -> Replay {
-    let mut builder = RecordBuilder::for_run(connector, "<run-id>");
+    let mut builder = RecordBuilder::new(connector, "<run-id>");
     let mut relations: HashMap<u64, Arc<Relation>> = HashMap::new();
     let mut commit = None;
     let mut replay = Replay {

@@ -242,7 +242,7 @@ impl RecordBuilder {
     }
 
     /// For one run of `connector`; `run_id` is a value of the context headers.
-    pub(crate) fn for_run(connector: &SourceConnector, run_id: &str) -> Self {
+    pub(crate) fn new(connector: &SourceConnector, run_id: &str) -> Self {
         let avro = AvroWriters::new(&connector.routing.converters);
         Self {
             connector: connector.clone(),

@@ -166,7 +166,7 @@ pub(crate) async fn run(
         }
         Err(failure) => {
             telemetry.error(failure.class());
-            telemetry.failed_with(
+            telemetry.failed(
                 failure.code(),
                 failure.class(),
                 poison_advice::explain(&connector.errors, &connector.name, failure),

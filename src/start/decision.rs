@@ -39,7 +39,7 @@ pub(crate) struct Policy {
 
 impl Policy {
     /// The policy of `connector`.
-    pub(crate) fn for_source(connector: &SourceConnector) -> Self {
+    pub(crate) fn of(connector: &SourceConnector) -> Self {
         Self {
             connector: connector.name.clone(),
             slot: connector.slot.name.clone(),

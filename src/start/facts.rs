@@ -185,7 +185,7 @@ impl StartupFacts {
     pub(super) fn usable_slot(&self, connector: &SourceConnector) -> Option<SlotFacts> {
         let slot = slot_facts(self.slot.clone()?);
         self.verify_standby_usable().ok()?;
-        let (gap, _) = self.gap(&Policy::for_source(connector)).ok()?;
+        let (gap, _) = self.gap(&Policy::of(connector)).ok()?;
         if gap.is_some() || slot.is_invalidated() || self.horizon.recovering.is_some() {
             return None;
         }

@@ -115,7 +115,7 @@ impl StartupFacts {
         connector: &SourceConnector,
         session: &Session,
     ) -> Result<Option<ExistingRowsLoss>, Failure> {
-        let decision = self.decide(&Policy::for_source(connector));
+        let decision = self.decide(&Policy::of(connector));
         if let Some(loss) = loss_if_rows_exist(self, connector, &decision)
             && Box::pin(may_have_rows(session, connector)).await?
         {

@@ -34,4 +34,4 @@ pub(crate) use plan::{NoPlan, Plan, Request, SlotAction, Start, plan};
 pub(crate) use position::wal_evidence_to_keep;
 pub(crate) use probes::{Answers, FoundLateTables, Probe};
 pub(crate) use recovery::{RecoverOptions, Recovery, RecoveryCause};
-pub(crate) use rules::decide_in_mode;
+pub(crate) use rules::decide;

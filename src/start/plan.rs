@@ -24,7 +24,7 @@ impl<'c> Request<'c> {
     pub(crate) fn dry_run(connector: &'c SourceConnector, command: Option<RecoverOptions>) -> Self {
         Self {
             connector,
-            policy: Policy::for_source(connector),
+            policy: Policy::of(connector),
             command,
             is_dry_run: true,
         }

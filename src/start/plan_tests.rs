@@ -148,7 +148,7 @@ fn requests(connector: &SourceConnector) -> Vec<Request<'_>> {
         connector,
         policy: Policy {
             starting,
-            ..Policy::for_source(connector)
+            ..Policy::of(connector)
         },
         command,
         is_dry_run: false,
@@ -661,7 +661,7 @@ fn follow_advice(first: &SourceConnector, past: Past, mut facts: StartupFacts) -
         assert!(
             !taken.contains(&step),
             "{past:?}, {:?}: {step:?} after {taken:?}",
-            Policy::for_source(first)
+            Policy::of(first)
         );
         match &step {
             NextStep::UseSlot(name) => {

@@ -89,7 +89,7 @@ pub(super) fn commit_after_fork(
     connector: &SourceConnector,
 ) -> Option<(WalEvidence, Lsn)> {
     let (fork, confirmed) = fork_and_confirmed(facts)?;
-    let (Some(Gap::TimelineForked(_)), _) = facts.gap(&Policy::for_source(connector)).ok()? else {
+    let (Some(Gap::TimelineForked(_)), _) = facts.gap(&Policy::of(connector)).ok()? else {
         return None;
     };
     let mut evidence = facts.wal_evidence.clone()?;
@@ -158,7 +158,7 @@ pub(crate) fn wal_evidence_to_keep(
     facts: &StartupFacts,
     connector: &SourceConnector,
 ) -> Option<WalEvidence> {
-    let gap = facts.gap(&Policy::for_source(connector));
+    let gap = facts.gap(&Policy::of(connector));
     let has_no_gap = matches!(gap, Ok((None, SlotFate::Keep(_))));
     applicable_wal_evidence(facts).filter(|_| has_no_gap)
 }
@@ -218,7 +218,7 @@ mod tests {
     /// `None` for a stop.
     fn resumes_at(facts: &mut StartupFacts) -> Option<u64> {
         resolve_fork(facts);
-        match facts.decide(&Policy::for_source(&connector(&[]))) {
+        match facts.decide(&Policy::of(&connector(&[]))) {
             Decision::Resume { at, .. } => Some(at.lsn().as_u64()),
             Decision::Stop(_) => None,
             other => panic!("{other:?}"),

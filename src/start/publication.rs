@@ -120,7 +120,7 @@ pub(super) async fn probe(
     let Some(at) = facts.offset() else {
         return Ok(false);
     };
-    if facts.is_slot_active() || facts.gap(&Policy::for_source(connector))?.0.is_some() {
+    if facts.is_slot_active() || facts.gap(&Policy::of(connector))?.0.is_some() {
         return Ok(false);
     }
     let range = at..facts.server.wal_position;

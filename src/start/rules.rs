@@ -13,7 +13,7 @@ use crate::postgres::literal;
 
 /// Decides whether a connector for an outbox or for change events creates the slot, takes a
 /// snapshot, resumes, waits or stops.
-pub(crate) fn decide_in_mode(
+pub(crate) fn decide(
     stored: Option<&StoredOffset>,
     slot: Option<&SlotFacts>,
     server: &ServerFacts,

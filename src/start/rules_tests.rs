@@ -9,7 +9,7 @@ fn decide(
     server: &ServerFacts,
     policy: &Policy,
 ) -> Decision {
-    decide_in_mode(stored, slot, server, policy, Mode::Outbox)
+    super::decide(stored, slot, server, policy, Mode::Outbox)
 }
 
 fn lsn(raw: u64) -> Lsn {

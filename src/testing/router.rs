@@ -85,7 +85,7 @@ impl OutboxRouter {
         let facts = TableFacts {
             columns: columns.iter().map(OutboxColumn::in_catalog).collect(),
         };
-        let mut builder = RecordBuilder::for_run(&connector, "run");
+        let mut builder = RecordBuilder::new(&connector, "run");
         builder
             .bind(&relation, &facts)
             .expect("each column has its facts");

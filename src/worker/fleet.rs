@@ -26,7 +26,7 @@ use crate::sink;
 
 /// The configuration that the fleet needs to run one connector.
 #[derive(Debug, Clone)]
-pub(crate) struct ConnectorAssignment {
+pub(crate) struct Assignment {
     /// The worker's settings.
     pub(crate) worker: Arc<Worker>,
     /// The connector's parsed configuration, with placeholders resolved.
@@ -42,7 +42,7 @@ enum LifecycleCommand {
     Resume,
     Stop,
     Restart,
-    Replace(Box<ConnectorAssignment>),
+    Replace(Box<Assignment>),
     Remove,
 }
 
@@ -103,11 +103,7 @@ impl Fleet {
     ///
     /// # Errors
     /// The fleet already has a connector with the same name.
-    pub(crate) fn insert(
-        &self,
-        assignment: ConnectorAssignment,
-        paused: bool,
-    ) -> Result<(), Failure> {
+    pub(crate) fn insert(&self, assignment: Assignment, paused: bool) -> Result<(), Failure> {
         let name = assignment.connector.name().to_owned();
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         if members.iter().any(|member| member.name == name) {
@@ -203,7 +199,7 @@ impl Fleet {
 
     /// Restarts the connector that `assignment` names with the new configuration. A stopped
     /// connector stays stopped.
-    pub(crate) async fn update(&self, assignment: ConnectorAssignment) -> Result<(), Failure> {
+    pub(crate) async fn update(&self, assignment: Assignment) -> Result<(), Failure> {
         let name = assignment.connector.name().to_owned();
         self.send_command(&name, LifecycleCommand::Replace(Box::new(assignment)))
             .await
@@ -294,7 +290,7 @@ fn awaits_operator(class: Class) -> bool {
 /// Owns one connector's thread: executes lifecycle commands in order, and records how the thread
 /// ends.
 struct Supervisor {
-    assignment: ConnectorAssignment,
+    assignment: Assignment,
     members: Arc<Mutex<Vec<Member>>>,
     observability: Observability,
     telemetry: Telemetry,
@@ -321,7 +317,7 @@ struct ConnectorThread {
 }
 
 impl Supervisor {
-    fn new(fleet: &Fleet, assignment: ConnectorAssignment, paused: bool) -> Self {
+    fn new(fleet: &Fleet, assignment: Assignment, paused: bool) -> Self {
         let telemetry = assignment.report_to(&fleet.observability);
         let mut supervisor = Self {
             dlq_monitor: assignment.monitor_dlq(&telemetry),
@@ -524,7 +520,7 @@ async fn ended(thread: &mut Option<ConnectorThread>) -> Result<(), Failure> {
     }
 }
 
-impl ConnectorAssignment {
+impl Assignment {
     /// Returns one assignment for each connector of `config`, in the configured order.
     pub(crate) fn all(config: Config) -> Vec<Self> {
         let worker = Arc::new(config.worker);

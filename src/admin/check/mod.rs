@@ -30,7 +30,7 @@ use topics::{check_topics, topics_of_rows};
 
 /// Checks every connector. The steps of each finding name the files of its connector. Only a command may call
 /// this, because it must have the thread to itself.
-pub(crate) async fn check_for_command(config: &Config) -> Vec<Checks> {
+pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {
     let mut report = Vec::new();
     for connector in &config.connectors {
         config.definition.files_of(connector).assign_to_thread();

@@ -96,7 +96,7 @@ impl<'c> Replay<'c> {
             log,
             repeats: Repeats::new(&session, connector).await?,
             session,
-            record_builder: RecordBuilder::for_run(connector, &uuid::Uuid::new_v4().to_string()),
+            record_builder: RecordBuilder::new(connector, &uuid::Uuid::new_v4().to_string()),
             resolver: Resolver::new(&connector.routing.converters),
             bound: HashMap::new(),
             audits: Auditor::open(source, by).await?,

@@ -70,7 +70,7 @@ impl SkipCheck {
         previous: Option<&StoredOffset>,
         lsn: Lsn,
     ) -> bool {
-        let policy = Policy::for_source(connector);
+        let policy = Policy::of(connector);
         let facts = self.facts.as_ref().ok();
         match facts.and_then(|facts| delivered(facts, &policy).ok()) {
             // The abandoned snapshot has a warning of its own.
@@ -126,7 +126,7 @@ impl SkipCheck {
                 message = slot_owner::left_behind(slot).as_field()
             );
         }
-        let policy = Policy::for_source(connector);
+        let policy = Policy::of(connector);
         let delivered = delivered(&facts, &policy)?;
         let facts = facts.with_offset(store.load().await?);
         // An outbox has no deletes to miss.

@@ -131,7 +131,7 @@ pub(crate) async fn verify(
         since_ms,
         horizon: &facts.horizon,
         pending,
-        has_gap: facts.gap(&Policy::for_source(&connector))?.0.is_some(),
+        has_gap: facts.gap(&Policy::of(&connector))?.0.is_some(),
         repairs,
     };
     let progress = comparison.log_progress();
@@ -207,7 +207,7 @@ pub(super) async fn await_snapshot(
         may_decode_slot: slot_use == SlotUse::IfIdle,
     };
     let mut facts = gather(worker, connector, session, purpose).await?;
-    let (gap, fate) = facts.gap(&Policy::for_source(connector))?;
+    let (gap, fate) = facts.gap(&Policy::of(connector))?;
     if matches!(gap, Some(Gap::Foreign { .. })) {
         facts.horizon.forget_transaction_ids();
     }
@@ -289,7 +289,7 @@ pub(super) async fn repair(
     mut newer: NewerRecords,
 ) -> Result<(u64, Conflicts), Failure> {
     let mut producer = produce::open(worker, connector, "verify")?;
-    let mut record_builder = RecordBuilder::for_run(connector, &uuid::Uuid::new_v4().to_string());
+    let mut record_builder = RecordBuilder::new(connector, &uuid::Uuid::new_v4().to_string());
     let mut resolver = Resolver::new(&connector.routing.converters);
     let blocked = blocked_aggregates(connector).await?;
     let repaired = Arc::new(AtomicU64::new(0));

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::validate::notices;
-use crate::admin::check::check_for_command;
+use crate::admin::check::check_connectors;
 use crate::cli::report::Report;
 use crate::common::check_result::{Checks, render};
 use crate::config::Loaded;
@@ -13,7 +13,7 @@ pub(crate) async fn check(loaded: &Loaded) -> Report {
     let checks = if loaded.config.connectors.is_empty() {
         check_cluster(&loaded.config).await
     } else {
-        check_for_command(&loaded.config).await
+        check_connectors(&loaded.config).await
     };
     let (text, code) = render(&checks);
     let results = Vec::from_iter(checks.iter().flat_map(results));

@@ -166,8 +166,7 @@ impl Pipeline {
             producer.precheck_records();
         }
         Self {
-            record_builder: RecordBuilder::for_run(&context.connector, &context.run_id)
-                .with_marking(),
+            record_builder: RecordBuilder::new(&context.connector, &context.run_id).with_marking(),
             publishes_changes,
             resolver: Resolver::new(&context.connector.routing.converters),
             tables: TableNames::default(),

@@ -160,6 +160,6 @@ pub(super) async fn plan(
 pub(super) fn policy(context: &Context, learned: &Learned) -> Policy {
     Policy {
         starting: !learned.has_streamed,
-        ..Policy::for_source(&context.connector)
+        ..Policy::of(&context.connector)
     }
 }

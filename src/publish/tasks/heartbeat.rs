@@ -55,7 +55,7 @@ impl Publisher {
         let Some(mut ticks) = heartbeat_ticks(&self.connector) else {
             return;
         };
-        let mut record_builder = RecordBuilder::for_run(&self.connector, "");
+        let mut record_builder = RecordBuilder::new(&self.connector, "");
         let mut clients = None;
         let mut warning = LastWarning::default();
         loop {

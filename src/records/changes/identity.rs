@@ -107,7 +107,7 @@ fn probe_key(
             null_to_default: true,
         });
     }
-    let mut builder = RecordBuilder::for_run(&connector, "");
+    let mut builder = RecordBuilder::new(&connector, "");
     builder.bind_resolved(relation, &plan.resolved).ok()?;
     let delete = probe_delete(&mut builder, relation).ok()?;
     serde_json::from_slice(delete.key.as_deref()?).ok()
@@ -152,7 +152,7 @@ fn transform_refusal(transform: &Transform, key_columns: usize) -> Option<String
 /// Looks at the bound table, and passes a delete through the chain.
 fn record_refusal(connector: &SourceConnector, plan: &Plan) -> Option<String> {
     let relation = &plan.relation;
-    let mut builder = RecordBuilder::for_run(connector, "");
+    let mut builder = RecordBuilder::new(connector, "");
     if let Err(failure) = builder.bind_resolved(relation, &plan.resolved) {
         return Some(failure.to_string());
     }

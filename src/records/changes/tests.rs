@@ -76,7 +76,7 @@ fn builder(options: &[(&str, &str)], relation: &Arc<Relation>) -> RecordBuilder 
         key: None,
         default: default.map(str::to_owned),
     });
-    let mut builder = RecordBuilder::for_run(&connector, "run");
+    let mut builder = RecordBuilder::new(&connector, "run");
     let columns = columns.into();
     builder.bind(relation, &TableFacts { columns }).unwrap();
     builder

@@ -53,7 +53,7 @@ pub(super) fn route(
         lsn: Lsn::MIN,
         commit: None,
     };
-    let mut builder = RecordBuilder::for_run(connector, "");
+    let mut builder = RecordBuilder::new(connector, "");
     builder
         .bind(&relation, &facts)
         .expect("facts of each column");

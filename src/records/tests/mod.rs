@@ -61,7 +61,7 @@ fn builder(more: &[(&str, &str)]) -> RecordBuilder {
         "localhost:9092".to_owned(),
     )]);
     let connector = source_from_pairs("test", pairs, &worker).unwrap();
-    RecordBuilder::for_run(&connector, "run")
+    RecordBuilder::new(&connector, "run")
 }
 
 fn relation() -> Arc<Relation> {

@@ -122,7 +122,7 @@ impl Encoder {
                 options.framing.id_bytes = 4;
             }
         }
-        let mut builder = RecordBuilder::for_run(&local, "");
+        let mut builder = RecordBuilder::new(&local, "");
         builder.bind_resolved(&plan.relation, resolved)?;
         Ok(Self {
             builder,

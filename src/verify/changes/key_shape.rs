@@ -167,7 +167,7 @@ async fn published_key(
             Resolver::read_only(converters, Duration::ZERO)
         }
     };
-    let mut builder = RecordBuilder::for_run(&connector, "");
+    let mut builder = RecordBuilder::new(&connector, "");
     builder.bind_resolved(&plan.relation, &plan.resolved)?;
     let (item, details) = image.event(&plan.relation);
     let converted = match resolver

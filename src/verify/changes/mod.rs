@@ -297,7 +297,7 @@ fn verify_streaming(connector: &SourceConnector, facts: &StartupFacts) -> Result
             "the connector has not completed its snapshot; try again once it streams",
         ));
     }
-    let policy = Policy::for_source(connector);
+    let policy = Policy::of(connector);
     if let (Some(gap), _) = facts.gap(&policy)? {
         return Err(facts.gap_failure(&policy, &gap));
     }

@@ -275,7 +275,7 @@ impl Deletes {
         });
         let mut builders = FastMap::default();
         for plan in plans {
-            let mut builder = RecordBuilder::for_run(&connector, "");
+            let mut builder = RecordBuilder::new(&connector, "");
             builder.bind_resolved(&plan.relation, &plan.resolved)?;
             builders.insert(plan.oid, builder);
         }

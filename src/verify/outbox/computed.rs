@@ -163,7 +163,7 @@ pub(super) async fn read_bound(
     connector: &SourceConnector,
     mut visit: impl FnMut(&RecordBuilder, &Change<'_>, &RowDetails<'_>),
 ) -> Result<(), Failure> {
-    let mut builder = RecordBuilder::for_run(connector, "");
+    let mut builder = RecordBuilder::new(connector, "");
     while reader.ask().await? {
         match reader.next_row()? {
             Some(RowEvent::Row(change, details)) => visit(&builder, &change, &details),

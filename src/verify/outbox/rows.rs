@@ -350,7 +350,7 @@ impl RowRouter {
 
 impl RecordRouter {
     fn new(connector: &SourceConnector, id_header: String) -> Self {
-        let mut builder = RecordBuilder::for_run(connector, "");
+        let mut builder = RecordBuilder::new(connector, "");
         builder.avro().defer_rejections();
         Self {
             builder,

@@ -17,7 +17,7 @@ use crate::config::{Definition, Problem};
 use crate::kafka::Materialized;
 use crate::observability::set_logger;
 use crate::outbound::credentials;
-use crate::worker::fleet::{ConnectorAssignment, Fleet, RunState};
+use crate::worker::fleet::{Assignment, Fleet, RunState};
 
 const PROVIDER_RETRY: Duration = Duration::from_secs(2);
 
@@ -176,11 +176,7 @@ impl ConnectorController {
 
     /// Resolves a connector's `definition` into the configuration that the fleet runs. Validation
     /// errors are logged, and returned as one message.
-    fn assign(
-        name: &str,
-        definition: Definition,
-        log_notices: bool,
-    ) -> Result<ConnectorAssignment, String> {
+    fn assign(name: &str, definition: Definition, log_notices: bool) -> Result<Assignment, String> {
         let loaded = definition.resolve().map_err(|problems| {
             let problems: Vec<_> = problems.iter().map(Problem::to_string).collect();
             let text = problems.join("; ");
@@ -196,14 +192,14 @@ impl ConnectorController {
         }
         let mut config = loaded.config;
         let connector = config.connectors.pop();
-        Ok(ConnectorAssignment {
+        Ok(Assignment {
             worker: Arc::new(config.worker),
             connector: connector.ok_or("the configuration defines no connector")?,
             definition: config.definition,
         })
     }
 
-    async fn start(&self, assignment: ConnectorAssignment, is_there: bool, paused: bool) {
+    async fn start(&self, assignment: Assignment, is_there: bool, paused: bool) {
         let done = if is_there {
             self.fleet.update(assignment).await
         } else {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{CONFIGS, kafka_credentials, taken};
 use super::{Configs, Target};
-use crate::admin::check::check_for_command;
+use crate::admin::check::check_connectors;
 use crate::admin::load;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::{Class, Failure};
@@ -140,6 +140,6 @@ async fn check_entry(definition: Definition, target: Target) -> Vec<Checks> {
     };
     checks.add(Subject::Takeover, would.to_owned());
     let mut report = vec![checks];
-    report.extend(check_for_command(&loaded.config).await);
+    report.extend(check_connectors(&loaded.config).await);
     report
 }

@@ -32,7 +32,7 @@ use crate::kafka::Inspector;
 use crate::observability::{MetricsFormat, Observability, StatusLevel, render};
 use crate::worker::cluster::{self, Cluster};
 use crate::worker::edits::EditWatcher;
-use crate::worker::fleet::{ConnectorAssignment, Fleet, RunState};
+use crate::worker::fleet::{Assignment, Fleet, RunState};
 
 pub(crate) use crate::admin::offsets::PartitionOffset;
 pub(crate) use crate::common::state::{ConnectorState as State, Target};
@@ -83,7 +83,7 @@ pub(crate) struct Herder {
 enum ConfigStore {
     /// The connectors come from files that were read at startup. The REST API cannot change their
     /// configuration.
-    Files(Arc<[ConnectorAssignment]>),
+    Files(Arc<[Assignment]>),
     /// The connectors come from the config topic of a Connect cluster.
     Topics(Arc<ClusterTopics>),
 }
@@ -108,7 +108,7 @@ impl Herder {
         worker_id: &str,
         config: Config,
     ) -> Result<Self, Failure> {
-        let assignments = ConnectorAssignment::all(config.clone());
+        let assignments = Assignment::all(config.clone());
         for assignment in &assignments {
             fleet.insert(assignment.clone(), false)?;
         }
@@ -514,7 +514,7 @@ impl Herder {
     }
 }
 
-fn find<'a>(files: &'a [ConnectorAssignment], name: &str) -> Option<&'a ConnectorAssignment> {
+fn find<'a>(files: &'a [Assignment], name: &str) -> Option<&'a Assignment> {
     files.iter().find(|one| one.connector.name() == name)
 }
 

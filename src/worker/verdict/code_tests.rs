@@ -67,7 +67,7 @@ fn a_failed_connector_needs_a_restart_and_a_gap_needs_a_recovery() {
         (Class::Poison, "A poison event"),
     ] {
         let status = status_after(Direction::Source, |telemetry| {
-            telemetry.failed_with(LogCode::KafkaAclMissing, class, "denied".to_owned());
+            telemetry.failed(LogCode::KafkaAclMissing, class, "denied".to_owned());
         });
         let problem = problems(&status).remove(0);
         assert_eq!(problem.runbook, "docs/kafka.md#acls");
@@ -85,7 +85,7 @@ fn the_restart_after_a_gap_precedes_the_repair_that_needs_the_stream() {
     use crate::offset::{Mode, NextStep};
     let gap = NextStep::ResetOffset.advise("gap".into(), Mode::ChangeEvents);
     let status = status_after(Direction::Source, |telemetry| {
-        telemetry.failed_with(LogCode::OffsetForeign, Class::Gap, gap);
+        telemetry.failed(LogCode::OffsetForeign, Class::Gap, gap);
     });
     let steps = problems(&status).remove(0).steps;
     let commands = Vec::from_iter(steps.iter().filter_map(|step| step.text.split(' ').nth(1)));

@@ -159,7 +159,7 @@ fn an_independent_problem_is_never_covered() {
         ),
         (
             "b",
-            |it| it.failed_with(LogCode::KafkaUnreachable, Class::Retriable, "x".to_owned()),
+            |it| it.failed(LogCode::KafkaUnreachable, Class::Retriable, "x".to_owned()),
             &["kafka_unreachable"],
         ),
         (

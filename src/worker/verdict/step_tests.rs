@@ -32,7 +32,7 @@ fn files(is_clustered: bool) -> ConnectorFiles {
 
 fn note_of_failure(cause: Diagnostic, is_clustered: bool) -> ProblemNote {
     let status = reported(|telemetry| {
-        telemetry.failed_with(LogCode::SlotMissing, Class::Gap, cause);
+        telemetry.failed(LogCode::SlotMissing, Class::Gap, cause);
     });
     let mut connector = seen("orders", State::Running, status);
     connector.files = files(is_clustered);
