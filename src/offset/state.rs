@@ -43,7 +43,7 @@ impl OffsetState {
             stamp: StartStamp {
                 routing: connector.recovery.routing_checksum,
                 transforms: Some(connector.recovery.transforms_checksum),
-                host: connector.recovery.host_checksum,
+                host: Some(connector.recovery.host_checksum),
                 ..StartStamp::default()
             },
             ..Self::default()

@@ -108,7 +108,7 @@ impl Context {
             stored: None,
             batch_size: BatchSize::default(),
             transport_fallback: Fallback::default(),
-            streaming: Streaming::new(connector.streaming),
+            streaming: Streaming::new(connector.slot.streaming),
             plan: RetryPlan::default(),
         };
         let credentials_in_use = Credentials::of_source(&worker, &connector);

@@ -50,7 +50,7 @@ pub(super) async fn record_warnings(
 
 /// Returns the warning for a connector that hides columns, and would not stop if a migration exposed one.
 pub(super) fn unguarded_columns_warning(connector: &SourceConnector) -> Option<Diagnostic> {
-    if !connector.hides_columns() || connector.column_mismatch.fails {
+    if !connector.hides_columns() || connector.routing.columns.mismatch.fails {
         return None;
     }
     let warning = Diagnostic::new(

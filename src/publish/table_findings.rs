@@ -134,7 +134,7 @@ pub(super) async fn verify_first_start(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<(), Vec<Failure>> {
-    if connector.change_events.is_none() && !connector.column_mismatch.fails {
+    if connector.change_events.is_none() && !connector.routing.columns.mismatch.fails {
         return Ok(());
     }
     let findings = TableFindings::read(Catalog::new(session), connector).await;

@@ -43,7 +43,13 @@ pub(crate) fn exposed_columns(
     let table = Table::new(relation, keyed.as_ref().unwrap_or(facts), rules, connector);
     let tables = &resolved.rule_names;
     for (index, (rule, column)) in rules.iter().zip(&relation.columns).enumerate() {
-        if !is_hidden(rule) || connector.column_mismatch.accepts(tables, &column.name) {
+        if !is_hidden(rule)
+            || connector
+                .routing
+                .columns
+                .mismatch
+                .accepts(tables, &column.name)
+        {
             continue;
         }
         let bound = table.columns.iter().find(|it| it.index == index);
@@ -92,7 +98,7 @@ pub(crate) fn verify_hidden(
     connector: &SourceConnector,
     exposed: &[ExposedColumn],
 ) -> Result<(), Failure> {
-    let mismatch = &connector.column_mismatch;
+    let mismatch = &connector.routing.columns.mismatch;
     if exposed.is_empty() || !mismatch.fails {
         return Ok(());
     }

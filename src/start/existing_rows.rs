@@ -32,7 +32,7 @@ impl ExistingRows {
         Self {
             are_wanted: connector.snapshot.mode != SnapshotMode::NoData
                 || connector.recovery.verify_interval.is_some(),
-            expects_slot: connector.expects_existing_slot,
+            expects_slot: connector.snapshot.expects_existing_slot,
             has_hiding_rules: connector.hides_by_name(),
         }
     }

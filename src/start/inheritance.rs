@@ -56,7 +56,7 @@ fn loss_for(facts: &StartupFacts, connector: &SourceConnector) -> Option<Existin
             expects_snapshot(connector).then_some(ExistingRowsLoss::Renamed)
         }
         // The property says that the slot has no offset. It does not say that a snapshot may stay unfinished.
-        ExistingRowsLoss::NoOffset if connector.expects_existing_slot => None,
+        ExistingRowsLoss::NoOffset if connector.snapshot.expects_existing_slot => None,
         // The lost rules are unknown, or may be those of another server.
         loss => Some(if connector.hides_by_name() {
             ExistingRowsLoss::UnknownRules
@@ -88,7 +88,7 @@ pub(super) fn skips_snapshot(
 }
 
 fn expects_snapshot(connector: &SourceConnector) -> bool {
-    connector.snapshot.mode != SnapshotMode::NoData && !connector.expects_existing_slot
+    connector.snapshot.mode != SnapshotMode::NoData && !connector.snapshot.expects_existing_slot
 }
 
 /// Whether the change events of any table may have had another topic under `topic_prefix`.

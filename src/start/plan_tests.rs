@@ -288,7 +288,7 @@ impl Past {
         .then_some(slot);
 
         let mut reader = connector.clone();
-        reader.recovery.host_checksum = Some(1);
+        reader.recovery.host_checksum = 1;
         let mut writer = reader.clone();
         match self.writer {
             Writer::Itself => {}
@@ -296,7 +296,7 @@ impl Past {
             Writer::OtherPrefix => writer.topic_prefix.push('0'),
             Writer::OtherHost => {
                 writer.name.push('0');
-                writer.recovery.host_checksum = Some(2);
+                writer.recovery.host_checksum = 2;
             }
         }
         let here = location(connector, slot.as_ref(), &server);
@@ -506,8 +506,10 @@ fn no_plan_leaves_out_existing_rows_without_a_warning_unless_a_setting_asks_for_
             // Its own offset shows that the rows were published.
             (_, Writer::Itself) if case.facts.stored.is_some() => true,
             (_, Writer::OtherPrefix) if lineage.predecessor.is_some() => wants_no_rows,
-            (_, Writer::OtherHost) if lineage.is_from_other_host => connector.expects_existing_slot,
-            _ => wants_no_rows || connector.expects_existing_slot,
+            (_, Writer::OtherHost) if lineage.is_from_other_host => {
+                connector.snapshot.expects_existing_slot
+            }
+            _ => wants_no_rows || connector.snapshot.expects_existing_slot,
         };
         match &plan.start {
             Start::Decided(Decision::Stop(_) | Decision::Wait { .. } | Decision::Done) => true,

@@ -231,7 +231,10 @@ fn judge(
     const SEPARATE: &str = "give this connector its own slot.name and publication.name";
     let slot = &connector.slot.name;
     let mut ownership = describe_ownership(owner);
-    if !owner.stamp.is_of_host(connector.recovery.host_checksum) {
+    if !owner
+        .stamp
+        .is_of_host(Some(connector.recovery.host_checksum))
+    {
         ownership +=
             ", unless its different database.hostname or port leads to a copy of this server";
     }

@@ -199,7 +199,9 @@ pub(crate) async fn adopt_slot(
     store.load_others().await?;
     let mut owners = store.others_of_slot();
     // A connector of another host may be running on a copy of this server.
-    owners.retain(|it| it.connector == from || it.stamp.is_of_host(source.recovery.host_checksum));
+    owners.retain(|it| {
+        it.connector == from || it.stamp.is_of_host(Some(source.recovery.host_checksum))
+    });
     if owners.iter().all(|owner| owner.connector != from) {
         return Err(Failure::config(format!(
             "{} has no offset of another connector {from:?} that names slot {:?}",

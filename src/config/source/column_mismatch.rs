@@ -55,7 +55,7 @@ impl ColumnMismatch {
 /// An outbox's offset does not record columns, so only an include list keeps a renamed one out of dead letters.
 pub(super) fn validate(source: &SourceConnector, settings: &Settings, findings: &mut Findings) {
     let rules = &source.routing.columns;
-    if source.column_mismatch.fails
+    if rules.mismatch.fails
         && source.change_events.is_none()
         && source.errors.letters_in_use().is_some()
         && rules.can_hide()
@@ -83,7 +83,10 @@ mod tests {
             .unwrap()
             .split_once('=')
             .unwrap();
-        let mismatch = SourceConnector::for_test(&[property]).column_mismatch;
+        let mismatch = SourceConnector::for_test(&[property])
+            .routing
+            .columns
+            .mismatch;
         assert!(mismatch.accepts(&["s.t".to_owned()], "tax (id), $"));
         assert!(!mismatch.accepts(&["s.t".to_owned()], "tax"));
         assert!(

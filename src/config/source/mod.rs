@@ -116,13 +116,9 @@ pub(super) fn read(
         },
         errors: errors::read(settings, findings),
         recovery,
-        streaming: own.flag("slot.streaming"),
         waits_for_table: worker_settings.view("", &WORKER).flag("table.wait.enabled"),
-        prefers_inserts_only: false,
-        expects_existing_slot: own.configured("snapshot.existing.slot").is_some(),
         named: named::read(settings, change_events.as_ref()),
         change_events,
-        column_mismatch: super::ColumnMismatch::read(settings),
         file_arguments: "FILE".to_owned(),
         provenance: Provenance {
             default_value_converter: differences::is_unset(
@@ -270,6 +266,7 @@ fn slot(view: &View<'_>, own: &View<'_>) -> Slot {
         failover: view.flag("slot.failover"),
         drop_on_stop: view.flag("slot.drop.on.stop"),
         stream_params: value::pairs(&view.text("slot.stream.params")).unwrap_or_default(),
+        streaming: own.flag("slot.streaming"),
         retained_wal: RetainedWalLimits {
             warn: bytes("slot.retained.wal.warn.bytes"),
             unready: bytes("slot.retained.wal.unready.bytes"),
@@ -290,6 +287,7 @@ fn publication(view: &View<'_>, own: &View<'_>) -> Publication {
         },
         via_partition_root: view.flag("publish.via.partition.root"),
         tolerate_mismatch: own.choice("publication.mismatch.strategy") == "warn",
+        prefers_inserts_only: false,
     }
 }
 
@@ -309,12 +307,14 @@ fn columns(settings: &Settings) -> ColumnRules {
         mask: sized("column.mask.with."),
         truncate: sized("column.truncate.to."),
         propagate_source_type: view.patterns("column.propagate.source.type"),
+        mismatch: super::ColumnMismatch::read(settings),
     }
 }
 
 fn snapshot(settings: &Settings, findings: &mut Findings) -> Snapshot {
     const OVERRIDES: &str = "snapshot.select.statement.overrides";
     let view = settings.view("", &CONNECTOR);
+    let own = settings.view("", &OWN);
     let mut select_overrides = BTreeMap::new();
     for table in view.list(OVERRIDES) {
         let property = format!("{OVERRIDES}.{table}");
@@ -337,7 +337,8 @@ fn snapshot(settings: &Settings, findings: &mut Findings) -> Snapshot {
             "always" => SnapshotMode::Always,
             _ => SnapshotMode::Initial,
         },
-        over_existing_slot: settings.view("", &OWN).choice("snapshot.existing.slot") == "snapshot",
+        over_existing_slot: own.choice("snapshot.existing.slot") == "snapshot",
+        expects_existing_slot: own.configured("snapshot.existing.slot").is_some(),
         select_overrides,
     }
 }

@@ -20,8 +20,8 @@ pub(crate) struct RecoveryOptions {
     pub(crate) rules_checksum: u32,
     /// The checksum of the transforms and their predicates alone.
     pub(crate) transforms_checksum: u32,
-    /// The checksum of the configured hosts and ports. `None` if the connector was not read from properties.
-    pub(crate) host_checksum: Option<u32>,
+    /// The checksum of the configured hosts and ports.
+    pub(crate) host_checksum: u32,
     pub(crate) version_column: Option<String>,
     pub(crate) sequence_column: Option<String>,
     pub(crate) time_column: Option<String>,
@@ -40,7 +40,7 @@ impl RecoveryOptions {
             routing_checksum: routing_checksum(settings),
             rules_checksum: rules_checksum(settings),
             transforms_checksum: transforms_checksum(settings),
-            host_checksum: Some(host_checksum(hosts)),
+            host_checksum: host_checksum(hosts),
             version_column: column("outbox.version.column"),
             sequence_column: column("outbox.sequence.column"),
             time_column: column("outbox.time.column"),

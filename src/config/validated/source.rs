@@ -7,7 +7,7 @@ use super::{
     ColumnRules, Converters, Database, Delivery, ErrorPolicy, Host, NameFilter, RecordTime,
     Renamed, TableFilter, Transform, TransformKind, ValueOptions,
 };
-use crate::config::{ChangeEvents, ColumnMismatch, NamedEntries, RecoveryOptions, SnapshotMethod};
+use crate::config::{ChangeEvents, NamedEntries, RecoveryOptions, SnapshotMethod};
 
 /// From one slot of one database to Kafka.
 #[derive(Debug, Clone)]
@@ -52,19 +52,10 @@ pub(crate) struct SourceConnector {
     pub(crate) provenance: Provenance,
     /// Recovery, verification and marking.
     pub(crate) recovery: RecoveryOptions,
-    /// `slot.streaming`.
-    pub(crate) streaming: bool,
     /// The worker's `table.wait.enabled`.
     pub(crate) waits_for_table: bool,
-    /// An outbox's new publication gets updates and deletes only if the configuration needs them. No property
-    /// sets this, only `init --for`.
-    pub(crate) prefers_inserts_only: bool,
-    /// `snapshot.existing.slot` is set, to either value.
-    pub(crate) expects_existing_slot: bool,
     /// `None` unless `change.events` is true.
     pub(crate) change_events: Option<ChangeEvents>,
-    /// `column.rule.mismatch.*`.
-    pub(crate) column_mismatch: ColumnMismatch,
     /// The schemas, tables and columns that its properties name.
     pub(crate) named: NamedEntries,
 }
@@ -208,6 +199,8 @@ pub(crate) struct Slot {
     pub(crate) drop_on_stop: bool,
     /// `slot.stream.params`: further options of START_REPLICATION.
     pub(crate) stream_params: Vec<(String, String)>,
+    /// `slot.streaming`.
+    pub(crate) streaming: bool,
     /// `slot.retained.wal.*`.
     pub(crate) retained_wal: RetainedWalLimits,
 }
@@ -236,6 +229,9 @@ pub(crate) struct Publication {
     pub(crate) via_partition_root: bool,
     /// `publication.mismatch.strategy` is `warn`: run although it cannot deliver.
     pub(crate) tolerate_mismatch: bool,
+    /// An outbox's new publication gets updates and deletes only if the configuration needs them. No property
+    /// sets this, only `init --for`.
+    pub(crate) prefers_inserts_only: bool,
 }
 
 /// `publication.autocreate.mode`. All modes that create do so for the outbox tables only; see
@@ -260,6 +256,8 @@ pub(crate) struct Snapshot {
     /// `snapshot.existing.slot` is `snapshot`: a slot that somebody else made is no reason to leave
     /// existing rows out.
     pub(crate) over_existing_slot: bool,
+    /// `snapshot.existing.slot` is set, to either value.
+    pub(crate) expects_existing_slot: bool,
     /// `snapshot.select.statement.overrides.<schema.table>`.
     pub(crate) select_overrides: BTreeMap<String, String>,
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::config::ColumnMismatch;
 use crate::config::syntax::java;
 use crate::config::syntax::java::RegexError;
 
@@ -165,6 +166,8 @@ pub(crate) struct ColumnRules {
     pub(crate) truncate: Vec<(usize, Vec<Pattern>)>,
     /// `column.propagate.source.type`: columns whose schema carries `__debezium.source.column.*`.
     pub(crate) propagate_source_type: Vec<Pattern>,
+    /// `column.rule.mismatch.*`, which also applies to the transforms that hide columns.
+    pub(crate) mismatch: ColumnMismatch,
 }
 
 impl ColumnRules {

@@ -47,7 +47,7 @@ pub(in crate::publish) async fn adopt_tables(
     let hidden = &mut ready.pipeline.hidden;
     hidden.guard.restore(stored.guarded.clone());
     // To stop before the first row, the guard needs a listing before the stream starts.
-    if keeps_list && !connector.column_mismatch.fails {
+    if keeps_list && !connector.routing.columns.mismatch.fails {
         return Ok(Vec::new());
     }
     let tables = list_tables(connector).await?;

@@ -49,7 +49,7 @@ impl HiddenColumns {
     pub(super) fn bind(&mut self, relation: &Relation, table: &ResolvedTable) {
         if self.connector.hides_columns() {
             let verdict = self.judge(relation.oid, relation, table);
-            if self.connector.column_mismatch.fails && verdict.review.is_some() {
+            if self.connector.routing.columns.mismatch.fails && verdict.review.is_some() {
                 self.bound
                     .insert(relation.oid, (relation.clone(), table.clone()));
             }
@@ -94,7 +94,7 @@ impl HiddenColumns {
         relation: &Relation,
         table: &ResolvedTable,
     ) -> Result<(), Failure> {
-        if !self.connector.hides_columns() || !self.connector.column_mismatch.fails {
+        if !self.connector.hides_columns() || !self.connector.routing.columns.mismatch.fails {
             return Ok(());
         }
         verify_hidden(&self.connector, &self.judge(oid, relation, table).exposed)

@@ -131,7 +131,7 @@ impl TableLog {
         for text in &findings.unskipped {
             self.warn_once(LogCode::ReplicaIdentityNotFull, text.clone());
         }
-        let kind = if connector.column_mismatch.fails {
+        let kind = if connector.routing.columns.mismatch.fails {
             ConcernKind::GuardedColumn
         } else {
             ConcernKind::ExposedColumn

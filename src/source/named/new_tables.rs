@@ -7,7 +7,7 @@ use crate::source::catalog::CatalogNames;
 /// Whether a table without a column in `column.include.list` stops the connector.
 pub(super) fn stops_at_unlisted_tables(connector: &SourceConnector) -> bool {
     let has_list = !connector.routing.columns.filter.include.is_empty();
-    has_list && connector.column_mismatch.fails && connector.change_events.is_some()
+    has_list && connector.routing.columns.mismatch.fails && connector.change_events.is_some()
 }
 
 /// For such a connector, returns a warning if the first row of a new table would stop it.

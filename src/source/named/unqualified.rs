@@ -59,7 +59,13 @@ impl UnqualifiedRules {
                 &column.name,
                 Hiding::of(rule),
             );
-            suspects.retain(|_| !connector.column_mismatch.accepts(tables, &column.name));
+            suspects.retain(|_| {
+                !connector
+                    .routing
+                    .columns
+                    .mismatch
+                    .accepts(tables, &column.name)
+            });
             for suspect in suspects {
                 if !self.has_match(catalog, &suspect.entry).await? {
                     found.push(suspect);

@@ -61,7 +61,7 @@ impl<'a> PublicationPlan<'a> {
         }
         if is_new && connector.change_events.is_none() {
             // As `init --install` creates it, so that `publication.sql` can fill it again.
-            connector.prefers_inserts_only = true;
+            connector.publication.prefers_inserts_only = true;
             let tables = catalog.selected_tables(&connector.tables).await?;
             connector.publication.via_partition_root |=
                 !may_need_partition_names(&connector, &tables);

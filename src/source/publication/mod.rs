@@ -309,7 +309,7 @@ pub(super) fn identity_statements(
     connector: &SourceConnector,
     tables: &[Table],
 ) -> Option<Vec<(String, String)>> {
-    if connector.prefers_inserts_only && !needs_updates(connector) {
+    if connector.publication.prefers_inserts_only && !needs_updates(connector) {
         return None;
     }
     let keyless = tables.iter().filter(|table| table.lacks_identity());

@@ -97,6 +97,7 @@ pub(super) fn slot(name: &str) -> Slot {
         failover: false,
         drop_on_stop: false,
         stream_params: Vec::new(),
+        streaming: true,
         retained_wal: crate::config::RetainedWalLimits::default(),
     }
 }

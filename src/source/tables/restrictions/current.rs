@@ -113,7 +113,6 @@ impl Restrictions {
                     ancestors: sender.ancestors.clone(),
                     probe: probes.get(&table.oid).cloned(),
                     transformed: Vec::new(),
-                    mismatch: connector.column_mismatch.clone(),
                 };
                 part.find_hidden(&connector.routing.columns, sender.configured_name(filter));
                 part

@@ -214,8 +214,9 @@ impl Part {
             columns.clear();
         }
         let paths = Vec::from_iter(columns.iter().map(|it| format!("{label}.{}", it.name)));
-        let accept_advice = (self.mismatch.fails && !paths.is_empty()).then(|| {
-            self.mismatch
+        let accept_advice = (rules.mismatch.fails && !paths.is_empty()).then(|| {
+            rules
+                .mismatch
                 .accept_advice(paths.iter().map(String::as_str))
         });
         Some(LostRestriction {
@@ -289,7 +290,7 @@ impl Part {
             let hiding = Hiding::of(&present.rule(rules, name)).max(self.transformed[at]);
             let by_transform = hiding < transformed;
             let earlier_hiding = Hiding::of(&earlier.rule(rules, earlier_name)).max(transformed);
-            if hiding < earlier_hiding && !self.mismatch.accepts(&now.rule_names, name) {
+            if hiding < earlier_hiding && !rules.mismatch.accepts(&now.rule_names, name) {
                 let label = if earlier_name == name {
                     name.clone()
                 } else {

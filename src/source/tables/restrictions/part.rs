@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::hiding::{Hiding, TableProbe};
 use super::possible_roots::PossibleRoot;
 use super::stored::{NamedColumns, NumberedColumn, TableRestriction};
-use crate::config::{ColumnMismatch, ColumnRules};
+use crate::config::ColumnRules;
 use crate::source::catalog::{Table, TableName};
 use crate::source::resolved::RuleNames;
 
@@ -27,7 +27,6 @@ pub(super) struct Part {
     pub(super) probe: Option<Arc<TableProbe>>,
     /// How much the transforms hide of each of the table's columns, in column order.
     pub(super) transformed: Vec<Hiding>,
-    pub(super) mismatch: ColumnMismatch,
 }
 
 impl Part {

@@ -6,7 +6,7 @@ use super::part::Part;
 use super::possible_roots::{PossibleRoot, PossibleRoots};
 use super::stored::TableRestriction;
 use super::{LastListing, Restriction, Restrictions};
-use crate::config::{ColumnMismatch, ColumnRules, Pattern};
+use crate::config::{ColumnRules, Pattern};
 use crate::source::catalog::TableName;
 
 fn part(oid: u32, name: &str, row_filter: bool) -> Part {
@@ -30,7 +30,6 @@ fn part(oid: u32, name: &str, row_filter: bool) -> Part {
         ancestors: Vec::new(),
         probe: None,
         transformed: vec![Hiding::Nothing; 2],
-        mismatch: ColumnMismatch::default(),
     }
 }
 

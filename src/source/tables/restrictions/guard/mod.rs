@@ -81,7 +81,7 @@ impl ColumnGuard {
         if !std::mem::take(&mut self.is_unstored) {
             return None;
         }
-        let limit = if self.connector.column_mismatch.fails {
+        let limit = if self.connector.routing.columns.mismatch.fails {
             usize::MAX
         } else {
             STORED_FOR_WARNINGS
@@ -188,10 +188,10 @@ impl ColumnGuard {
                 && let Some(mut review) = self.review(oid, relation, &resolved)
             {
                 added.append(&mut review.added);
-                if self.connector.column_mismatch.fails {
+                if self.connector.routing.columns.mismatch.fails {
                     self.listed_names.insert(oid, names);
                 }
-                if review.exposed.is_empty() || !self.connector.column_mismatch.fails {
+                if review.exposed.is_empty() || !self.connector.routing.columns.mismatch.fails {
                     updates.push(Update::Replace(oid, review.into_names()));
                 }
             }

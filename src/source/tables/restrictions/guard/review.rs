@@ -261,7 +261,7 @@ impl<'a> Reviewer<'a> {
 
     /// Whether the column `at` is hidden less than `expected`, and that is not accepted.
     fn is_exposed(&self, at: usize, expected: Hiding) -> bool {
-        let mismatch = &self.connector.column_mismatch;
+        let mismatch = &self.connector.routing.columns.mismatch;
         self.hiding[at] < expected && !mismatch.accepts(&self.names.rule_names, self.columns[at])
     }
 
