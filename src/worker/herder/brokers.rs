@@ -25,6 +25,8 @@ pub(crate) struct KafkaOutage {
     pub(crate) since: Instant,
     /// Which brokers do not answer, and the Kafka client's error if it has reported one.
     pub(crate) cause: Option<String>,
+    /// The log code of the cause.
+    pub(crate) code: LogCode,
 }
 
 /// Holds the Kafka client that probes the brokers, and the last result, for as long as probes are
@@ -37,8 +39,6 @@ struct ProbeState {
     admin: Option<Inspector>,
     last_probe: Option<Instant>,
     outage: Option<KafkaOutage>,
-    /// The log code of the outage's cause. [`KafkaOutage`] is public, and cannot hold it.
-    code: Option<LogCode>,
 }
 
 impl Herder {
@@ -63,7 +63,7 @@ impl Herder {
     /// The outage, whose cause names the brokers unless one of them has rejected the client.
     fn described(&self, state: &ProbeState) -> Option<KafkaOutage> {
         let mut outage = state.outage.clone()?;
-        if matches!(state.code, None | Some(LogCode::KafkaUnreachable)) {
+        if outage.code == LogCode::KafkaUnreachable {
             let servers = redact(self.client.get("bootstrap.servers").unwrap_or_default());
             outage.cause = Some(no_broker_answers(&servers, outage.cause.as_deref()));
         }
@@ -83,12 +83,6 @@ impl Herder {
             None
         }
     }
-
-    /// Pairs the `outage` that a probe has just found with the log code of its cause.
-    pub(crate) fn with_code(&self, outage: KafkaOutage) -> (KafkaOutage, LogCode) {
-        let code = self.brokers.state().code;
-        (outage, code.unwrap_or(LogCode::KafkaUnreachable))
-    }
 }
 
 impl ProbeState {
@@ -96,6 +90,7 @@ impl ProbeState {
         self.outage.get_or_insert_with(|| KafkaOutage {
             since: Instant::now(),
             cause: None,
+            code: LogCode::KafkaUnreachable,
         })
     }
 }
@@ -116,10 +111,13 @@ impl BrokerProbe {
 
     fn record_result(&self, answer: Result<(), CodedMessage>) {
         let mut state = self.state();
-        state.code = answer.as_ref().err().map(|cause| cause.code);
         match answer {
             Ok(()) => state.outage = None,
-            Err(cause) => state.ensure_outage().cause = Some(cause.text()),
+            Err(cause) => {
+                let outage = state.ensure_outage();
+                outage.code = cause.code;
+                outage.cause = Some(cause.text());
+            }
         }
     }
 

@@ -135,7 +135,6 @@ async fn status(
             let seen =
                 gather::see_with_edits(&herder, statuses, &peers, login, edited_files.clone())
                     .await;
-            let outage = outage.map(|it| herder.with_code(it));
             Some(
                 Verdict::new(Ok(&seen.connectors), outage)
                     .with_config_loss(herder.config_loss())

@@ -151,7 +151,11 @@ fn a_problem_from_an_earlier_or_later_release_keeps_its_level_and_remedy() {
 #[test]
 fn the_problems_that_the_worker_finds_have_codes() {
     let since = Instant::now() - Duration::from_secs(4);
-    let outage = (KafkaOutage { since, cause: None }, LogCode::KafkaTlsFailed);
+    let outage = KafkaOutage {
+        since,
+        cause: None,
+        code: LogCode::KafkaTlsFailed,
+    };
     let verdict = Verdict::new(Ok(&[]), Some(outage));
     assert!(verdict.summary.contains("certificates"), "{verdict:?}");
     assert_eq!(json!(verdict)["kafka"]["code"], "kafka_tls_failed");

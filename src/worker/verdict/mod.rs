@@ -168,11 +168,11 @@ impl Verdict {
     /// knows its connectors. `outage` is set if no broker responds.
     pub(super) fn new(
         seen: Result<&[ObservedConnector], &Refusal>,
-        outage: Option<(KafkaOutage, LogCode)>,
+        outage: Option<KafkaOutage>,
     ) -> Self {
         let known = seen.unwrap_or_default();
         let mut connectors: Vec<_> = known.iter().map(ConnectorVerdict::new).collect();
-        let mut kafka = outage.and_then(|(outage, code)| outage::note(outage, code, known));
+        let mut kafka = outage.and_then(|outage| outage::note(outage, known));
         let members = connectors.iter_mut().zip(known);
         let mut members = Vec::from_iter(members.map(|(verdict, seen)| Member { verdict, seen }));
         let shared_causes = shared::find(&mut members, kafka.as_mut());

@@ -9,11 +9,7 @@ use crate::observability::{ConnectorStatus, Problem, Severity};
 use crate::worker::herder::KafkaOutage;
 
 /// Returns the note for an outage that a probe of the worker's brokers has found, unless it is short.
-pub(super) fn note(
-    outage: KafkaOutage,
-    code: LogCode,
-    connectors: &[ObservedConnector],
-) -> Option<ProblemNote> {
+pub(super) fn note(outage: KafkaOutage, connectors: &[ObservedConnector]) -> Option<ProblemNote> {
     let seconds = outage.since.elapsed().as_secs_f64();
     if seconds < NOTICEABLE {
         return None;
@@ -24,7 +20,7 @@ pub(super) fn note(
         servers.is_none_or(|servers| servers.own_kafka.is_none()) && !has_dropped_slot(figures)
     });
     let cause = outage.cause.map(|text| with_wal(text.into(), &affected));
-    let problem = Problem::new("No response", "", code)
+    let problem = Problem::new("No response", "", outage.code)
         .at(Severity::of_wait(seconds))
         .since(Some(seconds))
         .caused_by(cause);

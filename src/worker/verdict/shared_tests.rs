@@ -74,9 +74,12 @@ fn fail_in_background(telemetry: &Telemetry, code: LogCode) {
 
 fn verdict(seen: &[ObservedConnector], is_kafka_down: bool) -> Verdict {
     let since = Instant::now() - Duration::from_secs(4);
-    let outage = KafkaOutage { since, cause: None };
-    let outage = is_kafka_down.then_some((outage, LogCode::KafkaUnreachable));
-    Verdict::new(Ok(seen), outage)
+    let outage = KafkaOutage {
+        since,
+        cause: None,
+        code: LogCode::KafkaUnreachable,
+    };
+    Verdict::new(Ok(seen), is_kafka_down.then_some(outage))
 }
 
 /// Lists the notes that the terminal and the web UI show, as `code: connectors`.

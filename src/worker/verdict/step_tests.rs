@@ -162,13 +162,11 @@ fn an_outage_says_who_does_not_answer_and_how_much_wal_waits() {
     let outage = KafkaOutage {
         since: Instant::now() - Duration::from_secs(5),
         cause: Some("no broker at a:1 answers".to_owned()),
+        code: LogCode::KafkaUnreachable,
     };
     for (probe, expected) in [
         (None, "a:1: Connection refused"),
-        (
-            Some((outage, LogCode::KafkaUnreachable)),
-            "no broker at a:1 answers",
-        ),
+        (Some(outage), "no broker at a:1 answers"),
     ] {
         let verdict = Verdict::new(Ok(&connectors), probe);
         let mut shown = verdict.common_notes();

@@ -283,8 +283,12 @@ fn all_is_well_only_if_nothing_waits_for_a_person() {
 fn a_kafka_outage_comes_first_unless_a_connector_has_failed() {
     let headline = |seen: ObservedConnector, seconds| {
         let since = std::time::Instant::now() - std::time::Duration::from_secs(seconds);
-        let outage = KafkaOutage { since, cause: None };
-        Verdict::new(Ok(&[seen]), Some((outage, LogCode::KafkaUnreachable))).headline
+        let outage = KafkaOutage {
+            since,
+            cause: None,
+            code: LogCode::KafkaUnreachable,
+        };
+        Verdict::new(Ok(&[seen]), Some(outage)).headline
     };
     let healthy = || seen("a", State::Running, working(Direction::Source));
     assert_eq!(headline(healthy(), 0), "All is well");
@@ -313,10 +317,11 @@ fn a_level_does_not_improve_because_kafka_was_probed() {
         (working(Direction::Source), 4, Severity::Waiting),
     ] {
         let since = std::time::Instant::now() - std::time::Duration::from_secs(outage);
-        let outage = Some((
-            KafkaOutage { since, cause: None },
-            LogCode::KafkaUnreachable,
-        ));
+        let outage = Some(KafkaOutage {
+            since,
+            cause: None,
+            code: LogCode::KafkaUnreachable,
+        });
         let verdict = Verdict::new(Ok(&[seen("a", State::Running, figures)]), outage);
         assert_eq!(verdict.level, expected);
     }

@@ -245,7 +245,6 @@ async fn judge(
         probe_kafka(herder)
     );
     let seen = gathered.connectors;
-    let outage = outage.map(|it| herder.with_code(it));
     let mut verdict =
         Verdict::new(Ok(&seen), outage.clone()).with_edited_files(gathered.edited_files);
     // The page of one connector asks the workers of the others only during an outage.
