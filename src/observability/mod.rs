@@ -23,11 +23,8 @@ pub(crate) use logs::codes::log_fatal;
 pub(crate) use logs::console::{has_log_filter, init_console, print_error, repeat_on_terminal};
 pub(crate) use logs::format::LogFormat;
 pub(crate) use logs::loggers::{Logger, loggers, set_logger};
-#[doc(hidden)] // public for the binary
 pub(crate) use logs::queue::flush_log;
-pub(crate) use logs::subscriber::init_logging;
-#[doc(hidden)] // public for the binary
-pub(crate) use logs::subscriber::queue_logs;
+pub(crate) use logs::subscriber::{init_logging, queue_logs};
 pub(crate) use metrics::exposition::MetricsFormat;
 pub(crate) use process::Observability;
 pub(crate) use reports::{

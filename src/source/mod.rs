@@ -3,8 +3,7 @@
 //! Owns: the format of the stream, the slot and the publication, the catalog, the snapshot. Never: a
 //! topic, a Kafka client, a position that was not stored first.
 //!
-//! - `Change` and `LogicalMessage` are released types, so what only change events need travels beside them, in
-//!   `Details`.
+//! - What only change events need travels in `Details`, beside a `Change` or a `LogicalMessage`.
 //! - A snapshot or recovery keeps its locks, which protect unread rows. A second session warns when it blocks
 //!   another.
 //! - Children of an outbox by `INHERITS` are stored in the offset like partitions. They take their parent's

@@ -135,7 +135,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// What a change event needs besides its [`Change`] or [`LogicalMessage`], which are released types.
+/// What a change event needs besides its [`Change`] or [`LogicalMessage`].
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Details<'a> {
     /// The replica identity of a deleted row. Its other columns are NULL.

@@ -1,7 +1,6 @@
 //! The properties that name schemas, tables or columns, whose entries are looked up in the catalog.
 //!
-//! This is a further column of the property table, kept apart because [`Property`](super::Property) is a released
-//! type. The columns without which a router cannot work are not here: the preflight check rejects their absence.
+//! The columns without which a router cannot work are not here: the preflight check rejects their absence.
 //! The options of a transform that list fields are in that transform's declaration.
 
 use super::fits;

@@ -45,7 +45,7 @@ pub(in crate::observability) struct Board {
     acknowledged: u64,
     delivery: StallTimer,
     last_error: Option<LastError>,
-    /// The log code of the latest state that has an error. [`State`] is public, and cannot hold it.
+    /// The log code of the latest state that has an error.
     pub(in crate::observability) error_code: LogCode,
     /// The parts of that error, if it was reported with them.
     pub(in crate::observability) error_parts: Option<Diagnostic>,

@@ -1,7 +1,6 @@
 //! The properties that can change a record's key, partition or topic, or which changes are published.
 //!
-//! This is a further column of the property table, kept apart because [`Property`](super::Property) is a released
-//! type. The test lists every other property of a source, so a new one fails it until its effects are declared.
+//! The test lists every other property of a source, so a new one fails it until its effects are declared.
 
 #[cfg(test)]
 mod tests;
