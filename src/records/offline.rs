@@ -1,9 +1,6 @@
 //! Routing for tests, which have no schema registry client. A record that needs one is an error here.
 
-use super::convert::avro::AvroWriters;
-use super::{Conversion, Item, Outcome, Poison, RecordBuilder, heartbeat};
-use crate::common::error::Failure;
-use crate::common::record::Record;
+use super::{Conversion, Item, Outcome, Poison, RecordBuilder};
 use crate::source::row::{Change, LogicalMessage};
 
 const NO_REGISTRY: &str = "Avro records cannot be written without a schema registry";
@@ -53,18 +50,5 @@ impl RecordBuilder {
         now_ms: i64,
     ) -> Result<Outcome<'a>, Poison> {
         self.record_of(&Item::Message(*message), now_ms)
-    }
-
-    /// The record of `heartbeat.interval.ms`.
-    ///
-    /// # Errors
-    /// `Config` when a converter cannot write it, or needs a schema id.
-    pub(super) fn heartbeat(&self, now_ms: i64) -> Result<Record<'static>, Failure> {
-        let mut avro = AvroWriters::new(&self.connector.routing.converters);
-        let draft = heartbeat::draft(&self.connector, now_ms);
-        match heartbeat::convert(&self.connector, draft, &mut avro, now_ms)? {
-            (record, None) => Ok(record),
-            (_, Some(_)) => Err(Failure::config(NO_REGISTRY)),
-        }
     }
 }
