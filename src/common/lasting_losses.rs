@@ -4,8 +4,9 @@
 //! replaces the list with the stored one, and keeps only the changes that no offset has yet.
 
 use std::mem::discriminant;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -134,22 +135,26 @@ impl LossEntry {
 
 impl LastingLosses {
     pub(crate) fn entries(&self) -> Vec<LossEntry> {
-        self.list().entries.clone()
+        self.0.lock().entries.clone()
     }
 
     pub(crate) fn any(&self, matches: impl Fn(&LastingLoss) -> bool) -> bool {
-        self.list().entries.iter().any(|entry| matches(&entry.loss))
+        self.0
+            .lock()
+            .entries
+            .iter()
+            .any(|entry| matches(&entry.loss))
     }
 
     pub(crate) fn count(&self, loss: &LastingLoss) -> u64 {
-        let list = self.list();
+        let list = self.0.lock();
         let entry = list.entries.iter().find(|entry| entry.loss == *loss);
         entry.map_or(0, |entry| entry.count)
     }
 
     /// Adds `loss`, and returns whether it is new.
     pub(crate) fn raise(&self, loss: LastingLoss) -> bool {
-        let mut list = self.list();
+        let mut list = self.0.lock();
         if list.entries.iter().any(|entry| entry.loss.is_same(&loss)) {
             return false;
         }
@@ -165,24 +170,25 @@ impl LastingLosses {
 
     pub(crate) fn add_count(&self, loss: LastingLoss, count: u64) {
         if count > 0 {
-            self.list().change(loss, count);
+            self.0.lock().change(loss, count);
         }
     }
 
     /// Removes the losses that were disproved or dismissed.
     pub(crate) fn remove(&self, matches: impl Fn(&LastingLoss) -> bool) {
-        self.list().remove(|entry, _| matches(&entry.loss));
+        self.0.lock().remove(|entry, _| matches(&entry.loss));
     }
 
     /// Removes `loss` unless this start has raised it.
     pub(crate) fn remove_if_stored(&self, loss: &LastingLoss) {
-        self.list()
+        self.0
+            .lock()
             .remove(|entry, stored| entry.loss == *loss && entry.changed_in <= stored);
     }
 
     /// Counts every entry as unstored, because the offset that had it is gone.
     pub(crate) fn on_offset_lost(&self) {
-        let list = &mut *self.list();
+        let list = &mut *self.0.lock();
         list.changes += 1;
         for entry in &mut list.entries {
             entry.changed_in = list.changes;
@@ -191,7 +197,7 @@ impl LastingLosses {
 
     /// Continues from the `loaded` entries of the stored offset. Another process may have added or dismissed some.
     pub(crate) fn recall(&self, loaded: Vec<LossEntry>) {
-        let list = &mut *self.list();
+        let list = &mut *self.0.lock();
         list.encoded = list.stored;
         list.entries.retain(|entry| entry.changed_in > list.stored);
         for stored in loaded {
@@ -218,26 +224,22 @@ impl LastingLosses {
 
     /// Whether the offset should be stored again, even if its LSN has not moved.
     pub(crate) fn has_unstored_changes(&self) -> bool {
-        let list = self.list();
+        let list = self.0.lock();
         list.changes > list.encoded
     }
 
     /// The entries for an offset that the caller is about to store.
     pub(crate) fn for_offset(&self) -> Vec<LossEntry> {
-        let mut list = self.list();
+        let mut list = self.0.lock();
         list.encoded = list.changes;
         list.entries.clone()
     }
 
     /// Records that the offset that was encoded last is durable.
     pub(crate) fn on_stored(&self) {
-        let list = &mut *self.list();
+        let list = &mut *self.0.lock();
         list.stored = list.encoded;
         list.removed.retain(|entry| entry.changed_in > list.stored);
-    }
-
-    fn list(&self) -> MutexGuard<'_, LossList> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,8 +10,9 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use serde_json::{Deserializer, Value};
 
 use crate::common::log::LogCode;
@@ -31,7 +32,7 @@ const MAX_WORDS: usize = 100_000;
 
 /// `text` with every registered secret replaced by its placeholder.
 pub(crate) fn redact(text: &str) -> Cow<'_, str> {
-    let registered = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
+    let registered = REGISTERED.read();
     registered.apply(text)
 }
 
@@ -100,7 +101,7 @@ impl Redactor {
 
     /// Hides these secrets in all later errors and log lines of the process.
     pub(crate) fn register(self) {
-        let mut registered = REGISTERED.write().unwrap_or_else(PoisonError::into_inner);
+        let mut registered = REGISTERED.write();
         registered.merge(self);
     }
 

@@ -6,10 +6,11 @@
 
 use std::collections::HashSet;
 use std::hash::Hash;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext};
 use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
 
@@ -50,7 +51,7 @@ pub(crate) fn instead_of(record: &Record<'_>, origin: Origin) -> Option<Vec<Held
     if !is("reorder") {
         return None;
     }
-    let mut held = HELD.lock().ok()?;
+    let mut held = HELD.lock();
     if held
         .as_ref()
         .is_some_and(|(held, _)| held.key == record.key)
@@ -65,7 +66,7 @@ pub(crate) fn instead_of(record: &Record<'_>, origin: Origin) -> Option<Vec<Held
 
 /// A record that was not overtaken goes with its batch.
 pub(crate) fn held() -> Option<Held> {
-    HELD.lock().ok()?.take()
+    HELD.lock().take()
 }
 
 /// Drops the tombstone of a delete, or the create of a key change, from the records of a held row.

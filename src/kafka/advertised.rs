@@ -4,9 +4,9 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::{TcpStream, ToSocketAddrs as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rdkafka::metadata::Metadata;
 
 pub(super) const SETTING: &str = "advertised.listeners";
@@ -15,10 +15,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// For each value of `bootstrap.servers`, the advertised addresses while none of them has responded. An address that
 /// drops packets causes no client error before a request times out.
 static UNCONFIRMED: Mutex<BTreeMap<String, Vec<String>>> = Mutex::new(BTreeMap::new());
-
-fn unconfirmed() -> MutexGuard<'static, BTreeMap<String, Vec<String>>> {
-    UNCONFIRMED.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 pub(crate) fn hint(addresses: &str) -> String {
     format!(
@@ -63,15 +59,15 @@ pub(super) fn untried(metadata: &Metadata, servers: &str) -> Vec<String> {
 pub(super) fn record_response(metadata: &Metadata, servers: &str) {
     let addresses = untried(metadata, servers);
     if !addresses.is_empty() && addresses.len() == metadata.brokers().len() {
-        unconfirmed().insert(servers.to_owned(), addresses);
+        UNCONFIRMED.lock().insert(servers.to_owned(), addresses);
     } else {
-        unconfirmed().remove(servers);
+        UNCONFIRMED.lock().remove(servers);
     }
 }
 
 /// The hint for a timeout, if only a bootstrap server has responded.
 pub(super) fn timeout_hint(servers: &str) -> Option<String> {
-    Some(hint(&unconfirmed().get(servers)?.join(", ")))
+    Some(hint(&UNCONFIRMED.lock().get(servers)?.join(", ")))
 }
 
 /// Those of `addresses` that accept no TCP connection. Blocks.

@@ -2,9 +2,10 @@
 //! then followed, and can be written to.
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rdkafka::Message;
 use rdkafka::message::BorrowedMessage;
 use serde_json::Value;
@@ -183,7 +184,7 @@ impl<C: TopicContent> CompactedTopic<C> {
 
     /// The producer, recreated first if its credentials were rejected and new ones are available.
     fn writer(&self) -> Result<Arc<Writer>, Failure> {
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         if let Some(credentials) =
             rotated_credentials(&writer.errors, &writer.credentials, &self.credential_source)
         {

@@ -1,9 +1,10 @@
 //! Client contexts that forward librdkafka's logs and errors to walpost's log.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::BorrowedMessage;
@@ -45,10 +46,6 @@ struct LatestError {
 }
 
 impl ClientErrors {
-    fn lock(&self) -> std::sync::MutexGuard<'_, RecentErrors> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores a librdkafka log line if it reports a disconnect or request timeout. It only adds
     /// detail to failure messages and does not count as an error, since reconnecting usually
     /// resolves it.
@@ -56,7 +53,7 @@ impl ClientErrors {
         let is_connection_failure =
             matches!(facility, "FAIL" | "REQTMOUT") && !text.contains(NO_TOKEN);
         if is_connection_failure && !matches!(level, RDKafkaLogLevel::Debug) {
-            self.lock().disconnect = Some(without_suppressed_count(&redact(text)));
+            self.recent.lock().disconnect = Some(without_suppressed_count(&redact(text)));
             self.has_content.store(true, Ordering::Release);
         }
     }
@@ -73,7 +70,7 @@ impl ClientErrors {
         }
         let explained = explain_disconnect(code, text);
         let text = &*redact(&explained);
-        let mut recent = self.lock();
+        let mut recent = self.recent.lock();
         self.has_content.store(true, Ordering::Release);
         match recent.error.as_mut() {
             Some(latest) if latest.code == code => {
@@ -101,7 +98,7 @@ impl ClientErrors {
     /// Clears the stored error after a successful delivery or request.
     pub(crate) fn clear(&self) {
         if self.has_content.load(Ordering::Acquire) {
-            let mut recent = self.lock();
+            let mut recent = self.recent.lock();
             self.has_content.store(false, Ordering::Release);
             if std::mem::take(&mut *recent).error.is_some() {
                 tracing::info!("kafka: reachable again");
@@ -111,7 +108,7 @@ impl ClientErrors {
 
     /// The latest error message, and the time since the first error after the last success.
     pub(crate) fn current(&self) -> Option<(CodedMessage, Duration)> {
-        let recent = self.lock();
+        let recent = self.recent.lock();
         let latest = recent.error.as_ref()?;
         let message = CodedMessage::new(latest.logged_as, &latest.text);
         Some((message, latest.since.elapsed()))
@@ -119,7 +116,7 @@ impl ClientErrors {
 
     /// The latest error message, or else the latest disconnect or request timeout.
     fn latest_message(&self) -> Option<String> {
-        let recent = self.lock();
+        let recent = self.recent.lock();
         let error = recent.error.as_ref().map(|latest| &latest.text);
         error.or(recent.disconnect.as_ref()).cloned()
     }
@@ -133,7 +130,8 @@ impl ClientErrors {
 
     /// The latest error, if it is a configuration error that retrying cannot fix.
     pub(crate) fn config_error(&self) -> Option<(RDKafkaErrorCode, String)> {
-        self.lock()
+        self.recent
+            .lock()
             .error
             .as_ref()
             .filter(|latest| classify(latest.code).0 == Class::Config)

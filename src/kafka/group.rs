@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rdkafka::Message;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::KafkaError;
@@ -137,10 +137,7 @@ impl ConsumerGroup {
 
     /// Whether the group has yet to consume a record that an earlier check fetched.
     fn has_known_unread_record(&self, unread: &UnreadRanges) -> bool {
-        let known_unread = self
-            .known_unread
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let known_unread = self.known_unread.lock();
         let mut unread = unread.iter();
         unread.any(|(topic_partition, (at, _))| {
             known_unread
@@ -186,10 +183,7 @@ impl ConsumerGroup {
                     let topic_partition = (message.topic().to_owned(), message.partition());
                     match unread.get(&topic_partition) {
                         Some((_, end)) if message.offset() < *end => {
-                            let mut known_unread = self
-                                .known_unread
-                                .lock()
-                                .unwrap_or_else(PoisonError::into_inner);
+                            let mut known_unread = self.known_unread.lock();
                             known_unread.insert(topic_partition, message.offset());
                             return Ok(false);
                         }

@@ -17,9 +17,10 @@
 
 use std::ffi::CString;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rdkafka::ClientContext;
 use rdkafka::client::Client;
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -114,8 +115,7 @@ impl Rebootstrap {
     /// Adds the bootstrap servers to `client` again, with backoff, if it knows or reaches no
     /// broker. Returns whether the client has lost the cluster. Never blocks.
     fn run_if_lost<C: ClientContext>(&self, client: &Client<C>) -> bool {
-        let connectivity = self.0.connectivity.lock();
-        let mut connectivity = connectivity.unwrap_or_else(PoisonError::into_inner);
+        let mut connectivity = self.0.connectivity.lock();
         let knows_brokers = foreign::knows_the_cluster(client);
         if knows_brokers && self.is_any_broker_reachable(client) {
             *connectivity = Connectivity {

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Unset in a process that runs connectors.
 static ATTEMPTS: OnceLock<Mutex<Attempts>> = OnceLock::new();
@@ -26,8 +28,7 @@ pub(crate) fn fail_fast_if_unreachable() {
 }
 
 fn attempts() -> Option<MutexGuard<'static, Attempts>> {
-    let attempts = ATTEMPTS.get()?.lock();
-    Some(attempts.unwrap_or_else(PoisonError::into_inner))
+    ATTEMPTS.get().map(Mutex::lock)
 }
 
 pub(super) fn record_error(reason: &str) {

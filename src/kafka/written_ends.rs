@@ -1,7 +1,9 @@
 //! Lower bounds of the end offsets of a producer's topics, taken from its acknowledgements.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TopicEnds {
@@ -23,13 +25,14 @@ pub(crate) struct WrittenEnds(Arc<Mutex<BTreeMap<String, TopicEnds>>>);
 impl WrittenEnds {
     pub(crate) fn set_topic(&self, name: &str, id: u128, ends: Vec<i64>) {
         let id = short_topic_id(id);
-        self.topics()
+        self.0
+            .lock()
             .insert(name.to_owned(), TopicEnds { id, ends });
     }
 
     /// Does nothing until the topic is set.
     pub(crate) fn set_partition(&self, name: &str, partition: usize, end: i64) {
-        let mut topics = self.topics();
+        let mut topics = self.0.lock();
         if let Some(known) = topics
             .get_mut(name)
             .and_then(|topic| topic.ends.get_mut(partition))
@@ -39,10 +42,6 @@ impl WrittenEnds {
     }
 
     pub(crate) fn get(&self) -> BTreeMap<String, TopicEnds> {
-        self.topics().clone()
-    }
-
-    fn topics(&self) -> MutexGuard<'_, BTreeMap<String, TopicEnds>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clone()
     }
 }

@@ -6,10 +6,11 @@
 //! Beyond 16 MiB of ids, rows are marked as after a crash.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::info;
 
@@ -131,11 +132,11 @@ impl MarkQueue {
     }
 
     pub(crate) fn set_standby(&self, is_standby: bool) {
-        self.state().is_standby = is_standby;
+        self.0.state.lock().is_standby = is_standby;
     }
 
     pub(crate) fn note_new_table(&self) {
-        self.state().tables_changed = true;
+        self.0.state.lock().tables_changed = true;
     }
 
     /// Adds the ids of delivered rows. If the queue is full, a sweep marks those rows instead.
@@ -156,7 +157,7 @@ impl MarkQueue {
 
     /// Records that the ids of all rows up to `lsn` have been added.
     pub(crate) fn set_delivered(&self, lsn: Lsn) {
-        self.state().delivered = Some(lsn);
+        self.0.state.lock().delivered = Some(lsn);
     }
 
     /// Requests a sweep, preferably once the stream has delivered everything up to `after`.
@@ -182,12 +183,12 @@ impl MarkQueue {
     }
 
     pub(super) fn awaits_commits(&self) -> bool {
-        self.state().awaits_commits
+        self.0.state.lock().awaits_commits
     }
 
     /// Whether every visible delivered row is marked.
     pub(super) fn is_complete(&self) -> bool {
-        self.state().is_complete()
+        self.0.state.lock().is_complete()
     }
 }
 
@@ -198,27 +199,27 @@ impl MarkQueue {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.state().is_closed
+        self.0.state.lock().is_closed
     }
 
     pub(super) fn is_standby(&self) -> bool {
-        self.state().is_standby
+        self.0.state.lock().is_standby
     }
 
     pub(super) fn take_tables_changed(&self) -> bool {
-        std::mem::take(&mut self.state().tables_changed)
+        std::mem::take(&mut self.0.state.lock().tables_changed)
     }
 
     /// An LSN up to which every delivered row is marked, if the queue is empty.
     pub(super) fn marked_through(&self) -> Option<Lsn> {
-        let state = self.state();
+        let state = self.0.state.lock();
         state.delivered.filter(|_| state.is_complete())
     }
 
     pub(super) fn next_batch(&self) -> Next<(Batch, Target)> {
         const IDLE: Duration = Duration::from_millis(250);
         let now = Instant::now();
-        let state = &mut *self.state();
+        let state = &mut *self.0.state.lock();
         let fresh_at = state.fresh.front().map(|batch| {
             let is_urgent = state.is_closed || state.fresh.len() > 1;
             batch.since + if is_urgent { Duration::ZERO } else { LINGER }
@@ -275,7 +276,7 @@ impl MarkQueue {
 
     /// Tries each half of `batch` separately, to isolate the rows that cannot be marked.
     pub(super) fn bisect(&self, mut batch: Batch) {
-        if batch.ids.len() == 1 || self.state().retries.len() >= MAX_SPLIT_BATCHES {
+        if batch.ids.len() == 1 || self.0.state.lock().retries.len() >= MAX_SPLIT_BATCHES {
             return self.retry(batch);
         }
         let second_half = batch.ids.split_off(batch.ids.len() / 2);
@@ -300,7 +301,7 @@ impl MarkQueue {
 
     /// Starts the pending sweep once the queue has room for its rows.
     pub(super) fn start_sweep(&self) -> Option<Target> {
-        let state = &mut *self.state();
+        let state = &mut *self.0.state.lock();
         let (since, after) = state.sweep_due?;
         let has_caught_up = state.delivered >= Some(after) || after == Lsn::MIN;
         let is_due = has_caught_up || state.is_closed || since.elapsed() > CATCH_UP_WAIT;
@@ -334,7 +335,7 @@ impl MarkQueue {
     }
 
     pub(super) fn has_failed_step(&self) -> bool {
-        self.state().errors.iter().any(Option::is_some)
+        self.0.state.lock().errors.iter().any(Option::is_some)
     }
 
     pub(super) fn set_awaits_commits(&self, awaits_commits: bool) {
@@ -342,7 +343,7 @@ impl MarkQueue {
     }
 
     pub(super) fn target(&self) -> Option<Target> {
-        self.state().target.clone()
+        self.0.state.lock().target.clone()
     }
 
     pub(super) fn set_oldest_unsent(&self, seconds: Option<u64>) {
@@ -360,7 +361,7 @@ impl MarkQueue {
 
     /// Changes the state, and reports the result.
     fn update(&self, change: impl FnOnce(&mut State)) {
-        let state = &mut *self.state();
+        let state = &mut *self.0.state.lock();
         change(state);
         let progress = state.progress();
         match &progress.error {
@@ -377,10 +378,6 @@ impl MarkQueue {
             _ => {}
         }
         self.0.telemetry.marking(progress);
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,8 +1,10 @@
 //! The registry of the connectors that report in this process.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use super::clock::Now;
 use super::reports::{About, Direction};
@@ -55,11 +57,7 @@ impl Observability {
     /// which it reports.
     pub(crate) fn connector(&self, about: About) -> Telemetry {
         let reporter = Arc::new(Reporter::new(about, Now::read()));
-        self.process
-            .connectors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(Arc::clone(&reporter));
+        self.process.connectors.lock().push(Arc::clone(&reporter));
         Telemetry::new(reporter)
     }
 
@@ -69,7 +67,6 @@ impl Observability {
         self.process
             .connectors
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .retain(|reporter| !telemetry.reports_as(reporter));
     }
 
@@ -79,7 +76,7 @@ impl Observability {
         let own = reporters
             .iter()
             .filter(|reporter| reporter.about.name == name);
-        own.flat_map(|reporter| reporter.topics().keys().cloned().collect::<Vec<_>>())
+        own.flat_map(|reporter| reporter.topics.lock().keys().cloned().collect::<Vec<_>>())
             .collect()
     }
 
@@ -91,7 +88,7 @@ impl Observability {
             .iter()
             .find(|reporter| reporter.about.name == name)?;
         Some(if own.about.slot.is_some() {
-            SlotRole::of(own.board().current_state())
+            SlotRole::of(own.board.lock().current_state())
         } else {
             SlotRole::None
         })
@@ -106,7 +103,7 @@ impl Observability {
             .find(|reporter| reporter.about.name == name);
         // A connector is briefly unknown while its configuration is replaced.
         own.is_none_or(|own| {
-            let source = &own.board().source;
+            let source = &own.board.lock().source;
             own.about.direction == Direction::Source
                 && !source.is_capturing
                 && !source.waits_for_table()
@@ -124,10 +121,6 @@ impl Observability {
     }
 
     pub(super) fn connectors(&self) -> Vec<Arc<Reporter>> {
-        self.process
-            .connectors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.process.connectors.lock().clone()
     }
 }

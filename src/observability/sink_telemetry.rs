@@ -13,34 +13,37 @@ use crate::common::log::CodedMessage;
 impl Telemetry {
     /// Changes a sink's counters and gauges. `update` runs under a lock, and must not call [`Telemetry`].
     pub(crate) fn update_sink(&self, update: impl FnOnce(&mut SinkFigures)) {
-        update(&mut self.reporter.board().sink.figures);
+        update(&mut self.reporter.board.lock().sink.figures);
     }
 
     /// Reports the records and events that a sink has yet to apply, or `None` if they cannot be
     /// measured.
     pub(crate) fn backlog(&self, backlog: Option<Backlog>) {
         let applied = self.reporter.delivered.load(Ordering::Relaxed);
-        let repeated = self.reporter.board().sink.figures.duplicate_events;
-        let skipped: u64 = self.reporter.dropped().values().sum();
-        let dead_lettered: u64 = self.reporter.dead_letters().values().sum();
+        let repeated = self.reporter.board.lock().sink.figures.duplicate_events;
+        let skipped: u64 = self.reporter.dropped.lock().values().sum();
+        let dead_lettered: u64 = self.reporter.dead_letters.lock().values().sum();
         let done = applied + repeated + skipped + dead_lettered;
-        self.reporter.board().backlog(backlog, done, Now::read());
+        self.reporter
+            .board
+            .lock()
+            .backlog(backlog, done, Now::read());
     }
 
     /// Replaces the list of a sink's stalled partitions and tasks.
     pub(crate) fn stalls(&self, mut stalls: Vec<SinkStall>) {
         stalls.sort_by_key(|stall| stall.since);
-        self.reporter.board().sink.stalls = stalls;
+        self.reporter.board.lock().sink.stalls = stalls;
     }
 
     /// Replaces the reasons why a sink's read model may be wrong, although its events are applied
     /// without errors.
     pub(crate) fn warnings(&self, warnings: Vec<CodedMessage>) {
-        self.reporter.board().sink.warnings = warnings;
+        self.reporter.board.lock().sink.warnings = warnings;
     }
 
     pub(crate) fn missing_topics(&self, cause: Option<impl Into<Diagnostic>>) {
-        self.reporter.board().sink.missing_topics = cause.map(Into::into);
+        self.reporter.board.lock().sink.missing_topics = cause.map(Into::into);
     }
 
     /// Counts `n` duplicate or outdated events that a sink has skipped.

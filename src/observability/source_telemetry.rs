@@ -20,44 +20,52 @@ use crate::common::lsn::Lsn;
 impl Telemetry {
     /// Changes a source's counters and gauges. `update` runs under a lock, and must not call [`Telemetry`].
     pub(crate) fn update_source(&self, update: impl FnOnce(&mut SourceFigures)) {
-        update(&mut self.reporter.board().source_figures);
+        update(&mut self.reporter.board.lock().source_figures);
     }
 
     /// Reports which system a starting source is waiting for. Each start begins with Postgres.
     pub(crate) fn awaits(&self, awaited: Awaited) {
-        self.reporter.board().source.awaits(awaited);
+        self.reporter.board.lock().source.awaits(awaited);
     }
 
     /// Reports whether the slot is known to capture every further commit. A snapshot or a stream
     /// implies that it does.
     pub(crate) fn set_capturing(&self, is_capturing: bool) {
-        self.reporter.board().source.is_capturing = is_capturing;
+        self.reporter.board.lock().source.is_capturing = is_capturing;
     }
 
     /// Reports the LSNs that a source has received, delivered, stored and confirmed.
     pub(crate) fn progress(&self, progress: &Progress) {
         let delivered = self.reporter.delivered.load(Ordering::Relaxed);
         self.reporter
-            .board()
+            .board
+            .lock()
             .progress(progress, delivered, Now::read());
     }
 
     /// Reports the LSN of an idle offset that is not due yet, or that there is none. Call this before
     /// [`Telemetry::progress`].
     pub(crate) fn set_idle_lsn(&self, lsn: Option<Lsn>) {
-        self.reporter.board().source.set_idle_lsn(lsn);
+        self.reporter.board.lock().source.set_idle_lsn(lsn);
     }
 
     /// Reports a sample of the Postgres server and the slot, or `None` if the query has failed.
     /// Unknown values are absent from the metrics and `null` in the status, never 0 or stale.
     pub(crate) fn server(&self, sample: Option<ServerHealth>) {
-        self.reporter.board().source.server(sample, Now::read());
+        self.reporter
+            .board
+            .lock()
+            .source
+            .server(sample, Now::read());
     }
 
     /// Reports the state of a source's producer queue.
     pub(crate) fn queue(&self, queue: Queue) {
         let delivered = self.reporter.delivered.load(Ordering::Relaxed);
-        self.reporter.board().queue(queue, delivered, Now::read());
+        self.reporter
+            .board
+            .lock()
+            .queue(queue, delivered, Now::read());
     }
 
     /// Shows in the status that a source is waiting for a table that it can publish, until
@@ -67,11 +75,11 @@ impl Telemetry {
     }
 
     pub(crate) fn has_table(&self) {
-        self.reporter.board().end_table_wait(Now::read());
+        self.reporter.board.lock().end_table_wait(Now::read());
     }
 
     pub(crate) fn awaits_topic(&self, topic: Option<&str>) {
-        self.reporter.board().source.awaited_topic = topic.map(str::to_owned);
+        self.reporter.board.lock().source.awaited_topic = topic.map(str::to_owned);
     }
 
     /// Reports a problem that makes a source unready without stopping it; a `text` of `None` clears
@@ -88,12 +96,12 @@ impl Telemetry {
 
     /// As [`Telemetry::trouble`], for a problem that has a more specific log code.
     pub(crate) fn coded_trouble(&self, with: Trouble, error: Option<OngoingError>) {
-        self.reporter.board().source.trouble(with, error);
+        self.reporter.board.lock().source.trouble(with, error);
     }
 
     /// Whether a record has waited unusually long for a schema id. The connector is not ready meanwhile.
     pub(crate) fn waits_for_registry(&self, waits: bool) {
-        self.reporter.board().source.waits_for_registry = waits;
+        self.reporter.board.lock().source.waits_for_registry = waits;
     }
 
     /// Counts `n` values that were replaced or omitted in published records. `what` names their
@@ -109,21 +117,25 @@ impl Telemetry {
 
     /// Why Postgres withholds changes until a standby has them, if it does.
     pub(crate) fn standby_wait(&self, cause: Option<impl Into<Diagnostic>>) {
-        self.reporter.board().source.standby_wait = cause.map(Into::into);
+        self.reporter.board.lock().source.standby_wait = cause.map(Into::into);
     }
 
     /// Counts a finished recovery of events from the outbox table. `cause` becomes a metric label,
     /// and `removed_rows` counts events in Kafka whose rows a failover or restore has removed.
     pub(crate) fn recovered(&self, cause: &'static str, published_rows: u64, removed_rows: u64) {
-        self.reporter.recent().add_recovery(cause, published_rows);
+        self.reporter
+            .recent
+            .lock()
+            .add_recovery(cause, published_rows);
         self.reporter
             .source
-            .comparisons()
+            .comparisons
+            .lock()
             .recovered(cause, published_rows, removed_rows);
     }
 
     pub(crate) fn marking(&self, progress: MarkProgress) {
-        self.reporter.source.comparisons().marking = Some(progress);
+        self.reporter.source.comparisons.lock().marking = Some(progress);
     }
 
     /// Reports that this process runs background verification, until it becomes a standby or stops.
@@ -131,25 +143,26 @@ impl Telemetry {
     pub(crate) fn verifies(&self, interval: Option<Duration>, stored: VerificationReport) {
         self.reporter
             .source
-            .comparisons()
+            .comparisons
+            .lock()
             .start_verifying(interval, stored, Now::read());
     }
 
     /// Reports the result or the error of a background verification run.
     pub(crate) fn verified(&self, proof: Result<VerificationReport, &Failure>) {
-        let mut comparisons = self.reporter.source.comparisons();
+        let mut comparisons = self.reporter.source.comparisons.lock();
         if comparisons.is_verifying() {
-            self.reporter.recent().add_verification(&proof);
+            self.reporter.recent.lock().add_verification(&proof);
         }
         comparisons.verified(proof, Now::read());
     }
 
     pub(crate) fn stored_losses(&self, causes: Vec<PossibleLossReport>) {
-        self.reporter.source.comparisons().stored_losses = causes;
+        self.reporter.source.comparisons.lock().stored_losses = causes;
     }
 
     pub(crate) fn loss_causes(&self, causes: Vec<PossibleLossReport>) {
-        self.reporter.source.comparisons().loss_causes = causes;
+        self.reporter.source.comparisons.lock().loss_causes = causes;
     }
 
     /// Reports the progress of the initial snapshot, or `None` once it has ended. Records that are
@@ -157,17 +170,24 @@ impl Telemetry {
     pub(crate) fn snapshot(&self, progress: Option<SnapshotView>) {
         let of_snapshot = &self.reporter.source.in_snapshot;
         of_snapshot.store(progress.is_some(), Ordering::Relaxed);
-        self.reporter.board().source.snapshot(progress, Now::read());
+        self.reporter
+            .board
+            .lock()
+            .source
+            .snapshot(progress, Now::read());
     }
 
     /// Reports progress of the initial snapshot without a new row: a finished step, new topics or acknowledgements.
     pub(crate) fn snapshot_advanced(&self) {
-        self.reporter.board().snapshot_advanced(Now::read());
+        self.reporter.board.lock().snapshot_advanced(Now::read());
     }
 
     /// Reports that a start has reached `step`, so that a long start does not count as stalled.
     pub(crate) fn startup_reached(&self, step: &'static str) {
-        self.reporter.board().startup_reached(step, Now::read());
+        self.reporter
+            .board
+            .lock()
+            .startup_reached(step, Now::read());
     }
 
     /// Reports that Kafka has acknowledged the whole initial snapshot.
@@ -181,7 +201,7 @@ impl Telemetry {
     /// Counts change events that Kafka has acknowledged, by operation. The operation becomes a
     /// metric label.
     pub(crate) fn change_events(&self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
-        let operations = &mut self.reporter.change_events().operations;
+        let operations = &mut self.reporter.change_events.lock().operations;
         for (operation, count) in counts {
             *operations.entry(operation).or_default() += count;
         }
@@ -189,22 +209,22 @@ impl Telemetry {
 
     /// Reports that the connector streams change events, until the returned guard is dropped.
     pub(crate) fn streams_changes(&self) -> StreamingGuard {
-        self.reporter.change_events().start_stream()
+        self.reporter.change_events.lock().start_stream()
     }
 
     pub(crate) fn marks(&self, marks: MarkStatus) {
-        self.reporter.change_events().marks = marks;
+        self.reporter.change_events.lock().marks = marks;
     }
 
     pub(crate) fn initial_load(&self, load: Option<InitialLoad>) {
-        self.reporter.change_events().load = load;
+        self.reporter.change_events.lock().load = load;
     }
 
     pub(crate) fn listing_tables(&self, is_listing: bool) {
-        self.reporter.change_events().is_listing_tables = is_listing;
+        self.reporter.change_events.lock().is_listing_tables = is_listing;
     }
 
     pub(crate) fn table_snapshots(&self, tables: Vec<TableSnapshot>) {
-        self.reporter.change_events().tables = tables;
+        self.reporter.change_events.lock().tables = tables;
     }
 }

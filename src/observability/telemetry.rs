@@ -2,9 +2,11 @@
 //! share. `source_telemetry` and `sink_telemetry` add the methods of sources and sinks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::clock::{Now, seconds};
 use super::logs::console::repeat_on_terminal;
@@ -63,7 +65,7 @@ impl Telemetry {
 
     /// Reports `state`. If the state has an error, `code` is its log code, and `parts` are its parts.
     fn enter(&self, state: State, code: LogCode, parts: Option<Diagnostic>) {
-        self.reporter.source.comparisons().enter(&state);
+        self.reporter.source.comparisons.lock().enter(&state);
         if matches!(state, State::Standby { .. }) {
             // The active process finds them in the offset, and may clear them.
             self.lasting_losses().recall(Vec::new());
@@ -71,10 +73,11 @@ impl Telemetry {
         if let Some(error) = state.error() {
             let facts = parts.as_ref().map(Diagnostic::without_remedy);
             self.reporter
-                .recent()
+                .recent
+                .lock()
                 .add_error(code, facts.as_deref().unwrap_or(error));
         }
-        let mut board = self.reporter.board();
+        let mut board = self.reporter.board.lock();
         if state.error().is_some() {
             board.error_code = code;
             board.error_parts = parts;
@@ -110,16 +113,16 @@ impl Telemetry {
     /// Reports that the connector is started or restarted. The run shows in the status together with
     /// its first state.
     pub(crate) fn begin_run(&self) {
-        self.reporter.board().next_run = Some(Now::read());
+        self.reporter.board.lock().next_run = Some(Now::read());
     }
 
     /// Lets the steps in the connector's status name its `files`.
     pub(crate) fn set_files(&self, files: ConnectorFiles) {
-        self.reporter.board().files = Some(files);
+        self.reporter.board.lock().files = Some(files);
     }
 
     pub(crate) fn uses(&self, servers: Servers) {
-        self.reporter.board().servers = Some(servers);
+        self.reporter.board.lock().servers = Some(servers);
     }
 
     /// Reports that a sink's consumer group has rebalanced, or that a reconciliation run has begun.
@@ -132,13 +135,13 @@ impl Telemetry {
     /// class becomes a metric label.
     pub(crate) fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
         let at_us = Now::read().unix_us;
-        self.reporter.board().reconciled = Some(ReconciliationRun { findings, at_us });
+        self.reporter.board.lock().reconciled = Some(ReconciliationRun { findings, at_us });
     }
 
     /// Returns the event counter of `topic`. The lookup takes a lock, so callers should keep the
     /// counter.
     pub(crate) fn topic(&self, topic: &str) -> TopicCounter {
-        let mut topics = self.reporter.topics();
+        let mut topics = self.reporter.topics.lock();
         let name = if topics.len() < TOPICS_MAX || topics.contains_key(topic) {
             topic
         } else {
@@ -157,7 +160,7 @@ impl Telemetry {
     /// Adds a condition that needs an operator to the status, and logs a warning if it is new.
     pub(crate) fn add_concern(&self, kind: ConcernKind, cause: impl Into<Diagnostic>) {
         let cause = cause.into();
-        let is_new = self.reporter.board().source.concerns.add(kind, &cause);
+        let is_new = self.reporter.board.lock().source.concerns.add(kind, &cause);
         if is_new {
             warn!(kind.code(), message = cause.as_field());
         }
@@ -192,7 +195,12 @@ impl Telemetry {
             texts.insert(cause.to_string());
             self.add_concern(kind, cause);
         }
-        self.reporter.board().source.concerns.retain(kind, &texts);
+        self.reporter
+            .board
+            .lock()
+            .source
+            .concerns
+            .retain(kind, &texts);
     }
 
     /// Returns a function that replaces the warnings about the database sessions that the connector blocks.
@@ -207,7 +215,12 @@ impl Telemetry {
     /// commit time or record timestamp, in microseconds since the Unix epoch, and a number of
     /// events.
     pub(crate) fn arrived(&self, events: impl Iterator<Item = (i64, u64)>) {
-        let now_us = self.reporter.board().source.server_clock_us(Now::read());
+        let now_us = self
+            .reporter
+            .board
+            .lock()
+            .source
+            .server_clock_us(Now::read());
         for (began_us, count) in events {
             let took = seconds(now_us.saturating_sub(began_us));
             self.reporter.delays.add(took, count);
@@ -217,7 +230,7 @@ impl Telemetry {
     /// Counts an error of `class`, and records it as the connector's last error.
     pub(crate) fn error(&self, class: Class) {
         self.reporter.errors[class_index(class)].fetch_add(1, Ordering::Relaxed);
-        self.reporter.board().error(class, Now::read());
+        self.reporter.board.lock().error(class, Now::read());
     }
 
     /// Counts a retry after a retriable error.
@@ -232,31 +245,33 @@ impl Telemetry {
 
     /// Counts `n` events that were skipped deliberately. `reason` becomes a metric label.
     pub(crate) fn dropped(&self, reason: &'static str, n: u64) {
-        *self.reporter.dropped().entry(reason).or_default() += n;
+        *self.reporter.dropped.lock().entry(reason).or_default() += n;
         // The other reasons concern no event, or one that the configuration asks to drop.
         if matches!(reason, "poison" | "not_routed") {
             self.lasting_losses()
                 .add_count(LastingLoss::SkippedEvents, n);
             let text = format!("an event was skipped ({reason})");
             self.reporter
-                .recent()
+                .recent
+                .lock()
                 .add_error(LogCode::EventDropped, &text);
         }
     }
 
     /// Counts an event that was written to the dead-letter topic. `cause` becomes a metric label.
     pub(crate) fn dead_letter(&self, cause: &'static str) {
-        *self.reporter.dead_letters().entry(cause).or_default() += 1;
-        self.reporter.board().dead_letter_count.written_at = Some(Instant::now());
+        *self.reporter.dead_letters.lock().entry(cause).or_default() += 1;
+        self.reporter.board.lock().dead_letter_count.written_at = Some(Instant::now());
         let text = format!("an event was written to the dead-letter topic ({cause})");
         self.reporter
-            .recent()
+            .recent
+            .lock()
             .add_error(LogCode::EventDeadLettered, &text);
     }
 
     /// The number of pending dead-letter records, or why it is unknown.
     pub(crate) fn dead_letters_pending(&self, pending: Result<usize, &Failure>) {
-        let mut board = self.reporter.board();
+        let mut board = self.reporter.board.lock();
         board.dead_letter_error = pending.err().map(CodedMessage::from);
         let count = &mut board.dead_letter_count;
         count.pending = pending.ok().map(|records| records as u64);
@@ -268,7 +283,11 @@ impl Telemetry {
     /// Reports whether replaying a dead-letter record can apply an event after later events of its
     /// key.
     pub(crate) fn replay_may_reorder(&self, may: bool) {
-        self.reporter.board().dead_letter_count.replay_may_reorder = may;
+        self.reporter
+            .board
+            .lock()
+            .dead_letter_count
+            .replay_may_reorder = may;
     }
 
     /// Counts pending dead-letter records that Kafka has deleted before they were replayed or
@@ -292,7 +311,7 @@ impl Telemetry {
     /// Reports how many `aggregates` have their later events held back, and how many pending
     /// dead-letter records (`letters`) block them.
     pub(crate) fn blocked(&self, aggregates: usize, letters: usize) {
-        self.reporter.board().blocked(aggregates, letters);
+        self.reporter.board.lock().blocked(aggregates, letters);
     }
 
     /// Records a liveness heartbeat of the connector's thread. After 60 s without one,
@@ -342,7 +361,14 @@ impl TopicCounter {
     /// Counts an acknowledged heartbeat record. Heartbeats can overtake events, so one does not
     /// count as progress while an event waits for Kafka.
     pub(crate) fn add_heartbeat(&self, bytes: u64) {
-        if !self.reporter.board().source.queue_now().waits_for_kafka {
+        if !self
+            .reporter
+            .board
+            .lock()
+            .source
+            .queue_now()
+            .waits_for_kafka
+        {
             return self.add(1, bytes);
         }
         self.totals.events.fetch_add(1, Ordering::Relaxed);
@@ -369,10 +395,10 @@ pub(super) struct TopicTotals {
 pub(super) struct Reporter {
     pub(super) about: About,
     created_at: Instant,
-    board: Mutex<Board>,
-    topics: Mutex<BTreeMap<String, Arc<TopicTotals>>>,
-    dropped: Mutex<BTreeMap<&'static str, u64>>,
-    dead_letters: Mutex<BTreeMap<&'static str, u64>>,
+    pub(super) board: Mutex<Board>,
+    pub(super) topics: Mutex<BTreeMap<String, Arc<TopicTotals>>>,
+    pub(super) dropped: Mutex<BTreeMap<&'static str, u64>>,
+    pub(super) dead_letters: Mutex<BTreeMap<&'static str, u64>>,
     pub(super) errors: [AtomicU64; Class::ALL.len()],
     /// The board and the comparisons share this list.
     pub(super) lasting_losses: LastingLosses,
@@ -388,9 +414,9 @@ pub(super) struct Reporter {
     last_delivered_us: AtomicI64,
     /// The time from the connector's registration to its last liveness heartbeat.
     last_beat_ms: AtomicU64,
-    recent: Mutex<ActivityLog>,
+    pub(super) recent: Mutex<ActivityLog>,
     pub(super) source: SourceReports,
-    change_events: Mutex<ChangeEventReports>,
+    pub(super) change_events: Mutex<ChangeEventReports>,
 }
 
 impl Reporter {
@@ -398,7 +424,7 @@ impl Reporter {
         let board = Board::new(now);
         let lasting_losses = board.source.lasting_losses.clone();
         let source = SourceReports::default();
-        source.comparisons().lasting_losses = lasting_losses.clone();
+        source.comparisons.lock().lasting_losses = lasting_losses.clone();
         Self {
             about,
             created_at: now.monotonic,
@@ -421,39 +447,10 @@ impl Reporter {
         }
     }
 
-    // A panic while one of these locks is held leaves nothing half-written that matters here.
-    pub(super) fn board(&self) -> MutexGuard<'_, Board> {
-        self.board.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn change_events(&self) -> MutexGuard<'_, ChangeEventReports> {
-        self.change_events
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn recent(&self) -> MutexGuard<'_, ActivityLog> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn topics(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TopicTotals>>> {
-        self.topics.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn dropped(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
-        self.dropped.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn dead_letters(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
-        self.dead_letters
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn sample_history(&self) {
         let total = self.delivered.load(Ordering::Relaxed);
         let now = Now::read();
-        let mut board = self.board();
+        let mut board = self.board.lock();
         board.sample_history(total, now);
         board
             .recent_latency

@@ -31,7 +31,7 @@ fn handles_of_one_topic_add_to_one_counter() {
     let telemetry = Observability::new().connector(About::example());
     telemetry.topic("a").add(2, 20);
     telemetry.clone().topic("a").add(1, 5);
-    let topics = telemetry.reporter.topics();
+    let topics = telemetry.reporter.topics.lock();
     assert_eq!(topics.len(), 1);
     assert_eq!(topics["a"].events.load(Ordering::Relaxed), 3);
     assert_eq!(topics["a"].bytes.load(Ordering::Relaxed), 25);
@@ -44,7 +44,7 @@ fn topics_beyond_the_limit_share_one_series_and_known_ones_keep_theirs() {
         telemetry.topic(&format!("t{number}")).add(1, 1);
     }
     telemetry.topic("t0").add(1, 1);
-    let topics = telemetry.reporter.topics();
+    let topics = telemetry.reporter.topics.lock();
     assert_eq!(topics.len(), TOPICS_MAX + 1);
     assert_eq!(topics[OTHER_TOPICS].events.load(Ordering::Relaxed), 10);
     assert_eq!(topics["t0"].events.load(Ordering::Relaxed), 2);

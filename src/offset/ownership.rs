@@ -2,8 +2,9 @@
 //! table's name but not its OID.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::common::lsn::Lsn;
@@ -78,7 +79,7 @@ struct OwnershipState {
 impl Ownership {
     /// Resets the tables to the ones in the stored offset.
     pub(crate) fn recall(&self, stored: OwnTables) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let renamed = std::mem::take(&mut state.renamed);
         let lost_roots = std::mem::take(&mut state.lost_roots);
         let departed = std::mem::take(&mut state.departed);
@@ -94,7 +95,7 @@ impl Ownership {
     /// Adds the former partition roots that the stored offset lists. Call this after
     /// [`Ownership::recall`].
     pub(super) fn recall_roots(&self, stored: Roots) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         for (oid, roots) in stored {
             roots
                 .into_iter()
@@ -112,7 +113,7 @@ impl Ownership {
         former: OwnTables,
         until: Lsn,
     ) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.dirty |= own
             .iter()
             .any(|(oid, new)| state.find(*oid).is_none_or(|old| old != new));
@@ -144,7 +145,7 @@ impl Ownership {
     /// Records that the former tables have no rows after `end`. A catalog check only knows the server's insert
     /// position, which a stream may not reach before it ends.
     pub(crate) fn end_former_tables_at(&self, end: Lsn) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.until = state.until.min(Some(end));
         state.dirty |= !state.former.is_empty();
     }
@@ -159,12 +160,12 @@ impl Ownership {
 
     /// Records which outbox tables are not partitioned.
     pub(crate) fn add_unpartitioned(&self, tables: impl IntoIterator<Item = u32>) {
-        self.state().unpartitioned.extend(tables);
+        self.0.lock().unpartitioned.extend(tables);
     }
 
     /// The configured name of `oid`, if it is an outbox table that is not partitioned.
     pub(crate) fn unpartitioned_name(&self, oid: u32) -> Option<(String, String)> {
-        let state = self.state();
+        let state = self.0.lock();
         state
             .name(oid)
             .filter(|_| state.unpartitioned.contains(&oid))
@@ -172,7 +173,7 @@ impl Ownership {
 
     /// Adds an outbox table that appeared in the stream, unless it is already known.
     pub(crate) fn learn(&self, oid: u32, own: Own) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.find(oid).is_none() {
             state.own.insert(oid, own);
             state.unlisted.insert(oid);
@@ -183,18 +184,18 @@ impl Ownership {
 
     /// Why the table is an outbox table; `None` if it is not known as one.
     pub(crate) fn find(&self, oid: u32) -> Option<Own> {
-        self.state().find(oid).cloned()
+        self.0.lock().find(oid).cloned()
     }
 
     /// Whether the table `oid` used to be an outbox table, and the offset has passed its rows from
     /// that time.
     pub(crate) fn has_departed(&self, oid: u32) -> bool {
-        self.state().departed.contains(&oid)
+        self.0.lock().departed.contains(&oid)
     }
 
     /// The configured `schema.table` of the outbox table that `oid` is or belongs to.
     pub(crate) fn label(&self, oid: u32) -> Option<String> {
-        let state = self.state();
+        let state = self.0.lock();
         let own = match state.find(oid)? {
             Own::PartitionOf(root) => state.find(*root)?,
             table => table,
@@ -207,7 +208,7 @@ impl Ownership {
 
     /// Whether the last catalog check has found the outbox table that `oid` is or belongs to.
     pub(crate) fn is_listed(&self, oid: u32) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         let table = match state.find(oid) {
             Some(Own::PartitionOf(root)) => *root,
             _ => oid,
@@ -217,7 +218,7 @@ impl Ownership {
 
     /// The names of the tables that `oid` is or was a partition of.
     pub(crate) fn roots(&self, oid: u32) -> Vec<(String, String)> {
-        let state = self.state();
+        let state = self.0.lock();
         let mut roots = state.lost_roots.get(&oid).cloned().unwrap_or_default();
         roots.extend(state.root(oid));
         Vec::from_iter(roots)
@@ -225,7 +226,7 @@ impl Ownership {
 
     /// The names under which waiting changes may have been written into any partitioned table.
     pub(crate) fn root_names(&self) -> BTreeSet<(String, String)> {
-        let state = self.state();
+        let state = self.0.lock();
         let is_partition = |own: &Own| match own {
             Own::PartitionOf(parent) => !state.unpartitioned.contains(parent),
             Own::Table(..) => false,
@@ -239,18 +240,18 @@ impl Ownership {
 
     /// The current outbox tables, and the former ones whose rows may still arrive.
     pub(crate) fn all(&self) -> OwnTables {
-        self.state().all()
+        self.0.lock().all()
     }
 
     /// Whether there are changes that are not stored yet.
     pub(crate) fn is_owed(&self) -> bool {
-        self.state().dirty
+        self.0.lock().dirty
     }
 
     /// Records that the table was renamed. Returns `true` the first time, so that the caller warns
     /// once.
     pub(crate) fn warn_of(&self, oid: u32) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let is_new = state.renamed.insert(oid);
         if is_new {
             state.dirty = true;
@@ -262,7 +263,7 @@ impl Ownership {
     /// Encodes the tables to store with the offset `at`; `None` if there are none. Marks them as
     /// stored: if the write fails, the next attempt starts from the stored tables anyway.
     pub(super) fn encode_for_offset(&self, at: Option<Lsn>) -> Option<Arc<str>> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if at >= state.until && !state.former.is_empty() {
             let former = std::mem::take(&mut state.former);
             state.departed.extend(former.into_keys());
@@ -278,16 +279,12 @@ impl Ownership {
     /// Encodes the former partition roots that changes after the offset `at` may still need; `None`
     /// if there are none.
     pub(super) fn encode_roots_for_offset(&self, at: Option<Lsn>) -> Option<String> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.until.is_some() && at >= state.until {
             state.pending_roots.clear();
         }
         let roots = &state.pending_roots;
         (!roots.is_empty()).then(|| encode_roots(roots))
-    }
-
-    fn state(&self) -> MutexGuard<'_, OwnershipState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,8 +3,7 @@
 //! A possible loss is not tied to an LSN: it is raised before the offset that passes it, and storing it early only
 //! warns early.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::ExistingRowsLoss;
@@ -45,11 +44,11 @@ impl PossibleLosses {
     }
 
     pub(crate) fn stored(&self) -> Option<StoredLosses> {
-        self.state().clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn raise(&self, loss: PossibleLoss) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let stored = state.get_or_insert_with(|| StoredLosses {
             since_ms: wall_clock_ms(),
             ..StoredLosses::default()
@@ -73,28 +72,25 @@ impl PossibleLosses {
     /// Removes the warning that topics may differ from their tables, unless it has another id than
     /// `id`. Returns whether none is left.
     pub(crate) fn clear(&self, id: Option<&str>) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.take_if(|stored| id.is_none_or(|id| stored.id == id));
         state.is_none()
     }
 
     pub(crate) fn may_lack_existing_rows(&self) -> bool {
-        self.state()
+        self.0
+            .lock()
             .as_ref()
             .is_some_and(|stored| stored.existing_rows.is_some())
     }
 
     /// A snapshot of all rows clears this possible loss. The others stay, because a snapshot has no deletes.
     pub(crate) fn clear_existing_rows(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if let Some(stored) = &mut *state {
             stored.existing_rows = None;
         }
         state.take_if(|stored| !stored.has_gap && !stored.has_skipped_row);
-    }
-
-    fn state(&self) -> MutexGuard<'_, Option<StoredLosses>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

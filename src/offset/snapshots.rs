@@ -7,8 +7,9 @@
 //! earlier records have been acknowledged, or in its Kafka transaction.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::backlog::Backlog;
@@ -95,31 +96,31 @@ impl SnapshotLog {
     }
 
     pub(crate) fn current(&self) -> SnapshotMembers {
-        self.state().current.clone()
+        self.0.lock().current.clone()
     }
 
     /// Sets the tables that need no automatic snapshot, for the next offset. Call this before the
     /// stream starts.
     pub(crate) fn set_known(&self, known: Arc<str>) {
-        self.state().current.known = Some(known);
+        self.0.lock().current.known = Some(known);
     }
 
     /// Sets the snapshot queue for the next offset. Call this before the stream starts.
     pub(crate) fn set_work(&self, work: Option<Arc<str>>, backlog: Option<Backlog>) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.current.work = work;
         state.current.backlog = backlog;
     }
 
     /// The stream starts at `at`, which counts as stored.
     pub(crate) fn start_at(&self, at: Lsn) {
-        self.state().at = Some(at);
+        self.0.lock().at = Some(at);
     }
 
     /// Queues the state of incremental snapshots as of the resume point `lsn`, and returns its
     /// version number.
     pub(crate) fn push(&self, lsn: Lsn, members: SnapshotMembers, awaits_rows: bool) -> u64 {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.later.push_back(Version {
             lsn,
             members,
@@ -131,7 +132,7 @@ impl SnapshotLog {
     /// Kafka has acknowledged a batch that ends at `lsn`. That may also be the batch before a chunk at the
     /// same LSN, unless nothing is left in flight.
     pub(crate) fn on_delivered(&self, lsn: Lsn, is_everything: bool) {
-        for version in &mut self.state().later {
+        for version in &mut self.0.lock().later {
             version.awaits_rows &= !is_everything && version.lsn >= lsn;
         }
     }
@@ -139,7 +140,7 @@ impl SnapshotLog {
     /// Kafka has acknowledged the rows of all versions up to `number`. An LSN cannot show that for the first of two
     /// chunks in flight.
     pub(crate) fn on_rows_delivered(&self, number: u64) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let delivered = number.saturating_sub(state.encoded) as usize;
         for version in state.later.iter_mut().take(delivered) {
             version.awaits_rows = false;
@@ -147,50 +148,54 @@ impl SnapshotLog {
     }
 
     pub(crate) fn awaits_rows(&self) -> bool {
-        self.state().later.iter().any(|version| version.awaits_rows)
+        self.0
+            .lock()
+            .later
+            .iter()
+            .any(|version| version.awaits_rows)
     }
 
     /// Sets whether an initial load is running, and neither a chunk nor a client waits for the next offset.
     pub(crate) fn set_may_delay(&self, may_delay: bool) {
-        self.state().may_delay = may_delay;
+        self.0.lock().may_delay = may_delay;
     }
 
     pub(super) fn may_delay(&self) -> bool {
-        self.state().may_delay
+        self.0.lock().may_delay
     }
 
     /// The offset that was encoded last is durable.
     pub(crate) fn on_stored(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.stored = state.encoded;
     }
 
     /// The version number of the newest state of incremental snapshots that is durably stored.
     pub(crate) fn stored(&self) -> u64 {
-        self.state().stored
+        self.0.lock().stored
     }
 
     /// Whether the last offset should be written again, because the state of incremental snapshots
     /// has changed.
     pub(super) fn has_unstored(&self) -> bool {
-        self.state().is_next_due()
+        self.0.lock().is_next_due()
     }
 
     /// Whether any version is not encoded yet, even one that waits for its LSN or its rows.
     pub(super) fn has_later_version(&self) -> bool {
-        !self.state().later.is_empty()
+        !self.0.lock().later.is_empty()
     }
 
     /// Whether an offset at `lsn` would have a newer state of incremental snapshots than the last one.
     pub(crate) fn has_unstored_at(&self, lsn: Lsn) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         let next = state.later.front();
         next.is_some_and(|next| next.lsn <= lsn && !next.awaits_rows)
     }
 
     /// Returns the state for the offset at `at`, and forgets earlier versions.
     pub(super) fn advance_to(&self, at: Option<Lsn>) -> SnapshotMembers {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.at = at;
         while state.is_next_due()
             && let Some(version) = state.later.pop_front()
@@ -199,10 +204,6 @@ impl SnapshotLog {
             state.encoded += 1;
         }
         state.current.clone()
-    }
-
-    fn state(&self) -> MutexGuard<'_, SnapshotVersions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -56,7 +56,7 @@ impl OffsetStore {
     /// repeats it.
     pub(crate) fn on_tables_committed(&self, receipt: TablesReceipt) {
         if let Backend::Kafka(store) = &self.backend {
-            store.splitter().on_stored(receipt);
+            store.splitter.lock().on_stored(receipt);
         }
     }
 

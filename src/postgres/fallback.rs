@@ -1,7 +1,8 @@
 //! What to report when `sslmode=prefer` or `allow` tries a server both with and without TLS.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -28,7 +29,7 @@ pub(super) fn cause(first: Option<Failure>, second: Failure) -> Failure {
 pub(super) fn log(host: &Host, tls_failure: Option<&Failure>) {
     static LOGGED: Mutex<BTreeSet<(String, Option<String>)>> = Mutex::new(BTreeSet::new());
     let error = tls_failure.map(ToString::to_string);
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged = LOGGED.lock();
     if !logged.insert((host.to_string(), error.clone())) {
         return;
     }

@@ -5,9 +5,10 @@
 //! that no wait and no large table starves another connector.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -69,7 +70,7 @@ impl SessionPermits {
             Some(address) => address.to_string(),
             None => host.to_string(),
         });
-        let mut servers = SERVERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut servers = SERVERS.lock();
         servers
             .entry(server.unwrap_or_default())
             .or_default()

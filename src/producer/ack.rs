@@ -8,7 +8,9 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -80,16 +82,13 @@ impl Acks {
     /// Records the partition and offset of an acknowledged [`LAST`] record, and wakes the producer.
     pub(super) fn acknowledge_batch(&self, topic: &str, partition: i32, offset: i64) {
         let batch = (topic.to_owned(), partition, offset);
-        self.batches
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(batch);
+        self.batches.lock().push(batch);
         self.changed.notify_one();
     }
 
     /// Takes what [`Acks::acknowledge_batch`] has recorded since the last call.
     pub(super) fn take_batches(&self) -> Vec<(String, i32, i64)> {
-        std::mem::take(&mut self.batches.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.batches.lock())
     }
 
     /// Decodes a record's batch and origin from its `opaque`. Valid until the batch completes.

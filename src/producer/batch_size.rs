@@ -4,9 +4,10 @@
 //! or those records one by one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::common::record::Record;
@@ -37,18 +38,18 @@ const MAX_WINDOW_STEPS: u32 = 3;
 impl BatchSize {
     /// The learned size in bytes; `None` if no batch has been too large.
     pub(crate) fn learned(&self) -> Option<usize> {
-        self.lock().bytes
+        self.0.lock().bytes
     }
 
     /// Limits the batch size of later producers.
     pub(super) fn set_max_bytes(&self, bytes: usize) {
-        self.lock().bytes = Some(bytes);
+        self.0.lock().bytes = Some(bytes);
     }
 
     /// Makes the next producer send each record with one of these [`fingerprint`]s in its own
     /// request.
     pub(super) fn suspect(&self, fingerprints: &[u32]) {
-        let mut learned = self.lock();
+        let mut learned = self.0.lock();
         for fingerprint in fingerprints {
             *learned.suspects.0.entry(*fingerprint).or_default() += 1;
         }
@@ -56,46 +57,42 @@ impl BatchSize {
 
     /// Forgets the suspects, once the invalid record has been identified.
     pub(super) fn clear_suspects(&self) {
-        self.lock().suspects = Suspects::default();
+        self.0.lock().suspects = Suspects::default();
     }
 
     pub(super) fn suspects(&self) -> Suspects {
-        self.lock().suspects.clone()
+        self.0.lock().suspects.clone()
     }
 
     /// The factor by which transaction timeouts have reduced the in-flight window.
     pub(super) fn window_divisor(&self) -> u64 {
-        WINDOW_STEP.pow(self.lock().window_steps)
+        WINDOW_STEP.pow(self.0.lock().window_steps)
     }
 
     pub(super) fn narrow_window(&self) {
-        let steps = &mut self.lock().window_steps;
+        let steps = &mut self.0.lock().window_steps;
         *steps = MAX_WINDOW_STEPS.min(*steps + 1);
     }
 
     pub(super) fn widen_window(&self) {
-        let steps = &mut self.lock().window_steps;
+        let steps = &mut self.0.lock().window_steps;
         *steps = steps.saturating_sub(1);
     }
 
     pub(super) fn last_stall(&self) -> Option<(Instant, Duration)> {
-        self.lock().last_stall
+        self.0.lock().last_stall
     }
 
     pub(super) fn stalled(&self, limit: Duration) {
-        self.lock().last_stall = Some((Instant::now(), limit));
+        self.0.lock().last_stall = Some((Instant::now(), limit));
     }
 
     pub(super) fn longest_wait(&self) -> Option<Duration> {
-        self.lock().longest_wait
+        self.0.lock().longest_wait
     }
 
     pub(super) fn limit_wait(&self, limit: Duration) {
-        self.lock().longest_wait = Some(limit);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Learned> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().longest_wait = Some(limit);
     }
 }
 

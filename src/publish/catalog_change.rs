@@ -1,7 +1,6 @@
 //! Tells the incremental snapshots that the selected or published tables may have changed.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::source::CatalogListing;
@@ -15,7 +14,7 @@ pub(super) struct CatalogChange {
 impl CatalogChange {
     /// `listing` saves the snapshots a listing of their own, unless the catalog changes again.
     pub(super) fn announce(&self, listing: Option<CatalogListing>) {
-        *self.listing.lock().unwrap_or_else(PoisonError::into_inner) = listing;
+        *self.listing.lock() = listing;
         self.notify.notify_one();
     }
 
@@ -26,7 +25,7 @@ impl CatalogChange {
 
     /// A listing is used only once, because it also has facts that the catalog's version does not cover.
     pub(super) fn take_listing(&self) -> Option<CatalogListing> {
-        let mut listing = self.listing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listing = self.listing.lock();
         listing.take()
     }
 }

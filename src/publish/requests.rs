@@ -1,7 +1,8 @@
 //! The requests that a worker sends to a running source connector, and the channels that carry them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -27,7 +28,8 @@ impl SourceRequests {
     /// Returns the channel to the connector's stream of change events, or `None` while this process
     /// has no such stream.
     pub(crate) fn stream_calls(&self) -> Option<mpsc::Sender<StreamCall>> {
-        lock(&self.stream)
+        self.stream
+            .lock()
             .clone()
             .filter(|calls| !calls.is_closed())
     }
@@ -36,7 +38,7 @@ impl SourceRequests {
     /// for as long as it accepts requests.
     pub(super) fn accept_stream_calls(&self, streaming: StreamingGuard) -> StreamCallReceiver {
         let (sender, calls) = mpsc::channel(QUEUED_CALLS);
-        *lock(&self.stream) = Some(sender);
+        *self.stream.lock() = Some(sender);
         StreamCallReceiver {
             calls,
             streaming: Some(streaming),
@@ -46,14 +48,15 @@ impl SourceRequests {
     /// Returns the channel to the connector's stream of outbox events, or `None` while this process has no
     /// such stream.
     pub(crate) fn clearances(&self) -> Option<mpsc::Sender<Clearance>> {
-        lock(&self.clearances)
+        self.clearances
+            .lock()
             .clone()
             .filter(|calls| !calls.is_closed())
     }
 
     pub(super) fn accept_clearances(&self) -> mpsc::Receiver<Clearance> {
         let (sender, calls) = mpsc::channel(QUEUED_CALLS);
-        *lock(&self.clearances) = Some(sender);
+        *self.clearances.lock() = Some(sender);
         calls
     }
 
@@ -71,10 +74,6 @@ impl SourceRequests {
     pub(super) async fn verification_requested(&self) {
         self.verification.notified().await;
     }
-}
-
-fn lock<T>(channel: &Mutex<T>) -> MutexGuard<'_, T> {
-    channel.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Receives the requests to one stream of change events.

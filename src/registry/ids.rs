@@ -7,7 +7,9 @@
 //! that one's subject, as it does with Confluent's contexts.
 
 use std::collections::HashMap;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
+
+use parking_lot::Mutex;
 
 use crate::avro::frame::SchemaId;
 use crate::config::RegistryAccess;
@@ -35,7 +37,7 @@ fn with_sightings<T>(
     // A header may select a tenant at a shared URL.
     let mut name = registry.urls.join(",");
     name.extend(registry.headers.iter().map(|(_, value)| value.reveal()));
-    let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut seen = SEEN.lock();
     if seen.len() > MAX_IDS {
         seen.clear();
     }

@@ -3,9 +3,10 @@
 //!
 //! A connector's work, including its retries, is implemented in `publish`, `sink` and `reconcile`.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -105,7 +106,7 @@ impl Fleet {
     /// The fleet already has a connector with the same name.
     pub(crate) fn insert(&self, assignment: Assignment, paused: bool) -> Result<(), Failure> {
         let name = assignment.connector.name().to_owned();
-        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut members = self.members.lock();
         if members.iter().any(|member| member.name == name) {
             return Err(Failure::config(format!(
                 "start connector {name:?}: the name is already in use"
@@ -255,7 +256,7 @@ impl Fleet {
     }
 
     fn members(&self) -> Vec<Member> {
-        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = self.members.lock();
         members.clone()
     }
 }
@@ -488,7 +489,7 @@ impl Supervisor {
     /// so, because it may be cancelled, and [`Fleet::finished`] would then wait forever.
     fn leave_fleet(&self) {
         let name = self.assignment.connector.name();
-        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut members = self.members.lock();
         members.retain(|member| member.name != name);
         drop(members);
         self.changed.send_replace(());

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::config::secret::Secret;
 
@@ -129,7 +131,7 @@ struct Fetched {
 
 impl RemoteValues {
     pub(crate) fn get(&self, reference: &Reference) -> Option<Result<Secret, String>> {
-        self.lock().values.get(reference).cloned()
+        self.0.lock().values.get(reference).cloned()
     }
 
     /// Replaces the values, and returns whether the previous ones were current when they were stored.
@@ -138,24 +140,21 @@ impl RemoteValues {
             values,
             confirmed_at: are_current.then(Instant::now),
         };
-        std::mem::replace(&mut *self.lock(), fetched)
+        std::mem::replace(&mut *self.0.lock(), fetched)
             .confirmed_at
             .is_some()
     }
 
     /// Time since all providers confirmed the values.
     pub(crate) fn age(&self) -> Duration {
-        self.lock()
+        self.0
+            .lock()
             .confirmed_at
             .map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// A copy that is updated on its own.
     pub(in crate::config) fn detached(&self) -> Self {
-        Self(Arc::new(Mutex::new(self.lock().clone())))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Fetched> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Self(Arc::new(Mutex::new(self.0.lock().clone())))
     }
 }

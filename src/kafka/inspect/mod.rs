@@ -17,10 +17,11 @@ mod offsets;
 mod retry;
 mod settings;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rdkafka::client::Client;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -89,7 +90,7 @@ impl Inspector {
         let mut settings = Settings::translate(java, Role::Admin, "walpost-admin")?;
         settings = settings.for_reader([super::READ_UNCOMMITTED].iter().chain(overrides).copied());
         let identity = settings.credentials.identity(&settings.config)?;
-        let mut shared = lock(&SHARED);
+        let mut shared = SHARED.lock();
         if let Some((_, connections)) = shared.iter().find(|(known, _)| *known == identity) {
             return Ok(Self::on(Arc::clone(connections)));
         }
@@ -164,7 +165,7 @@ impl Inspector {
             let code = match request(timeout) {
                 Ok(response) => {
                     errors.clear();
-                    *lock(&self.connections.responded_at) = Instant::now();
+                    *self.connections.responded_at.lock() = Instant::now();
                     return Ok(response);
                 }
                 Err(code) => code,
@@ -209,7 +210,7 @@ impl Inspector {
 impl Connections {
     /// Waits until the client has had no response for [`SHARE_FOR`], and stops sharing it.
     fn expire(&self) {
-        let remaining = || SHARE_FOR.checked_sub(lock(&self.responded_at).elapsed());
+        let remaining = || SHARE_FOR.checked_sub(self.responded_at.lock().elapsed());
         let held = || (Arc::strong_count(&self.holders) > 1).then_some(SHARE_FOR);
         while let Some(remaining) = remaining().or_else(held) {
             std::thread::sleep(remaining);
@@ -218,7 +219,9 @@ impl Connections {
     }
 
     fn unshare(&self) {
-        lock(&SHARED).retain(|(_, shared)| !std::ptr::eq(&**shared, self));
+        SHARED
+            .lock()
+            .retain(|(_, shared)| !std::ptr::eq(&**shared, self));
     }
 }
 
@@ -228,10 +231,6 @@ impl Drop for Connections {
         let consumer = Arc::clone(&self.consumer);
         drop(spawn_detached(move || drop(consumer)));
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs blocking work on its own thread. Unlike tokio's blocking pool, it does not delay shutdown.

@@ -1,8 +1,9 @@
 //! Changes log levels at runtime, under the logger names of Kafka Connect's `/admin/loggers`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tracing_subscriber::EnvFilter;
 
@@ -51,7 +52,7 @@ pub(super) fn begin(filter: &EnvFilter, reload: Reload) {
 pub(crate) fn loggers() -> BTreeMap<String, Logger> {
     LOGGERS
         .get()
-        .map(|loggers| loggers.set().clone())
+        .map(|loggers| loggers.set.lock().clone())
         .unwrap_or_default()
 }
 
@@ -63,7 +64,7 @@ pub(crate) fn set_logger(name: &str, level: &str) -> Option<Vec<String>> {
     let Some(loggers) = LOGGERS.get() else {
         return Some(Vec::new());
     };
-    let mut set = loggers.set();
+    let mut set = loggers.set.lock();
     let changed = change(&mut set, name, &level, Now::read().unix_us / 1000);
     let filter = with(&loggers.filter, &set);
     // Each part was checked.
@@ -91,12 +92,6 @@ fn change(set: &mut BTreeMap<String, Logger>, name: &str, level: &str, now_ms: i
 fn is_within(logger: &str, name: &str) -> bool {
     let rest = logger.strip_prefix(name);
     name == "root" || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', ':']))
-}
-
-impl Loggers {
-    fn set(&self) -> MutexGuard<'_, BTreeMap<String, Logger>> {
-        self.set.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Extends the initial log `filter` with the levels that were `set` at runtime. The root logger

@@ -8,9 +8,11 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
 
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -65,12 +67,8 @@ impl QueuedLines {
 }
 
 impl LogQueue {
-    fn state(&self) -> MutexGuard<'_, QueuedLines> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn push(&self, line: &[u8]) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.shrink_to(QUEUE_BYTES.saturating_sub(line.len()));
         state.bytes += line.len();
         state.lines.push_back(line.into());
@@ -79,10 +77,9 @@ impl LogQueue {
 
     /// Waits for lines, and takes as many as fit into one write. Also returns the total of dropped lines.
     fn take(&self) -> (Vec<Box<[u8]>>, u64) {
-        let waited = self
-            .queued
-            .wait_while(self.state(), |state| state.lines.is_empty());
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
+        self.queued
+            .wait_while(&mut state, |state| state.lines.is_empty());
         let mut lines = Vec::new();
         let mut bytes = 0;
         while let Some(line) = state
@@ -110,7 +107,7 @@ impl LogQueue {
                 );
             }
             let outcome = write_to_stderr(&lines.concat());
-            let mut state = self.state();
+            let mut state = self.state.lock();
             match outcome {
                 Ok(()) => reported = dropped,
                 Err(_) => state.dropped += lines.len() as u64,
@@ -124,17 +121,15 @@ impl LogQueue {
     /// out although stderr was not blocked.
     fn flush(&self, limit: Duration) -> bool {
         let began = Instant::now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         while state.is_writing || !state.lines.is_empty() {
             let Some(left) = limit.checked_sub(began.elapsed()) else {
                 return true;
             };
-            let waited = self.written.wait_timeout(state, left.min(FLUSH_IDLE));
-            let (guard, outcome) = waited.unwrap_or_else(PoisonError::into_inner);
+            let outcome = self.written.wait_for(&mut state, left.min(FLUSH_IDLE));
             if outcome.timed_out() {
                 return left < FLUSH_IDLE;
             }
-            state = guard;
         }
         false
     }
@@ -196,7 +191,7 @@ pub(crate) fn flush_log(limit: Duration) {
     if let Some(queue) = QUEUE.get()
         && queue.flush(limit)
     {
-        queue.state().shrink_to(LAST_BYTES);
+        queue.state.lock().shrink_to(LAST_BYTES);
         queue.flush(limit.min(FLUSH_IDLE));
     }
 }
@@ -210,5 +205,5 @@ pub(super) fn flush_briefly() {
 
 /// Returns the number of log lines that were dropped because stderr was blocked or has failed.
 pub(in crate::observability) fn dropped_lines() -> u64 {
-    QUEUE.get().map_or(0, |queue| queue.state().dropped)
+    QUEUE.get().map_or(0, |queue| queue.state.lock().dropped)
 }

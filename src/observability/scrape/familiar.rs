@@ -70,7 +70,7 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
     let Some(prefix) = &reporter.about.topic_prefix else {
         return;
     };
-    let board = reporter.board();
+    let board = reporter.board.lock();
     let state = board.current_state();
     if matches!(
         state,
@@ -125,10 +125,16 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
         ("delete", "debezium_metrics_TotalNumberOfDeleteEventsSeen"),
     ] {
         let help = "Change events of this operation that Kafka acknowledged since the start";
-        let count = reporter.change_events().operations.get(operation).copied();
+        let count = reporter
+            .change_events
+            .lock()
+            .operations
+            .get(operation)
+            .copied();
         add(name, help, "streaming", count.map(MetricValue::from));
     }
-    let running = board.source.snapshot_now().is_some() || reporter.change_events().is_loading();
+    let running =
+        board.source.snapshot_now().is_some() || reporter.change_events.lock().is_loading();
     let completed = !running && reporter.source.snapshot_completed.load(Relaxed);
     add(
         "debezium_metrics_SnapshotRunning",

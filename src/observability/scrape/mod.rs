@@ -124,28 +124,28 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
     if reporter.about.moves_events() {
         series.delays(reporter);
     }
-    let board = reporter.board();
+    let board = reporter.board.lock();
     series.state(&board);
     series.dead_letters(&board);
     if reporter.about.slot.is_none() {
         series.sink(&board.sink, now);
     } else {
         let state = board.current_state();
-        series.change_events(&reporter.change_events(), state);
+        series.change_events(&reporter.change_events.lock(), state);
         series.source(&board.source, &board.source_figures, now);
         if let Some(reconciled) = &board.reconciled {
             series.reconciliation(reconciled);
         }
-        let load = reporter.change_events().load_progress(state);
+        let load = reporter.change_events.lock().load_progress(state);
         series.snapshot(board.source.snapshot_now().or(load));
-        series.comparisons(&reporter.source.comparisons(), state, now);
+        series.comparisons(&reporter.source.comparisons.lock(), state, now);
     }
 }
 
 impl Series<'_> {
     fn counters(&mut self, reporter: &Reporter) {
-        let source = reporter.board().source_figures.clone();
-        for (topic, totals) in reporter.topics().iter() {
+        let source = reporter.board.lock().source_figures.clone();
+        for (topic, totals) in reporter.topics.lock().iter() {
             self.counter(
                 "walpost_events",
                 "Events that Kafka acknowledged, or that a sink applied",
@@ -174,7 +174,7 @@ impl Series<'_> {
                 count.load(Relaxed),
             );
         }
-        for (reason, count) in reporter.dropped().iter() {
+        for (reason, count) in reporter.dropped.lock().iter() {
             self.counter(
                 "walpost_dropped_events",
                 "Events skipped deliberately, by reason",
@@ -183,7 +183,7 @@ impl Series<'_> {
             );
         }
         self.row_counters(&source);
-        for (cause, count) in reporter.dead_letters().iter() {
+        for (cause, count) in reporter.dead_letters.lock().iter() {
             self.counter(
                 "walpost_dead_letters",
                 "Dead-letter records by cause: poison, or order for events of a blocked \

@@ -201,8 +201,8 @@ impl ProcessStatus {
 
 impl ConnectorStatus {
     pub(super) fn new(reporter: &Reporter, now: Now) -> Self {
-        let recent = reporter.recent().list(now);
-        let board = reporter.board();
+        let recent = reporter.recent.lock().list(now);
+        let board = reporter.board.lock();
         let problems = problems::current(reporter, &board, now);
         let reasons = released::reasons(&problems);
         let state = board.current_state();
@@ -212,7 +212,7 @@ impl ConnectorStatus {
                 slot,
                 &board.source,
                 &board.source_figures,
-                &reporter.source.comparisons(),
+                &reporter.source.comparisons.lock(),
                 state,
                 now,
             ),
@@ -222,7 +222,7 @@ impl ConnectorStatus {
             Some(_) => SinkStatus::default(),
             None => SinkStatus::new(&board.sink, &problems, now),
         };
-        let change_events = ChangeEventStatus::new(&reporter.change_events(), state);
+        let change_events = ChangeEventStatus::new(&reporter.change_events.lock(), state);
         Self {
             name: reporter.about.name.clone(),
             direction: reporter.about.direction,
@@ -335,7 +335,7 @@ impl Counters {
                 .collect(),
             retries: reporter.retries.load(Relaxed),
             reconnects: reporter.reconnects.load(Relaxed),
-            dropped: reporter.dropped().clone(),
+            dropped: reporter.dropped.lock().clone(),
             replaced: board.source_figures.replaced.clone(),
         }
     }
@@ -345,7 +345,7 @@ impl DeadLetterStatus {
     fn new(reporter: &Reporter, board: &Board, now: Now) -> Self {
         Self {
             topic: reporter.about.dead_letters.clone(),
-            written: reporter.dead_letters().clone(),
+            written: reporter.dead_letters.lock().clone(),
             blocked_aggregates: board.blocked_now().map(|blocked| blocked.aggregates as u64),
             blocking_letters: board.blocked_now().map(|blocked| blocked.letters as u64),
             pending: board.dead_letter_count.pending,
@@ -421,7 +421,8 @@ fn rounded(value: f64) -> f64 {
 
 fn topics(reporter: &Reporter) -> BTreeMap<String, TopicStatus> {
     reporter
-        .topics()
+        .topics
+        .lock()
         .iter()
         .map(|(topic, totals)| {
             (

@@ -225,20 +225,20 @@ fn example(
         dead_letters: None,
     };
     let reporter = Reporter::new(about, start);
-    reporter.board().files = Some(ConnectorFiles {
+    reporter.board.lock().files = Some(ConnectorFiles {
         worker: None,
         connector: "orders".to_owned(),
         is_clustered: true,
     });
-    reporter.board().state(State::Streaming, start);
+    reporter.board.lock().state(State::Streaming, start);
     for (_, report) in reports {
-        report(&mut reporter.board(), start);
+        report(&mut reporter.board.lock(), start);
     }
     let now = Now {
         monotonic: start.monotonic + Duration::from_secs(age),
         unix_us: start.unix_us + micros(Duration::from_secs(age)),
     };
-    if let Some(sample) = &mut reporter.board().source.sample {
+    if let Some(sample) = &mut reporter.board.lock().source.sample {
         sample.at = now.monotonic;
     }
     let names = Vec::from_iter(reports.iter().map(|(name, _)| *name)).join(", ");

@@ -89,7 +89,7 @@ pub(crate) fn readiness_summary(observability: &Observability) -> String {
     let mut states = BTreeMap::new();
     for reporter in observability.connectors() {
         *states
-            .entry(state_label(reporter.board().current_state()))
+            .entry(state_label(reporter.board.lock().current_state()))
             .or_insert(0) += 1;
     }
     let states: Vec<_> = states
@@ -124,19 +124,19 @@ impl Reason {
 
 /// Returns the reasons why a connector fails the liveness check, or none if its thread responds.
 fn not_live(reporter: &Reporter, now: Now) -> Vec<String> {
-    Vec::from_iter(problems::silence(reporter, &reporter.board(), now))
+    Vec::from_iter(problems::silence(reporter, &reporter.board.lock(), now))
 }
 
 /// Returns the reasons why a connector fails the readiness check, or none if it is ready.
 fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
-    released::reasons(&problems::current(reporter, &reporter.board(), now))
+    released::reasons(&problems::current(reporter, &reporter.board.lock(), now))
 }
 
 /// Whether the connector has stopped without an error, in which case it does not affect the
 /// readiness of the process.
 fn finished(reporter: &Reporter) -> bool {
     matches!(
-        reporter.board().current_state(),
+        reporter.board.lock().current_state(),
         State::Stopped {
             class: None,
             error: None

@@ -13,7 +13,7 @@ use crate::observability::status::problems::{Problem, ProblemKind, growing_lag};
 
 /// The connector's problems, as if its thread were sending heartbeats.
 fn responsive(reporter: &Reporter, now: Now) -> Vec<Problem> {
-    let mut problems = problems::current(reporter, &reporter.board(), now);
+    let mut problems = problems::current(reporter, &reporter.board.lock(), now);
     problems.retain(|it| it.kind != ProblemKind::Unresponsive);
     problems
 }
@@ -72,7 +72,7 @@ fn retrying(seconds: u64) -> State {
 #[test]
 fn kafka_or_postgres_being_away_is_live_but_not_ready() {
     let (reporter, now) = reporter();
-    reporter.board().state(retrying(20), now);
+    reporter.board.lock().state(retrying(20), now);
     assert!(not_live(&reporter, later(now, 59)).is_empty());
     let reasons = not_ready(&reporter, later(now, 5));
     assert_eq!(reasons, ["waiting for attempt 3 after: connect to db:5432"]);
@@ -81,10 +81,10 @@ fn kafka_or_postgres_being_away_is_live_but_not_ready() {
 #[test]
 fn a_loop_without_beat_is_not_live_and_a_long_wait_is_no_silence() {
     let (reporter, now) = reporter();
-    reporter.board().state(State::Streaming, now);
+    reporter.board.lock().state(State::Streaming, now);
     assert!(not_live(&reporter, later(now, 60)).is_empty());
     assert_eq!(not_live(&reporter, later(now, 61)).len(), 1);
-    reporter.board().state(retrying(300), now);
+    reporter.board.lock().state(retrying(300), now);
     assert!(not_live(&reporter, later(now, 300)).is_empty());
     assert_eq!(not_live(&reporter, later(now, 361)).len(), 1);
 }
@@ -97,10 +97,10 @@ fn starting_is_not_ready_streaming_and_standby_are_stopping_is_not() {
         holder: "pid 7".to_owned(),
     };
     for state in [State::Streaming, State::Snapshotting, standby] {
-        reporter.board().state(state, now);
+        reporter.board.lock().state(state, now);
         assert!(not_ready(&reporter, now).is_empty());
     }
-    reporter.board().state(State::Stopping, now);
+    reporter.board.lock().state(State::Stopping, now);
     assert_eq!(not_ready(&reporter, now), ["stopping"]);
 }
 
@@ -111,7 +111,7 @@ fn a_stop_on_an_error_is_live_not_ready_and_keeps_its_reason() {
         class: Some(Class::Gap),
         error: Some("the slot is gone".to_owned()),
     };
-    reporter.board().state(stopped, now);
+    reporter.board.lock().state(stopped, now);
     assert!(not_live(&reporter, later(now, 3_600)).is_empty());
     assert_eq!(not_ready(&reporter, now), ["stopped: the slot is gone"]);
     assert!(!finished(&reporter));
@@ -120,14 +120,14 @@ fn a_stop_on_an_error_is_live_not_ready_and_keeps_its_reason() {
 #[test]
 fn records_that_kafka_does_not_acknowledge_make_it_unready_and_an_acknowledgement_ready() {
     let (reporter, now) = reporter();
-    reporter.board().state(State::Streaming, now);
+    reporter.board.lock().state(State::Streaming, now);
     let mut progress = at(1_000);
     progress.undelivered_since_us = Some(now.unix_us);
-    reporter.board().progress(&progress, 0, now);
+    reporter.board.lock().progress(&progress, 0, now);
     assert!(not_ready(&reporter, later(now, 30)).is_empty());
     let reasons = not_ready(&reporter, later(now, 31));
     assert!(reasons[0].contains("acknowledgement"), "{reasons:?}");
-    reporter.board().progress(&progress, 1, later(now, 32));
+    reporter.board.lock().progress(&progress, 1, later(now, 32));
     assert!(not_ready(&reporter, later(now, 33)).is_empty());
 }
 
@@ -137,21 +137,21 @@ fn a_new_attempt_does_not_make_a_stall_young() {
     let (reporter, start) = reporter();
     let mut now = start;
     for attempt in 0..3 {
-        reporter.board().state(State::Starting, now);
-        reporter.board().state(State::Streaming, now);
-        reporter.board().progress(&at(1_000), 0, now);
+        reporter.board.lock().state(State::Starting, now);
+        reporter.board.lock().state(State::Streaming, now);
+        reporter.board.lock().progress(&at(1_000), 0, now);
         // What was read before is read again, and passes Kafka by.
-        reporter.board().progress(&at(1_100), 0, now);
+        reporter.board.lock().progress(&at(1_100), 0, now);
         // First the last attempt's error, then also the stall.
         assert_eq!(not_ready(&reporter, now).len(), attempt);
-        reporter.board().queue(waiting(), 0, now);
+        reporter.board.lock().queue(waiting(), 0, now);
         now = later(now, 16);
-        reporter.board().state(retrying(3), now);
+        reporter.board.lock().state(retrying(3), now);
         now = later(now, 3);
     }
-    reporter.board().state(State::Streaming, now);
+    reporter.board.lock().state(State::Streaming, now);
     assert!(not_ready(&reporter, now)[0].contains("kafka"));
-    reporter.board().progress(&at(1_200), 1, now);
+    reporter.board.lock().progress(&at(1_200), 1, now);
     assert!(not_ready(&reporter, now).is_empty(), "kafka has answered");
 }
 
@@ -162,9 +162,9 @@ fn a_start_says_whom_it_waits_for_and_what_went_wrong_before() {
         not_ready(&reporter, now),
         ["starting, waiting for postgres"]
     );
-    reporter.board().state(retrying(5), now);
-    reporter.board().state(State::Starting, now);
-    reporter.board().source.awaits(Awaited::Offsets);
+    reporter.board.lock().state(retrying(5), now);
+    reporter.board.lock().state(State::Starting, now);
+    reporter.board.lock().source.awaits(Awaited::Offsets);
     let expected = "starting, waiting for the stored offset (file /tmp/offsets); the last attempt: \
                     connect to db:5432";
     assert_eq!(not_ready(&reporter, now), [expected]);
@@ -173,11 +173,11 @@ fn a_start_says_whom_it_waits_for_and_what_went_wrong_before() {
 #[test]
 fn idle_is_ready_for_ever() {
     let (reporter, now) = reporter();
-    reporter.board().state(State::Streaming, now);
-    reporter.board().progress(&at(1_000), 0, now);
+    reporter.board.lock().state(State::Streaming, now);
+    reporter.board.lock().progress(&at(1_000), 0, now);
     for step in 1..=10 {
         let now = later(now, step * 5);
-        reporter.board().source.server(sample(1_000, now), now);
+        reporter.board.lock().source.server(sample(1_000, now), now);
         assert!(not_ready(&reporter, now).is_empty());
     }
 }
@@ -185,12 +185,13 @@ fn idle_is_ready_for_ever() {
 #[test]
 fn a_server_ahead_of_a_silent_stream_makes_it_unready() {
     let (reporter, now) = reporter();
-    reporter.board().state(State::Streaming, now);
-    reporter.board().progress(&at(1_000), 0, now);
+    reporter.board.lock().state(State::Streaming, now);
+    reporter.board.lock().progress(&at(1_000), 0, now);
     for step in 1..=8 {
         let now = later(now, step * 5);
         reporter
-            .board()
+            .board
+            .lock()
             .source
             .server(sample(1_000 + step * 100, now), now);
     }
@@ -202,12 +203,12 @@ fn a_server_ahead_of_a_silent_stream_makes_it_unready() {
 #[test]
 fn a_record_of_an_unfinished_transaction_that_waits_is_the_reason() {
     let (reporter, now) = reporter();
-    reporter.board().state(State::Streaming, now);
-    reporter.board().progress(&at(1_000), 0, now);
-    reporter.board().queue(waiting(), 0, now);
+    reporter.board.lock().state(State::Streaming, now);
+    reporter.board.lock().progress(&at(1_000), 0, now);
+    reporter.board.lock().queue(waiting(), 0, now);
     for step in 1..=8 {
         let now = later(now, step * 5);
-        reporter.board().source.server(sample(2_000, now), now);
+        reporter.board.lock().source.server(sample(2_000, now), now);
         let reasons = not_ready(&reporter, now);
         assert!(
             reasons.iter().all(|text| text.contains("acknowledgement")),
@@ -223,7 +224,7 @@ fn report(reporter: &Reporter, age: u64, records: usize, acknowledged: u64, now:
         undelivered_since_us: Some(now.unix_us - micros(Duration::from_secs(age))),
         ..at(1_000)
     };
-    let mut board = reporter.board();
+    let mut board = reporter.board.lock();
     board.progress(&progress, acknowledged, now);
     board.queue(
         Queue {
@@ -238,7 +239,7 @@ fn report(reporter: &Reporter, age: u64, records: usize, acknowledged: u64, now:
 #[test]
 fn an_old_backlog_is_ready_only_while_it_is_being_acknowledged() {
     let (reporter, start) = reporter();
-    reporter.board().state(State::Streaming, start);
+    reporter.board.lock().state(State::Streaming, start);
     report(&reporter, 48, 100, 0, start);
     assert!(not_ready(&reporter, later(start, 2)).is_empty());
     assert!(not_ready(&reporter, later(start, 4))[0].contains("52 s old"));
@@ -252,16 +253,16 @@ fn an_old_backlog_is_ready_only_while_it_is_being_acknowledged() {
 #[test]
 fn an_old_transaction_without_records_needs_no_acknowledgement() {
     let (reporter, start) = reporter();
-    reporter.board().state(State::Streaming, start);
+    reporter.board.lock().state(State::Streaming, start);
     let deletes = Progress {
         receiving_since_us: Some(start.unix_us - micros(Duration::from_secs(3_600))),
         ..at(1_000)
     };
-    reporter.board().progress(&deletes, 0, start);
+    reporter.board.lock().progress(&deletes, 0, start);
     let now = later(start, 10);
     assert_eq!(not_ready(&reporter, now), [""; 0]);
-    reporter.board().progress(&deletes, 0, now);
-    reporter.board().queue(waiting(), 0, now);
+    reporter.board.lock().progress(&deletes, 0, now);
+    reporter.board.lock().queue(waiting(), 0, now);
     assert_eq!(not_ready(&reporter, later(now, 2)), [""; 0]);
     assert!(not_ready(&reporter, later(now, 4))[0].contains("oldest undelivered"));
 }
@@ -269,7 +270,7 @@ fn an_old_transaction_without_records_needs_no_acknowledgement() {
 #[test]
 fn a_source_that_delivers_is_unready_while_its_lag_grows_in_bytes_and_seconds() {
     let (reporter, start) = reporter();
-    reporter.board().state(State::Streaming, start);
+    reporter.board.lock().state(State::Streaming, start);
     // Writes are twice as fast as delivery, and stop after 150 s.
     for second in 1..300 {
         let now = later(start, second);
@@ -278,7 +279,7 @@ fn a_source_that_delivers_is_unready_while_its_lag_grows_in_bytes_and_seconds() 
             undelivered_since_us: Some(now.unix_us - micros(Duration::from_secs(second) / 2)),
             ..at(second * 100)
         };
-        let mut board = reporter.board();
+        let mut board = reporter.board.lock();
         board.source.server(sample(second.min(150) * 200, now), now);
         board.progress(&progress, second, now);
         let reason = growing_lag(&board, now);
@@ -293,7 +294,7 @@ fn a_source_that_delivers_is_unready_while_its_lag_grows_in_bytes_and_seconds() 
 #[test]
 fn a_source_that_catches_up_with_a_burst_is_ready_despite_the_wal_of_other_tables() {
     let (reporter, start) = reporter();
-    let mut board = reporter.board();
+    let mut board = reporter.board.lock();
     board.state(State::Streaming, start);
     for second in 1..300 {
         let now = later(start, second);
@@ -310,7 +311,7 @@ fn a_source_that_catches_up_with_a_burst_is_ready_despite_the_wal_of_other_table
 #[test]
 fn acknowledgements_of_other_partitions_do_not_hide_a_stalled_one() {
     let (reporter, start) = reporter();
-    reporter.board().state(State::Streaming, start);
+    reporter.board.lock().state(State::Streaming, start);
     for second in 0..40 {
         let now = later(start, second);
         report(&reporter, second, 1, second, now);
@@ -332,16 +333,22 @@ fn a_snapshot_is_stalled_only_while_neither_tables_nor_kafka_advance() {
             ..SnapshotView::default()
         };
         reporter
-            .board()
+            .board
+            .lock()
             .source
             .snapshot(Some(view), later(start, second));
     };
-    reporter.board().source.server(sample(1_000, start), start);
     reporter
-        .board()
+        .board
+        .lock()
+        .source
+        .server(sample(1_000, start), start);
+    reporter
+        .board
+        .lock()
         .state(State::Snapshotting, later(start, 20));
     assert_eq!(stalls_at(50), "");
-    reporter.board().snapshot_advanced(later(start, 50));
+    reporter.board.lock().snapshot_advanced(later(start, 50));
     assert_eq!(stalls_at(80), "");
 
     finish_empty_table(1, 80);
@@ -353,8 +360,8 @@ fn a_snapshot_is_stalled_only_while_neither_tables_nor_kafka_advance() {
     assert_eq!(shown[0].what, "the snapshot waits for postgres");
 
     // Records of an open Kafka transaction do not count as delivered.
-    reporter.board().queue(waiting(), 0, later(start, 150));
-    reporter.board().snapshot_advanced(later(start, 170));
+    reporter.board.lock().queue(waiting(), 0, later(start, 150));
+    reporter.board.lock().snapshot_advanced(later(start, 170));
     finish_empty_table(3, 190);
     assert_eq!(stalls_at(200), "");
     assert!(stalls_at(201).contains("without an acknowledgement"));
@@ -363,7 +370,7 @@ fn a_snapshot_is_stalled_only_while_neither_tables_nor_kafka_advance() {
 #[test]
 fn only_a_new_step_restarts_the_startup_timer() {
     let (reporter, start) = reporter();
-    let mut board = reporter.board();
+    let mut board = reporter.board.lock();
     board.startup_reached("first", later(start, 20));
     board.state(retrying(1), later(start, 30));
     board.state(State::Starting, later(start, 31));
@@ -375,21 +382,24 @@ fn only_a_new_step_restarts_the_startup_timer() {
 fn attempts_that_repeat_the_same_records_are_no_progress() {
     let (reporter, mut now) = reporter();
     for attempt in 0..3 {
-        reporter.board().state(State::Snapshotting, now);
-        reporter.board().queue(Queue::default(), attempt + 1, now);
+        reporter.board.lock().state(State::Snapshotting, now);
+        reporter
+            .board
+            .lock()
+            .queue(Queue::default(), attempt + 1, now);
         assert_eq!(not_ready(&reporter, now).len() as u64, attempt);
         now = later(now, 16);
         if attempt < 2 {
-            reporter.board().state(retrying(0), now);
+            reporter.board.lock().state(retrying(0), now);
         }
     }
     assert!(not_ready(&reporter, now)[0].contains("2 attempts"));
-    reporter.board().queue(Queue::default(), 4, now);
+    reporter.board.lock().queue(Queue::default(), 4, now);
     assert!(
         not_ready(&reporter, later(now, 9)).is_empty(),
         "it got further"
     );
-    reporter.board().progress(&at(1_000), 4, now);
+    reporter.board.lock().progress(&at(1_000), 4, now);
     assert!(
         not_ready(&reporter, now).is_empty(),
         "the position advanced"
@@ -400,12 +410,18 @@ fn attempts_that_repeat_the_same_records_are_no_progress() {
 fn lost_connections_of_an_idle_source_with_heartbeats_are_no_retry_loop() {
     let (reporter, mut now) = reporter();
     for heartbeats in 1..=3 {
-        reporter.board().state(retrying(0), now);
+        reporter.board.lock().state(retrying(0), now);
         now = later(now, 1);
-        reporter.board().state(State::Streaming, now);
-        reporter.board().source.server(sample(1_000, now), now);
-        reporter.board().progress(&at(1_000), heartbeats - 1, now);
-        reporter.board().queue(Queue::default(), heartbeats, now);
+        reporter.board.lock().state(State::Streaming, now);
+        reporter.board.lock().source.server(sample(1_000, now), now);
+        reporter
+            .board
+            .lock()
+            .progress(&at(1_000), heartbeats - 1, now);
+        reporter
+            .board
+            .lock()
+            .queue(Queue::default(), heartbeats, now);
         assert_eq!(not_ready(&reporter, now), [""; 0]);
         now = later(now, 20);
     }
@@ -414,9 +430,9 @@ fn lost_connections_of_an_idle_source_with_heartbeats_are_no_retry_loop() {
 #[test]
 fn a_server_that_was_ahead_and_no_longer_answers_makes_it_unready() {
     let (reporter, now) = reporter();
-    reporter.board().state(State::Streaming, now);
-    reporter.board().progress(&at(1_000), 0, now);
-    reporter.board().source.server(sample(2_000, now), now);
+    reporter.board.lock().state(State::Streaming, now);
+    reporter.board.lock().progress(&at(1_000), 0, now);
+    reporter.board.lock().source.server(sample(2_000, now), now);
     assert!(not_ready(&reporter, later(now, 31))[0].contains("nothing has arrived"));
 }
 
@@ -430,8 +446,8 @@ fn a_sink_whose_lag_measurement_hangs_is_unready() {
         },
         now,
     );
-    sink.board().state(State::Streaming, now);
-    sink.board().backlog(Some(Backlog::default()), 0, now);
+    sink.board.lock().state(State::Streaming, now);
+    sink.board.lock().backlog(Some(Backlog::default()), 0, now);
     assert!(not_ready(&sink, later(now, 30)).is_empty());
     assert!(not_ready(&sink, later(now, 31))[0].contains("could not be measured"));
 }
@@ -439,13 +455,13 @@ fn a_sink_whose_lag_measurement_hangs_is_unready() {
 #[test]
 fn a_lost_slot_makes_it_unready() {
     let (reporter, now) = reporter();
-    reporter.board().state(State::Streaming, now);
-    reporter.board().progress(&at(1_000), 0, now);
+    reporter.board.lock().state(State::Streaming, now);
+    reporter.board.lock().progress(&at(1_000), 0, now);
     let mut told = sample(1_000, now);
     if let Some(told) = &mut told {
         told.wal_status = Some("lost".to_owned());
     }
-    reporter.board().source.server(told, now);
+    reporter.board.lock().source.server(told, now);
     assert_eq!(not_ready(&reporter, now).len(), 1);
 }
 
@@ -454,46 +470,55 @@ fn a_known_trouble_makes_it_unready_until_it_is_over_or_a_new_attempt_begins() {
     let (reporter, now) = reporter();
     let text = "the publication does not publish inserts";
     let trouble = || Some(OngoingError::new(LogCode::TableNotPublished, text));
-    reporter.board().state(State::Streaming, now);
+    reporter.board.lock().state(State::Streaming, now);
     reporter
-        .board()
+        .board
+        .lock()
         .source
         .trouble(Trouble::Publication, trouble());
     assert_eq!(not_ready(&reporter, now), [text]);
-    reporter.board().source.trouble(Trouble::Publication, None);
+    reporter
+        .board
+        .lock()
+        .source
+        .trouble(Trouble::Publication, None);
     assert!(not_ready(&reporter, now).is_empty());
     reporter
-        .board()
+        .board
+        .lock()
         .source
         .trouble(Trouble::Publication, trouble());
-    reporter.board().state(State::Starting, now);
-    reporter.board().state(State::Streaming, now);
+    reporter.board.lock().state(State::Starting, now);
+    reporter.board.lock().state(State::Streaming, now);
     assert!(not_ready(&reporter, now).is_empty());
 }
 
 #[test]
 fn a_wait_for_the_registry_is_not_blamed_on_kafka() {
     let (reporter, now) = reporter();
-    reporter.board().state(State::Streaming, now);
-    reporter.board().queue(waiting(), 0, now);
-    reporter.board().source.waits_for_registry = true;
+    reporter.board.lock().state(State::Streaming, now);
+    reporter.board.lock().queue(waiting(), 0, now);
+    reporter.board.lock().source.waits_for_registry = true;
     assert_eq!(
         not_ready(&reporter, later(now, 31)),
         ["waiting for the schema registry"]
     );
-    reporter.board().state(State::Starting, now);
-    reporter.board().state(State::Streaming, now);
+    reporter.board.lock().state(State::Starting, now);
+    reporter.board.lock().state(State::Streaming, now);
     assert!(not_ready(&reporter, now).is_empty());
 }
 
 #[test]
 fn saying_the_same_state_again_does_not_make_a_stall_young() {
     let (reporter, now) = reporter();
-    reporter.board().state(State::Streaming, now);
+    reporter.board.lock().state(State::Streaming, now);
     let mut progress = at(1_000);
     progress.undelivered_since_us = Some(now.unix_us);
-    reporter.board().progress(&progress, 0, now);
-    reporter.board().state(State::Streaming, later(now, 20));
+    reporter.board.lock().progress(&progress, 0, now);
+    reporter
+        .board
+        .lock()
+        .state(State::Streaming, later(now, 20));
     assert!(!not_ready(&reporter, later(now, 31)).is_empty());
 }
 
@@ -525,28 +550,36 @@ fn a_cause_stays_until_delivery_makes_progress_or_nothing_is_left() {
         ("idle, without a sample", 11, 1_000, 0, false, None, true),
     ] {
         let (reporter, start) = reporter();
-        reporter.board().error_code = LogCode::KafkaAclMissing;
+        reporter.board.lock().error_code = LogCode::KafkaAclMissing;
         let is_named = |now| {
             let shown = format!("{:?}", obstacles(&reporter, now));
             let is_named = shown.contains("topic t") && shown.contains("grant the permission");
             assert_eq!(not_ready(&reporter, now).is_empty(), !is_named, "{case}");
             is_named
         };
-        reporter.board().state(State::Streaming, start);
-        reporter.board().source.server(sample(1_000, start), start);
-        reporter.board().progress(&at(1_000), 0, start);
+        reporter.board.lock().state(State::Streaming, start);
+        reporter
+            .board
+            .lock()
+            .source
+            .server(sample(1_000, start), start);
+        reporter.board.lock().progress(&at(1_000), 0, start);
         for state in [failure.clone(), State::Starting, State::Streaming] {
-            reporter.board().state(state, start);
+            reporter.board.lock().state(state, start);
             assert!(is_named(start), "{case}");
         }
         let now = later(start, age);
         if let Some(server) = server {
-            reporter.board().source.server(sample(server, now), now);
+            reporter
+                .board
+                .lock()
+                .source
+                .server(sample(server, now), now);
         }
         if waits {
-            reporter.board().queue(waiting(), 0, now);
+            reporter.board.lock().queue(waiting(), 0, now);
         }
-        reporter.board().progress(&at(position), acks, now);
+        reporter.board.lock().progress(&at(position), acks, now);
         assert_eq!(is_named(now), !is_resolved, "{case}");
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::comparisons::{Comparisons, Recoveries, VerificationStatus};
@@ -66,19 +66,11 @@ pub(crate) struct TransportStatus {
 /// The state of a source's initial snapshot, and the results of its recoveries and verifications.
 #[derive(Debug, Default)]
 pub(in crate::observability) struct SourceReports {
-    comparisons: Mutex<Comparisons>,
+    pub(in crate::observability) comparisons: Mutex<Comparisons>,
     /// The number of records that Kafka has acknowledged during initial snapshots.
     pub(in crate::observability) snapshotted: AtomicU64,
     pub(in crate::observability) in_snapshot: AtomicBool,
     pub(in crate::observability) snapshot_completed: AtomicBool,
-}
-
-impl SourceReports {
-    pub(in crate::observability) fn comparisons(&self) -> MutexGuard<'_, Comparisons> {
-        self.comparisons
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The members of a source connector in `/status`. A reconciliation has them too, mostly empty.

@@ -1,7 +1,9 @@
 //! Holds samples, witnesses and events back until the offset has reached them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::{
     ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon, VerifiedPosition,
@@ -42,7 +44,7 @@ impl HorizonTracker {
     /// delivery history that was stored with it.
     pub(crate) fn reset(&self, mut horizon: Horizon, offset: Option<Lsn>) {
         horizon.recovering = None;
-        *self.state() = TrackerState {
+        *self.0.lock() = TrackerState {
             delivered: DeliveredEvents::of_count(horizon.uncompared),
             horizon,
             offset,
@@ -54,51 +56,51 @@ impl HorizonTracker {
     /// open transactions, whose LSNs no stored offset has reached yet, are kept.
     pub(crate) fn replace_keeping_new_samples(&self, mut horizon: Horizon) {
         horizon.recovering = None;
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.horizon = horizon;
         state.offset = None;
     }
 
     pub(crate) fn members(&self) -> u64 {
-        self.state().horizon.members
+        self.0.lock().horizon.members
     }
 
     pub(crate) fn has_late_tables(&self) -> bool {
-        !self.state().horizon.late.is_empty()
+        !self.0.lock().horizon.late.is_empty()
     }
 
     pub(crate) fn set_can_recover(&self, can_recover: bool) {
-        self.state().cannot_recover = !can_recover;
+        self.0.lock().cannot_recover = !can_recover;
     }
 
     /// Whether the rows that tables had before they were added to the publication cannot be
     /// recovered yet, for example for lack of a privilege.
     pub(crate) fn is_recovery_postponed(&self) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         state.cannot_recover && !state.horizon.late.is_empty()
     }
 
     /// The LSN of the newest offset that is stored or being stored, and a copy of the delivery
     /// history that is kept with the offset.
     pub(crate) fn current(&self) -> (Option<Lsn>, Horizon) {
-        let state = self.state();
+        let state = self.0.lock();
         (state.offset, state.horizon.clone())
     }
 
     /// The LSN at which the stream has started, or the last one that it has stored. An idle offset counts
     /// before it is written, since it adds no event.
     pub(crate) fn stored(&self) -> Option<Lsn> {
-        self.state().stored
+        self.0.lock().stored
     }
 
     pub(crate) fn set_stored(&self, lsn: Lsn) {
-        self.state().stored = Some(lsn);
+        self.0.lock().stored = Some(lsn);
     }
 
     /// Applies `change` to the delivery history that is kept with the offset. If anything changes,
     /// the offset is stored again even if its LSN does not advance.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Horizon)) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let before = state.horizon.clone();
         change(&mut state.horizon);
         state.changed |= state.horizon != before;
@@ -106,28 +108,29 @@ impl HorizonTracker {
 
     /// Records that the rows of all transactions before the sample at `lsn` are marked as sent.
     pub(crate) fn set_marked_through(&self, lsn: Lsn) {
-        let state = &mut *self.state();
+        let state = &mut *self.0.lock();
         if let Some(sample) = state.horizon.sample_at(lsn) {
             state.advanced |= state.horizon.marked_below.replace(sample.xmin) != Some(sample.xmin);
         }
     }
 
     pub(crate) fn add_sample(&self, sample: XminSample) {
-        self.state().samples.push_back(sample);
+        self.0.lock().samples.push_back(sample);
     }
 
     /// Queues delete statistics, which were read before `lsn`, until the stored offset has reached that LSN.
     pub(crate) fn add_deletes(&self, lsn: Lsn, statistics: DeleteStatistics) {
-        self.state().deletes.push_back((lsn, statistics));
+        self.0.lock().deletes.push_back((lsn, statistics));
     }
 
     /// Records the topics' end offsets. They are stored with the next offset, whatever its LSN.
     pub(crate) fn add_checkpoint(&self, at: XidTime, ends: BTreeMap<String, TopicEnds>) {
-        self.state().horizon.add_checkpoint(at, ends);
+        self.0.lock().horizon.add_checkpoint(at, ends);
     }
 
     pub(crate) fn add_witness(&self, table: &str, witness: Witness) {
-        self.state()
+        self.0
+            .lock()
             .witnesses
             .push_back((table.to_owned(), witness));
     }
@@ -135,20 +138,20 @@ impl HorizonTracker {
     /// Queues streamed events for verification until the stored offset has reached `end`, the end of their
     /// last commit.
     pub(crate) fn add_events(&self, end: Lsn, events: EventBatch) {
-        self.state().events.push_back((end, events));
+        self.0.lock().events.push_back((end, events));
     }
 
     pub(crate) fn delivered_events(&self) -> DeliveredEvents {
-        self.state().delivered.clone()
+        self.0.lock().delivered.clone()
     }
 
     pub(crate) fn unnamed_events(&self) -> Option<u64> {
-        self.state().delivered.unnamed()
+        self.0.lock().delivered.unnamed()
     }
 
     /// Starts background verification at `position`, and forgets the events that were delivered so far.
     pub(crate) fn begin_verifying(&self, position: VerifiedPosition) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.horizon.verified = Some(position);
         state.delivered = DeliveredEvents::of_count(Some(0));
         state.changed = true;
@@ -157,7 +160,7 @@ impl HorizonTracker {
     /// Marks the number of delivered events as unknown, because the stream counts none while verification is
     /// off.
     pub(crate) fn stop_counting_events(&self) {
-        self.state().delivered = DeliveredEvents::of_count(None);
+        self.0.lock().delivered = DeliveredEvents::of_count(None);
     }
 
     /// Sets the verified position and forgets the `compared` events in one step, so that the same offset
@@ -168,7 +171,7 @@ impl HorizonTracker {
         compared: Option<&ComparedEvents>,
         is_current: impl FnOnce() -> bool,
     ) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if !is_current() {
             return;
         }
@@ -187,7 +190,7 @@ impl HorizonTracker {
     /// The newest sample of the server's oldest open transaction, even if the stored offset has not
     /// reached the sample's LSN.
     pub(crate) fn newest_sample(&self) -> Option<XminSample> {
-        let state = self.state();
+        let state = self.0.lock();
         state
             .samples
             .back()
@@ -199,27 +202,27 @@ impl HorizonTracker {
     /// the offset has passed the LSN of the newest one.
     pub(crate) fn needs_sample(&self) -> bool {
         let newest = self.newest_sample();
-        newest.is_none_or(|sample| self.state().offset > Some(sample.lsn))
+        newest.is_none_or(|sample| self.0.lock().offset > Some(sample.lsn))
     }
 
     /// Whether the delivery history that is kept with the offset has changed, so that the offset
     /// should be stored again at the same LSN.
     pub(crate) fn has_unstored_changes(&self) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         let is_reached = |sample: &XminSample| state.offset >= Some(sample.lsn);
         state.changed || state.advanced || state.samples.front().is_some_and(is_reached)
     }
 
     /// Whether an offset at `at` would store more than samples and routine progress.
     pub(crate) fn has_urgent_changes(&self, at: Lsn) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         state.changed || state.events.front().is_some_and(|(end, _)| *end <= at)
     }
 
     /// Adds the queued samples and events up to the LSN `at` to the delivery history, and encodes
     /// that history for storing with the offset; `None` if it is empty.
     pub(crate) fn encode_for_offset(&self, at: Lsn) -> Option<String> {
-        let state = &mut *self.state();
+        let state = &mut *self.0.lock();
         while let Some(sample) = state.samples.pop_front_if(|sample| sample.lsn <= at) {
             state.horizon.add_sample(sample);
         }
@@ -245,14 +248,10 @@ impl HorizonTracker {
     /// comparison.
     pub(crate) fn encode_for_snapshot(&self) -> Option<String> {
         let horizon = Horizon {
-            open_cause: Some(self.state().horizon.open_cause.clone()?),
+            open_cause: Some(self.0.lock().horizon.open_cause.clone()?),
             ..Horizon::default()
         };
         Some(horizon.encode())
-    }
-
-    fn state(&self) -> MutexGuard<'_, TrackerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,8 +6,9 @@
 mod search;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use search::Search;
 
 use super::codec;
@@ -49,7 +50,7 @@ pub(super) struct KafkaStore {
     topic_prefix: String,
     key: Vec<u8>,
     tables_key: Vec<u8>,
-    splitter: Mutex<Splitter>,
+    pub(super) splitter: Mutex<Splitter>,
     /// The size of the largest record that can be written, as far as it is known.
     record_limit: usize,
     primary: TopicLocation,
@@ -204,12 +205,8 @@ impl KafkaStore {
         })?
     }
 
-    pub(super) fn splitter(&self) -> MutexGuard<'_, Splitter> {
-        self.splitter.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn size_warning(&self) -> Option<String> {
-        let bytes = self.splitter().stored_value()?.len();
+        let bytes = self.splitter.lock().stored_value()?.len();
         let limit = self.record_limit;
         (bytes > limit / 100 * WARNING_PERCENT).then(|| {
             format!(
@@ -227,10 +224,10 @@ impl KafkaStore {
         let Some(draft) = draft else {
             return self.produce(&self.key, None).await;
         };
-        let values = self.splitter().split(draft)?;
+        let values = self.splitter.lock().split(draft)?;
         if let Some((tables, receipt)) = values.tables {
             self.produce(&self.tables_key, Some(&tables)).await?;
-            self.splitter().on_stored(receipt);
+            self.splitter.lock().on_stored(receipt);
             #[cfg(debug_assertions)]
             crate::common::pause::at("tables_record_stored").await;
         }
@@ -238,7 +235,7 @@ impl KafkaStore {
     }
 
     pub(super) fn last_tables_record(&self) -> Option<PositionRecord> {
-        let value = self.splitter().stored_value()?.to_vec();
+        let value = self.splitter.lock().stored_value()?.to_vec();
         Some(PositionRecord {
             key: self.tables_key.clone(),
             ..self.record(value, None)
@@ -297,7 +294,7 @@ impl KafkaStore {
         draft: Draft,
         at: Option<ResumePoint>,
     ) -> Result<OffsetRecords, Failure> {
-        let values = self.splitter().split(draft)?;
+        let values = self.splitter.lock().split(draft)?;
         let (value, tables) = values.tables.unzip();
         let mut records = Vec::from_iter(value.map(|value| PositionRecord {
             key: self.tables_key.clone(),
@@ -311,7 +308,7 @@ impl KafkaStore {
     /// could revive its older offset. `all_prefixes` also deletes the connector's offsets under
     /// other values of `topic.prefix`.
     pub(super) async fn delete(&self, all_prefixes: bool) -> Result<(), Failure> {
-        *self.splitter() = Splitter::new();
+        *self.splitter.lock() = Splitter::new();
         if let Some(fallback) = &self.fallback {
             let admin = Inspector::open(&fallback.properties)?;
             if StorageKind::exists(&admin, &fallback.topic).await? {

@@ -1,7 +1,9 @@
 //! Keeps the evidence for each resume point from when it is read until it is stored.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::{CommitStamp, DecodingOptions, SeenCommits, WalEvidence};
 use crate::common::lsn::Lsn;
@@ -25,7 +27,7 @@ struct State {
 impl EvidenceLog {
     /// Forgets all but `evidence`, which must hold for this server.
     pub(crate) fn reset(&self, evidence: Option<WalEvidence>) {
-        *self.lock() = evidence.map_or_else(State::default, |evidence| State {
+        *self.0.lock() = evidence.map_or_else(State::default, |evidence| State {
             options: evidence.options,
             points: [(evidence.at, evidence.seen)].into(),
         });
@@ -45,7 +47,7 @@ impl EvidenceLog {
     }
 
     pub(in crate::offset) fn newest(&self) -> Option<WalEvidence> {
-        let state = self.lock();
+        let state = self.0.lock();
         let &(at, seen) = state.points.back()?;
         let options = state.options.clone();
         Some(WalEvidence { at, seen, options })
@@ -55,7 +57,7 @@ impl EvidenceLog {
     /// nothing.
     pub(crate) fn begin_stream(&self, at: Lsn, options: DecodingOptions) -> SeenCommits {
         let at = at.as_u64();
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let seen = match state.points.back() {
             Some((lsn, seen)) if *lsn == at && state.options == options => *seen,
             _ => SeenCommits::none_since(at),
@@ -68,7 +70,7 @@ impl EvidenceLog {
     /// Adds a resume point that may be stored.
     pub(crate) fn add(&self, at: Lsn, mut seen: SeenCommits) {
         let at = at.as_u64();
-        let points = &mut self.lock().points;
+        let points = &mut self.0.lock().points;
         if let Some((newest, earlier)) = points.back() {
             if *newest >= at {
                 return;
@@ -85,7 +87,7 @@ impl EvidenceLog {
 
     /// Notes the transaction that is being read after the newest resume point.
     pub(crate) fn set_open_transaction(&self, xid: u32, commit: CommitStamp) {
-        if let Some((_, seen)) = self.lock().points.back_mut() {
+        if let Some((_, seen)) = self.0.lock().points.back_mut() {
             seen.partial = Some((xid, commit));
         }
     }
@@ -98,16 +100,12 @@ impl EvidenceLog {
         partial_xid: Option<u32>,
     ) -> Option<WalEvidence> {
         let at = at.as_u64();
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let earlier = state.points.partition_point(|(lsn, _)| *lsn < at);
         state.points.drain(..earlier);
         let &(_, mut seen) = state.points.front().filter(|(lsn, _)| *lsn == at)?;
         seen.partial = seen.partial.filter(|(xid, _)| Some(*xid) == partial_xid);
         let options = state.options.clone();
         Some(WalEvidence { at, seen, options })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

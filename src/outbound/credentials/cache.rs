@@ -4,9 +4,10 @@
 //! that, connectors retry.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::{JoinError, JoinHandle};
 
@@ -24,7 +25,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<JoinHandle<T>, Failure> {
     static RUNTIME: Mutex<Option<Handle>> = Mutex::new(None);
-    let mut shared = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut shared = RUNTIME.lock();
     if let Some(handle) = &*shared {
         return Ok(handle.spawn(work));
     }
@@ -107,18 +108,14 @@ struct Slot<T> {
 }
 
 impl<T: Clone + Send + 'static> Slot<T> {
-    fn entry(&self) -> MutexGuard<'_, Option<Entry<T>>> {
-        self.entry.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn outcome_if(&self, condition: fn(&Entry<T>) -> bool) -> Option<Outcome<T>> {
-        let guard = self.entry();
+        let guard = self.entry.lock();
         let entry = guard.as_ref()?;
         condition(entry).then(|| entry.outcome.clone())
     }
 
     fn store(&self, fetched: Result<Lease<T>, Failure>) -> Outcome<T> {
-        let mut entry = self.entry();
+        let mut entry = self.entry.lock();
         let renewed = Entry::renewed(entry.take(), fetched);
         entry.insert(renewed).outcome.clone()
     }
@@ -180,10 +177,10 @@ impl<K: Ord, T: Clone + Send + 'static> Cache<K, T> {
     }
 
     fn slot(&self, key: K) -> Arc<Slot<T>> {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         // Keys can come from REST requests, so those no longer in use are dropped.
         slots.retain(|_, slot| {
-            Arc::strong_count(slot) > 1 || slot.entry().as_ref().is_some_and(Entry::is_useful)
+            Arc::strong_count(slot) > 1 || slot.entry.lock().as_ref().is_some_and(Entry::is_useful)
         });
         Arc::clone(slots.entry(key).or_insert_with(|| {
             Arc::new(Slot {

@@ -6,9 +6,10 @@
 //! most 500 ms, because a mount may hang.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 
 use super::providers::{self, MAX_AGE};
@@ -241,13 +242,9 @@ impl CredentialSource {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts or joins a reload, and returns the state after it or after [`RELOAD_WAIT`].
     fn reload(self: &Arc<Self>) -> MutexGuard<'_, State> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         self.refresh_in_background(&mut state);
         if state.reloading.is_none() {
             self.reload_in_background(&mut state);
@@ -262,10 +259,9 @@ impl CredentialSource {
             );
         }
         let left = RELOAD_WAIT.saturating_sub(began.elapsed());
-        let waited = self
-            .reloaded
-            .wait_timeout_while(state, left, |state| state.reloading == Some(began));
-        waited.unwrap_or_else(PoisonError::into_inner).0
+        self.reloaded
+            .wait_while_for(&mut state, |state| state.reloading == Some(began), left);
+        state
     }
 
     /// On its own thread, since the shared one also renews the tokens of other connectors.
@@ -276,7 +272,7 @@ impl CredentialSource {
         let thread = std::thread::Builder::new().name("reload".to_owned());
         let started = thread.spawn(move || {
             span.in_scope(|| next.reload(&source.definition));
-            let mut state = source.state();
+            let mut state = source.state.lock();
             state.current = next;
             state.reloading = None;
             source.reloaded.notify_all();

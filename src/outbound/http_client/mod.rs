@@ -7,7 +7,7 @@ mod tls;
 
 use std::error::Error;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -182,13 +183,9 @@ impl HttpClient {
             .collect()
             .await?;
         if self.0.options.keep_alive {
-            *self.idle() = Some((origin, connection));
+            *self.0.idle.lock() = Some((origin, connection));
         }
         Ok(Response::from_parts(head, body.to_bytes()))
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Option<(Uri, Connection)>> {
-        self.0.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A failure here is not reported: the server may close an idle connection at any time.
@@ -197,7 +194,12 @@ impl HttpClient {
         origin: &Uri,
         request: &Request<Full<Bytes>>,
     ) -> Option<(Connection, Response<Incoming>)> {
-        let (_, mut connection) = self.idle().take().filter(|(last, _)| last == origin)?;
+        let (_, mut connection) = self
+            .0
+            .idle
+            .lock()
+            .take()
+            .filter(|(last, _)| last == origin)?;
         connection.ready().await.ok()?;
         let response = connection.send_request(request.clone()).await.ok()?;
         Some((connection, response))

@@ -1,12 +1,13 @@
 //! Exports spans to the collector with OTLP over HTTP.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use opentelemetry_http::{HttpError, Request, Response};
 use opentelemetry_otlp::{OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, SpanExporter, WithHttpConfig as _};
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
 use super::Environment;
@@ -43,7 +44,7 @@ impl Collector {
 
     /// Why the last request failed.
     pub(super) fn trouble(&self) -> String {
-        self.connection.trouble().clone()
+        self.connection.trouble.lock().clone()
     }
 }
 
@@ -70,10 +71,6 @@ impl Connection {
         })
     }
 
-    fn trouble(&self) -> MutexGuard<'_, String> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sends a request and waits for the answer.
     fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let address = request.uri().authority().map(|authority| {
@@ -87,11 +84,11 @@ impl Connection {
         let attempt = format!("send spans to {}", address.unwrap_or_default());
         match answer {
             Ok(answer) => {
-                *self.trouble() = format!("{attempt}: HTTP status {}", answer.status());
+                *self.trouble.lock() = format!("{attempt}: HTTP status {}", answer.status());
                 Ok(answer)
             }
             Err(error) => {
-                *self.trouble() = error.within("send spans").to_string();
+                *self.trouble.lock() = error.within("send spans").to_string();
                 Err("no response".into())
             }
         }

@@ -290,7 +290,7 @@ impl Client {
     pub(super) fn take_anomalies(&self, all: &mut Anomalies) {
         // A sequence error that only follows a rejection is not fatal, and reorders nothing.
         let lost_sequence = matches!(self.fatal(), Some((Code::OutOfOrderSequenceNumber, _)));
-        let mut rejections = self.reports().rejections();
+        let mut rejections = self.reports().rejections.lock();
         for (topic, records) in std::mem::take(&mut rejections.unconfirmed) {
             all.reordered.insert(topic.clone());
             *all.unconfirmed.entry(topic).or_default() += records;
@@ -301,7 +301,7 @@ impl Client {
     }
 
     fn first_rejection(&self) -> Option<Rejection> {
-        self.reports().rejections().first.clone()
+        self.reports().rejections.lock().first.clone()
     }
 
     /// Orders failed clients: the earliest rejected record, then a client's own error, then purges.
@@ -345,7 +345,7 @@ impl Client {
     /// If a batch was rejected as a whole, makes the next producer send smaller batches or single
     /// records, and returns a retriable failure. `None` if the rejected record itself is the cause.
     fn retry_in_smaller_batches(&self, rejection: &Rejection) -> Option<Failure> {
-        let rejections = self.reports().rejections();
+        let rejections = self.reports().rejections.lock();
         match (rejection.code, rejections.suspects(rejection)) {
             (Code::MessageSizeTooLarge | Code::MessageBatchTooLarge, Some(_))
                 if self.batch_bytes > rejection.bytes.max(1) =>

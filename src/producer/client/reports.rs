@@ -3,9 +3,10 @@
 //! When a request succeeds, librdkafka also reports the partition's earlier, rejected requests as
 //! delivered, without offsets. Such a report fails the attempt.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use rdkafka::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -24,7 +25,7 @@ pub(in crate::producer) struct Reports {
     pub(in crate::producer) acks: Arc<Acks>,
     pub(in crate::producer) errors: ClientErrors,
     failed: AtomicBool,
-    rejections: Mutex<Rejections>,
+    pub(super) rejections: Mutex<Rejections>,
     /// Established connections that were lost.
     pub(in crate::producer) disconnects: AtomicU64,
     pub(in crate::producer) end_txn: EndTxnLog,
@@ -61,12 +62,6 @@ impl Reports {
         }
     }
 
-    pub(super) fn rejections(&self) -> MutexGuard<'_, Rejections> {
-        self.rejections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a rejected record and fails the client. The broker's message is left out:
     /// `rd_kafka_message_produce_errstr` points into a response that librdkafka 2.16 has freed by
     /// now.
@@ -97,7 +92,7 @@ impl Reports {
                 + message.payload().map_or(0, <[u8]>::len)
                 + header_bytes,
         };
-        self.rejections().add(rejection, message.key());
+        self.rejections.lock().add(rejection, message.key());
         self.fail();
     }
 

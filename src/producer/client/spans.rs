@@ -5,9 +5,9 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use rdkafka::Message;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
@@ -49,7 +49,11 @@ impl Spans {
                 at: SystemTime::UNIX_EPOCH + since_epoch,
                 records: 0,
             };
-            self.commits().entry(opaque).or_insert(committed).records += 1;
+            self.commits
+                .lock()
+                .entry(opaque)
+                .or_insert(committed)
+                .records += 1;
         }
     }
 
@@ -78,7 +82,7 @@ impl Spans {
 
     /// Returns the commit time for `opaque`, and removes the entry with its last record.
     fn take_commit_time(&self, opaque: usize) -> Option<SystemTime> {
-        match self.commits().entry(opaque) {
+        match self.commits.lock().entry(opaque) {
             Entry::Occupied(mut entry) => {
                 let committed = entry.get_mut();
                 committed.records -= 1;
@@ -89,9 +93,5 @@ impl Spans {
             }
             Entry::Vacant(_) => None,
         }
-    }
-
-    fn commits(&self) -> MutexGuard<'_, HashMap<usize, CommitTime>> {
-        self.commits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

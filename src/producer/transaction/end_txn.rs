@@ -8,8 +8,9 @@
 //! Only its debug lines show each request and response, so they are counted. Its errors would not do:
 //! when the coordinator moves, it also reports a closed connection for a request that it never sent.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 /// The debug contexts that have the lines.
 pub(super) const DEBUG_CONTEXTS: &str = "eos,protocol";
@@ -30,16 +31,12 @@ struct State {
 }
 
 impl EndTxnLog {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(in crate::producer) fn on_debug_line(&self, facility: &str, message: &str) {
         match facility {
-            "SEND" if message.contains(" EndTxnRequest ") => self.state().requests += 1,
-            "ENDTXN" if is_broker_response(message) => self.state().responses += 1,
+            "SEND" if message.contains(" EndTxnRequest ") => self.state.lock().requests += 1,
+            "ENDTXN" if is_broker_response(message) => self.state.lock().responses += 1,
             "TXNCOMPLETE" => {
-                self.state().is_complete = true;
+                self.state.lock().is_complete = true;
                 self.completed.notify_one();
             }
             _ => {}
@@ -49,10 +46,9 @@ impl EndTxnLog {
     /// Whether every request so far has had a response. Call this once after each successful commit
     /// or abort. Blocks for up to `timeout`, until the poll thread has read that call's lines.
     pub(super) fn confirm_all_answered(&self, timeout: Duration) -> bool {
-        let (mut state, _) = self
-            .completed
-            .wait_timeout_while(self.state(), timeout, |state| !state.is_complete)
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
+        self.completed
+            .wait_while_for(&mut state, |state| !state.is_complete, timeout);
         std::mem::take(&mut state.is_complete) && state.requests == state.responses
     }
 }

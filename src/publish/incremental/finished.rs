@@ -1,6 +1,8 @@
 //! The results of incremental snapshots that the offset does not store.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::observability::{SnapshotPhase, TableSnapshot};
 
@@ -15,14 +17,10 @@ impl FinishedSnapshots {
         let finished = snapshots
             .iter()
             .filter(|it| matches!(it.state, SnapshotPhase::Completed | SnapshotPhase::Stopped));
-        *self.lock() = finished.cloned().collect();
+        *self.0.lock() = finished.cloned().collect();
     }
 
     pub(super) fn list(&self) -> Vec<TableSnapshot> {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<TableSnapshot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clone()
     }
 }

@@ -5,8 +5,10 @@
 //!
 //! So the restarted stream fails the snapshot. For that, no chunk is published before the offset lists its snapshot.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::jobs::Job;
 use super::waits::{FailedStep, SavedWait};
@@ -45,13 +47,13 @@ enum Setback {
 
 impl SnapshotHandover {
     pub(super) fn begin_chunk(&self, job: &Job) {
-        self.state().job = Some((job.table.clone(), job.wanted.clone()));
+        self.0.lock().job = Some((job.table.clone(), job.wanted.clone()));
     }
 
     /// Records that the records in flight are tombstones, and belong to no snapshot. A rejected tombstone must not
     /// fail the snapshot that restores the rows which the other tombstones have deleted.
     pub(super) fn begin_tombstones(&self) {
-        self.state().job = None;
+        self.0.lock().job = None;
     }
 
     /// Examines the failure that has ended the stream. If a snapshot row was rejected, returns a retriable failure
@@ -66,22 +68,18 @@ impl SnapshotHandover {
         match failure.class() {
             Class::Poison | Class::Config => {
                 let cause = failure.diagnostic().within("a row cannot be published");
-                self.state().setback = Some(Setback::Rejected(cause));
+                self.0.lock().setback = Some(Setback::Rejected(cause));
                 Failure::retriable("publish a row of an incremental snapshot")
                     .caused_by(failure)
                     .restarting(Restart::Reread)
             }
             // Any other record that was sent and has failed is the victim of an outage.
             Class::Retriable if failure.topic().is_none() || failure.is_about_rights() => {
-                self.state().setback = Some(Setback::Delayed(failure.diagnostic()));
+                self.0.lock().setback = Some(Setback::Delayed(failure.diagnostic()));
                 failure
             }
             Class::Retriable | Class::Gap | Class::Internal => failure,
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, CarriedOver> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -89,7 +87,7 @@ impl IncrementalSnapshots {
     /// After a restart of the stream, takes over the waits and the unapplied stop requests, and fails or pauses the
     /// snapshot whose chunk caused the restart.
     pub(super) fn take_over(&mut self) {
-        let state = std::mem::take(&mut *self.handover.state());
+        let state = std::mem::take(&mut *self.handover.0.lock());
         for wait in state.waits {
             wait.restore(&mut self.queue.work.jobs);
         }
@@ -117,7 +115,7 @@ impl IncrementalSnapshots {
 impl Drop for IncrementalSnapshots {
     fn drop(&mut self) {
         self.flush_report();
-        self.handover.state().waits = self.waits.save(&self.queue.work.jobs);
+        self.handover.0.lock().waits = self.waits.save(&self.queue.work.jobs);
         self.calls.incoming.close();
         let unread = std::iter::from_fn(|| self.calls.incoming.try_recv().ok());
         let unread = unread.filter_map(|call| match call {
@@ -125,6 +123,6 @@ impl Drop for IncrementalSnapshots {
             _ => None,
         });
         let calls = self.calls.waiting.drain(..).chain(unread);
-        self.handover.state().stops = calls.filter(|(request, _)| request.is_stop).collect();
+        self.handover.0.lock().stops = calls.filter(|(request, _)| request.is_stop).collect();
     }
 }

@@ -4,9 +4,10 @@
 //! cannot rule out becomes a [`LastingLoss`].
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tracing::info;
 
 use crate::common::diagnostic::Diagnostic;
@@ -221,7 +222,7 @@ impl OutboxLosses {
     /// is checked.
     pub(in crate::publish) fn recall(&self) {
         let (_, horizon) = self.horizon.current();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let sample = horizon.samples.last().map(|sample| sample.oldest_open());
         state.checked = state.checked.or(sample);
         if let Some(stored) = horizon.open_cause {
@@ -253,14 +254,14 @@ impl OutboxLosses {
     /// Records that a check of the publication, which started at `began`, has reported every possible loss from
     /// before `now`.
     pub(in crate::publish) fn checked(&self, began: Instant, now: Option<XidTime>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.checked = now;
         state.check_began = Some(began);
     }
 
     /// Whether a check of the publication has begun after `moment`, and has finished.
     pub(super) fn has_checked_since(&self, moment: Instant) -> bool {
-        self.state().check_began > Some(moment)
+        self.state.lock().check_began > Some(moment)
     }
 
     /// Replaces the ongoing possible losses with `problems`. These affect the unpublished tables and, with
@@ -271,7 +272,7 @@ impl OutboxLosses {
         coverage: &Coverage,
         concerns_all: bool,
     ) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for cause in &mut state.causes {
             cause.ended.get_or_insert_with(Instant::now);
         }
@@ -295,7 +296,7 @@ impl OutboxLosses {
     /// Adds the cause that the tables named in `label` entered the publication late. `tables` has their OIDs;
     /// if it is empty, any table may be affected.
     pub(in crate::publish) fn add_late_table(&self, label: &str, tables: &[u32]) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_open = |oid: &u32| {
             let mut causes = state.causes.iter();
             causes.any(|cause| cause.tables.contains(oid) && cause.xmax.is_none())
@@ -319,7 +320,7 @@ impl OutboxLosses {
 
     /// A run has found that the topic has lost records, and is about to compare its rows again.
     pub(super) fn add_lost_log(&self, topic: &str) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let kind = OutboxLossKind::LostLog {
             topic: topic.to_owned(),
         };
@@ -335,7 +336,8 @@ impl OutboxLosses {
     }
 
     pub(super) fn has_lost_log(&self) -> bool {
-        self.state()
+        self.state
+            .lock()
             .causes
             .iter()
             .any(|cause| matches!(cause.kind, OutboxLossKind::LostLog { .. }))
@@ -352,12 +354,12 @@ impl OutboxLosses {
 
     /// Whether a cause waits for a comparison.
     pub(super) fn is_due(&self) -> bool {
-        self.state().causes.iter().any(Cause::is_due)
+        self.state.lock().causes.iter().any(Cause::is_due)
     }
 
     /// The tables that a comparison must cover; `None` for all.
     pub(super) fn due_tables(&self) -> Option<Vec<u32>> {
-        let state = self.state();
+        let state = self.state.lock();
         let due = state.causes.iter().filter(|cause| cause.is_due());
         let tables = due.map(|cause| (!cause.concerns_all).then_some(&cause.tables));
         Some(
@@ -372,7 +374,7 @@ impl OutboxLosses {
     /// Clears the possible losses that `run` has ruled out. The run began at `began`, and has compared the
     /// rows of all transactions below `settled`.
     pub(super) fn compared(&self, began: Instant, run: &FinishedRun, settled: FullXid) {
-        let state = &mut *self.state();
+        let state = &mut *self.state.lock();
         for table in &run.tables {
             let known = state.doubts.entry(table.label.clone());
             let known = known.or_insert_with(|| table.clone());
@@ -413,14 +415,14 @@ impl OutboxLosses {
 
     /// How long it takes until a run can clear a cause for which the run that began at `began` was too early.
     pub(super) fn wait_for_statistics(&self, began: Instant) -> Option<Duration> {
-        let state = self.state();
+        let state = self.state.lock();
         let times = state.causes.iter().filter_map(Cause::counted_from);
         let next = times.filter(|time| *time > began).min()?;
         Some(next.saturating_duration_since(Instant::now()))
     }
 
     pub(super) fn failed(&self, began: Instant, failure: &Failure) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let has_ended = |cause: &&mut Cause| cause.ended.is_some_and(|ended| ended <= began);
         for cause in state.causes.iter_mut().filter(has_ended) {
             cause.error = Some(RunError {
@@ -434,7 +436,7 @@ impl OutboxLosses {
 
     /// Forgets the causes that have ended, because an operator accepts what they may have lost.
     pub(in crate::publish) fn dismiss(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.causes.retain(|cause| cause.ended.is_none());
         state.doubts.clear();
         self.telemetry
@@ -457,13 +459,13 @@ impl OutboxLosses {
         let recent = Vec::from_iter(recent.map(|table| table.membership).take(DISMISSED_MAX));
         self.horizon
             .update(|horizon| horizon.dismissed_late.retain(|it| recent.contains(it)));
-        self.state().recent_late = recent;
+        self.state.lock().recent_late = recent;
     }
 
     /// Reports and stores the open possible losses again, since a standby withdraws them and a reloaded offset
     /// may lack them.
     pub(super) fn resume(&self) {
-        self.publish(&self.state());
+        self.publish(&self.state.lock());
     }
 
     fn publish_and_request(&self, state: &OpenCauses) {
@@ -500,9 +502,5 @@ impl OutboxLosses {
                 since: cause.since,
             });
         self.horizon.update(|horizon| horizon.open_cause = oldest);
-    }
-
-    fn state(&self) -> MutexGuard<'_, OpenCauses> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,9 +5,10 @@
 //! a column that its router needs; or if the publication excludes it or does not publish inserts.
 
 use std::collections::{BTreeSet, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
@@ -95,7 +96,7 @@ impl TableLog {
 
     pub(in crate::publish) fn warn_once(&self, code: LogCode, warning: impl Into<Diagnostic>) {
         let warning = warning.into();
-        if self.logged().warnings.insert(warning.to_string()) {
+        if self.logged.lock().warnings.insert(warning.to_string()) {
             warn!(code, message = warning.as_field());
         }
     }
@@ -161,13 +162,16 @@ impl TableLog {
                 "changed the publication of an existing slot: added {table};"
             ));
         }
-        self.logged().unpublished.extend(coverage.unpublished());
+        self.logged
+            .lock()
+            .unpublished
+            .extend(coverage.unpublished());
         let mut problems = coverage.problems();
         if coverage.slot_exists() && !self.has_change_events {
             self.note_causes(coverage, &problems);
         }
         let current = problems.iter().cloned().collect();
-        let known = std::mem::replace(&mut self.logged().problems, current);
+        let known = std::mem::replace(&mut self.logged.lock().problems, current);
         for text in problems.iter().filter(|text| !known.contains(*text)) {
             warn!(LogCode::TableNotPublished, message = text.as_field());
         }
@@ -213,7 +217,8 @@ impl TableLog {
         };
         let earlier = tables.iter().filter(is_settled).map(key);
         let known = self
-            .logged()
+            .logged
+            .lock()
             .late
             .get_or_insert_with(|| earlier.collect())
             .clone();
@@ -221,10 +226,11 @@ impl TableLog {
             if ownership.find(table.oid).is_none() || known.contains(&key(table)) {
                 continue;
             }
-            let was_reported = self.logged().unpublished.remove(&table.oid);
+            let was_reported = self.logged.lock().unpublished.remove(&table.oid);
             let is_late = was_reported || catalog.may_have_missed_rows(table).await?;
             let is_new = self
-                .logged()
+                .logged
+                .lock()
                 .late
                 .get_or_insert_default()
                 .insert(key(table));
@@ -243,10 +249,6 @@ impl TableLog {
         }
         self.causes.checked_late_tables(&tables);
         Ok(())
-    }
-
-    fn logged(&self) -> MutexGuard<'_, Logged> {
-        self.logged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -292,11 +294,11 @@ pub(in crate::publish) async fn prepare(
     )
     .await?;
     log.report_records(catalog, connector, telemetry).await?;
-    if !log.logged().has_record_warnings {
+    if !log.logged.lock().has_record_warnings {
         for (code, warning) in Box::pin(record_warnings(catalog, connector, &earlier)).await? {
             log.warn_once(code, warning);
         }
-        log.logged().has_record_warnings = true;
+        log.logged.lock().has_record_warnings = true;
     }
     telemetry.startup_reached("publication prepared");
     Ok(report)

@@ -4,9 +4,10 @@
 //! call.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use parking_lot::MutexGuard;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::BorrowedMessage;
@@ -289,7 +290,7 @@ impl Group {
     }
 
     pub(in crate::sink) fn state(&self) -> MutexGuard<'_, ConsumerState> {
-        self.membership().state()
+        self.membership().state.lock()
     }
 
     fn membership(&self) -> &Membership {

@@ -2,9 +2,9 @@
 //! to act on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rdkafka::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{
@@ -89,14 +89,10 @@ pub(super) fn commit<'c>(
 }
 
 impl Membership {
-    pub(super) fn state(&self) -> MutexGuard<'_, ConsumerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Asynchronously commits the uncommitted checkpoints. The client awaits the response before it
     /// rejoins or leaves.
     pub(super) fn flush(&self, consumer: &BaseConsumer<Self>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let new = state
             .uncommitted
             .iter()
@@ -152,7 +148,7 @@ impl ClientContext for Membership {
             code,
             Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition
         ) {
-            if !std::mem::replace(&mut self.state().has_logged_missing_topic, true) {
+            if !std::mem::replace(&mut self.state.lock().has_logged_missing_topic, true) {
                 info!("waiting for a topic: {reason}");
             }
             return;
@@ -167,7 +163,7 @@ impl ClientContext for Membership {
         } else {
             log_code(code)
         };
-        self.state().error = Some((Instant::now(), CodedMessage::new(logged_as, text)));
+        self.state.lock().error = Some((Instant::now(), CodedMessage::new(logged_as, text)));
         // The task finds out why an offset is out of range, and reports that.
         if code != Code::AutoOffsetReset {
             self.log.error(error, reason);
@@ -194,7 +190,7 @@ impl ConsumerContext for Membership {
         } else {
             self.revoke(consumer, partitions)
         };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for topic_partition in partitions.elements().iter().map(topic_partition_of) {
             state.checkpoints.remove(&topic_partition);
             state.assignment_changes.push((topic_partition, assigned));

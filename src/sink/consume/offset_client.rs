@@ -1,9 +1,10 @@
 //! What a sink asks Kafka about its topics and its consumer group, without joining the group.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
@@ -281,7 +282,7 @@ impl SharedOffsetClient {
         sink: &SinkConnector,
         lookup: impl FnOnce(&OffsetClient) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let offset_client = match &mut *self.current() {
+        let offset_client = match &mut *self.0.lock() {
             Some(offset_client) => Arc::clone(offset_client),
             none => {
                 let mut opened = OffsetClient::new(sink)?;
@@ -290,10 +291,6 @@ impl SharedOffsetClient {
             }
         };
         lookup(&offset_client)
-            .inspect_err(|_| drop(self.current().take_if(|it| Arc::ptr_eq(it, &offset_client))))
-    }
-
-    fn current(&self) -> MutexGuard<'_, Option<Arc<OffsetClient>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+            .inspect_err(|_| drop(self.0.lock().take_if(|it| Arc::ptr_eq(it, &offset_client))))
     }
 }

@@ -1,8 +1,10 @@
 //! What the tasks report, and which partitions are stalled.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::common::log::{CodedMessage, LogCode};
 use crate::observability::SinkStall;
@@ -66,7 +68,7 @@ pub(in crate::sink) struct Progress(Arc<Mutex<TaskReport>>);
 
 impl Progress {
     pub(in crate::sink) fn get(&self) -> MutexGuard<'_, TaskReport> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,7 +5,9 @@
 //! cluster. Kafka accepts no such copy while the consumer group has a member.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::{Commit, PartitionLog, TopicId, TopicPartition};
 
@@ -22,7 +24,8 @@ impl LateCommits {
         partition: &TopicPartition,
         id: TopicId,
     ) {
-        self.started()
+        self.0
+            .lock()
             .insert(partition.clone(), (cluster.to_owned(), id));
     }
 
@@ -38,13 +41,10 @@ impl LateCommits {
         };
         log.has_foreign_mark()
             && self
-                .started()
+                .0
+                .lock()
                 .get(partition)
                 .is_some_and(|(was, id)| was == cluster && *id == mark.position.topic_id)
-    }
-
-    fn started(&self) -> MutexGuard<'_, Started> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

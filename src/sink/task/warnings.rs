@@ -1,7 +1,5 @@
 //! Reports what makes a sink's read model wrong without an error, in the log and the status.
 
-use std::sync::{MutexGuard, PoisonError};
-
 use tracing::debug;
 
 use super::Task;
@@ -10,12 +8,11 @@ use crate::common::log::{LogCode, warn};
 use crate::postgres::{Transactional, is_refusal};
 use crate::sink::apply::targets::durability_warning;
 use crate::sink::check::id_header;
-use crate::sink::check::mismatch::Mismatches;
 use crate::sink::consume::event::Event;
 
 impl Task {
     pub(super) fn warn_of_mismatches(&self, events: &[&Event<'_>]) {
-        let mut mismatches = self.mismatches();
+        let mut mismatches = self.context.mismatches.lock();
         if let Some(new) = mismatches.observe(events) {
             for warning in new {
                 warn!(LogCode::SinkRecordsMismatch, message = warning.as_field());
@@ -35,7 +32,7 @@ impl Task {
             }
             Err(failure) => return Err(failure),
         };
-        let mut mismatches = self.mismatches();
+        let mut mismatches = self.context.mismatches.lock();
         if mismatches.durability != warning {
             if let Some(warning) = &warning {
                 warn!(LogCode::SinkTableUnlogged, message = warning.as_field());
@@ -48,19 +45,12 @@ impl Task {
 
     pub(super) fn warn_of_changed_id_header(&self, db: &Transactional) -> Result<(), Failure> {
         let warning = self.block_on(id_header::change_warning(db, &self.context.sink))?;
-        let mut mismatches = self.mismatches();
+        let mut mismatches = self.context.mismatches.lock();
         if let Some(warning) = warning.filter(|_| mismatches.id_header.is_none()) {
             warn!(LogCode::SinkIdHeaderChanged, "{warning}");
             mismatches.id_header = Some(warning);
             self.context.telemetry.warnings(mismatches.current());
         }
         Ok(())
-    }
-
-    fn mismatches(&self) -> MutexGuard<'_, Mismatches> {
-        self.context
-            .mismatches
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -10,9 +10,10 @@
 //! There is no wait if walpost is itself a synchronous standby.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::common::error::Failure;
@@ -46,18 +47,18 @@ struct State {
 
 impl StreamFacts {
     pub(super) fn add_type(&self, name: TypeName) {
-        self.state().type_names.insert(name.oid, name);
+        self.0.lock().type_names.insert(name.oid, name);
     }
 
     /// Call this once for each Relation message, which replaces the earlier ones of its table.
     pub(super) fn on_relation(&self, oid: u32, xid: Option<Xid>) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.xid = xid;
         state.premature.remove(&oid);
     }
 
     pub(in crate::source) fn type_names(&self, relation: &Relation) -> HashMap<u32, TypeName> {
-        let state = self.state();
+        let state = self.0.lock();
         let columns = relation.columns.iter();
         let names = columns.filter_map(|column| state.type_names.get(&column.type_oid));
         names.map(|name| (name.oid, name.clone())).collect()
@@ -65,7 +66,7 @@ impl StreamFacts {
 
     /// The relations that were looked up too early since the last call. Postgres does not send them again.
     pub(super) fn take_premature(&self) -> HashMap<u32, Relation> {
-        std::mem::take(&mut self.state().premature)
+        std::mem::take(&mut self.0.lock().premature)
     }
 
     /// Waits until the catalog shows what the transaction has done to the relation's table. Returns `false`
@@ -77,7 +78,7 @@ impl StreamFacts {
     ) -> Result<bool, Failure> {
         while let Some(xid) = self.unseen_transaction() {
             if session.row(ATTEMPT, &is_visible(xid)).await?.get(0) == Some("t") {
-                self.state().visible = Some(xid);
+                self.0.lock().visible = Some(xid);
                 break;
             }
             let row = session.row(ATTEMPT, &alters(xid, relation.oid)).await?;
@@ -96,12 +97,12 @@ impl StreamFacts {
     }
 
     fn unseen_transaction(&self) -> Option<Xid> {
-        let state = self.state();
+        let state = self.0.lock();
         state.xid.filter(|xid| state.visible != Some(*xid))
     }
 
     fn deadline(&self, xid: Xid) -> Instant {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.deadline.take_if(|(awaited, _)| *awaited != xid);
         let first = (xid, Instant::now() + VISIBILITY_TIMEOUT);
         state.deadline.get_or_insert(first).1
@@ -109,7 +110,8 @@ impl StreamFacts {
 
     fn note_premature(&self, xid: Xid, relation: &Relation) {
         let earlier = self
-            .state()
+            .0
+            .lock()
             .premature
             .insert(relation.oid, relation.clone());
         if earlier.is_none() {
@@ -123,10 +125,6 @@ impl StreamFacts {
                 relation.table
             );
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

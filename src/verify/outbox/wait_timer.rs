@@ -1,8 +1,9 @@
 //! Tells a comparison that waits from one that works.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Times a comparison's current wait for Kafka or for its connector. It reads no table meanwhile, so it can
@@ -22,11 +23,11 @@ impl WaitTimer {
 
     /// Zero between waits.
     pub(crate) fn elapsed(&self) -> Duration {
-        let began = self.began.lock().unwrap_or_else(PoisonError::into_inner);
+        let began = self.began.lock();
         began.map_or(Duration::ZERO, |at| at.elapsed())
     }
 
     fn set(&self, began: Option<Instant>) {
-        *self.began.lock().unwrap_or_else(PoisonError::into_inner) = began;
+        *self.began.lock() = began;
     }
 }

@@ -103,7 +103,11 @@ impl ConnectorController {
                 });
                 self.cluster.set_verdict(&name, Some((verdict, rejection)));
                 let properties = now.properties.clone();
-                self.cluster.applied().insert(name.clone(), properties);
+                self.cluster
+                    .0
+                    .applied
+                    .lock()
+                    .insert(name.clone(), properties);
                 if is_waiting {
                     self.remove(&name).await;
                     before = None;
@@ -116,7 +120,7 @@ impl ConnectorController {
                 return name;
             }
         }
-        self.cluster.applied().remove(&name);
+        self.cluster.0.applied.lock().remove(&name);
         self.remove(&name).await;
         self.cluster.set_verdict(&name, None);
         name

@@ -17,10 +17,11 @@ pub(crate) mod survey;
 mod taken;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -228,7 +229,7 @@ impl Cluster {
         let Some(entry) = self.entry(name) else {
             return false;
         };
-        let is_applied = self.applied().get(name) == Some(&entry.properties);
+        let is_applied = self.0.applied.lock().get(name) == Some(&entry.properties);
         !self.is_shared(name) && (!is_applied || fleet.is_starting(name))
     }
 
@@ -241,14 +242,16 @@ impl Cluster {
     /// Returns whether this process can run a connector, or `None` until the configuration has been
     /// evaluated.
     pub(crate) fn verdict(&self, name: &str) -> Option<Verdict> {
-        self.verdicts()
+        self.0
+            .verdicts
+            .lock()
             .get(name)
             .map(|(verdict, _)| verdict.clone())
     }
 
     /// The log code of the cause for which this process cannot start a connector.
     pub(crate) fn rejection_code(&self, name: &str) -> Option<LogCode> {
-        self.verdicts().get(name).and_then(|(_, code)| *code)
+        self.0.verdicts.lock().get(name).and_then(|(_, code)| *code)
     }
 
     /// Creates a connector or replaces its configuration, and waits until the records have been
@@ -366,20 +369,10 @@ impl Cluster {
         self.0.configs.write(tasks).await
     }
 
-    fn verdicts(&self) -> MutexGuard<'_, BTreeMap<String, (Verdict, Option<LogCode>)>> {
-        let verdicts = self.0.verdicts.lock();
-        verdicts.unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn applied(&self) -> MutexGuard<'_, BTreeMap<String, Properties>> {
-        let applied = self.0.applied.lock();
-        applied.unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn set_verdict(&self, name: &str, verdict: Option<(Verdict, Option<LogCode>)>) {
         match verdict {
-            Some(verdict) => self.verdicts().insert(name.to_owned(), verdict),
-            None => self.verdicts().remove(name),
+            Some(verdict) => self.0.verdicts.lock().insert(name.to_owned(), verdict),
+            None => self.0.verdicts.lock().remove(name),
         };
     }
 }

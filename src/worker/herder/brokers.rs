@@ -1,9 +1,10 @@
 //! Probes Kafka on demand, for the status and the web UI. An idle connector would not notice an
 //! outage until it has an event to deliver.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -55,9 +56,9 @@ impl Herder {
         tokio::spawn(self.brokers.clone().close_when_idle());
         if timeout(PROBE_TIMEOUT, asked).await.is_err() {
             // The probe continues in the background, and records the cause for the next call.
-            self.brokers.state().ensure_outage();
+            self.brokers.0.lock().ensure_outage();
         }
-        self.described(&self.brokers.state())
+        self.described(&self.brokers.0.lock())
     }
 
     /// The outage, whose cause names the brokers unless one of them has rejected the client.
@@ -73,7 +74,7 @@ impl Herder {
     /// Returns the outage that a probe of the last five seconds has found, without contacting
     /// Kafka.
     pub(crate) fn last_kafka_away(&self) -> Option<KafkaOutage> {
-        let state = self.brokers.state();
+        let state = self.brokers.0.lock();
         let is_current = state
             .last_probe
             .is_some_and(|at| at.elapsed() < 5 * PROBE_TIMEOUT);
@@ -96,12 +97,8 @@ impl ProbeState {
 }
 
 impl BrokerProbe {
-    fn state(&self) -> MutexGuard<'_, ProbeState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn admin(&self, start: impl FnOnce() -> Option<Inspector>) -> Option<Inspector> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.last_probe = Some(Instant::now());
         if state.admin.is_none() {
             state.admin = start();
@@ -110,7 +107,7 @@ impl BrokerProbe {
     }
 
     fn record_result(&self, answer: Result<(), CodedMessage>) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         match answer {
             Ok(()) => state.outage = None,
             Err(cause) => {
@@ -123,7 +120,7 @@ impl BrokerProbe {
 
     async fn close_when_idle(self) {
         sleep(IDLE_TIMEOUT).await;
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state
             .last_probe
             .is_some_and(|last_probe| last_probe.elapsed() >= IDLE_TIMEOUT)

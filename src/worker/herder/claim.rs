@@ -1,7 +1,8 @@
 //! Rejects a repeated request while the first one runs in this process.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// The name of an operation, and the connector or dead-letter record to which it applies.
 type Request = (&'static str, String);
@@ -15,14 +16,14 @@ impl Claim {
     /// holds the claim.
     pub(super) fn acquire(operation: &'static str, object: &str) -> Option<Self> {
         let request = (operation, object.to_owned());
-        let mut claimed = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimed = CLAIMED.lock();
         claimed.insert(request.clone()).then(|| Self(request))
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut claimed = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimed = CLAIMED.lock();
         claimed.remove(&self.0);
     }
 }

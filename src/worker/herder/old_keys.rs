@@ -6,8 +6,9 @@
 //! unfinished, or `--max-deletes` or the limits of a repair forbid it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tracing::info;
@@ -59,7 +60,8 @@ impl Herder {
             id: id.clone(),
             result: OnceLock::new(),
         });
-        self.deletions()
+        self.deletions
+            .lock()
             .insert(name.to_owned(), Arc::clone(&deletion));
         let deleting = run_local_on_thread(move || async move {
             Box::pin(delete(&definition, &calls, &table, max_deletes)).await
@@ -89,19 +91,13 @@ impl Herder {
         name: &str,
         id: &str,
     ) -> Result<Option<DeletedOldKeys>, Refusal> {
-        let deletion = self.deletions().get(name).cloned();
+        let deletion = self.deletions.lock().get(name).cloned();
         let deletion = deletion.filter(|it| it.id == id).ok_or_else(|| {
             let text =
                 "this process does not know that deletion; try again once no snapshot is running";
             Refusal::Exists(text.to_owned())
         })?;
         deletion.result.get().cloned().transpose()
-    }
-
-    fn deletions(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Deletion>>> {
-        self.deletions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

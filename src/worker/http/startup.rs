@@ -1,13 +1,14 @@
 //! Holds requests for connectors until a distributed worker has read its topics, as Connect does.
 //! Scripts register a connector as soon as `GET /` responds, and do not retry.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::listeners::CONNECTION_TIMEOUT;
@@ -47,12 +48,12 @@ impl ConnectionDeadline {
 
     /// Waits at most [`HOLD_TIMEOUT`] for `started`, and keeps the connection open for the response.
     async fn hold_until(&self, started: impl Future<Output = ()>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) += HOLD_TIMEOUT;
+        *self.0.lock() += HOLD_TIMEOUT;
         let _ = timeout(HOLD_TIMEOUT, started).await;
     }
 
     fn get(&self) -> Instant {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

@@ -1,8 +1,7 @@
 //! TLS of `https://` listeners.
 
-use std::sync::{Mutex, PoisonError};
-
 use openssl::ssl::{Ssl, SslContext, SslMethod, SslVerifyMode};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
 use crate::common::error::Failure;
@@ -63,7 +62,7 @@ impl ListenerTls {
 
     pub(super) fn server_config(&self) -> Result<SslContext, Failure> {
         let files = self.stores.contents();
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if let Some(cached) = cache.as_ref().filter(|cached| cached.files == files) {
             return Ok(cached.config.clone());
         }

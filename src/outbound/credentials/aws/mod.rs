@@ -12,9 +12,9 @@ pub(super) mod secrets;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use reqsign_aws_v4::{
     AssumeRoleCredentialProvider, AssumeRoleWithWebIdentityCredentialProvider, Credential,
     ECSCredentialProvider, EnvCredentialProvider, IMDSv2CredentialProvider, IMDSv2RegionProvider,
@@ -288,7 +288,7 @@ fn ignored_variables(context: &Context) -> Vec<String> {
 /// Keys are loaded repeatedly, so each warning is logged only once.
 fn warn_once(text: String) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut warned = WARNED.lock();
     if warned.insert(text.clone()) {
         warn!(LogCode::ConfigWarning, "{text}");
     }

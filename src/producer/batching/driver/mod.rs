@@ -9,10 +9,11 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::DropGuard;
@@ -130,7 +131,7 @@ impl<R: Record + Send + 'static> Driver<R> {
 
     /// Adds a topic to the round, ahead of its first records.
     pub(crate) fn add_topic(&self, topic: FoundTopic) {
-        self.round().push(Command::AddTopic(topic));
+        self.round.lock().push(Command::AddTopic(topic));
     }
 
     /// Ends the round with a change of leader that another client has seen.
@@ -149,7 +150,7 @@ impl<R: Record + Send + 'static> Driver<R> {
             .pending
             .fetch_add(records.len(), Ordering::AcqRel);
         let topic = Arc::clone(topic);
-        self.round().push(Command::Send {
+        self.round.lock().push(Command::Send {
             topic,
             partition,
             records,
@@ -169,7 +170,7 @@ impl<R: Record + Send + 'static> Driver<R> {
 
     /// Ends the round: passes its records, if there are any, to the thread.
     pub(crate) fn wake(&self) {
-        let mut round = self.round();
+        let mut round = self.round.lock();
         if !round.is_empty() {
             // A thread that has ended has failed the producer.
             let _ = self.rounds.send(std::mem::take(&mut *round));
@@ -223,7 +224,7 @@ impl<R: Record + Send + 'static> Driver<R> {
 
     /// An error with which a broker keeps responding, and for how long.
     pub(crate) fn retried_error(&self) -> Option<(CodedMessage, Duration)> {
-        let (message, since) = self.status.retried().current()?;
+        let (message, since) = self.status.retried.lock().current()?;
         Some((message, since.elapsed()))
     }
 
@@ -250,12 +251,8 @@ impl<R: Record + Send + 'static> Driver<R> {
     }
 
     fn submit(&self, command: Command<R>) {
-        self.round().push(command);
+        self.round.lock().push(command);
         self.wake();
-    }
-
-    fn round(&self) -> MutexGuard<'_, Vec<Command<R>>> {
-        self.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::types::RDKafkaRespErr;
@@ -26,16 +27,10 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// What the handle reads.
 #[derive(Default)]
 pub(super) struct Status {
-    retried: Mutex<RetriedErrors>,
+    pub(super) retried: Mutex<RetriedErrors>,
     pub(super) pending: AtomicUsize,
     pub(super) disconnects: AtomicU64,
     pub(super) fatal: OnceLock<(Code, String)>,
-}
-
-impl Status {
-    pub(super) fn retried(&self) -> MutexGuard<'_, RetriedErrors> {
-        self.retried.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 struct Recorded {
@@ -95,7 +90,11 @@ impl<R: 'static> StatusWriter<R> {
     }
 
     pub(super) fn responded(&self, connection: ConnectionId, response: &Response, now: Instant) {
-        let warnings = self.status.retried().on_response(connection, response, now);
+        let warnings = self
+            .status
+            .retried
+            .lock()
+            .on_response(connection, response, now);
         for (code, message) in warnings {
             warn!(log_code(code), "kafka: {message}; retrying");
             // The failure of a stalled attempt quotes it.
@@ -105,7 +104,7 @@ impl<R: 'static> StatusWriter<R> {
     }
 
     pub(super) fn forget_responses(&self, connection: ConnectionId) {
-        self.status.retried().on_disconnected(connection);
+        self.status.retried.lock().on_disconnected(connection);
     }
 
     pub(super) fn connected(&mut self, address: &Address) {

@@ -49,12 +49,11 @@ impl Reporter<TestRecord> for Reports {
     fn delivered(&self, _: &str, _: i32, _: i64, records: &[TestRecord]) {
         self.outcomes
             .lock()
-            .unwrap()
             .extend(records.iter().map(|_| Ok::<(), Code>(())));
     }
 
     fn rejected(&self, _: &str, _: i32, code: Code, _: &TestRecord) {
-        self.outcomes.lock().unwrap().push(Err(code));
+        self.outcomes.lock().push(Err(code));
     }
 
     fn errors(&self) -> &ClientErrors {
@@ -87,7 +86,7 @@ impl Client {
 
     async fn outcomes(&self) -> Vec<Result<(), Code>> {
         wait_until(|| self.driver.pending() == 0).await;
-        self.reports.outcomes.lock().unwrap().clone()
+        self.reports.outcomes.lock().clone()
     }
 }
 

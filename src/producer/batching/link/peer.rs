@@ -2,12 +2,13 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use openssl::ssl::SslAcceptor;
+use parking_lot::Mutex;
 
 use super::super::settings::{TransportSettings, tests::translate};
 use super::super::wire::Api;
@@ -106,7 +107,7 @@ impl Peer {
     }
 
     pub(crate) fn received(&self, api: Api) -> Vec<Received> {
-        let all = self.received.lock().unwrap();
+        let all = self.received.lock();
         all.iter().filter(|it| it.api == api).cloned().collect()
     }
 
@@ -128,7 +129,7 @@ impl Peer {
                 api,
                 frame,
             };
-            self.received.lock().unwrap().push(request.clone());
+            self.received.lock().push(request.clone());
             let framed = |body: &[u8]| {
                 let length = body.len() as u32 + 4;
                 join(&[&length.to_be_bytes(), &request.frame[4..8], body])

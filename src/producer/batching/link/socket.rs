@@ -3,10 +3,11 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
@@ -40,16 +41,12 @@ pub(crate) struct WriteGate {
 impl WriteGate {
     /// Once this returns, no write is in progress and none begins.
     pub(crate) fn close(&self) {
-        *self.closures() += 1;
+        *self.closures.lock() += 1;
     }
 
     /// Undoes one [`WriteGate::close`]. This wakes no task, so the caller must poll the sockets.
     pub(crate) fn reopen(&self) {
-        *self.closures() -= 1;
-    }
-
-    fn closures(&self) -> MutexGuard<'_, usize> {
-        self.closures.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.closures.lock() -= 1;
     }
 }
 
@@ -141,7 +138,7 @@ impl AsyncWrite for Socket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let Self { tcp, gate } = self.get_mut();
-        let closures = gate.closures();
+        let closures = gate.closures.lock();
         if *closures > 0 {
             return Poll::Pending;
         }

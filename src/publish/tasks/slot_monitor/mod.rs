@@ -9,10 +9,11 @@
 mod after_failure;
 mod retained_wal;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
@@ -87,10 +88,7 @@ impl MonitorHandle {
     /// monitor then shares the attempt's session, which runs no more long queries.
     pub(in crate::publish) fn set_stream(&self, begun: Option<(i32, &Session)>) {
         if let Some((_, session)) = begun {
-            let mut shared_session = self
-                .shared_session
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut shared_session = self.shared_session.lock();
             *shared_session = Some(session.clone());
         }
         let backend_pid = begun.map(|(backend_pid, _)| backend_pid);
@@ -305,10 +303,7 @@ impl SlotMonitor {
     }
 
     fn take_session(&mut self) -> Option<Session> {
-        let mut shared_session = self
-            .shared_session
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut shared_session = self.shared_session.lock();
         shared_session.take().or(self.session.take())
     }
 

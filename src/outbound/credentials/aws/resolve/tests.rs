@@ -1,10 +1,11 @@
 //! Profiles are resolved against an imitation of STS and SSO that opens no connection.
 
 use std::fs;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::{Request, Response};
+use parking_lot::Mutex;
 use reqsign_core::{HttpSend, StaticEnv};
 
 use super::*;
@@ -16,7 +17,7 @@ impl HttpSend for Aws {
     async fn http_send(&self, request: Request<Bytes>) -> reqsign_core::Result<Response<Bytes>> {
         let body = String::from_utf8_lossy(request.body());
         let text = format!("{} {:?} {body}", request.uri(), request.headers());
-        self.0.lock().unwrap().push(text);
+        self.0.lock().push(text);
         let response = if request.headers().contains_key("x-amz-sso_bearer_token") {
             r#"{"roleCredentials":{"accessKeyId":"SSO","secretAccessKey":"s","sessionToken":"t","expiration":4102444800000}}"#
         } else {
@@ -54,7 +55,7 @@ async fn resolve(config: &str, credentials: &str) -> (String, Vec<String>) {
         Ok(None) => "none".to_owned(),
         Err(failure) => failure.to_string(),
     };
-    let requests = aws.0.lock().unwrap().clone();
+    let requests = aws.0.lock().clone();
     (outcome, requests)
 }
 
