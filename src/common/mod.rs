@@ -2,6 +2,7 @@
 //! and TLS.
 
 pub(crate) mod background;
+pub(crate) mod calendar;
 pub(crate) mod check_result;
 pub(crate) mod control;
 pub(crate) mod diagnostic;

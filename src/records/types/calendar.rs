@@ -2,12 +2,11 @@
 //!
 //! All arithmetic is on the proleptic Gregorian calendar, except in [`java_date`].
 
+use crate::common::calendar::{date, days, hybrid_date};
 use crate::records::java::put;
 
 const SECONDS_PER_DAY: i64 = 86_400;
 const MILLIS_PER_DAY: i64 = 86_400_000;
-/// First day of the Gregorian calendar, 1582-10-15.
-const GREGORIAN_START: i64 = -141_427;
 
 /// The values that stand for `infinity` and `-infinity` in pgjdbc, in the unit of the column.
 const POSITIVE_INFINITY: i64 = 9_223_372_036_825_200_000;
@@ -27,49 +26,6 @@ pub(super) const FIRST_MOMENT: Moment = Moment {
 };
 /// `LocalTime.MAX`.
 pub(super) const LAST_MICROSECOND: i64 = SECONDS_PER_DAY * 1_000_000 - 1;
-
-/// Days since 1970-01-01 of a proleptic Gregorian date; year 0 is 1 BC.
-pub(in crate::records) fn days(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
-}
-
-/// Year, month and day of a day since 1970-01-01.
-fn date(days: i64) -> (i64, i64, i64) {
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    from_march(year_of_era + era * 400, day_of_year)
-}
-
-/// Year, month and day of a day in a year that begins with March.
-fn from_march(year: i64, day_of_year: i64) -> (i64, i64, i64) {
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 {
-        shifted_month + 3
-    } else {
-        shifted_month - 9
-    };
-    (year + i64::from(month <= 2), month, day)
-}
-
-/// Year, month and day of a day since 1970-01-01 in the Julian calendar.
-fn julian_date(days: i64) -> (i64, i64, i64) {
-    let shifted = days + 719_470;
-    let day_of_four_years = shifted.rem_euclid(1461);
-    let year_of_four = (day_of_four_years - day_of_four_years / 1460) / 365;
-    from_march(
-        year_of_four + shifted.div_euclid(1461) * 4,
-        day_of_four_years - 365 * year_of_four,
-    )
-}
 
 /// A date as Postgres prints it, before it is given a meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -226,11 +182,7 @@ pub(in crate::records) fn java_date(millis: i64) -> String {
         "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
     ];
     let epoch_day = millis.div_euclid(MILLIS_PER_DAY);
-    let (year, month, day) = if epoch_day < GREGORIAN_START {
-        julian_date(epoch_day)
-    } else {
-        date(epoch_day)
-    };
+    let (year, month, day) = hybrid_date(epoch_day);
     let year = if year > 0 { year } else { 1 - year };
     let name = |names: &[&'static str], at: i64| {
         usize::try_from(at)

@@ -5,9 +5,9 @@ mod parse;
 
 use std::fmt::Write as _;
 
+use crate::common::calendar::{hybrid_date, hybrid_days};
+
 const MILLIS_PER_DAY: i64 = 86_400_000;
-/// 1582-10-15, in days since 1970-01-01.
-const GREGORIAN_START: i64 = -141_427;
 const MONTHS: [&str; 12] = [
     "January",
     "February",
@@ -119,7 +119,7 @@ fn check(letter: char, count: usize) -> Result<(), DatePatternError> {
 fn field(out: &mut String, letter: char, count: usize, epoch_ms: i64) {
     let day = epoch_ms.div_euclid(MILLIS_PER_DAY);
     let millis = epoch_ms.rem_euclid(MILLIS_PER_DAY);
-    let (year, month, day_of_month) = civil(day);
+    let (year, month, day_of_month) = hybrid_date(day);
     let hour = millis / 3_600_000;
     // 1970-01-01 was a Thursday.
     let weekday = (day + 3).rem_euclid(7);
@@ -130,7 +130,7 @@ fn field(out: &mut String, letter: char, count: usize, epoch_ms: i64) {
         'M' | 'L' if count >= 3 => return name(out, &MONTHS, month - 1, count),
         'M' | 'L' => month,
         'd' => day_of_month,
-        'D' => day - epoch_day(year, 1, 1) + 1,
+        'D' => day - hybrid_days(year, 1, 1) + 1,
         'E' => return name(out, &DAYS, weekday, count),
         'u' => weekday + 1,
         'a' => return out.push_str(if hour < 12 { "AM" } else { "PM" }),
@@ -160,37 +160,6 @@ fn name(out: &mut String, names: &[&str], at: i64, count: usize) {
     } else {
         name.get(..3).unwrap_or(name)
     });
-}
-
-/// Year, month and day of a day since 1970-01-01. The year 0 is 1 BC.
-fn civil(day: i64) -> (i64, i64, i64) {
-    // These years start in March, so that the leap day is the last.
-    let (year, of_year) = if day < GREGORIAN_START {
-        let shifted = day + 719_470;
-        let year = (4 * shifted + 3).div_euclid(1461);
-        (year, shifted - 365 * year - year.div_euclid(4))
-    } else {
-        let shifted = day + 719_468;
-        let of_era = shifted % 146_097;
-        let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-        let of_year = of_era - (365 * year + year / 4 - year / 100);
-        (shifted / 146_097 * 400 + year, of_year)
-    };
-    let shifted_month = (5 * of_year + 2) / 153;
-    let month = (shifted_month + 2) % 12 + 1;
-    let day_of_month = of_year - (153 * shifted_month + 2) / 5 + 1;
-    (year + i64::from(month <= 2), month, day_of_month)
-}
-
-/// The inverse of [`civil`]. The day may lie outside its month.
-fn epoch_day(year: i64, month: i64, day: i64) -> i64 {
-    let year = year - i64::from(month <= 2);
-    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let julian = 365 * year + year.div_euclid(4) + of_year - 719_470;
-    match julian + 2 - year.div_euclid(100) + year.div_euclid(400) {
-        gregorian if gregorian >= GREGORIAN_START => gregorian,
-        _ => julian,
-    }
 }
 
 #[cfg(test)]

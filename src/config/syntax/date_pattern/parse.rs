@@ -1,6 +1,7 @@
 //! Reading a date as a lenient `SimpleDateFormat` does.
 
-use super::{DAYS, DatePattern, MILLIS_PER_DAY, MONTHS, Piece, epoch_day};
+use super::{DAYS, DatePattern, MILLIS_PER_DAY, MONTHS, Piece};
+use crate::common::calendar::hybrid_days;
 
 /// What the text has set. A number beyond its range carries over, as the 13th month does.
 #[derive(Default)]
@@ -98,7 +99,7 @@ impl Fields {
     fn epoch_ms(&self) -> Option<i64> {
         let month = if self.is_day_of_year { 0 } else { self.month };
         let year = self.year.unwrap_or(1970) + month.div_euclid(12);
-        let day = epoch_day(year, month.rem_euclid(12) + 1, self.day + 1);
+        let day = hybrid_days(year, month.rem_euclid(12) + 1, self.day + 1);
         let of_half_day = self.hour_of_half_day + 12 * i64::from(self.is_afternoon);
         let hours = self.hour_of_day.unwrap_or(of_half_day);
         let seconds = (hours * 60 + self.minutes - self.offset_minutes) * 60 + self.seconds;
