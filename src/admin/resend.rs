@@ -11,6 +11,7 @@ use super::verify::{SlotUse, await_snapshot, repair};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::note;
+use crate::common::text::some_of;
 use crate::config::{Config, SourceConnector, Worker};
 use crate::dry_run::backlog::Backlog;
 use crate::postgres::Session;
@@ -128,10 +129,7 @@ fn refusal_error(refused: &[(Refusal, String)]) -> Failure {
     }
     let mut message = Diagnostic::new("nothing was resent");
     for (reason, ids) in &by_reason {
-        let mut shown = ids[..ids.len().min(SHOWN_IDS)].join(", ");
-        if ids.len() > SHOWN_IDS {
-            shown += &format!(" and {} more", ids.len() - SHOWN_IDS);
-        }
+        let shown = some_of(ids, SHOWN_IDS);
         message = message.detail(format!("Event id {shown}: {}.", explain(*reason)));
     }
     if by_reason.contains_key(&Refusal::DeadLettered) || by_reason.contains_key(&Refusal::Blocked) {

@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::Failure;
+use crate::common::text::some_of;
 
 /// What a check examined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -251,13 +252,9 @@ impl Checks {
 /// Names the first few of `topics`.
 pub(crate) fn name_topics(topics: &[String]) -> String {
     const NAMED: usize = 10;
-    let names = topics.iter().take(NAMED).map(|name| format!("{name:?}"));
-    let names = names.collect::<Vec<_>>().join(", ");
-    match topics.len() {
-        1 => format!("topic {names}"),
-        ..=NAMED => format!("topics {names}"),
-        count => format!("topics {names} and {} more", count - NAMED),
-    }
+    let noun = if topics.len() == 1 { "topic" } else { "topics" };
+    let names = some_of(topics.iter().map(|name| format!("{name:?}")), NAMED);
+    format!("{noun} {names}")
 }
 
 /// The results, each with its further parts indented below its first line, and the exit code of the first failure.

@@ -8,6 +8,38 @@ pub(crate) fn counted(number: impl Display, one: &str, many: &str) -> String {
     format!("{number} {}", if number == "1" { one } else { many })
 }
 
+/// Formats a number with thousands separators, such as `1,234,567`.
+pub(crate) fn count(count: u64) -> String {
+    let digits = count.to_string();
+    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Lists up to `limit` of `names`, and counts the rest, such as `a, b and 2 more`.
+pub(crate) fn some_of(names: impl IntoIterator<Item = impl Display>, limit: usize) -> String {
+    let mut names = names.into_iter().fuse();
+    let shown: Vec<String> = names
+        .by_ref()
+        .take(limit)
+        .map(|name| name.to_string())
+        .collect();
+    shown.join(", ") + &and_more(names.count() as u64)
+}
+
+/// The end of a list that omits some names, such as ` and 2 more`. It is empty if none is omitted.
+pub(crate) fn and_more(omitted: u64) -> String {
+    match omitted {
+        0 => String::new(),
+        _ => format!(" and {} more", count(omitted)),
+    }
+}
+
 /// Two lower-case hexadecimal digits for each byte.
 pub(crate) fn hex_digits(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";

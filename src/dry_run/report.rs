@@ -15,7 +15,7 @@ use super::causes::Cause;
 use super::fingerprint::Fingerprint;
 use crate::common::diagnostic::Layout;
 use crate::common::error::Class;
-use crate::common::text::line;
+use crate::common::text::{line, some_of};
 
 const SAMPLES: usize = 5;
 
@@ -52,11 +52,7 @@ struct Group {
 
 /// The first few names, and how many more there are.
 pub(super) fn sample(names: &BTreeSet<String>) -> String {
-    let first: Vec<&str> = names.iter().take(SAMPLES).map(String::as_str).collect();
-    match names.len() - first.len() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
-    }
+    some_of(names, SAMPLES)
 }
 
 impl Report {

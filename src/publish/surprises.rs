@@ -17,6 +17,7 @@ use crate::common::check_result::Outcome;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::records::{
     ChangeColumns, UnchangedToast, null_defaults, replaces_keys, route_table, unknown_type_remedy,
@@ -169,18 +170,10 @@ fn has_full_identity_only_above(
 /// as it is.
 fn partitions_to_alter(table: &Table) -> String {
     let leaves = table.leaves().filter(|leaf| leaf.identity != 'f');
-    match list(leaves.map(Table::label).collect()) {
+    match some_of(leaves.map(Table::label), NAMED_TABLES) {
         names if names.is_empty() => names,
         names => format!(" (set the identity on each partition: {names})"),
     }
-}
-
-fn list(mut tables: Vec<String>) -> String {
-    if tables.len() > NAMED_TABLES {
-        let more = tables.split_off(NAMED_TABLES).len();
-        tables.push(format!("and {more} more"));
-    }
-    tables.join(", ")
 }
 
 /// Whether only a deferrable constraint makes the key unique.
@@ -277,7 +270,7 @@ impl Surprise {
             None => ", or use REPLICA IDENTITY FULL, which writes more WAL.".to_owned(),
             Some(conflict) => format!(". {}", instead_of_full_identity(conflict)),
         };
-        let tables = list(tables);
+        let tables = some_of(tables, NAMED_TABLES);
         Outcome::warning(match self {
             Self::NoKey => Diagnostic::new(format!(
                 "the change events of {tables} have a null key, so they have no order across partitions, \

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::records::{
@@ -106,11 +107,7 @@ async fn unskipped(
             by_conflict.entry(conflict).or_default().extend(lacking);
         }
     }
-    let warning = |(conflict, mut tables): (Option<&str>, Vec<String>)| {
-        if tables.len() > NAMED_TABLES {
-            let more = tables.split_off(NAMED_TABLES).len();
-            tables.push(format!("and {more} more"));
-        }
+    let warning = |(conflict, tables): (Option<&str>, Vec<String>)| {
         let remedy = conflict.map_or_else(
             || {
                 "Set REPLICA IDENTITY FULL, which writes more WAL, or remove the property."
@@ -121,7 +118,7 @@ async fn unskipped(
         Diagnostic::new(format!(
             "skip.messages.without.change skips no update of {}, because only a full replica identity has \
              the old values",
-            tables.join(", ")
+            some_of(tables, NAMED_TABLES)
         ))
         .detail(remedy)
     };

@@ -17,6 +17,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::shell::{option, program};
+use crate::common::text::some_of;
 use crate::config::{SourceConnector, Worker};
 use crate::offset::{Mode, OffsetIdentity, OtherOffset, Own, OwnTables};
 use crate::postgres::{Session, literal};
@@ -328,11 +329,7 @@ fn drop_step(instruction: &str, slot: &str) -> Step {
 }
 
 fn list(tables: &[&str]) -> String {
-    let (named, rest) = tables.split_at(tables.len().min(NAMED_TABLES_MAX));
-    match rest.len() {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
-    }
+    some_of(tables, NAMED_TABLES_MAX)
 }
 
 #[cfg(test)]

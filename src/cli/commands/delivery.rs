@@ -10,7 +10,7 @@ use crate::admin::verify::Verified;
 use crate::admin::verify::findings::{Conclusion, Findings};
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
-use crate::common::text::counted;
+use crate::common::text::{and_more, counted};
 use crate::config::{Config, printable};
 use crate::offset::NextStep;
 use crate::source::{TableSummary, rfc3339};
@@ -332,8 +332,7 @@ fn table_lines(tables: &[TableSummary]) -> String {
         }
     }
     let lines = groups.into_iter().map(|(first, others)| {
-        let mut names = first.table.clone();
-        names.extend((others > 0).then(|| format!(" and {others} more")));
+        let names = first.table.clone() + &and_more(others as u64);
         let column = |(role, name): &(&str, Option<String>)| {
             format!("{role}: {}", name.as_deref().unwrap_or("none"))
         };

@@ -16,6 +16,7 @@ use super::scan::{Scan, check_cancelled, ranges};
 use super::{READ_UNCOMMITTED, read_failure};
 use crate::common::error::Failure;
 use crate::common::foreign::TopicDescription;
+use crate::common::text::and_more;
 use crate::config::KafkaProperties;
 use crate::kafka::{Inspector, Offsets, Role, Settings, TopicPartition};
 
@@ -296,8 +297,6 @@ fn topic_failure(topic: &TopicDescription, code: Code) -> Failure {
 
 fn describe_attempt(topics: &BTreeSet<&str>) -> String {
     let named: Vec<_> = topics.iter().take(NAMED_TOPICS).collect();
-    match topics.len() - named.len() {
-        0 => format!("read topics {named:?}"),
-        more => format!("read topics {named:?} and {more} more"),
-    }
+    let more = and_more((topics.len() - named.len()) as u64);
+    format!("read topics {named:?}{more}")
 }

@@ -5,6 +5,7 @@ use super::{Check, Severity};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::text::some_of;
 use crate::config::Autocreate;
 use crate::postgres::identifier;
 use crate::source::catalog::{Publication, Table};
@@ -284,9 +285,5 @@ fn subject(table: &Table) -> String {
 /// Names the first few tables.
 fn labels(tables: &[&Table]) -> String {
     const NAMED: usize = 10;
-    let named: Vec<String> = tables.iter().take(NAMED).map(|it| it.label()).collect();
-    match tables.len() {
-        ..=NAMED => named.join(", "),
-        count => format!("{} and {} more", named.join(", "), count - NAMED),
-    }
+    some_of(tables.iter().map(|table| table.label()), NAMED)
 }

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::error::Failure;
+use crate::common::text::and_more;
 use crate::config::{Autocreate, SnapshotRequest, SourceConnector};
 use crate::records::{fixed_change_topic, route_table};
 use crate::source::TableRouting;
@@ -94,10 +95,7 @@ impl LeftBehind {
             _ => ("topics", "each topic"),
         };
         let named = named.join(", ");
-        let more = match topics.count() {
-            0 => String::new(),
-            count => format!(" and {count} more"),
-        };
+        let more = and_more(topics.count() as u64);
         Some(format!(
             "consumers may keep the rows of a dropped or detached partition, because no table has the {noun} \
              {named}{more}; remove its rows there, and delete {each} unless another \

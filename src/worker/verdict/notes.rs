@@ -3,10 +3,11 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::words::{lasting, many, some_of};
+use super::words::{lasting, many};
 use super::{ObservedConnector, marks};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::LogCode;
+use crate::common::text::and_more;
 use crate::observability::{
     ConnectorStatus, DeadLetterStatus, Direction, MarkingStatus, PossibleLossStatus, Problem,
     ProblemKind, Severity, SnapshotPhase, TableSnapshot,
@@ -27,6 +28,9 @@ const LASTING_GROWTH: u64 = 60;
 
 /// The fill ratio from which the producer's queue counts as full. It dips with each acknowledgement.
 const FULL_QUEUE: f64 = 0.9;
+
+/// How many ids of missing events a problem lists.
+const NAMED_IDS: usize = 3;
 
 /// What to know about change events that Kafka lacks.
 const STAYS: &str = "This stays until a comparison ends with “verified”. To accept the topics as they are, use \
@@ -311,8 +315,11 @@ fn marking(marking: &MarkingStatus) -> Option<Problem> {
 
 fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
     let missing = figures.source.missing().map(|(events, ids)| {
-        let named =
-            (!ids.is_empty()).then(|| format!("no record has the id {}", some_of(ids, events)));
+        let named = (!ids.is_empty()).then(|| {
+            let shown = &ids[..ids.len().min(NAMED_IDS)];
+            let more = and_more(events.saturating_sub(shown.len() as u64));
+            format!("no record has the id {}{more}", shown.join(", "))
+        });
         Problem::new(
             &format!("{} missing from Kafka", many(events, "event")),
             "A repair leaves out an event that could overwrite a newer one on a compacted topic.",

@@ -1,6 +1,7 @@
 //! The progress of a source's initial snapshot in words, for both values of `snapshot.method`.
 
-use super::words::{count, many};
+use super::words::many;
+use crate::common::text::count;
 use crate::observability::ConnectorStatus;
 
 #[derive(Debug)]

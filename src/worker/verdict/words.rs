@@ -1,5 +1,6 @@
 //! Formats numbers, times and log messages for the status and the web UI.
 
+use crate::common::text::count;
 use crate::source::rfc3339;
 
 /// Formats a duration with a single unit, such as `0.2 s`, `42 s`, `90 min`, `20 h` or `5 d`.
@@ -42,32 +43,10 @@ pub(crate) fn bytes(bytes: u64) -> String {
     }
 }
 
-/// Formats a number with thousands separators, such as `1,234,567`.
-pub(crate) fn count(count: u64) -> String {
-    let digits = count.to_string();
-    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 /// Formats a number with the singular or plural of the noun `one`, such as `1 event` or `2 events`.
 pub(crate) fn many(number: u64, one: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{} {one}{plural}", count(number))
-}
-
-/// Lists up to three `names`, and counts the rest of `total`, such as `a, b, c and 2 more`.
-pub(crate) fn some_of(names: &[impl AsRef<str>], total: u64) -> String {
-    let shown: Vec<&str> = names.iter().take(3).map(AsRef::as_ref).collect();
-    match total.saturating_sub(shown.len() as u64) {
-        0 => shown.join(", "),
-        more => format!("{} and {} more", shown.join(", "), count(more)),
-    }
 }
 
 /// Formats a Unix time, such as `2026-01-31 12:00:00 UTC`.

@@ -3,7 +3,8 @@
 
 use std::time::SystemTime;
 
-use super::words::{bytes, count, duration, lasting, many, rate, timestamp};
+use super::words::{bytes, duration, lasting, many, rate, timestamp};
+use crate::common::text::count;
 use crate::observability::{
     ComparisonVerdict, ConnectorStatus, Direction, LastComparison, Recoveries, VerificationStatus,
 };

@@ -7,7 +7,8 @@ use axum::response::Response;
 use serde_json::{Value, json};
 
 use super::html;
-use super::words::{count, lasting, many};
+use super::words::{lasting, many};
+use crate::common::text::count;
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Herder, Kind};
 use crate::worker::http::access::MayWrite;

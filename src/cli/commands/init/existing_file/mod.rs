@@ -25,6 +25,7 @@ use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::shell::{option, program};
+use crate::common::text::some_of;
 use crate::config::{Database, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::publish::ownership::recall_tables;
@@ -441,10 +442,8 @@ fn command_line(request: &InitRequest, path: &Path, admin: &Database) -> String 
 }
 
 fn list(tables: &[String]) -> String {
-    let (named, rest) = tables.split_at(tables.len().min(NAMED_TABLES_MAX));
-    match (named.len(), rest.len()) {
-        (0, _) => "no table".to_owned(),
-        (_, 0) => named.join(", "),
-        (_, more) => format!("{} and {more} more", named.join(", ")),
+    if tables.is_empty() {
+        return "no table".to_owned();
     }
+    some_of(tables, NAMED_TABLES_MAX)
 }
