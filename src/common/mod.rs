@@ -26,4 +26,5 @@ pub(crate) mod shell;
 pub(crate) mod state;
 pub(crate) mod text;
 pub(crate) mod tls;
+pub(crate) mod url;
 pub(crate) mod xid;

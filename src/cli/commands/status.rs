@@ -15,6 +15,7 @@ use super::ListFormat;
 use super::process::Process;
 use crate::common::diagnostic::{ConnectorFiles, Layout, Step};
 use crate::common::error::Failure;
+use crate::common::url::{split_credentials, split_scheme};
 use crate::config::EditedFile;
 use crate::observability::Severity;
 use crate::outbound::http_client::{HttpClient, HttpOptions};
@@ -74,16 +75,14 @@ pub(super) fn request_to(
     path: &str,
     json: Bytes,
 ) -> Result<Request<Bytes>, Failure> {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    let (credentials, address) = match rest.rsplit_once('@') {
-        Some((credentials, address)) => (Some(credentials), address),
-        None => (None, rest),
-    };
+    let (scheme, rest) = split_scheme(url);
+    let (credentials, address) = split_credentials(rest);
     let base = address.trim_end_matches('/');
     let base = base.strip_suffix("/status").unwrap_or(base);
     // A bare host name means walpost's port.
-    let is_bare = !url.contains("://") && !base.contains([':', '/']);
+    let is_bare = scheme.is_none() && !base.contains([':', '/']);
     let port = if is_bare { ":8083" } else { "" };
+    let scheme = scheme.unwrap_or("http");
     let mut request = Request::builder()
         .method(method)
         .uri(format!("{scheme}://{base}{port}/{path}"));

@@ -5,6 +5,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 
 use crate::common::keystore::Stores;
+use crate::common::url::split_credentials;
 use crate::config::problem::Findings;
 use crate::config::settings::{Settings, View};
 use crate::config::{RegistryAccess, RegistryAuth, Secret};
@@ -37,14 +38,16 @@ fn split_url(text: &str) -> Option<(String, Option<Secret>)> {
         .scheme_str()
         .filter(|scheme| matches!(*scheme, "http" | "https"))?;
     let authority = url.authority()?.as_str();
-    let (credentials, address) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let (credentials, address) = split_credentials(authority);
     let host = url.host().filter(|host| !host.is_empty())?;
     // An `@` further on means that an unescaped password was taken for the host.
     let stray = url.path().contains('@') || text.contains(['?', '#']);
     if stray || (address != host && url.port().is_none()) {
         return None;
     }
-    let credentials = percent_decode_str(credentials).decode_utf8().ok()?;
+    let credentials = percent_decode_str(credentials.unwrap_or_default())
+        .decode_utf8()
+        .ok()?;
     Some((
         format!("{scheme}://{address}{}", url.path().trim_end_matches('/')),
         (!credentials.is_empty()).then(|| Secret::new(credentials)),

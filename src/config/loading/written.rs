@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::url::split_credentials;
 use crate::config::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 use crate::config::properties::{Kind, families};
 
@@ -134,9 +135,8 @@ fn has_login(value: &str) -> bool {
         } else {
             rest.split(['/', '?', '#', ',']).next().unwrap_or_default()
         };
-        authority
-            .rsplit_once('@')
-            .is_some_and(|(login, _)| login.contains(':'))
+        let (login, _) = split_credentials(authority);
+        login.is_some_and(|login| login.contains(':'))
     })
 }
 

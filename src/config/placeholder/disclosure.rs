@@ -1,6 +1,7 @@
 //! Decides which resolved placeholders a message may show: only valid names, hosts and topics.
 
 use crate::common::redact::{Redactor, is_ordinary};
+use crate::common::url::split_credentials;
 use crate::config::loading::written::{conceals, hides};
 use crate::config::problem::{Notice, Problem};
 use crate::config::properties::{Kind, Property, Status};
@@ -227,7 +228,7 @@ fn hide_url_paths(setting: &Setting, value: &str, placeholder: &str, redactor: &
     for url in value::list(&setting.value) {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (login, host) = split_credentials(authority);
         let value = value.trim();
         let path = path.trim_end_matches('/');
         if path.contains(value) {
@@ -236,7 +237,9 @@ fn hide_url_paths(setting: &Setting, value: &str, placeholder: &str, redactor: &
             redactor.hide(&url, placeholder);
             redactor.hide(&format!("{scheme}://{host}{path}"), placeholder);
         }
-        if login.contains(':') {
+        if let Some(login) = login
+            && login.contains(':')
+        {
             redactor.hide(login, placeholder);
         }
     }

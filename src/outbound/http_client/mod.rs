@@ -29,6 +29,7 @@ use tower_service::Service as _;
 use crate::common::error::Failure;
 use crate::common::keystore::Identity;
 use crate::common::log::LogCode;
+use crate::common::url::split_credentials;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type Connection = SendRequest<Full<Bytes>>;
@@ -251,7 +252,7 @@ fn origin_of(url: &Uri) -> Option<Uri> {
         .scheme_str()
         .filter(|scheme| matches!(*scheme, "http" | "https"))?;
     let host = url.host().filter(|host| !host.is_empty())?;
-    let address = authority(url).rsplit('@').next()?;
+    let (_, address) = split_credentials(authority(url));
     // `Uri` treats a port that is out of range as absent.
     if address != host && url.port().is_none() {
         return None;

@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 
 use super::Environment;
 use crate::common::keystore::{self, Identity, StoreError};
+use crate::common::url::split_credentials;
 use crate::outbound::http_client::{HttpClient, HttpOptions};
 
 /// The answer to a batch is a few bytes.
@@ -74,11 +75,8 @@ impl Connection {
     /// Sends a request and waits for the answer.
     fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let address = request.uri().authority().map(|authority| {
-            // Without a login before the host.
-            let text = authority.as_str();
-            text.rsplit_once('@')
-                .map_or(text, |(_, host)| host)
-                .to_owned()
+            let (_, address) = split_credentials(authority.as_str());
+            address.to_owned()
         });
         let answer = self.runtime.block_on(self.client.send(request));
         let attempt = format!("send spans to {}", address.unwrap_or_default());

@@ -9,6 +9,7 @@ use crate::cli::commands::warning::Warning;
 use crate::cli::delivery::VerifyChanges;
 use crate::common::diagnostic::Step;
 use crate::common::text::counted;
+use crate::common::url::{split_credentials, split_scheme};
 use crate::config::syntax::key_list::DEFAULT_MAX_DELETES;
 use crate::config::{Config, SourceConnector, printable, table_expression};
 use crate::observability::{MarkKind, MarkedTable};
@@ -506,11 +507,11 @@ fn cannot_prove_values(table: &TableReport) -> bool {
 }
 
 fn without_password(url: &str) -> String {
-    let Some((credentials, address)) = url.rsplit_once('@') else {
+    let (scheme, rest) = split_scheme(url);
+    let (Some(_), address) = split_credentials(rest) else {
         return url.to_owned();
     };
-    let scheme = credentials.split_once("://").map_or("http", |it| it.0);
-    format!("{scheme}://USER:PASSWORD@{address}")
+    format!("{}://USER:PASSWORD@{address}", scheme.unwrap_or("http"))
 }
 
 #[cfg(test)]
@@ -522,6 +523,10 @@ mod tests {
         assert_eq!(
             without_password("https://a:b@c@host:1"),
             "https://USER:PASSWORD@host:1"
+        );
+        assert_eq!(
+            without_password("a:b://c@host:1"),
+            "http://USER:PASSWORD@host:1"
         );
         assert_eq!(without_password("host:1"), "host:1");
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::common::url::split_credentials;
 use crate::config::files::Pairs;
 use crate::config::loading::written::{MASK, conceals, has_private_key};
 use crate::config::placeholder::replace_placeholders;
@@ -110,7 +111,7 @@ fn url_without_secrets(url: &str) -> String {
 /// `rest` is what follows a URL's scheme.
 fn without_password(rest: &str) -> String {
     let authority = rest.split('/').next().unwrap_or(rest);
-    if let Some((login, _)) = authority.rsplit_once('@')
+    if let (Some(login), _) = split_credentials(authority)
         && !has_placeholder(login)
         && let Some((user, password)) = login.split_once(':')
     {
