@@ -9,6 +9,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rdkafka::metadata::Metadata;
 
+use super::Address;
+
 pub(super) const SETTING: &str = "advertised.listeners";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -25,8 +27,9 @@ pub(crate) fn hint(addresses: &str) -> String {
 
 /// The user has chosen such an address, so the broker's setting is not at fault.
 fn is_bootstrap(address: &str, servers: &str) -> bool {
-    let mut entries = servers.split([',', ' ']);
-    entries.any(|entry| entry.rsplit("://").next() == Some(address))
+    Address::parse_list(servers)
+        .flatten()
+        .any(|server| server.to_string() == address)
 }
 
 /// Appends the hint to librdkafka's error, if that is a failed connection to an advertised address.
@@ -46,12 +49,12 @@ pub(super) fn explain<'a>(reason: &'a str, servers: &str) -> Cow<'a, str> {
 pub(super) fn untried(metadata: &Metadata, servers: &str) -> Vec<String> {
     let brokers = metadata.brokers().iter();
     let others = brokers.filter(|broker| broker.id() != metadata.orig_broker_id());
-    let addresses = others.map(|broker| {
-        if broker.host().contains(':') {
-            format!("[{}]:{}", broker.host(), broker.port())
-        } else {
-            format!("{}:{}", broker.host(), broker.port())
-        }
+    let addresses = others.filter_map(|broker| {
+        let address = Address {
+            host: broker.host().to_owned(),
+            port: broker.port().try_into().ok()?,
+        };
+        Some(address.to_string())
     });
     addresses.filter(|it| !is_bootstrap(it, servers)).collect()
 }
@@ -96,13 +99,14 @@ mod tests {
             ("b:1/1", refused, Some("b:1")),
             ("ssl://b:1/0", "Failed to resolve 'b:1'", Some("b:1")),
             ("ssl://a:1/1", refused, None),
+            ("d:9092/1", refused, None),
             ("b:1/bootstrap", refused, None),
             ("GroupCoordinator: b:1", refused, None),
             ("b:1/1", "SASL authentication error", None),
         ] {
             let reason = format!("{connection}: {text}");
             let expected = address.map_or(reason.clone(), |it| format!("{reason}; {}", hint(it)));
-            assert_eq!(explain(&reason, "c:1, SSL://a:1"), expected);
+            assert_eq!(explain(&reason, "c:1, SSL://a:1,d"), expected);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! forwards librdkafka's logs and errors. Defaults for the event producer belong in
 //! [`crate::producer`]. No message may contain a secret.
 
+mod address;
 mod advertised;
 mod cluster_id;
 mod compacted_topic;
@@ -34,6 +35,7 @@ use std::sync::Arc;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::error::KafkaError;
 
+pub(crate) use address::Address;
 pub(crate) use advertised::hint as advertised_hint;
 pub(crate) use cluster_id::CachedClusterId;
 pub(crate) use compacted_topic::{

@@ -9,6 +9,8 @@ use std::sync::OnceLock;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::Address;
+
 /// Unset in a process that runs connectors.
 static ATTEMPTS: OnceLock<Mutex<Attempts>> = OnceLock::new();
 
@@ -66,13 +68,8 @@ impl Attempts {
         if self.reached.contains(servers) {
             return None;
         }
-        let cause = |entry: &str| {
-            let server = entry.split_once("://").map_or(entry, |(_, rest)| rest);
-            let server = if server.ends_with(']') || !server.contains(':') {
-                format!("{server}:9092")
-            } else {
-                server.to_owned()
-            };
+        let cause = |address: Option<Address>| {
+            let server = address?.to_string();
             if self.unresolved.contains(&server) {
                 return Some(format!("{server}: the host name does not resolve"));
             }
@@ -86,8 +83,9 @@ impl Attempts {
             (!addresses.is_empty() && addresses.iter().all(|it| self.refused.contains(it)))
                 .then(|| format!("{server}: Connection refused"))
         };
-        let entries = servers.split([',', ' ']).filter(|entry| !entry.is_empty());
-        let causes: Vec<String> = entries.map(cause).collect::<Option<_>>()?;
+        let causes: Vec<String> = Address::parse_list(servers)
+            .map(cause)
+            .collect::<Option<_>>()?;
         (!causes.is_empty()).then(|| causes.join(", "))
     }
 }

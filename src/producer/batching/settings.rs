@@ -7,15 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::link::{AddressFamily, LinkSettings, Login, SocketOptions, Tls, random_below};
-use super::machine::{Address, BackoffRange, Config, TransactionConfig};
+use super::machine::{BackoffRange, Config, TransactionConfig};
 use super::wire::Compression;
 use crate::common::error::Failure;
 use crate::kafka::{
-    BATCH_BYTES, Fallback, RECORD_BYTES, REQUEST_OVERHEAD, ResolvedSettings, Settings,
+    Address, BATCH_BYTES, Fallback, RECORD_BYTES, REQUEST_OVERHEAD, ResolvedSettings, Settings,
     USE_LIBRDKAFKA,
 };
-
-const DEFAULT_PORT: u16 = 9092;
 
 const HONOURED: &[&str] = &[
     "api.version.request.timeout.ms",
@@ -218,8 +216,7 @@ fn bootstrap(properties: &ResolvedSettings<'_>) -> Result<Vec<Address>, Failure>
             "Azure Event Hubs, which bootstrap.servers names",
         ));
     }
-    let entries = servers.split(',').flat_map(str::split_whitespace);
-    let addresses: Option<Vec<Address>> = entries.map(parse_address).collect();
+    let addresses: Option<Vec<Address>> = Address::parse_list(servers).collect();
     let mut addresses = addresses
         .filter(|addresses| !addresses.is_empty())
         .ok_or_else(|| properties.invalid("bootstrap.servers"))?;
@@ -227,22 +224,6 @@ fn bootstrap(properties: &ResolvedSettings<'_>) -> Result<Vec<Address>, Failure>
     let first = random_below(addresses.len() as u32);
     addresses.rotate_left(first as usize);
     Ok(addresses)
-}
-
-/// Parses `[PROTOCOL://]host[:port][/]`. An IPv6 address needs brackets before a port.
-fn parse_address(entry: &str) -> Option<Address> {
-    let server = entry.rsplit("://").next()?.split('/').next()?;
-    let (host, port) = match server.rsplit_once(':') {
-        Some((host, port)) if host.ends_with(']') || !host.contains(':') => {
-            (host, port.parse().ok()?)
-        }
-        _ => (server, DEFAULT_PORT),
-    };
-    let host = match host.trim_matches(['[', ']']) {
-        "" => "localhost".to_owned(),
-        host => host.to_owned(),
-    };
-    Some(Address { host, port })
 }
 
 fn compression(properties: &ResolvedSettings<'_>) -> Result<Compression, Failure> {

@@ -142,19 +142,3 @@ fn java_properties_reach_the_machine_and_the_links() {
     };
     assert_eq!(link.socket, socket);
 }
-
-#[test]
-fn bootstrap_servers_have_librdkafkas_forms() {
-    for (entry, host, port) in [
-        ("a:1", "a", 1),
-        ("a", "a", 9092),
-        ("SASL_SSL://a:1/", "a", 1),
-        (":1", "localhost", 1),
-        ("[::1]:1", "::1", 1),
-        ("[::1]", "::1", 9092),
-        ("fd00::1", "fd00::1", 9092),
-    ] {
-        let host = host.to_owned();
-        assert_eq!(parse_address(entry), Some(Address { host, port }));
-    }
-}

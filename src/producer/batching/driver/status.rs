@@ -11,12 +11,12 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::types::RDKafkaRespErr;
 
 use super::super::link::{Cause, LinkError};
-use super::super::machine::{self, Address, ConnectionId, Error, Fault, Output};
+use super::super::machine::{self, ConnectionId, Error, Fault, Output};
 use super::super::wire::{Response, code};
 use super::retried::RetriedErrors;
 use super::{Reporter, TransactionError};
 use crate::common::log::warn;
-use crate::kafka::{UNCONFIRMED, describe, log_code};
+use crate::kafka::{Address, UNCONFIRMED, describe, log_code};
 
 pub(super) const THREAD_ENDED: &str = "the thread of the batching transport has ended";
 

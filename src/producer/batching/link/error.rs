@@ -6,11 +6,10 @@ use std::time::Duration;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::super::machine::Address;
 use super::super::wire::Malformed;
 use super::LinkSettings;
 use crate::common::log::LogCode;
-use crate::kafka::{ClientErrors, advertised_hint};
+use crate::kafka::{Address, ClientErrors, advertised_hint};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
@@ -56,12 +55,7 @@ impl LinkError {
 
     /// Adds the broker's address to the message.
     pub(super) fn at(mut self, address: &Address, settings: &LinkSettings) -> Self {
-        let Address { host, port } = address;
-        let name = if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        };
+        let name = address.to_string();
         self.message = format!("{name}: {}", self.message);
         if self.cause == Cause::Unreachable && !settings.bootstrap.contains(address) {
             self.message = format!("{}; {}", self.message, advertised_hint(&name));

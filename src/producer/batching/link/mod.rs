@@ -34,8 +34,8 @@ pub(crate) use setup::probe;
 pub(super) use socket::{AddressFamily, SocketOptions, WriteGate};
 pub(super) use tls::Tls;
 
-use super::machine::Address;
 use super::wire::{Request, Response};
+use crate::kafka::Address;
 
 /// The delay before a failed renewal is repeated, while the old session still works.
 const RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(2);

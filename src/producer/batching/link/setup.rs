@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::super::machine::Address;
 use super::super::settings::TransportSettings;
 use super::super::wire::{Api, Request, Response, code};
 use super::addresses::first_to_succeed;
@@ -15,7 +14,7 @@ use super::connection::{Connection, Stream};
 use super::socket::Socket;
 use super::{Cause, LinkError, LinkSettings, WriteGate};
 use crate::common::error::{Class, Failure};
-use crate::kafka::{USE_LIBRDKAFKA, failed_with};
+use crate::kafka::{Address, USE_LIBRDKAFKA, failed_with};
 
 /// How long a probe tries one server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use super::super::wire::{Request, Response};
 use super::backoff::Backoff;
 use super::effects::Effects;
-use super::{Address, Config, ConnectionId, Now, Output};
+use super::{Config, ConnectionId, Now, Output};
+use crate::kafka::Address;
 
 struct Connection {
     id: ConnectionId,

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::super::wire::{Broker, TopicMetadata};
 use super::effects::Effects;
-use super::{Address, Config, Now};
+use super::{Config, Now};
+use crate::kafka::Address;
 
 /// With a lower `retry.backoff.ms`, an outage would be spent on decoding metadata.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(20);

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::{Address, ConnectionId, Error, Now, Output};
+use super::{ConnectionId, Error, Now, Output};
+use crate::kafka::Address;
 
 pub(super) struct Effects<R> {
     outputs: VecDeque<Output<R>>,

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use super::{Address, Machine, Now, Output, Record};
+use super::{Machine, Now, Output, Record};
+use crate::kafka::Address;
 
 /// How often the brokers are listed while a leader or the coordinator does not respond.
 const SILENCE_INTERVAL: Duration = Duration::from_secs(1);

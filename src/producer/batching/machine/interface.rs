@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::super::wire::{self, Compression, Request};
+use crate::kafka::Address;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
@@ -43,12 +44,6 @@ pub(crate) struct TransactionConfig {
 pub(crate) struct BackoffRange {
     pub(crate) initial: Duration,
     pub(crate) max: Duration,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Address {
-    pub(crate) host: String,
-    pub(crate) port: u16,
 }
 
 /// A record, which the machine keeps until it reports the outcome.

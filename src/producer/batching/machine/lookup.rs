@@ -9,7 +9,8 @@ use super::super::wire::Response;
 use super::channel::Channel;
 use super::cluster::Cluster;
 use super::effects::Effects;
-use super::{Address, BackoffRange, Config, Now};
+use super::{BackoffRange, Config, Now};
+use crate::kafka::Address;
 
 /// How long to wait for a broker before trying the next. It grows, so that slow brokers still work.
 const TIMEOUT: BackoffRange = BackoffRange {

@@ -8,7 +8,8 @@ use super::backoff::Backoff;
 use super::channel::Channel;
 use super::errors::{has_coordinator_moved, rejects_end, retries_end, transactional_error};
 use super::partitions::PartitionIndex;
-use super::{Address, Config, Fault, Now, Output, TransactionConfig, TransactionError};
+use super::{Config, Fault, Now, Output, TransactionConfig, TransactionError};
+use crate::kafka::Address;
 
 /// The backoff while the coordinator writes the previous transaction's markers, which delays most
 /// transactions of a busy producer.

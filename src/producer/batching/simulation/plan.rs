@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::super::machine::{Address, BackoffRange, Config, TransactionConfig};
+use super::super::machine::{BackoffRange, Config, TransactionConfig};
 use super::super::wire::Compression;
 use super::broker::Mode;
 use super::model::LAST_EPOCH;
+use crate::kafka::Address;
 
 pub(super) const TOPICS: [&str; 2] = ["orders", "offsets"];
 pub(super) const PARTITIONS_PER_TOPIC: usize = 2;
