@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,7 +13,7 @@ use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::text::escape_line;
 use crate::observability::{SnapshotPhase, TableSnapshot};
-use crate::outbound::http_client::{HttpClient, HttpOptions};
+use crate::outbound::http_client::{HttpClient, HttpOptions, encode_component};
 use crate::worker::http::snapshot_bodies::{Listing, OldKeysRequest, Selection};
 
 /// A request for snapshots. A key is the text of each of its columns.
@@ -179,7 +178,7 @@ impl ConnectorApi {
             max_response_bytes: 64 << 20,
             ..HttpOptions::default()
         })?;
-        let name = utf8_percent_encode(&self.connector, NON_ALPHANUMERIC);
+        let name = encode_component(&self.connector);
         let request = request_to(
             &self.url,
             method,

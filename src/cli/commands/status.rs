@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use hyper::{Method, Request, StatusCode, header};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ use crate::common::error::Failure;
 use crate::common::url::{split_credentials, split_scheme};
 use crate::config::EditedFile;
 use crate::observability::Severity;
-use crate::outbound::http_client::{HttpClient, HttpOptions};
+use crate::outbound::http_client::{HttpClient, HttpOptions, encode_component};
 use crate::worker::verdict::{ConnectorVerdict, ProblemNote, Verdict};
 
 /// The exit code if something waits for a person, as for a failed `verify`.
@@ -59,11 +59,7 @@ pub(super) fn verify_connectors(process: &Process, verdict: &Verdict) -> Result<
 fn request(url: &str, connectors: &[String]) -> Result<Request<Bytes>, Failure> {
     let mut path = "status?probe=kafka".to_owned();
     for name in connectors {
-        let _ = write!(
-            path,
-            "&connector={}",
-            utf8_percent_encode(name, NON_ALPHANUMERIC)
-        );
+        let _ = write!(path, "&connector={}", encode_component(name));
     }
     request_to(url, Method::GET, &path, Bytes::new())
 }

@@ -1,8 +1,6 @@
 //! Completes a connector's list of problems with those that follow from its figures and from its
 //! status in Kafka Connect.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-
 use super::words::{lasting, many};
 use super::{ObservedConnector, marks};
 use crate::common::diagnostic::{Diagnostic, Step};
@@ -12,6 +10,7 @@ use crate::observability::{
     ConnectorStatus, DeadLetterStatus, Direction, MarkingStatus, PossibleLossStatus, Problem,
     ProblemKind, Severity, SnapshotPhase, TableSnapshot,
 };
+use crate::outbound::http_client::encode_component;
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Kind, State};
 
@@ -39,9 +38,6 @@ const STAYS: &str = "This stays until a comparison ends with “verified”. To 
 /// Only the operator knows the ids of the events, so there is no command to paste.
 const RESEND: &str =
     "with the table's function outbox_resend, or else with walpost's command resend";
-
-/// The characters that are escaped in a segment of a URL's path.
-const ESCAPED_IN_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 fn repair_topics() -> Step {
     Step::walpost("Repair the topics", &["verify", "--repair"])
@@ -153,7 +149,7 @@ fn paused(seen: &ObservedConnector) -> Option<Problem> {
         _ => return None,
     };
     // The worker does not know the address and the credentials that the reader needs, so there is no command.
-    let name = utf8_percent_encode(&seen.status.name, ESCAPED_IN_PATH);
+    let name = encode_component(&seen.status.name);
     let resume = format!(
         "Resume the connector with the button on its page in the web UI, or with PUT /connectors/{name}/resume in the REST API."
     );
