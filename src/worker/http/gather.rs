@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::http::HeaderValue;
+use axum::http::{HeaderMap, HeaderValue, header};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -49,6 +49,19 @@ pub(super) async fn see(
     see_with_edits(herder, statuses, peers, login, Vec::new())
         .await
         .connectors
+}
+
+/// Fetches one connector's statistics from the worker that runs it, with the client's credentials.
+pub(super) async fn connector_figures(
+    herder: &Herder,
+    peers: &Peers,
+    name: &str,
+    headers: &HeaderMap,
+) -> Result<ConnectorStatus, Refusal> {
+    let status = herder.status_or_starting(name)?;
+    let login = headers.get(header::AUTHORIZATION).cloned();
+    let mut seen = see(herder, vec![status], peers, login).await;
+    seen.remove(0).figures.map_err(Refusal::Failed)
 }
 
 /// Some connectors, and the edited files that concern them.

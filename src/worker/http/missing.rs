@@ -2,14 +2,14 @@
 //! extend Connect's REST API.
 
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 
 use super::connect::{Answer, Body, PathParams};
-use super::gather::see;
+use super::gather::connector_figures;
 use super::letters::{in_progress, requester};
 use super::peers::Peers;
 use super::users::AuthenticatedUser;
@@ -28,15 +28,7 @@ async fn list(
     PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Answer<Value> {
-    let login = headers.get(header::AUTHORIZATION).cloned();
-    let mut seen = see(
-        &herder,
-        vec![herder.status_or_starting(&name)?],
-        &peers,
-        login,
-    )
-    .await;
-    let figures = seen.remove(0).figures.map_err(Refusal::Failed)?;
+    let figures = connector_figures(&herder, &peers, &name, &headers).await?;
     let found = figures.source.verification.unwrap_or_default();
     Ok(Json(
         json!({ "missing": found.missing_events, "events": found.missing_ids }),

@@ -9,7 +9,7 @@ use axum::{Extension, Json, Router};
 use serde_json::value::RawValue;
 
 use super::connect::{Answer, Body, PathParams, Query, encoded};
-use super::gather::see;
+use super::gather::connector_figures;
 use super::letters::requester;
 use super::peers::Peers;
 use super::snapshot_bodies::{
@@ -68,15 +68,7 @@ async fn list(
     PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Answer<Listing> {
-    let login = headers.get(header::AUTHORIZATION).cloned();
-    let mut seen = see(
-        &herder,
-        vec![herder.status_or_starting(&name)?],
-        &peers,
-        login,
-    )
-    .await;
-    let figures = seen.remove(0).figures.map_err(Refusal::Failed)?;
+    let figures = connector_figures(&herder, &peers, &name, &headers).await?;
     let has_withheld_table = figures.concerns.iter().any(|it| {
         matches!(
             it.kind,
