@@ -19,8 +19,7 @@ use crate::common::record::Record;
 use crate::config::{SourceConnector, Worker};
 use crate::kafka::{Inspector, Leaders, missing_key_advice};
 use crate::producer::{BatchSize, RecordLimits, producer_options};
-use crate::records::route_table;
-use crate::registry::is_unregistered_schema;
+use crate::records::{PoisonCause, route_table};
 use crate::source::row::{Details, Event};
 use crate::source::{Server, SnapshotReader, TemporaryStream};
 use crate::start::{Decision, Policy, SlotFate, StartupFacts, listing_in};
@@ -301,7 +300,7 @@ impl Scan {
                     });
                     (record.event_id(), reason)
                 }
-                Prediction::Poison(poison) if is_unregistered_schema(&poison) => {
+                Prediction::Poison(poison) if poison.cause == PoisonCause::UnregisteredSchema => {
                     self.found.has_new_schema = true;
                     (poison.event_id, None)
                 }

@@ -12,7 +12,7 @@ use crate::common::record::{Now, Origin, Record, wall_clock_ms};
 use crate::config::{SnapshotMode, SourceConnector, TopicCreation, Worker};
 use crate::producer::{BatchSize, Producer, producer_options};
 use crate::publish::check::{check_source, probe};
-use crate::records::{Poison, RecordBuilder};
+use crate::records::{Poison, PoisonCause, RecordBuilder};
 
 /// Well below the timeout of the temporary slot's walsender, which gets no status updates meanwhile.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -111,6 +111,7 @@ impl RecordChecks {
         }
         let reason = self.producer.rejection_reason(record);
         Ok(reason.map(|reason| Poison {
+            cause: PoisonCause::Unpublishable,
             reason: format!("produce to topic {:?}: {reason}", record.topic),
             event_id: record.event_id(),
             table: None,

@@ -229,10 +229,11 @@ impl BoundTable {
     /// The verdict on a row.
     pub(super) fn poison(&self, problem: RowProblem, row: Option<Tuple<'_>>, lsn: Lsn) -> Poison {
         Poison {
+            cause: problem.cause,
             reason: problem.reason,
             event_id: row.and_then(|row| self.event_id(row)),
             table: Some(self.table.name.clone()),
-            column: problem.column,
+            column: problem.column.map(String::from),
             lsn,
         }
     }

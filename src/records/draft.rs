@@ -81,14 +81,14 @@ impl<'a> Draft<'a> {
         };
         let mut pending = None;
         let mut write = |side: Side, part: Part<'a>, converter| {
-            let problem = |reason: String| RowProblem::new(convert::unwritable(side, &reason));
             if avro.handles(side, &part) {
                 return avro
                     .write(side, part, &mut record, &mut pending, now_ms)
-                    .map_err(problem);
+                    .map_err(|error| RowProblem::of_avro(error.of_side(side)));
             }
-            *side.pick(&mut record.key, &mut record.value) =
-                part.write(converter).map_err(|error| problem(error.0))?;
+            *side.pick(&mut record.key, &mut record.value) = part
+                .write(converter)
+                .map_err(|error| RowProblem::new(convert::unwritable(side, &error.0)))?;
             Ok(())
         };
         write(Side::Key, self.key, &converters.key)?;

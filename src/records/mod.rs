@@ -57,13 +57,13 @@ pub(crate) use changes::{
 pub(crate) use columns::UnchangedToast;
 #[cfg(feature = "fuzzing")]
 pub(crate) use computed::fixture::check_template;
-pub(crate) use convert::avro::{Pending, SchemaRequest};
+pub(crate) use convert::avro::{Pending, SchemaRequest, WriteError};
 pub(crate) use event_router::id_header;
 pub(crate) use expand::Form;
 pub(crate) use exposed::{exposed_columns, verify_hidden};
 pub(crate) use names::{field_name, is_topic};
 pub(crate) use omitted::{incomplete_key, omission_warnings, unknown_type_remedy};
-pub(crate) use poison::Poison;
+pub(crate) use poison::{Poison, PoisonCause};
 pub(crate) use shared_topics::{shared_default_topics, shared_topics};
 pub(crate) use table_router::{
     ChangeColumns, fixed_change_topic, publishes_changes, raw_topic, route_table, routed_topic,
@@ -514,10 +514,11 @@ impl RecordBuilder {
             envelope: envelope.as_ref(),
         };
         let poison = |problem: RowProblem| Poison {
+            cause: problem.cause,
             reason: problem.reason,
             event_id: None,
             table: None,
-            column: problem.column,
+            column: problem.column.map(String::from),
             lsn: message.lsn,
         };
         let output = Output {
@@ -629,6 +630,7 @@ fn described<'a>(
 fn undescribed(change: &Change<'_>) -> Poison {
     let relation = change.relation;
     Poison {
+        cause: PoisonCause::Unpublishable,
         reason: "the stream sent a row of a table that it had not described".to_owned(),
         event_id: None,
         table: Some(format!("{}.{}", relation.schema, relation.table)),

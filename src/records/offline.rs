@@ -1,6 +1,6 @@
 //! Routing for tests, which have no schema registry client. A record that needs one is an error here.
 
-use super::{Conversion, Item, Outcome, Poison, RecordBuilder};
+use super::{Conversion, Item, Outcome, Poison, PoisonCause, RecordBuilder};
 use crate::source::row::{Change, LogicalMessage};
 
 const NO_REGISTRY: &str = "Avro records cannot be written without a schema registry";
@@ -19,6 +19,7 @@ impl RecordBuilder {
             Conversion::Record(record, None) => Ok(Outcome::Record(record)),
             Conversion::Dropped(dropped) => Ok(Outcome::Dropped(dropped)),
             Conversion::Record(record, Some(pending)) => Err(Poison {
+                cause: PoisonCause::Unpublishable,
                 reason: NO_REGISTRY.to_owned(),
                 event_id: record.event_id(),
                 table: pending.event.and_then(|event| event.table),

@@ -9,6 +9,7 @@ use crate::common::lsn::Lsn;
 /// of the row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Poison {
+    pub(crate) cause: PoisonCause,
     /// What is wrong, and what to do.
     pub(crate) reason: String,
     /// Event id, where the event has one that can be read.
@@ -19,6 +20,14 @@ pub(crate) struct Poison {
     pub(crate) column: Option<String>,
     /// WAL position of the event.
     pub(crate) lsn: Lsn,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PoisonCause {
+    /// The connector cannot publish the event either.
+    Unpublishable,
+    /// A command that may not register schemas has found none for the event. The connector would register it.
+    UnregisteredSchema,
 }
 
 impl fmt::Display for Poison {

@@ -210,7 +210,10 @@ impl Client {
             }
             // The other connector writes different schemas, so waiting again would only stall.
             self.dry_run = Some(Duration::ZERO);
-            return Err(Failure::poison(super::NOT_REGISTERED_YET));
+            return Err(Failure::poison(
+                "the schema is not registered yet; the connector would register it",
+            )
+            .coded(LogCode::SchemaMissing));
         }
         if self.options.selection == SchemaSelection::Register {
             return Err(unexpected());

@@ -26,7 +26,6 @@ use crate::avro::Subject;
 use crate::avro::frame::SchemaId;
 use crate::common::error::{Class, Failure};
 use crate::config::Converters;
-use crate::records::Poison;
 
 /// How long startup waits to learn whether the credentials work.
 const STARTUP_PROBE: Duration = Duration::from_secs(3);
@@ -71,14 +70,4 @@ pub(crate) async fn verify_access(converters: &Converters) -> Result<(), Failure
     failures
         .find(|failure| failure.class() == Class::Config)
         .map_or(Ok(()), Err)
-}
-
-/// Why a [`Resolver::read_only`] rejects a record that `run` would publish.
-const NOT_REGISTERED_YET: &str =
-    "the schema is not registered yet; the connector would register it";
-
-/// Whether a [`Resolver::read_only`] has rejected an event only because its schema is not registered yet.
-/// The check uses the text, because [`Poison`] is public and cannot gain a field for the cause.
-pub(crate) fn is_unregistered_schema(poison: &Poison) -> bool {
-    poison.reason.contains(NOT_REGISTERED_YET)
 }

@@ -10,10 +10,12 @@ use tracing::debug;
 use super::client::Client;
 use crate::avro::Registered;
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 use crate::common::record::Record;
 use crate::config::Converters;
 use crate::records::{
-    ChangeRecords, Conversion, Item, Outcome, Pending, Poison, RecordBuilder, SchemaRequest,
+    ChangeRecords, Conversion, Item, Outcome, Pending, Poison, PoisonCause, RecordBuilder,
+    SchemaRequest, WriteError,
 };
 use crate::source::row::Details;
 
@@ -110,7 +112,7 @@ impl Resolver {
             let request = match record_builder.avro().advance(record, pending, now_ms) {
                 Ok(Some(request)) => request,
                 Ok(None) => break,
-                Err(reason) => return pending.verdict(&record.topic, reason).map(Err),
+                Err(error) => return pending.verdict(&record.topic, error).map(Err),
             };
             let response = match self.fetch(&request).await {
                 Ok(registered) => {
@@ -121,7 +123,7 @@ impl Resolver {
                     );
                     Ok(registered)
                 }
-                Err(failure) if failure.class() == Class::Poison => Err(failure.to_string()),
+                Err(failure) if failure.class() == Class::Poison => Err(write_error(&failure)),
                 Err(failure) => return Err(failure),
             };
             record_builder
@@ -129,5 +131,17 @@ impl Resolver {
                 .resolved(&record.topic, &request, response, now_ms);
         }
         Ok(Ok(()))
+    }
+}
+
+/// Converts a poison failure. Only a read-only client reports a missing schema as poison.
+fn write_error(rejection: &Failure) -> WriteError {
+    let cause = match rejection.code() {
+        LogCode::SchemaMissing => PoisonCause::UnregisteredSchema,
+        _ => PoisonCause::Unpublishable,
+    };
+    WriteError {
+        cause,
+        reason: rejection.to_string(),
     }
 }

@@ -49,7 +49,7 @@ impl Images<'_> {
         let problem = rows.find_map(|row| null_in_required_column(table, row));
         if let Some(problem) = problem.filter(|_| poison.column.is_none()) {
             poison.reason = format!("{}: {}", poison.reason, problem.reason);
-            poison.column = problem.column;
+            poison.column = problem.column.map(String::from);
         }
         poison
     }

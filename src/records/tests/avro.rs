@@ -63,7 +63,10 @@ impl Writer {
         let mut record = record.into_owned();
         let mut pending = pending.unwrap_or_default();
         let avro = self.builder.avro();
-        while let Some(request) = avro.advance(&mut record, &mut pending, NOW_MS)? {
+        while let Some(request) = avro
+            .advance(&mut record, &mut pending, NOW_MS)
+            .map_err(|error| error.reason)?
+        {
             let registered = Registered {
                 id: 1,
                 schema: parsed(),

@@ -79,11 +79,14 @@ impl Source {
         };
         let avro = self.builder.avro();
         let mut text = String::new();
-        while let Some(request) = avro.advance(&mut record, &mut pending, 0)? {
+        while let Some(request) = avro
+            .advance(&mut record, &mut pending, 0)
+            .map_err(|error| error.reason)?
+        {
             text.clone_from(&request.text);
             let response = match Schema::parse(&text, &[]) {
                 Ok(schema) if !text.contains(self.rejected) => Ok(Registered { id: 1, schema }),
-                _ => Err("incompatible".to_owned()),
+                _ => Err("incompatible".into()),
             };
             avro.resolved(&record.topic, &request, response, 0);
         }

@@ -199,7 +199,7 @@ impl Encoder {
     ) -> Result<(), Failure> {
         loop {
             let advanced = self.builder.avro().advance(record, &mut pending, NOW_MS);
-            let Some(request) = advanced.map_err(Failure::poison)? else {
+            let Some(request) = advanced.map_err(|error| Failure::poison(error.reason))? else {
                 return Ok(());
             };
             let schema = match request.text.as_str() {

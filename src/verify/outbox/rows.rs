@@ -18,8 +18,8 @@ use crate::common::xid::FullXid;
 use crate::config::SourceConnector;
 use crate::kafka::KeyPartitioner;
 use crate::postgres::Session;
-use crate::records::{Conversion, Form, Item, RecordBuilder, timestamp_micros};
-use crate::registry::{Resolver, is_unregistered_schema};
+use crate::records::{Conversion, Form, Item, PoisonCause, RecordBuilder, timestamp_micros};
+use crate::registry::Resolver;
 use crate::source::row::{Change, Event, Operation, Relation};
 use crate::source::{
     OutboxReader, ResolvedTable, RowDetails, RowEvent, RowId, RowPlace, Selection,
@@ -414,7 +414,7 @@ impl RecordRouter {
         if builder.may_have_other_form() && !is_uuid(&self.digester.event_id(&record)) {
             forms = both_forms(builder, &mut self.resolver, item, now_ms).await?;
         }
-        let is_poison = rejection.is_some_and(|why| !is_unregistered_schema(&why));
+        let is_poison = rejection.is_some_and(|poison| poison.cause == PoisonCause::Unpublishable);
         self.digester.digest(&record, &forms, is_poison, emit);
         Ok(())
     }

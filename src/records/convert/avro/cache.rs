@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use super::WriteError;
 use crate::avro::{Registered, Subject};
 use crate::common::record::FastMap;
 use crate::records::schema::Schema;
@@ -58,7 +59,7 @@ struct Pace {
 }
 
 pub(super) struct Entry {
-    pub(super) response: Result<Registered, String>,
+    pub(super) response: Result<Registered, WriteError>,
     /// When the request began.
     fetched_ms: i64,
     ttl_ms: u128,
@@ -114,7 +115,7 @@ impl Cache {
         &mut self,
         key: &Key<'_>,
         cause: Cause,
-        response: Result<Registered, String>,
+        response: Result<Registered, WriteError>,
         now_ms: i64,
         ttl_ms: u128,
     ) {
@@ -157,7 +158,7 @@ mod tests {
         let schema = Arc::new(Schema::new(Kind::String));
         for topic in (0..=MAX_BYTES / ENTRY_OVERHEAD).map(|number| number.to_string()) {
             let key = Key::Derived(&topic, &schema);
-            cache.insert(&key, Cause::Omission, Err(String::new()), 0, 10);
+            cache.insert(&key, Cause::Omission, Err("".into()), 0, 10);
             assert!(cache.get(&key, 10).is_some());
             assert!(cache.get(&key, 11).is_none());
         }
@@ -179,7 +180,7 @@ mod tests {
                 let entry = cache.get(&key, now_ms);
                 if entry.is_none_or(|entry| entry.may_refresh(cause, committed_ms(now_ms), now_ms))
                 {
-                    cache.insert(&key, cause, Err(String::new()), now_ms, u128::MAX);
+                    cache.insert(&key, cause, Err("".into()), now_ms, u128::MAX);
                     times.push(now_ms);
                 }
             }

@@ -20,15 +20,45 @@ use crate::common::error::Failure;
 use crate::common::lsn::CommitInfo;
 use crate::common::record::Record;
 use crate::config::{AvroConverter, Converter, Converters, RegistryApi, SchemaSelection};
-use crate::records::Poison;
 use crate::records::draft::Part;
 use crate::records::expand::half_expanded;
 use crate::records::losses::Losses;
 use crate::records::schema::Schema;
 use crate::records::value::Value;
+use crate::records::{Poison, PoisonCause};
 
 /// Spares the registry a request per event in a run of rejected ones.
 const REJECTION_TTL_MS: u128 = 1000;
+
+/// Why a key or value cannot be written as Avro.
+#[derive(Debug, Clone)]
+pub(crate) struct WriteError {
+    pub(crate) cause: PoisonCause,
+    pub(crate) reason: String,
+}
+
+impl WriteError {
+    /// Adds to the reason whether it is about the key or the value.
+    pub(in crate::records) fn of_side(mut self, side: Side) -> Self {
+        self.reason = super::unwritable(side, &self.reason);
+        self
+    }
+}
+
+impl From<String> for WriteError {
+    fn from(reason: String) -> Self {
+        Self {
+            cause: PoisonCause::Unpublishable,
+            reason,
+        }
+    }
+}
+
+impl From<&str> for WriteError {
+    fn from(reason: &str) -> Self {
+        reason.to_owned().into()
+    }
+}
 
 /// The parts of a record that wait for a schema id. The record must not be sent without them.
 #[derive(Default)]
@@ -68,9 +98,14 @@ impl Fallback {
 
 impl Pending {
     /// Blames the event. A record that is no event, such as a heartbeat, would always fail.
-    pub(crate) fn verdict(&self, topic: &str, reason: String) -> Result<Poison, Failure> {
+    pub(crate) fn verdict(&self, topic: &str, error: WriteError) -> Result<Poison, Failure> {
+        let WriteError { cause, reason } = error;
         match self.event.clone() {
-            Some(event) => Ok(Poison { reason, ..event }),
+            Some(event) => Ok(Poison {
+                cause,
+                reason,
+                ..event
+            }),
             None => Err(Failure::config(format!(
                 "write a record for topic {topic:?}: {reason}"
             ))),
@@ -174,12 +209,12 @@ impl AvroWriters {
         record: &mut Record<'_>,
         pending: &mut Option<Box<Pending>>,
         now_ms: i64,
-    ) -> Result<(), String> {
+    ) -> Result<(), WriteError> {
         let schema = part
             .schema
             .ok_or("an empty JSON array has no Avro schema; put it into an object")?;
         if let Some(reason) = half_expanded(&schema, &part.value) {
-            return Err(reason.to_owned());
+            return Err(reason.into());
         }
         // The value waits behind the key, which keeps Apicurio's headers in order.
         let is_written = pending.is_none()
@@ -205,7 +240,7 @@ impl AvroWriters {
         value: &Value<'_>,
         record: &mut Record<'_>,
         now_ms: i64,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, WriteError> {
         let committed_ms = self.committed_ms;
         let writer = self.writer(side)?;
         let omitted = writer.write(schema, value, record, committed_ms, now_ms)?;
@@ -219,7 +254,7 @@ impl AvroWriters {
         record: &mut Record<'_>,
         pending: &mut Pending,
         now_ms: i64,
-    ) -> Result<Option<SchemaRequest>, String> {
+    ) -> Result<Option<SchemaRequest>, WriteError> {
         while let Some((side, schema, value)) = pending.parts.front() {
             let side = *side;
             let headers = record.headers.len();
@@ -234,7 +269,7 @@ impl AvroWriters {
                 pending.parts[0] = (side, fallback.schema, fallback.value);
                 continue;
             }
-            if let Some(request) = request.map_err(|reason| super::unwritable(side, &reason))? {
+            if let Some(request) = request.map_err(|error| error.of_side(side))? {
                 return Ok(Some(request));
             }
             pending.parts.pop_front();
@@ -252,11 +287,11 @@ impl AvroWriters {
         value: &Value<'_>,
         record: &mut Record<'_>,
         now_ms: i64,
-    ) -> Result<Option<SchemaRequest>, String> {
+    ) -> Result<Option<SchemaRequest>, WriteError> {
         if self.write_cached(side, schema, value, record, now_ms)? {
             return Ok(None);
         }
-        self.writer(side)?.request(&record.topic, schema).map(Some)
+        Ok(Some(self.writer(side)?.request(&record.topic, schema)?))
     }
 
     /// Caches the registry's response: a schema, or the reason for its rejection.
@@ -264,7 +299,7 @@ impl AvroWriters {
         &mut self,
         topic: &str,
         request: &SchemaRequest,
-        response: Result<Registered, String>,
+        response: Result<Registered, WriteError>,
         now_ms: i64,
     ) {
         let Ok(writer) = self.writer(request.side) else {
@@ -305,7 +340,7 @@ impl Writer {
         record: &mut Record<'_>,
         committed_ms: i64,
         now_ms: i64,
-    ) -> Result<Option<u64>, String> {
+    ) -> Result<Option<u64>, WriteError> {
         let options = &*self.options;
         let side = self.side;
         let subject = options
@@ -319,7 +354,8 @@ impl Writer {
             self.cause = Cause::Omission;
             return Ok(None);
         };
-        let Registered { id, schema: target } = entry.response.as_ref()?;
+        let Registered { id, schema: target } =
+            entry.response.as_ref().map_err(WriteError::clone)?;
         let mut bytes = Vec::with_capacity(1 + options.framing.id_bytes + json::size(value));
         let headers = record.headers.len();
         frame::write(options.framing, side, *id, &mut bytes, &mut record.headers);
