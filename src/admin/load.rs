@@ -85,9 +85,5 @@ pub(crate) async fn decide_modes(definition: &mut Definition) -> Result<(), Fail
 }
 
 fn problem(failure: Failure) -> Vec<Problem> {
-    vec![Problem {
-        origin: "worker".to_owned(),
-        property: None,
-        text: failure.to_string(),
-    }]
+    vec![Problem::of_failure("worker", &failure)]
 }

@@ -30,14 +30,13 @@ pub(crate) fn validate(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
             Client::Librdkafka(role) => Settings::translate(properties, role, "walpost").map(drop),
         };
         if let Err(failure) = outcome {
-            let text = failure.to_string();
+            let problem = Problem::of_failure(origin, &failure);
             // Clients inherit the worker's mistakes.
-            if problems.iter().all(|known| known.text != text) {
-                problems.push(Problem {
-                    origin: origin.to_owned(),
-                    property: None,
-                    text,
-                });
+            if problems
+                .iter()
+                .all(|known| known.message() != problem.message())
+            {
+                problems.push(problem);
             }
         }
     }

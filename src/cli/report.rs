@@ -38,8 +38,8 @@ pub(super) fn json_of_problems(problems: &[Problem]) -> String {
     let errors = problems.iter().map(|problem| {
         json!({
             "code": LogCode::ConfigInvalid.name(),
-            "message": problem.text,
-            "steps": problem.diagnostic().steps,
+            "message": problem.message().to_string(),
+            "steps": problem.steps,
             "origin": problem.origin,
             "property": problem.property.as_deref().map(printable),
         })

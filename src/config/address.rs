@@ -112,5 +112,6 @@ fn problem(origin: &str, property: &str, text: String) -> Problem {
         origin: origin.to_owned(),
         property: Some(property.to_owned()),
         text,
+        steps: Vec::new(),
     }
 }

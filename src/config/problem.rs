@@ -5,12 +5,8 @@
 use std::fmt;
 
 use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::error::Failure;
 use crate::common::log::{LogCode, note, warn};
-
-/// The clause with which a text refers to `walpost config`.
-pub(super) const SEE_CONFIG_COMMAND: &str = "; `walpost config` lists them";
-/// The clause with which a text refers to `walpost init`.
-pub(super) const SEE_INIT_COMMAND: &str = "; \"walpost init\" writes one";
 
 /// One reason to refuse the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,8 +15,9 @@ pub(crate) struct Problem {
     pub(crate) origin: String,
     /// The property, where one is to blame.
     pub(crate) property: Option<String>,
-    /// What is wrong and what to do.
+    /// What is wrong and what to do. It contains no command.
     pub(crate) text: String,
+    pub(crate) steps: Vec<Step>,
 }
 
 /// Something accepted that the operator should know.
@@ -31,6 +28,7 @@ pub(crate) struct Notice {
     pub(crate) origin: String,
     pub(crate) property: Option<String>,
     pub(crate) text: String,
+    pub(crate) steps: Vec<Step>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,29 +41,43 @@ pub(crate) enum NoticeKind {
 }
 
 impl Problem {
+    /// A problem for which no single property is to blame.
+    pub(crate) fn of_failure(origin: &str, failure: &Failure) -> Self {
+        let mut diagnostic = failure.diagnostic();
+        let steps = std::mem::take(&mut diagnostic.steps);
+        Self {
+            origin: origin.to_owned(),
+            property: None,
+            text: diagnostic.to_string(),
+            steps,
+        }
+    }
+
+    /// The text and the steps, without the origin and the property.
+    pub(crate) fn message(&self) -> Diagnostic {
+        Diagnostic::new(&self.text).steps(self.steps.clone())
+    }
+
     pub(crate) fn diagnostic(&self) -> Diagnostic {
-        with_steps(self.to_string())
+        located(self.message(), &self.origin, self.property.as_deref())
     }
 }
 
-/// The released types have room for one text only, so a clause that names a command becomes a step here.
-fn with_steps(line: String) -> Diagnostic {
-    let mut diagnostic = Diagnostic::new(line);
-    for (clause, instruction, command) in [
-        (SEE_CONFIG_COMMAND, "List the properties", "config"),
-        (SEE_INIT_COMMAND, "Write a connector file", "init"),
-    ] {
-        if diagnostic.summary.contains(clause) {
-            diagnostic.summary = diagnostic.summary.replace(clause, "");
-            diagnostic = diagnostic.step(Step::walpost_exactly(instruction, &[command]));
-        }
+fn located(message: Diagnostic, origin: &str, property: Option<&str>) -> Diagnostic {
+    match property {
+        Some(property) => message.within(&printable(property)).within(origin),
+        None => message.within(origin),
     }
-    diagnostic
 }
 
 impl Notice {
+    /// The text and the steps, without the origin and the property.
+    pub(crate) fn message(&self) -> Diagnostic {
+        Diagnostic::new(&self.text).steps(self.steps.clone())
+    }
+
     pub(crate) fn diagnostic(&self) -> Diagnostic {
-        with_steps(self.to_string())
+        located(self.message(), &self.origin, self.property.as_deref())
     }
 
     /// The property, if this notice reports that its value is unknown offline.
@@ -115,27 +127,15 @@ pub(crate) fn printable(name: &str) -> String {
     printed
 }
 
-pub(crate) fn write_line(
-    f: &mut fmt::Formatter<'_>,
-    origin: &str,
-    property: Option<&str>,
-    text: &str,
-) -> fmt::Result {
-    match property {
-        Some(property) => write!(f, "{origin}: {}: {text}", printable(property)),
-        None => write!(f, "{origin}: {text}"),
-    }
-}
-
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_line(f, &self.origin, self.property.as_deref(), &self.text)
+        write!(f, "{}", self.diagnostic())
     }
 }
 
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_line(f, &self.origin, self.property.as_deref(), &self.text)
+        write!(f, "{}", self.diagnostic())
     }
 }
 
@@ -154,7 +154,13 @@ impl Findings {
     /// Marks the value of `property` as a stand-in, whose problems mean nothing.
     pub(super) fn defer(&mut self, origin: &str, property: &str) {
         let text = "not validated: its config provider is not contacted offline";
-        self.add(NoticeKind::Deferred, origin, property, text.to_owned());
+        self.add(
+            NoticeKind::Deferred,
+            origin,
+            property,
+            text.to_owned(),
+            Vec::new(),
+        );
         self.skip_value(origin, property);
     }
 
@@ -183,10 +189,22 @@ impl Findings {
         property: &str,
         text: impl Into<String>,
     ) {
+        self.add_problem(origin, property, text.into(), Vec::new());
+    }
+
+    /// As [`Findings::problem_of_name`], with the steps of a remedy.
+    pub(super) fn add_problem(
+        &mut self,
+        origin: &str,
+        property: &str,
+        text: String,
+        steps: Vec<Step>,
+    ) {
         let problem = Problem {
             origin: origin.to_owned(),
             property: Some(property.to_owned()),
-            text: text.into(),
+            text,
+            steps,
         };
         if !self.problems.contains(&problem) {
             self.problems.push(problem);
@@ -199,12 +217,19 @@ impl Findings {
             origin: origin.to_owned(),
             property: None,
             text: text.into(),
+            steps: Vec::new(),
         });
     }
 
     /// Records a probable mistake in `property` that does not prevent a start.
     pub(super) fn warn(&mut self, origin: &str, property: &str, text: impl fmt::Display) {
-        self.add(NoticeKind::Warning, origin, property, text.to_string());
+        self.add(
+            NoticeKind::Warning,
+            origin,
+            property,
+            text.to_string(),
+            Vec::new(),
+        );
     }
 
     /// Records a probable mistake in a whole file that does not prevent a start.
@@ -214,6 +239,7 @@ impl Findings {
             origin: origin.to_owned(),
             property: None,
             text: text.to_owned(),
+            steps: Vec::new(),
         });
     }
 
@@ -247,6 +273,8 @@ impl Findings {
                     && notice.kind == NoticeKind::Warning
                 {
                     problem.text = format!("{} ({})", problem.text, notice.text);
+                    problem.steps.retain(|step| !notice.steps.contains(step));
+                    problem.steps.extend_from_slice(&notice.steps);
                 }
             }
         }
@@ -255,15 +283,24 @@ impl Findings {
 
     /// Records a notice about `property`.
     pub(super) fn notice(&mut self, origin: &str, property: &str, text: impl Into<String>) {
-        self.add(NoticeKind::Info, origin, property, text.into());
+        self.add(NoticeKind::Info, origin, property, text.into(), Vec::new());
     }
 
-    fn add(&mut self, kind: NoticeKind, origin: &str, property: &str, text: String) {
+    /// Records a notice of any kind, with the steps of a remedy.
+    pub(super) fn add(
+        &mut self,
+        kind: NoticeKind,
+        origin: &str,
+        property: &str,
+        text: String,
+        steps: Vec<Step>,
+    ) {
         let notice = Notice {
             kind,
             origin: origin.to_owned(),
             property: Some(property.to_owned()),
             text,
+            steps,
         };
         if !self.notices.contains(&notice) {
             self.notices.push(notice);

@@ -219,6 +219,17 @@ fn all_problems_are_told_at_once() {
 }
 
 #[test]
+fn an_unknown_property_without_a_suggestion_has_a_step() {
+    let given = pairs(&[("xyzzy.plugh", "a")]);
+    let problems = source_from_pairs("f", given, &WorkerPairs::default()).unwrap_err();
+    assert_eq!(problems[0].text, "no such property");
+    assert_eq!(
+        problems[0].to_string(),
+        "f: xyzzy.plugh: no such property. List the properties: `walpost config`."
+    );
+}
+
+#[test]
 fn options_of_the_transforms_are_checked_as_connect_checks_them() {
     let told = refusals(&[
         ("transforms", "o,d,e,r"),

@@ -116,7 +116,7 @@ impl Validation {
                 checked
                     .value
                     .errors
-                    .push(format!("{}: {}", printable(name), problem.text));
+                    .push(format!("{}: {}", printable(name), problem.message()));
             }
         }
         let mut groups = Vec::new();

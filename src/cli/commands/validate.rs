@@ -24,8 +24,8 @@ pub(super) fn notices(loaded: &Loaded) -> Vec<Value> {
         };
         json!({
             "level": level,
-            "message": notice.text,
-            "steps": notice.diagnostic().steps,
+            "message": notice.message().to_string(),
+            "steps": notice.steps,
             "origin": notice.origin,
             "property": notice.property.as_deref().map(printable),
         })

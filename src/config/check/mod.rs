@@ -19,7 +19,7 @@ use super::connector::{is_reconciliation, is_sink};
 use super::loading::legacy;
 use super::loading::written::CLIENT_PREFIXES;
 use super::placeholder::disclosure;
-use super::problem::{Findings, SEE_CONFIG_COMMAND};
+use super::problem::Findings;
 use super::properties::{
     APICURIO_AVRO, CONFLUENT_AVRO, CONNECTOR, CONSUMER, DATABASE, FRAMEWORK, Family, KAFKA,
     LIBRDKAFKA, OWN, PREDICATE, Property, RECONCILE, SINK, Status, TOPIC_GROUP, TRANSFORM, WORKER,
@@ -27,6 +27,7 @@ use super::properties::{
 use super::settings::{Setting, Settings};
 use super::transforms::Offered;
 use super::{converters, transforms, value};
+use crate::common::diagnostic::Step;
 use unknown::Unknown;
 
 /// What a reconciliation has in common with connectors and sinks.
@@ -250,7 +251,7 @@ fn judge(
     let name = setting.name.as_str();
     match scope_of(settings, name) {
         Scope::Nothing => {}
-        Scope::Undeclared(text) => unknown.report(settings, setting, &text, findings),
+        Scope::Undeclared(text) => unknown.report(settings, setting, &text, Vec::new(), findings),
         Scope::Families(prefix, families) => {
             let rest = &name[prefix.len()..];
             match families.iter().find_map(|family| family.find(rest)) {
@@ -263,11 +264,15 @@ fn judge(
                 }
                 Some(property) => judge_value(setting, property, origin, findings),
                 None => {
-                    let text = match suggest(settings, name, scope_of) {
-                        Some(known) => format!("no such property; did you mean {known}?"),
-                        None => format!("no such property{SEE_CONFIG_COMMAND}"),
-                    };
-                    unknown.report(settings, setting, &text, findings);
+                    let mut text = "no such property".to_owned();
+                    let mut steps = Vec::new();
+                    match suggest(settings, name, scope_of) {
+                        Some(known) => text.push_str(&format!("; did you mean {known}?")),
+                        None => {
+                            steps.push(Step::walpost_exactly("List the properties", &["config"]))
+                        }
+                    }
+                    unknown.report(settings, setting, &text, steps, findings);
                 }
             }
         }

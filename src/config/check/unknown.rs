@@ -1,11 +1,12 @@
 //! Whether a property that walpost does not know is an error or a warning.
 
+use crate::common::diagnostic::Step;
 use crate::config::connector::is_debezium;
 use crate::config::converters::{APICURIO, CONFLUENT, CONVERTERS, has_delegate, options_of};
 use crate::config::database::restrictions;
 use crate::config::loading::environment::ENVIRONMENT;
 use crate::config::loading::legacy;
-use crate::config::problem::Findings;
+use crate::config::problem::{Findings, NoticeKind};
 use crate::config::properties::{
     APICURIO_AVRO, CONFLUENT_AVRO, CONNECTOR, DATABASE, FRAMEWORK, Family, KAFKA, OWN, PREDICATE,
     TOPIC_GROUP, TRANSFORM, WORKER,
@@ -85,6 +86,7 @@ impl Unknown {
         file: &Settings,
         setting: &Setting,
         text: &str,
+        steps: Vec<Step>,
         findings: &mut Findings,
     ) {
         let origin = &setting.origin;
@@ -100,25 +102,43 @@ impl Unknown {
             _ if is_lenient(setting) => None,
             _ => restrictions::of_ignored(name, &setting.value),
         });
-        let error = match self {
-            _ if restriction.is_some() => restriction,
-            Unknown::Warn => None,
-            Unknown::Refuse => (!is_registry_option(name)).then(|| text.to_owned()),
-            Unknown::RefuseTypos => objection(file, name, text),
+        if let Some(restriction) = restriction {
+            return findings.problem_of_name(origin, name, restriction);
+        }
+        if self == Unknown::RefuseTypos && is_driver_setting(name) {
+            let text = "this JDBC driver setting is not supported; see the database.* properties";
+            return findings.problem_of_name(origin, name, text);
+        }
+        let is_refused = match self {
+            Unknown::Warn => false,
+            Unknown::Refuse => !is_registry_option(name),
+            Unknown::RefuseTypos => is_typo(file, name),
         };
-        let unsafe_to_ignore = || {
-            (secures_database(setting)
-                || secures_registry(file, setting)
-                || restricts_apicurio(file, setting))
-            .then(|| format!("cannot be enforced: {text}"))
-        };
-        match error.or_else(unsafe_to_ignore) {
-            Some(text) => findings.problem_of_name(origin, name, text),
-            None if origin == ENVIRONMENT => {
-                findings.notice(origin, name, format!("ignored: {text}"))
-            }
-            None if is_of_other_connector(name) => findings.leftover(origin, name),
-            None => findings.warn(origin, name, format!("ignored: {text}")),
+        if is_refused {
+            findings.add_problem(origin, name, text.to_owned(), steps);
+        } else if secures_database(setting)
+            || secures_registry(file, setting)
+            || restricts_apicurio(file, setting)
+        {
+            findings.add_problem(origin, name, format!("cannot be enforced: {text}"), steps);
+        } else if origin == ENVIRONMENT {
+            findings.add(
+                NoticeKind::Info,
+                origin,
+                name,
+                format!("ignored: {text}"),
+                steps,
+            );
+        } else if is_of_other_connector(name) {
+            findings.leftover(origin, name);
+        } else {
+            findings.add(
+                NoticeKind::Warning,
+                origin,
+                name,
+                format!("ignored: {text}"),
+                steps,
+            );
         }
     }
 }
@@ -199,16 +219,12 @@ pub(in crate::config) fn is_registry_option(name: &str) -> bool {
     })
 }
 
-/// Why `name` is an error even in a file written for Debezium.
-fn objection(file: &Settings, name: &str, text: &str) -> Option<String> {
-    if name
-        .strip_prefix("database.")
+fn is_driver_setting(name: &str) -> bool {
+    name.strip_prefix("database.")
         .is_some_and(|setting| DRIVER_SETTINGS.contains(&setting))
-    {
-        return Some(
-            "this JDBC driver setting is not supported; see the database.* properties".to_owned(),
-        );
-    }
+}
+
+fn is_typo(file: &Settings, name: &str) -> bool {
     let length = name.chars().count();
     let scopes = scopes(file, is_debezium(file));
     let current = scopes.iter().flat_map(|(prefix, family)| {
@@ -217,10 +233,10 @@ fn objection(file: &Settings, name: &str, text: &str) -> Option<String> {
     });
     let known = current.chain(legacy::names().map(str::to_owned));
     let similar = known.filter(|known| known.len().abs_diff(length) <= MAX_EDITS);
-    let edits = similar
+    similar
         .map(|known| strsim::osa_distance(name, &known))
-        .min()?;
-    (1..=MAX_EDITS).contains(&edits).then(|| text.to_owned())
+        .min()
+        .is_some_and(|edits| (1..=MAX_EDITS).contains(&edits))
 }
 
 /// The prefixes and families that a worker, and a source if `with_source`, can set. With them, a typo in a

@@ -116,6 +116,7 @@ pub(crate) fn source_from_pairs(
             origin: other.origin().to_owned(),
             property: None,
             text: "describes no source".to_owned(),
+            steps: Vec::new(),
         }]),
     }
 }

@@ -12,7 +12,7 @@ use super::effective::EffectiveConfig;
 use super::environment::{self, ENVIRONMENT};
 use super::written::{MASK, Properties, has_private_key, hides, is_secret};
 use super::{legacy, precedence};
-use crate::common::diagnostic::ConnectorFiles;
+use crate::common::diagnostic::{ConnectorFiles, Step};
 use crate::common::error::Failure;
 use crate::config::check::belongs_to_worker;
 use crate::config::connector::is_sink;
@@ -21,7 +21,7 @@ use crate::config::files::Pairs;
 use crate::config::placeholder::disclosure::Secrets;
 use crate::config::placeholder::remote::{Reference, RemoteValues};
 use crate::config::placeholder::{Placeholders, Resolved};
-use crate::config::problem::{Findings, Notice, Problem, SEE_INIT_COMMAND};
+use crate::config::problem::{Findings, Notice, Problem};
 use crate::config::secret::Secret;
 use crate::config::settings::{Setting, Settings};
 use crate::config::validated::{Connector, SourceConnector, Worker};
@@ -533,11 +533,15 @@ fn require_cluster(worker: &[Settings], findings: &mut Findings) {
     let missing = Vec::from_iter(CLUSTER.into_iter().filter(is_missing));
     if !missing.is_empty() {
         let text = format!(
-            "no connector file is named{SEE_INIT_COMMAND}. For cluster mode, set {} in the \
-             worker file",
+            "no connector file is named. For cluster mode, set {} in the worker file",
             missing.join(", ")
         );
-        findings.problem_of_file("command line", text);
+        findings.problems.push(Problem {
+            origin: "command line".to_owned(),
+            property: None,
+            text,
+            steps: vec![Step::walpost_exactly("Write a connector file", &["init"])],
+        });
     }
 }
 

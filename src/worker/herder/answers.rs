@@ -232,7 +232,7 @@ impl Refusal {
         for problem in problems {
             let property =
                 crate::config::printable(problem.property.as_deref().unwrap_or("configuration"));
-            text.push_str(&format!("{property}: {}\n", problem.text));
+            text.push_str(&format!("{property}: {}\n", problem.message()));
         }
         text.push_str(
             "You can also find the above list of errors at the endpoint \

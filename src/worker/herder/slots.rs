@@ -37,6 +37,7 @@ impl Herder {
                         "slot {slot:?} is already used by connector {name:?} on the same server; \
                          give each connector its own slot"
                     ),
+                    steps: Vec::new(),
                 });
             }
         }

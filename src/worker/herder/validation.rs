@@ -130,6 +130,7 @@ fn problem(config: &Properties, property: &str, refusal: &Refusal) -> Problem {
         origin: config.name().to_owned(),
         property: Some(property.to_owned()),
         text: refusal.to_string(),
+        steps: Vec::new(),
     }
 }
 
