@@ -20,7 +20,7 @@ const PARAMETERS: [Parameter; 8] = [
     parameter("payload", SqlType::Jsonb),
     parameter("topic", SqlType::Text),
     parameter("headers", SqlType::Jsonb),
-    parameter("value::bytea", SqlType::Text),
+    parameter("value", SqlType::Bytea),
 ];
 
 const fn parameter(name: &'static str, sql_type: SqlType) -> Parameter {

@@ -145,10 +145,10 @@ impl Session {
 pub(super) fn types(statement: &Statement) -> Vec<Type> {
     let parameters = statement.parameters.iter();
     let types = parameters.map(|parameter| match parameter.sql_type {
-        SqlType::Text if parameter.is_bytea() => Type::BYTEA,
         SqlType::Text => Type::TEXT,
         SqlType::Bigint => Type::INT8,
         SqlType::Jsonb => Type::JSONB,
+        SqlType::Bytea => Type::BYTEA,
         SqlType::Timestamptz => Type::TIMESTAMPTZ,
         SqlType::Texts => Type::TEXT_ARRAY,
         SqlType::Uuids => Type::UUID_ARRAY,

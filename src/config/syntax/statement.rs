@@ -10,6 +10,8 @@ pub(crate) enum SqlType {
     Bigint,
     /// `jsonb`
     Jsonb,
+    /// `bytea`
+    Bytea,
     /// `timestamptz`
     Timestamptz,
     /// `text[]`
@@ -29,23 +31,10 @@ pub(crate) struct Parameter {
     pub(crate) sql_type: SqlType,
 }
 
-const BYTEA_CAST: &str = "::bytea";
-
 impl Parameter {
     /// The parameter `:name`.
     pub(crate) const fn new(name: &'static str, sql_type: SqlType) -> Self {
         Self { name, sql_type }
-    }
-
-    /// Whether it is declared as `bytea`. The released [`SqlType`] cannot gain a variant, so such a
-    /// parameter has a cast at the end of its name.
-    pub(crate) fn is_bytea(&self) -> bool {
-        self.name.ends_with(BYTEA_CAST)
-    }
-
-    /// The name as a statement spells it.
-    pub(crate) fn bare_name(&self) -> &'static str {
-        self.name.strip_suffix(BYTEA_CAST).unwrap_or(self.name)
     }
 }
 
@@ -93,7 +82,7 @@ impl Statement {
                 at += length;
                 continue;
             }
-            let Some(parameter) = offered.iter().find(|offered| offered.bare_name() == name) else {
+            let Some(parameter) = offered.iter().find(|offered| offered.name == name) else {
                 return Err(format!(
                     "there is no parameter :{name}; there are {}",
                     names(offered)
@@ -122,7 +111,7 @@ pub(crate) fn mentions(sql: &str, column: &str) -> bool {
 fn names(offered: &[Parameter]) -> String {
     let names = offered
         .iter()
-        .map(|parameter| format!(":{}", parameter.bare_name()));
+        .map(|parameter| format!(":{}", parameter.name));
     names.collect::<Vec<_>>().join(", ")
 }
 

@@ -119,7 +119,7 @@ impl SinkConnector {
         self.statement
             .parameters
             .iter()
-            .any(|it| it.bare_name() == parameter)
+            .any(|it| it.name == parameter)
     }
 
     /// Whether a record's value must be JSON or Avro.

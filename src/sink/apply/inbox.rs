@@ -116,9 +116,7 @@ pub(in crate::sink) fn accept(sink: &SinkConnector) -> Statement {
 /// As [`accept`], and applies each event through `pg_temp.apply`.
 pub(super) fn accept_and_apply(sink: &SinkConnector) -> Statement {
     let (key, version) = key_and_version_members(sink);
-    let values =
-        sink.statement.parameters.iter().map(|it| {
-            match it.bare_name() {
+    let values = sink.statement.parameters.iter().map(|it| match it.name {
         "id" => "event_id".to_owned(),
         "key" => format!("item ->> '{key}'"),
         "version" => format!("coalesce(version, (item ->> '{version}')::bigint)"),
@@ -131,8 +129,7 @@ pub(super) fn accept_and_apply(sink: &SinkConnector) -> Statement {
         "headers" => "(item ->> ':headers')::jsonb".to_owned(),
         "value" => "(item ->> ':value')::bytea".to_owned(),
         _ => "item ->> ':topic'".to_owned(),
-    }
-        });
+    });
     // OFFSET keeps the server from extracting the item once for each value.
     with_json_parameter(format!(
         "SELECT place, event_id, version, event, pg_temp.apply({}) \

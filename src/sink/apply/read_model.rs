@@ -336,9 +336,7 @@ impl ReadModel {
         let mut explain = self.sink.statement.clone();
         explain.sql.insert_str(0, "EXPLAIN (ANALYZE false) ");
         let parameters = self.sink.statement.parameters.iter();
-        let texts: Vec<_> = parameters
-            .map(|it| event.parameter(it.bare_name()))
-            .collect();
+        let texts: Vec<_> = parameters.map(|it| event.parameter(it.name)).collect();
         let values: Vec<Option<&str>> = texts.iter().map(Option::as_deref).collect();
         let query = self.db.unnamed("apply.statement", explain);
         match query.rows(&values).await {
@@ -396,11 +394,7 @@ impl ReadModel {
         let parameters = &self.sink.statement.parameters;
         let mut texts = Vec::with_capacity(due.len() * parameters.len());
         for due in due {
-            texts.extend(
-                parameters
-                    .iter()
-                    .map(|it| due.event.parameter(it.bare_name())),
-            );
+            texts.extend(parameters.iter().map(|it| due.event.parameter(it.name)));
         }
         let count = parameters.len();
         let values = (0..due.len()).map(|index| {
