@@ -125,6 +125,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verify::changes::report::TableRefusal;
 
     #[test]
     fn expired_records_leave_no_doubt_about_leftover_rows() {
@@ -137,7 +138,7 @@ mod tests {
         assert_eq!(aged.leftover_rows(), Evidence::Absent);
         assert_eq!(aged.old_keys(), Evidence::Unknown);
         assert_eq!(
-            TableReport::refused("no key").leftover_rows(),
+            TableReport::refused(TableRefusal::other("no key")).leftover_rows(),
             Evidence::Unknown
         );
     }

@@ -51,6 +51,7 @@ use evidence::ComparedRoot;
 use key_shape::RegistryAccess;
 pub(crate) use old_keys::OldKeyDeletion;
 pub(crate) use report::{KeyStatus, Report, TableKey, TableReport};
+use report::{RefusalCause, TableRefusal};
 use round::{Round, blocking};
 use sizes::SizeLimits;
 pub(crate) use subjects::{SnapshotEffect, Subject};
@@ -177,10 +178,10 @@ impl<'w> Comparison<'w> {
                 outdated = self.compare_once(&again, &mut report).await?;
             }
         }
-        let unsteady = outdated.into_iter();
-        report
-            .tables
-            .extend(unsteady.map(|label| (label, TableReport::refused(UNSTEADY))));
+        for label in outdated {
+            let refusal = TableRefusal::new(RefusalCause::Unsteady, UNSTEADY);
+            report.tables.insert(label, TableReport::refused(refusal));
+        }
         Ok(report)
     }
 
@@ -223,22 +224,25 @@ impl<'w> Comparison<'w> {
             self.registry_access,
         );
         report.add_subjects(&scope, &captured, &inspection);
-        let mut refuse = |label: &str, cause: Diagnostic| {
+        let mut refuse = |label: &str, refusal: TableRefusal| {
             report
                 .tables
-                .insert(label.to_owned(), TableReport::refused(cause));
+                .insert(label.to_owned(), TableReport::refused(refusal));
         };
         for label in &scope.unpublished {
             let step = Step::walpost(
                 "Show the remedy for a table that is not published",
                 &["check"],
             );
-            refuse(label, Diagnostic::new(UNPUBLISHED).step(step));
+            refuse(
+                label,
+                TableRefusal::other(Diagnostic::new(UNPUBLISHED).step(step)),
+            );
         }
         let written = self.written_topics(&scope.left_behind).await?;
         for left in &scope.left_behind {
             if let Some(cause) = left.cause(&written) {
-                refuse(&left.label, cause.into());
+                refuse(&left.label, TableRefusal::other(cause));
             } else if let Some(root) = captured.partitioned.iter().find(|it| it.oid == left.root) {
                 report
                     .roots
@@ -249,7 +253,7 @@ impl<'w> Comparison<'w> {
         for unit in &scope.units {
             match inspection.topic_of_unit(unit) {
                 Ok(topic) => candidates.push((unit, topic)),
-                Err(cause) => refuse(unit.label(), cause),
+                Err(refusal) => refuse(unit.label(), refusal),
             }
         }
         if candidates.is_empty() {
@@ -265,7 +269,7 @@ impl<'w> Comparison<'w> {
         for (unit, topic) in candidates {
             match inspection.prepare(&session, unit, topic).await? {
                 Prepared::Table(table) => tables.push(*table),
-                Prepared::Refused(cause) => refuse(unit.label(), cause),
+                Prepared::Refused(cause) => refuse(unit.label(), TableRefusal::other(cause)),
                 Prepared::Outdated => _ = outdated.insert(unit.label().to_owned()),
             }
         }

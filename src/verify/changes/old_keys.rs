@@ -10,11 +10,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::format::CONNECTOR_HEADER;
 use super::key_shape::RegistryAccess;
-use super::repair::{FOREIGN, OTHER_BYTES, OTHER_PARTITION};
-use super::report::{KeyStatus, TableReport};
+use super::repair::FOREIGN;
+use super::report::{KeyStatus, RefusalCause, TableReport};
 use super::round::blocking;
-use super::tables::LACKS_OPERATIONS;
-use super::{Comparison, Selection, UNSTEADY};
+use super::{Comparison, Selection};
 use crate::common::error::Failure;
 use crate::common::record::{Header, Record};
 use crate::config::syntax::key_list::DEFAULT_MAX_DELETES;
@@ -56,8 +55,8 @@ impl TableReport {
 
     /// The old keys, or why no limit allows their deletion.
     pub(crate) fn deletable_old_keys(&self) -> Result<&OldKeys, &str> {
-        if let Some(cause) = &self.refusal {
-            return Err(&cause.summary);
+        if let Some(refusal) = &self.refusal {
+            return Err(&refusal.message.summary);
         }
         let old = self
             .old_keys
@@ -77,11 +76,10 @@ impl TableReport {
     /// Whether no repair can remove the records that a change of the table's key has left in its topic.
     pub(crate) fn keeps_old_keys(&self) -> bool {
         if let Some(refusal) = &self.refusal {
-            return refusal.steps.is_empty() && refusal.summary != UNSTEADY;
+            return refusal.message.steps.is_empty() && refusal.cause != RefusalCause::Unsteady;
         }
         // A key in another format, such as JSON under an Avro converter, counts as foreign.
-        self.counts.contains_key(&KeyStatus::Foreign)
-            || self.repair.refused.contains_key(OTHER_BYTES)
+        self.counts.contains_key(&KeyStatus::Foreign) || self.repair.has_other_key_bytes
     }
 
     /// Whether no comparison will remove the rows whose deletes the topic lacks, although a new topic would get its
@@ -91,14 +89,14 @@ impl TableReport {
             && self
                 .refusal
                 .as_ref()
-                .is_some_and(|refusal| refusal.summary != LACKS_OPERATIONS)
+                .is_some_and(|refusal| refusal.cause != RefusalCause::LacksOperations)
     }
 
     /// Whether a key has a record that its later records do not replace, because they have another partition or
     /// other bytes.
     pub(crate) fn has_scattered_keys(&self) -> bool {
-        let is_scattered = self.counts.contains_key(&KeyStatus::Unordered)
-            || self.repair.refused.contains_key(OTHER_PARTITION);
+        let is_scattered =
+            self.counts.contains_key(&KeyStatus::Unordered) || self.repair.has_other_partition;
         is_scattered && self.deletable_old_keys().is_err()
     }
 
@@ -222,6 +220,7 @@ fn tombstone(record: &BorrowedMessage<'_>) -> Record<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verify::changes::report::TableRefusal;
 
     fn report(count: u64, change: impl FnOnce(&mut OldKeys)) -> TableReport {
         let mut old = OldKeys {
@@ -254,7 +253,11 @@ mod tests {
         let mut nullable = report(1, |_| {});
         nullable.risks.protected_nulls = 1;
         for (table, cause, is_lifted) in [
-            (TableReport::refused("no key"), "no key", false),
+            (
+                TableReport::refused(TableRefusal::other("no key")),
+                "no key",
+                false,
+            ),
             (TableReport::default(), "is recorded", false),
             (report(0, |_| {}), "no old keys", false),
             (foreign, "another producer", false),

@@ -24,11 +24,11 @@ use crate::source::incremental::{Key, KeySpeller, Plan, Spelling};
 
 pub(super) const FOREIGN: &str =
     "the topic has records of another producer, whose rows a delete could hit";
-pub(super) const OTHER_BYTES: &str =
+const OTHER_BYTES: &str =
     "the connector would encode the key differently, so its delete would not replace the record";
 const CREATE_PARTITION: &str = "if its partition was dropped, create the partition again with the same name, \
     and repeat the repair";
-pub(super) const OTHER_PARTITION: &str =
+const OTHER_PARTITION: &str =
     "a delete would go to another partition than its record, or replace only one of several";
 const OLD_KEYS: &str =
     "the table's key has changed, and only --delete-old-keys deletes the old ones";
@@ -195,7 +195,10 @@ impl Planner<'_> {
                             key: key.clone(),
                         });
                     }
-                    Some(_) => repair.refuse(OTHER_PARTITION, 1),
+                    Some(_) => {
+                        repair.refuse(OTHER_PARTITION, 1);
+                        repair.has_other_partition = true;
+                    }
                     None => {}
                 }
             }
@@ -212,6 +215,7 @@ impl Planner<'_> {
                 }
             }
             repair.refuse(&other_bytes, by_bytes.len() as u64);
+            repair.has_other_key_bytes |= !by_bytes.is_empty() && table.unit.merged.is_none();
         }
         Ok(())
     }

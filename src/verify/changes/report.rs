@@ -6,7 +6,6 @@ use super::evidence::ComparedRoot;
 use super::old_keys::OldKeys;
 use super::risks::{Risk, Risks};
 use super::subjects::{Subject, TopicSource};
-use super::tables::LACKS_OPERATIONS;
 use crate::common::diagnostic::Diagnostic;
 use crate::observability::ComparisonVerdict as Verdict;
 use crate::source::incremental::Key;
@@ -109,7 +108,7 @@ pub(crate) struct TableReport {
     /// The names by which a snapshot selects all its rows.
     pub(crate) snapshot_names: BTreeSet<String>,
     /// Why the table was not compared.
-    pub(crate) refusal: Option<Diagnostic>,
+    pub(crate) refusal: Option<TableRefusal>,
     /// Retention has removed records, and with them any sign of an orphaned key.
     pub(crate) has_lost_start: bool,
     /// Why the topic need not have the rows from before the connector.
@@ -123,6 +122,34 @@ pub(crate) struct TableReport {
     /// `None` unless the table's key has changed.
     pub(super) old_keys: Option<OldKeys>,
     pub(crate) repair: Repair,
+}
+
+#[derive(Debug)]
+pub(crate) struct TableRefusal {
+    pub(super) cause: RefusalCause,
+    pub(crate) message: Diagnostic,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RefusalCause {
+    /// The publication lacks inserts, updates or deletes.
+    LacksOperations,
+    /// The table's definition has changed during each try.
+    Unsteady,
+    Other,
+}
+
+impl TableRefusal {
+    pub(super) fn new(cause: RefusalCause, message: impl Into<Diagnostic>) -> Self {
+        Self {
+            cause,
+            message: message.into(),
+        }
+    }
+
+    pub(super) fn other(message: impl Into<Diagnostic>) -> Self {
+        Self::new(RefusalCause::Other, message)
+    }
 }
 
 /// A key as Postgres spells it, and the `schema.table` under which it is to be published.
@@ -147,6 +174,10 @@ pub(crate) struct Repair {
     pub(crate) may_be_shared: bool,
     /// How many keys cannot be repaired, by cause.
     pub(crate) refused: BTreeMap<String, u64>,
+    /// A delete would have other key bytes than its record, and creating a dropped partition again cannot help.
+    pub(super) has_other_key_bytes: bool,
+    /// A delete would go to another Kafka partition than a record of its key.
+    pub(super) has_other_partition: bool,
     /// It lacks keys, which the next comparison will list.
     pub(crate) is_cut: bool,
 }
@@ -173,9 +204,9 @@ impl Repair {
 }
 
 impl TableReport {
-    pub(super) fn refused(cause: impl Into<Diagnostic>) -> Self {
+    pub(super) fn refused(refusal: TableRefusal) -> Self {
         Self {
-            refusal: Some(cause.into()),
+            refusal: Some(refusal),
             ..Self::default()
         }
     }
@@ -187,9 +218,9 @@ impl TableReport {
 
     /// Whether it was not compared because the publication lacks operations that the connector does not skip.
     pub(crate) fn lacks_wanted_operations(&self) -> bool {
-        self.refusal
-            .as_ref()
-            .is_some_and(|refusal| refusal.summary == LACKS_OPERATIONS && !refusal.steps.is_empty())
+        self.refusal.as_ref().is_some_and(|refusal| {
+            refusal.cause == RefusalCause::LacksOperations && !refusal.message.steps.is_empty()
+        })
     }
 
     /// Counts this many orphaned keys as changed, because their records are gone.
@@ -228,10 +259,11 @@ impl TableReport {
     /// What keeps a table without differences from being verified.
     pub(crate) fn limits(&self) -> Vec<String> {
         let mut limits = Vec::new();
-        if let Some(mut refusal) = self.refusal.clone() {
+        if let Some(refusal) = &self.refusal {
+            let mut message = refusal.message.clone();
             // The advice below the tables has the steps.
-            refusal.steps.clear();
-            limits.push(format!("not compared: {refusal}"));
+            message.steps.clear();
+            limits.push(format!("not compared: {message}"));
         }
         if self.has_lost_start {
             let text = "the topic has lost its start, so orphaned keys whose records have expired cannot be found";

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use super::encoder::Encoder;
 use super::format::Format;
 use super::key_shape::{KeyShape, RegistryAccess};
+use super::report::{RefusalCause, TableRefusal};
 use super::subjects::SnapshotEffect;
 use super::units::{Merged, Unit};
 use crate::common::diagnostic::{Diagnostic, Step};
@@ -26,8 +27,7 @@ use crate::source::incremental::{Plan, Wanted};
 use crate::source::tables::{CapturedTable, CapturedTables, snapshot_exclusion};
 use crate::source::{LastListing, LostRestriction};
 
-pub(super) const LACKS_OPERATIONS: &str =
-    "the publication does not have all of insert, update and delete";
+const LACKS_OPERATIONS: &str = "the publication does not have all of insert, update and delete";
 
 /// A unit that can be compared. Of merged partitions, the first one stands for the others.
 pub(super) struct ComparedTable<'c> {
@@ -106,7 +106,7 @@ impl<'c> Inspection<'c> {
     }
 
     /// The unit's topic, or why it cannot be compared. Needs no query.
-    pub(super) fn topic_of_unit(&self, unit: &Unit<'_>) -> Result<String, Diagnostic> {
+    pub(super) fn topic_of_unit(&self, unit: &Unit<'_>) -> Result<String, TableRefusal> {
         let topic = self.topic(unit.first)?;
         for sibling in unit.tables().skip(1) {
             self.topic(sibling)?;
@@ -114,7 +114,7 @@ impl<'c> Inspection<'c> {
         Ok(topic)
     }
 
-    fn topic(&self, table: &CapturedTable) -> Result<String, Diagnostic> {
+    fn topic(&self, table: &CapturedTable) -> Result<String, TableRefusal> {
         let connector = self.connector;
         let converters = &connector.routing.converters;
         let cause = if table.is_outbox {
@@ -123,9 +123,9 @@ impl<'c> Inspection<'c> {
             // Its remedy is for a snapshot.
             refusal.split("; ").next().unwrap_or_default()
         } else if !self.captured.has_all_changes {
-            return Err(
-                Diagnostic::new(LACKS_OPERATIONS).steps(self.captured.widening_step.clone())
-            );
+            let message =
+                Diagnostic::new(LACKS_OPERATIONS).steps(self.captured.widening_step.clone());
+            return Err(TableRefusal::new(RefusalCause::LacksOperations, message));
         } else if self.has_loss(table) {
             "a mask or filter no longer applies to it; the connector's status has the remedy"
         } else if self.has_override(table) {
@@ -137,9 +137,9 @@ impl<'c> Inspection<'c> {
         } else {
             let topic = self.fixed_topic(table);
             let cause = "a transform routes its records by their content or time, or drops them";
-            return topic.ok_or_else(|| Diagnostic::new(cause));
+            return topic.ok_or_else(|| TableRefusal::other(cause));
         };
-        Err(Diagnostic::new(cause))
+        Err(TableRefusal::other(cause))
     }
 
     pub(super) fn fixed_topic(&self, table: &CapturedTable) -> Option<String> {

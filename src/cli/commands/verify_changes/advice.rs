@@ -84,7 +84,7 @@ pub(super) fn refusal_steps(report: &Report) -> Vec<Step> {
         .tables
         .values()
         .filter_map(|table| table.refusal.as_ref());
-    for step in refusals.flat_map(|refusal| &refusal.steps) {
+    for step in refusals.flat_map(|refusal| &refusal.message.steps) {
         if steps.iter().all(|earlier| earlier.text != step.text) {
             steps.push(step.clone());
         }

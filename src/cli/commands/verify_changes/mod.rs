@@ -141,7 +141,7 @@ async fn verify_accepts_requests(api: &ConnectorApi) -> Result<(), Failure> {
 fn verify_any_compared(report: &Report) -> Result<(), Failure> {
     let refusals = report.tables.iter();
     let refusals = refusals.map(|(name, table)| {
-        let mut refusal = table.refusal.clone()?;
+        let mut refusal = table.refusal.as_ref()?.message.clone();
         refusal.steps.clear();
         Some(format!("{name}: {refusal}"))
     });

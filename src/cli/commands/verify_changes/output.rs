@@ -119,7 +119,12 @@ fn table_json(name: &str, table: &TableReport) -> Value {
         ("topic".to_owned(), json!(table.topic)),
         (
             "refused".to_owned(),
-            json!(table.refusal.as_ref().map(ToString::to_string)),
+            json!(
+                table
+                    .refusal
+                    .as_ref()
+                    .map(|refusal| refusal.message.to_string())
+            ),
         ),
         ("lost_start".to_owned(), json!(table.has_lost_start)),
         ("old_keys".to_owned(), json!(table.old_key_count())),
