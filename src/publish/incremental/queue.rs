@@ -462,9 +462,10 @@ impl Queue {
 
     pub(super) fn add(&mut self, table: &CapturedTable, wanted: Wanted) -> Result<(), String> {
         let id = self.enqueue(Job::of_table(table, wanted));
-        if let Err(cause) = &table.chunk_key {
-            self.end(id, SnapshotPhase::Failed, Some(cause.into()));
-            return Err(cause.clone());
+        if let Err(no_key) = &table.chunk_key {
+            let cause = no_key.to_string();
+            self.end(id, SnapshotPhase::Failed, Some(Diagnostic::new(&cause)));
+            return Err(cause);
         }
         info!(table = table.label, "queued an incremental snapshot");
         Ok(())

@@ -114,7 +114,8 @@ impl Plan {
         if Exposure::of(table, &publication) != captured.exposure {
             return Ok(None);
         }
-        let index = usable_key(table, &publication).map_err(Failure::config)?;
+        let index = usable_key(table, &publication)
+            .map_err(|no_key| Failure::config(no_key.to_string()))?;
         let key = Vec::from_iter(index.key_columns().cloned());
         let user = &connector.database.user;
         let mut tree = None;

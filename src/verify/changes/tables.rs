@@ -119,9 +119,9 @@ impl<'c> Inspection<'c> {
         let converters = &connector.routing.converters;
         let cause = if table.is_outbox {
             "an Event Router takes its rows"
-        } else if let Err(refusal) = &table.chunk_key {
+        } else if let Err(no_key) = &table.chunk_key {
             // Its remedy is for a snapshot.
-            refusal.split("; ").next().unwrap_or_default()
+            no_key.reason.as_str()
         } else if !self.captured.has_all_changes {
             let message =
                 Diagnostic::new(LACKS_OPERATIONS).steps(self.captured.widening_step.clone());

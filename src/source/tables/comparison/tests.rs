@@ -5,7 +5,7 @@ use crate::common::xid::Xid;
 use crate::observability::MarkCause;
 use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::listing::{
-    Exposure, Origin, PartitionedTable, RecordShape, TableDefinition,
+    Exposure, NoUsableKey, Origin, PartitionedTable, RecordShape, TableDefinition,
 };
 
 const ALL_ROWS: MissingRows = MissingRows::Snapshot(UnsentRows::All);
@@ -102,7 +102,10 @@ fn a_new_table_needs_a_snapshot_unless_all_its_rows_were_streamed() {
     );
     let keyless = missing(|it| {
         it.origin.rewritten_before = Some(5);
-        it.chunk_key = Err("no key".to_owned());
+        it.chunk_key = Err(NoUsableKey {
+            reason: "no key".to_owned(),
+            remedy: "add a primary key",
+        });
     });
     assert_eq!(keyless, Some(MissingRows::AwaitTruncate(5)));
     let empty = missing(|it| {

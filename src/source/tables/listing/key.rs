@@ -1,12 +1,32 @@
 //! The key by which an incremental snapshot can read a table.
 
+use std::fmt;
+
 use crate::source::catalog::{Key, Publication, Table};
+
+/// Why a table has no usable key. `Display` adds the remedies for a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct NoUsableKey {
+    pub(crate) reason: String,
+    pub(crate) remedy: &'static str,
+}
+
+impl fmt::Display for NoUsableKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { reason, remedy } = self;
+        write!(
+            f,
+            "{reason}; {remedy}, or else stop this snapshot and start the connector once with \
+             snapshot.mode=always"
+        )
+    }
+}
 
 /// The first unique index that identifies a row both in queries and in the stream.
 pub(crate) fn usable_key<'t>(
     table: &'t Table,
     publication: &Publication,
-) -> Result<&'t Key, String> {
+) -> Result<&'t Key, NoUsableKey> {
     let columns = publication.columns(table);
     let leaves = table.published_as(false);
     let flaw = |key: &Key| {
@@ -42,9 +62,9 @@ pub(crate) fn usable_key<'t>(
                 Some(key) if !key.is_immediate => "make its primary key NOT DEFERRABLE",
                 _ => "add a primary key",
             };
-            format!(
-                "the table has {cause}; {remedy}, or else stop this snapshot and start the \
-                 connector once with snapshot.mode=always"
-            )
+            NoUsableKey {
+                reason: format!("the table has {cause}"),
+                remedy,
+            }
         })
 }

@@ -24,7 +24,7 @@ use crate::source::catalog::{Publication, Table, TableName};
 use attached::AttachedPartitions;
 pub(super) use definition::{ColumnState, TableDefinition};
 pub(crate) use definition::{Destination, RecordShape, ShapeOf};
-pub(crate) use key::usable_key;
+pub(crate) use key::{NoUsableKey, usable_key};
 pub(super) use origin::{Additions, Origin};
 pub(crate) use partitioned::PartitionedTable;
 pub(crate) use read::{StreamTables, captured_tables, streamed_tables};
@@ -48,7 +48,7 @@ pub(crate) struct CapturedTable {
     pub(crate) definition: Arc<TableDefinition>,
     pub(crate) estimated_rows: Option<u64>,
     /// The columns of its usable key, whose values the offset stores as a snapshot's cursor, or why it has none.
-    pub(crate) chunk_key: Result<Vec<String>, String>,
+    pub(crate) chunk_key: Result<Vec<String>, NoUsableKey>,
     pub(in crate::source) exposure: Exposure,
 }
 
