@@ -76,7 +76,7 @@ pub(crate) use rebootstrap::{
 pub(crate) use resolved::ResolvedSettings;
 pub(crate) use storage::{StorageKind, storage_producer};
 pub(crate) use tools::{KafkaTools, sufficient_limit};
-pub(crate) use transport::{Fallback, TransportKind, TransportMode, USE_LIBRDKAFKA};
+pub(crate) use transport::{Fallback, TransportKind, TransportMode};
 pub(crate) use unreachable::fail_fast_if_unreachable;
 pub(crate) use written_ends::{TopicEnds, WrittenEnds, short_topic_id};
 

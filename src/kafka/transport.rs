@@ -5,9 +5,6 @@ use std::sync::{Arc, OnceLock};
 
 use crate::config::Delivery;
 
-/// Ends a message about something that the batching transport does not support.
-pub(crate) const USE_LIBRDKAFKA: &str = "; set producer.override.transport=librdkafka";
-
 /// What a connector's configuration asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TransportMode {

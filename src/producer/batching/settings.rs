@@ -9,10 +9,10 @@ use std::time::Duration;
 use super::link::{AddressFamily, LinkSettings, Login, SocketOptions, Tls, random_below};
 use super::machine::{BackoffRange, Config, TransactionConfig};
 use super::wire::Compression;
+use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::kafka::{
     Address, BATCH_BYTES, Fallback, RECORD_BYTES, REQUEST_OVERHEAD, ResolvedSettings, Settings,
-    USE_LIBRDKAFKA,
 };
 
 const HONOURED: &[&str] = &[
@@ -131,8 +131,10 @@ impl TransportSettings {
 }
 
 fn unsupported(what: &str) -> Failure {
-    Failure::config(format!(
-        "transport=batching does not support {what}{USE_LIBRDKAFKA}"
+    Failure::config(format!("transport=batching does not support {what}")).step(Step::setting(
+        "Use the other transport",
+        "producer.override.transport",
+        "librdkafka",
     ))
 }
 

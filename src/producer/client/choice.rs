@@ -12,7 +12,7 @@ use super::transport::{batching_settings, permanent_only};
 use crate::common::error::Failure;
 use crate::common::redact::redact;
 use crate::config::Delivery;
-use crate::kafka::{Fallback, Inspector, Settings, TransportKind, TransportMode, USE_LIBRDKAFKA};
+use crate::kafka::{Fallback, Inspector, Settings, TransportKind, TransportMode};
 use crate::producer::batching::{self, TransportSettings};
 use crate::producer::{ProducerOptions, translate_settings};
 
@@ -46,7 +46,7 @@ impl TransportChoice {
                 }
                 // librdkafka reports a setting that is invalid for both.
                 if let Err(failure) = TransportSettings::new(settings) {
-                    return Self::fallen_back(&failure.to_string());
+                    return Self::fallen_back(&failure.diagnostic().without_remedy());
                 }
                 settings.use_batching(fallback.clone());
                 (
@@ -66,7 +66,7 @@ impl TransportChoice {
     }
 
     fn fallen_back(obstacle: &str) -> Self {
-        let obstacle = redact(obstacle.trim_end_matches(USE_LIBRDKAFKA));
+        let obstacle = redact(obstacle);
         Self {
             kind: TransportKind::Librdkafka,
             reason: format!("auto: {obstacle}"),

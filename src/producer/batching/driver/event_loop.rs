@@ -260,8 +260,8 @@ impl<R: Record + 'static> EventLoop<R> {
             if let Some(fallback) = &self.fallback {
                 fallback.require_restart(&error.message);
             }
-            self.status.fail(error.code(), error.message.clone());
-            self.stop(error.code(), &error.message);
+            self.status.fail(error.code(), error.with_remedy());
+            self.stop(error.code(), &error.with_remedy());
         }
     }
 

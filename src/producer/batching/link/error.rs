@@ -63,6 +63,17 @@ impl LinkError {
         self
     }
 
+    /// The message for a failure. A connector that falls back to librdkafka needs no remedy.
+    pub(crate) fn with_remedy(&self) -> String {
+        match self.cause {
+            Cause::Unsupported => format!(
+                "{}; set producer.override.transport=librdkafka",
+                self.message
+            ),
+            _ => self.message.clone(),
+        }
+    }
+
     /// Whether the broker and this transport disagree on the protocol, so that librdkafka may work.
     pub(crate) fn is_incompatibility(&self) -> bool {
         matches!(self.cause, Cause::Unsupported | Cause::BadResponse)

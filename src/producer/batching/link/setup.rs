@@ -14,7 +14,7 @@ use super::connection::{Connection, Stream};
 use super::socket::Socket;
 use super::{Cause, LinkError, LinkSettings, WriteGate};
 use crate::common::error::{Class, Failure};
-use crate::kafka::{Address, USE_LIBRDKAFKA, failed_with};
+use crate::kafka::{Address, failed_with};
 
 /// How long a probe tries one server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -123,7 +123,7 @@ async fn require_versions(
         return Ok(());
     }
     let message = format!(
-        "the broker does not offer {}, which transport=batching needs{USE_LIBRDKAFKA}",
+        "the broker does not offer {}, which transport=batching needs",
         missing.join(", ")
     );
     Err(LinkError::new(Cause::Unsupported, message))
@@ -154,7 +154,9 @@ pub(crate) async fn probe(settings: &TransportSettings) -> Result<(), Failure> {
         }
         failure = match outcome {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) => failed_with(&format!("{attempt}: {}", error.message), error.code()),
+            Ok(Err(error)) => {
+                failed_with(&format!("{attempt}: {}", error.with_remedy()), error.code())
+            }
             Err(error) => Failure::internal(attempt).caused_by(error),
         };
         if failure.class() != Class::Retriable {
