@@ -1,5 +1,6 @@
 //! Client contexts that forward librdkafka's logs and errors to walpost's log.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -41,8 +42,49 @@ struct RecentErrors {
 struct LatestError {
     code: RDKafkaErrorCode,
     logged_as: LogCode,
-    text: String,
+    report: ClientReport,
     since: Instant,
+}
+
+/// What a client has reported about a connection. `Display` adds the hint about a login.
+#[derive(Debug, Clone)]
+pub(super) struct ClientReport {
+    pub(super) text: String,
+    /// A listener that needs SASL closes the connection of a client without a login, which librdkafka cannot tell
+    /// from a broker that stops.
+    pub(super) may_lack_login: bool,
+}
+
+impl ClientReport {
+    fn of_error(code: RDKafkaErrorCode, text: &str) -> Self {
+        let text = without_suppressed_count(text);
+        let may_lack_login = match code {
+            RDKafkaErrorCode::AllBrokersDown => true,
+            RDKafkaErrorCode::BrokerTransportFailure => text.contains("in state UP"),
+            _ => false,
+        };
+        Self {
+            text,
+            may_lack_login,
+        }
+    }
+
+    pub(super) fn without_hint(text: String) -> Self {
+        Self {
+            text,
+            may_lack_login: false,
+        }
+    }
+}
+
+impl fmt::Display for ClientReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)?;
+        if self.may_lack_login {
+            write!(f, "; if {LOGIN_HINT}")?;
+        }
+        Ok(())
+    }
 }
 
 impl ClientErrors {
@@ -68,27 +110,26 @@ impl ClientErrors {
             // Not an error: consumers that read a topic to its end enable EOF events.
             return;
         }
-        let explained = explain_disconnect(code, text);
-        let text = &*redact(&explained);
+        let mut report = ClientReport::of_error(code, text);
+        report.text = redact(&report.text).into_owned();
         let mut recent = self.recent.lock();
         self.has_content.store(true, Ordering::Release);
         match recent.error.as_mut() {
             Some(latest) if latest.code == code => {
-                tracing::debug!("kafka: {text}");
-                text.clone_into(&mut latest.text);
+                tracing::debug!("kafka: {report}");
+                latest.report = report;
                 latest.logged_as = logged_as;
             }
             // A consequence of the stored error, which is more specific.
             Some(_) if code == RDKafkaErrorCode::AllBrokersDown => {}
             _ => {
-                warn!(logged_as, "kafka: {text}");
+                warn!(logged_as, "kafka: {report}");
                 let known = recent.error.as_ref();
                 let since = known.map_or_else(Instant::now, |latest| latest.since);
-                let text = text.to_owned();
                 recent.error = Some(LatestError {
                     code,
                     logged_as,
-                    text,
+                    report,
                     since,
                 });
             }
@@ -110,22 +151,24 @@ impl ClientErrors {
     pub(crate) fn current(&self) -> Option<(CodedMessage, Duration)> {
         let recent = self.recent.lock();
         let latest = recent.error.as_ref()?;
-        let message = CodedMessage::new(latest.logged_as, &latest.text);
+        let message = CodedMessage::new(latest.logged_as, latest.report.to_string());
         Some((message, latest.since.elapsed()))
     }
 
     /// The latest error message, or else the latest disconnect or request timeout.
-    fn latest_message(&self) -> Option<String> {
+    pub(super) fn latest_report(&self) -> Option<ClientReport> {
         let recent = self.recent.lock();
-        let error = recent.error.as_ref().map(|latest| &latest.text);
-        error.or(recent.disconnect.as_ref()).cloned()
+        match &recent.error {
+            Some(latest) => Some(latest.report.clone()),
+            None => recent.disconnect.clone().map(ClientReport::without_hint),
+        }
     }
 
     /// The latest error or disconnect in parentheses, to append to a message. Empty if there is
     /// none.
     pub(crate) fn message_suffix(&self) -> String {
-        self.latest_message()
-            .map_or(String::new(), |text| format!(" ({text})"))
+        self.latest_report()
+            .map_or(String::new(), |report| format!(" ({report})"))
     }
 
     /// The latest error, if it is a configuration error that retrying cannot fix.
@@ -135,7 +178,7 @@ impl ClientErrors {
             .error
             .as_ref()
             .filter(|latest| classify(latest.code).0 == Class::Config)
-            .map(|latest| (latest.code, latest.text.clone()))
+            .map(|latest| (latest.code, latest.report.to_string()))
     }
 }
 
@@ -251,19 +294,9 @@ pub(crate) fn is_refusal(reason: &str) -> bool {
 /// The advice for a closed connection, after its first word, "if".
 pub(super) const LOGIN_HINT: &str = "Kafka is running, check security.protocol, and for SASL set sasl.mechanism and sasl.jaas.config";
 
-/// Adds a hint to an error that may mean a closed connection. A listener that needs SASL closes the connection
-/// of a client without a login, which librdkafka cannot tell from a broker that stops.
+/// Adds a hint to an error that may mean a closed connection.
 pub(crate) fn explain_disconnect(code: RDKafkaErrorCode, text: &str) -> String {
-    let text = without_suppressed_count(text);
-    let may_lack_login = match code {
-        RDKafkaErrorCode::AllBrokersDown => true,
-        RDKafkaErrorCode::BrokerTransportFailure => text.contains("in state UP"),
-        _ => false,
-    };
-    if !may_lack_login {
-        return text;
-    }
-    format!("{text}; if {LOGIN_HINT}")
+    ClientReport::of_error(code, text).to_string()
 }
 
 /// Stores an error from a client's error callback in `errors`. Ignores group coordinator errors,
@@ -397,14 +430,14 @@ mod tests {
         let errors = ClientErrors::default();
         errors.record_disconnect(RDKafkaLogLevel::Info, "GETPID", "acquired");
         errors.record_disconnect(RDKafkaLogLevel::Debug, "FAIL", "whatever");
-        assert_eq!(errors.latest_message(), None);
+        assert!(errors.latest_report().is_none());
         errors.record_disconnect(RDKafkaLogLevel::Warning, "REQTMOUT", "timed out");
         errors.record_disconnect(RDKafkaLogLevel::Info, "FAIL", "disconnected");
-        assert_eq!(errors.latest_message().unwrap(), "disconnected");
+        assert_eq!(errors.latest_report().unwrap().to_string(), "disconnected");
         assert_eq!(errors.current(), None, "it is no error of its own");
         errors.record(RDKafkaErrorCode::Authentication, "bad password");
-        assert_eq!(errors.latest_message().unwrap(), "bad password");
+        assert_eq!(errors.latest_report().unwrap().to_string(), "bad password");
         errors.clear();
-        assert_eq!(errors.latest_message(), None);
+        assert!(errors.latest_report().is_none());
     }
 }

@@ -52,7 +52,7 @@ impl Inspector {
             // Only the message names a policy or a quota.
             (code, message) => {
                 let detail = format!(" (the broker reports {message:?})");
-                Err(RequestError { code, detail })
+                Err(RequestError::new(code, detail))
             }
         }
     }

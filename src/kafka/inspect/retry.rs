@@ -6,7 +6,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
-use crate::kafka::context::LOGIN_HINT;
+use crate::kafka::context::{ClientReport, LOGIN_HINT};
 use crate::kafka::errors::failure_for_code;
 use crate::kafka::{
     ClientErrors, advertised, classify, failed_with, plain_error, read_failure, unreachable,
@@ -18,7 +18,7 @@ pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
-const NO_BROKER: &str = ": no broker of bootstrap.servers is reachable";
+const NO_BROKER: &str = "no broker of bootstrap.servers is reachable";
 
 /// Why a request has failed.
 #[derive(Debug)]
@@ -26,16 +26,42 @@ pub(crate) struct RequestError {
     pub(crate) code: Code,
     /// What the broker or the client has reported, to append to the attempt.
     pub(crate) detail: String,
+    /// Replaces the detail and the code in a failure, if no broker is reachable.
+    outage: Option<Box<Diagnostic>>,
 }
 
 impl From<Code> for RequestError {
     fn from(code: Code) -> Self {
-        let detail = String::new();
-        Self { code, detail }
+        Self::new(code, String::new())
     }
 }
 
 impl RequestError {
+    pub(super) fn new(code: Code, detail: String) -> Self {
+        Self {
+            code,
+            detail,
+            outage: None,
+        }
+    }
+
+    fn no_broker(report: Option<ClientReport>) -> Self {
+        let mut detail = format!(": {NO_BROKER}");
+        let mut outage = Diagnostic::new(NO_BROKER);
+        if let Some(report) = report {
+            detail = format!("{detail} ({report})");
+            outage.summary = format!("{NO_BROKER} ({})", plain_error(&report.text));
+            if report.may_lack_login {
+                outage = outage.detail(format!("If {LOGIN_HINT}."));
+            }
+        }
+        Self {
+            code: Code::BrokerTransportFailure,
+            detail,
+            outage: Some(Box::new(outage)),
+        }
+    }
+
     pub(crate) fn failure(&self, attempt: &str) -> Failure {
         self.outage(attempt)
             .unwrap_or_else(|| failed_with(&format!("{attempt}{}", self.detail), self.code))
@@ -49,19 +75,7 @@ impl RequestError {
 
     /// The failure if no broker is reachable. It omits the error code, which would only repeat that.
     fn outage(&self, attempt: &str) -> Option<Failure> {
-        let suffix = self.detail.strip_prefix(NO_BROKER)?;
-        let mut message = Diagnostic::new(format!("{attempt}{NO_BROKER}"));
-        if let Some(reason) = suffix
-            .strip_prefix(" (")
-            .and_then(|rest| rest.strip_suffix(')'))
-        {
-            let without_hint = reason.strip_suffix(&format!("; if {LOGIN_HINT}"));
-            let reason = plain_error(without_hint.unwrap_or(reason));
-            message.summary = format!("{} ({reason})", message.summary);
-            if without_hint.is_some() {
-                message = message.detail(format!("If {LOGIN_HINT}."));
-            }
-        }
+        let message = self.outage.as_deref()?.clone().within(attempt);
         Some(failure_for_code(self.code, Class::Retriable, message))
     }
 }
@@ -93,8 +107,7 @@ impl<'a> Retry<'a> {
     /// broker has rejected: the credentials or the request.
     pub(super) fn pause_after(&self, code: Code) -> Result<Duration, RequestError> {
         if let Some((code, text)) = self.errors.config_error() {
-            let detail = format!(": {text}");
-            return Err(RequestError { code, detail });
+            return Err(RequestError::new(code, format!(": {text}")));
         }
         let code = match code {
             // A queued request fails with the code of its connection. Only the client's error, above,
@@ -107,9 +120,8 @@ impl<'a> Retry<'a> {
             _ => code,
         };
         if let Some(causes) = unreachable::causes(self.servers) {
-            let code = Code::BrokerTransportFailure;
-            let detail = format!("{NO_BROKER} ({causes})");
-            return Err(RequestError { code, detail });
+            let report = ClientReport::without_hint(causes);
+            return Err(RequestError::no_broker(Some(report)));
         }
         if !self.remaining().is_zero() {
             return Ok((self.began.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE));
@@ -119,11 +131,13 @@ impl<'a> Retry<'a> {
         if is_silence && !detail.contains(advertised::SETTING) {
             match advertised::timeout_hint(self.servers) {
                 Some(hint) => detail = format!("{detail} ({hint})"),
-                None if code == Code::BrokerTransportFailure => detail.insert_str(0, NO_BROKER),
+                None if code == Code::BrokerTransportFailure => {
+                    return Err(RequestError::no_broker(self.errors.latest_report()));
+                }
                 None => {}
             }
         }
-        Err(RequestError { code, detail })
+        Err(RequestError::new(code, detail))
     }
 }
 
@@ -165,10 +179,9 @@ mod tests {
         ] {
             let errors = ClientErrors::default();
             errors.record(code, reason);
-            let detail = format!("{NO_BROKER}{}", errors.message_suffix());
-            let error = RequestError { code, detail };
+            let error = RequestError::no_broker(errors.latest_report());
             for failure in [error.failure("ask"), error.read_failure("ask")] {
-                assert_eq!(failure.to_string(), format!("ask{NO_BROKER} {expected}"));
+                assert_eq!(failure.to_string(), format!("ask: {NO_BROKER} {expected}"));
                 assert_eq!(failure.class(), Class::Retriable);
                 assert_eq!(failure.code().name(), "kafka_unreachable");
             }
