@@ -484,10 +484,12 @@ impl Advice<'_> {
         options.extend(url.iter().flat_map(|url| ["--url", url]));
         options.extend_from_slice(more);
         // No option can follow the `--` before a file whose name begins with a hyphen.
-        if command(self.config, purpose, &["snapshot"])
-            .text
-            .contains(" -- ")
-        {
+        let files = self
+            .config
+            .connectors
+            .first()
+            .map(|connector| self.config.definition.files_of(connector));
+        if files.is_some_and(|files| files.connector.starts_with('-')) {
             return command(
                 self.config,
                 purpose,
