@@ -82,6 +82,7 @@ pub(crate) struct Failure {
     denied: bool,
     kafka_authentication: bool,
     producer_id_denied: bool,
+    missing_key: bool,
     restart: Option<Restart>,
     message: Box<Diagnostic>,
     source: Option<Box<dyn StdError + Send + Sync>>,
@@ -102,6 +103,7 @@ impl Failure {
             denied: false,
             kafka_authentication: false,
             producer_id_denied: false,
+            missing_key: false,
             restart: None,
             message: Box::new(Diagnostic::new(message)),
             source: None,
@@ -313,6 +315,20 @@ impl Failure {
 
     pub(crate) fn is_about_denied_producer_id(&self) -> bool {
         self.producer_id_denied
+    }
+
+    /// Marks that a record lacks the key that a compacted topic needs, or that Kafka may have rejected it for that.
+    #[must_use]
+    pub(crate) fn about_missing_key(mut self) -> Self {
+        self.missing_key = true;
+        self
+    }
+
+    pub(crate) fn is_about_missing_key(&self) -> bool {
+        self.missing_key
+            || self
+                .cause_of_type::<Failure>()
+                .is_some_and(Failure::is_about_missing_key)
     }
 
     /// Marks a refusal of access: password, database, right, certificate, folder. Wrong from the start it

@@ -17,7 +17,7 @@ use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::Record;
 use crate::config::{SourceConnector, Worker};
-use crate::kafka::{Inspector, Leaders, missing_key_advice};
+use crate::kafka::{Inspector, Leaders, MISSING_KEY_ADVICE};
 use crate::producer::{BatchSize, RecordLimits, producer_options};
 use crate::records::{PoisonCause, route_table};
 use crate::source::row::{Details, Event};
@@ -101,6 +101,7 @@ impl Backlog {
             leaders: inspector.topics().await?,
             inspector,
             tolerates: connector.errors.tolerate,
+            has_change_events: connector.change_events.is_some(),
             sets_topic_limit: connector
                 .delivery
                 .topic_creation
@@ -165,18 +166,13 @@ impl Backlog {
                     Some(", or set errors.tolerance=all and errors.deadletterqueue.topic.name"),
                 ),
             };
-        let advice = if is_change {
-            missing_key_advice(&reason.summary)
-        } else {
-            ""
-        };
         let fix = if self.is_snapshot {
             "Fix the cause, correct the row, or delete the row and lose its event"
         } else {
             "The event is in the WAL, so changing its row does not help. Fix the cause"
         };
         let mut message = Diagnostic::new(format!(
-            "{event} is poison ({}{advice}), and {effect}",
+            "{event} is poison ({}), and {effect}",
             reason.summary
         ));
         if !connector.errors.tolerate {
@@ -197,6 +193,7 @@ struct Scan {
     inspector: Inspector,
     leaders: Leaders,
     tolerates: bool,
+    has_change_events: bool,
     /// `topic.creation.*` overrides the broker's size limit.
     sets_topic_limit: bool,
     wanted: BTreeSet<String>,
@@ -362,7 +359,11 @@ impl Scan {
                 None => self.assume_default_limit(&record.topic).await,
             }
         }
-        self.limits.rejection(record, partitions)
+        let mut reason = self.limits.rejection(record, partitions)?;
+        if self.has_change_events && self.limits.lacks_key(record, partitions) {
+            reason.push_str(MISSING_KEY_ADVICE);
+        }
+        Some(reason)
     }
 
     /// The limit of a topic that does not exist yet cannot be raised.

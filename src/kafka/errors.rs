@@ -8,15 +8,9 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 
-/// How a change event comes to lack the key that a compacted topic needs, if `error` is about that.
-pub(crate) fn missing_key_advice(error: &str) -> &'static str {
-    if error.contains("a compacted topic needs a key") {
-        "; a truncate has no key, so skip it with skipped.operations=t; a table without a primary key \
-         needs message.key.columns"
-    } else {
-        ""
-    }
-}
+/// How a change event comes to lack the key that a compacted topic needs. It continues a sentence.
+pub(crate) const MISSING_KEY_ADVICE: &str = "; a truncate has no key, so skip it with skipped.operations=t; \
+    a table without a primary key needs message.key.columns";
 
 pub(super) const GRANT_WRITE: &str =
     "Grant the producer's principal WRITE and DESCRIBE on the topic.";
@@ -201,6 +195,7 @@ pub(crate) fn failure_for_code(
         Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL => {
             failure.about_kafka_authentication()
         }
+        Code::InvalidRecord => failure.about_missing_key(),
         _ if is_access_error(code) => failure.about_access(),
         _ => failure,
     }

@@ -53,7 +53,7 @@ pub(crate) use context::{
 pub(crate) use creation::{Creation, TopicSpec};
 use credentials::{ClientCredentials, KafkaClient};
 pub(crate) use credentials::{IAM_INVALID, IAM_UNAVAILABLE};
-pub(crate) use errors::missing_key_advice;
+pub(crate) use errors::MISSING_KEY_ADVICE;
 pub(crate) use errors::{
     UNCONFIRMED, classify, code_of, describe, failed, failed_with, failure_for_code, log_code,
     mark_missing_acl, offset_write_failure,

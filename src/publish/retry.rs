@@ -34,7 +34,25 @@ pub(super) struct PoisonEvent {
     event: RejectedEvent,
     /// The topic that rejected it, if it came as far as Kafka.
     topic: Option<String>,
-    error: Box<Diagnostic>,
+    error: Box<EventRejection>,
+}
+
+/// What later attempts know of the failure of a poison event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct EventRejection {
+    pub(super) message: Diagnostic,
+    is_about_missing_key: bool,
+}
+
+impl EventRejection {
+    pub(super) fn failure(&self) -> Failure {
+        let failure = Failure::of(Class::Poison, self.message.clone());
+        if self.is_about_missing_key {
+            failure.about_missing_key()
+        } else {
+            failure
+        }
+    }
 }
 
 impl Reason {
@@ -47,7 +65,10 @@ impl Reason {
             (Class::Poison, Some(origin)) => Self::Poison(PoisonEvent {
                 event: (origin.lsn, failure.event().map(str::to_owned)),
                 topic: failure.topic().map(str::to_owned),
-                error: Box::new(failure.diagnostic()),
+                error: Box::new(EventRejection {
+                    message: failure.diagnostic(),
+                    is_about_missing_key: failure.is_about_missing_key(),
+                }),
             }),
             (Class::Poison | Class::Config, _) => Self::NeedsOperator,
             (Class::Gap, _) if is_refusal(failure) => Self::ServerGap(offset),
@@ -76,7 +97,7 @@ pub(super) struct Situation<'a> {
 #[derive(Debug, Default)]
 pub(super) struct RetryPlan {
     /// Events that Kafka rejected, each with the error.
-    pub(super) rejected_events: HashMap<RejectedEvent, Diagnostic>,
+    pub(super) rejected_events: HashMap<RejectedEvent, EventRejection>,
     /// Records are checked against their topic's settings before they are sent.
     pub(super) precheck_records: bool,
     pub(super) forced_commits: ForcedCommits,

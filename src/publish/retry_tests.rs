@@ -36,7 +36,10 @@ fn poison(at: u64, id: &str, topic: Option<&str>) -> Reason {
     Reason::Poison(PoisonEvent {
         event: (lsn(at), Some(id.to_owned())),
         topic: topic.map(str::to_owned),
-        error: Box::new("no".into()),
+        error: Box::new(EventRejection {
+            message: "no".into(),
+            is_about_missing_key: false,
+        }),
     })
 }
 

@@ -23,7 +23,7 @@ use crate::common::control::{Control, SlotPermits};
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::log::{LogCode, error, warn};
 use crate::config::{Definition, OffsetStorage, SourceConnector, Worker, poison_advice};
-use crate::kafka::missing_key_advice;
+use crate::kafka::MISSING_KEY_ADVICE;
 use crate::observability::{About, Direction, Observability, State, Telemetry};
 use crate::outbound::backoff::Backoff;
 use crate::postgres::report_blocked_sessions;
@@ -349,7 +349,9 @@ fn give_up(context: &Context, failure: Failure) -> Failure {
         None => poison_advice::explain(errors, &context.connector.name, &failure),
         Some(_) if failure.class() == Class::Poison && !failure.is_caused_by_config() => {
             let mut message = failure.diagnostic();
-            message.summary += missing_key_advice(&failure.to_string());
+            if failure.is_about_missing_key() {
+                message.summary += MISSING_KEY_ADVICE;
+            }
             if !errors.tolerate && message.steps.is_empty() && failure.topic().is_none() {
                 message.steps.push(poison_advice::skip_row());
             }

@@ -2,6 +2,7 @@
 
 use super::preparing::violation;
 use super::rules::Rules;
+use super::violation::Violation;
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::record::Record;
@@ -60,5 +61,11 @@ impl RecordLimits {
         let partitions = partitions.map(|count| count as i32);
         let violation = violation(record, partitions, &self.rules, self.record_limit)?;
         Some(violation.to_string())
+    }
+
+    /// Whether the [`rejection`](Self::rejection) is that a compacted topic needs a key.
+    pub(crate) fn lacks_key(&self, record: &Record<'_>, partitions: Option<usize>) -> bool {
+        let partitions = partitions.map(|count| count as i32);
+        violation(record, partitions, &self.rules, self.record_limit) == Some(Violation::MissingKey)
     }
 }

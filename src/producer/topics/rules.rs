@@ -158,8 +158,7 @@ impl TopicRules {
             });
         }
         if self.requires_key && record.key.is_none() {
-            let reason = "a compacted topic needs a key on every record";
-            return Some(Violation::Other(reason.to_owned()));
+            return Some(Violation::MissingKey);
         }
         let ahead_ms = record.timestamp_ms?.saturating_sub(now_ms);
         let beyond = |bound: Option<i64>, distance: i64| {

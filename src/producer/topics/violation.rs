@@ -18,6 +18,8 @@ pub(super) enum Violation {
     },
     /// The record exceeds this `max.request.size`.
     ClientLimit(usize),
+    /// The topic is compacted, and the record has no key.
+    MissingKey,
     /// A reason for which there is no command or setting to paste.
     Other(String),
 }
@@ -36,6 +38,7 @@ impl fmt::Display for Violation {
                     "larger than the client limit max.request.size ({most} bytes)"
                 )
             }
+            Self::MissingKey => f.write_str("a compacted topic needs a key on every record"),
             Self::Other(reason) => f.write_str(reason),
         }
     }
@@ -57,8 +60,8 @@ impl Violation {
         let topic = &record.topic;
         let size = format!("{} bytes with key and headers", record.size());
         let message = match &self {
-            Self::Other(reason) => Diagnostic::new(format!(
-                "produce {event} ({size}) to topic {topic:?}: {reason}"
+            Self::MissingKey | Self::Other(_) => Diagnostic::new(format!(
+                "produce {event} ({size}) to topic {topic:?}: {self}"
             )),
             Self::TopicLimit { .. } | Self::ClientLimit(_) => {
                 Diagnostic::new(format!("{event} is too large for topic {topic:?}"))
@@ -66,7 +69,11 @@ impl Violation {
                     .steps(self.raise_limits(record, client_limit, tools))
             }
         };
-        Failure::of(Class::Poison, message).at(origin)
+        let failure = Failure::of(Class::Poison, message).at(origin);
+        match self {
+            Self::MissingKey => failure.about_missing_key(),
+            _ => failure,
+        }
     }
 
     pub(super) fn raise_limits(

@@ -10,7 +10,7 @@ use super::poison::report_skipped;
 use super::sender::PreparedTopic;
 use super::{EventSource, Pipeline, resume_point_after};
 use crate::common::diagnostic::{Diagnostic, Step};
-use crate::common::error::{Class, Failure};
+use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::record::{Now, Origin, TableIndex};
 use crate::postgres::Session;
@@ -160,10 +160,10 @@ impl Pipeline {
         let mut topics = SmallVec::<[PreparedTopic; 3]>::new();
         for change in &mut converted.records {
             // The rows of a COPY share an LSN, so this may not be the rejected row. It is never skipped for that.
-            if let Some(reason) = self.poison.earlier_rejection(item, &change.record)
+            if let Some(rejection) = self.poison.earlier_rejection(item, &change.record)
                 && !self.poison.tolerate
             {
-                return Err(Failure::of(Class::Poison, reason.clone()));
+                return Err(rejection.failure());
             }
             self.tombstones.on_record(item, &change.record);
             self.sender.renew_if_late(&mut change.record, origin, now);

@@ -36,7 +36,7 @@ use super::possible_loss;
 use super::progress::BatchCommits;
 use super::tasks::publication::TableLog;
 use super::timer::Timer;
-use crate::common::error::{Class, Failure};
+use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record, wall_clock_ms};
 use crate::offset::{OffsetStore, Ownership, PossibleLoss};
@@ -305,13 +305,13 @@ impl Pipeline {
         if is_blocked {
             return Ok(EventOutcome::Unpublishable(Unpublishable::AggregateBlocked));
         }
-        if let Some(reason) = self.poison.earlier_rejection(item, &record) {
+        if let Some(rejection) = self.poison.earlier_rejection(item, &record) {
             return if self.poison.tolerate {
                 Ok(EventOutcome::Unpublishable(Unpublishable::RejectedByKafka(
-                    reason.clone(),
+                    rejection.message.clone(),
                 )))
             } else {
-                Err(Failure::of(Class::Poison, reason.clone()))
+                Err(rejection.failure())
             };
         }
         self.tombstones.on_record(item, &record);

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use super::columns::UnusableColumns;
 use super::sender::Sender;
 use super::{Pipeline, wall_clock_ms};
-use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error};
 use crate::common::lsn::Lsn;
@@ -17,7 +16,7 @@ use crate::deadletter::{Audit, Letter};
 use crate::observability::{Awaited, Telemetry};
 use crate::publish::context::Context;
 use crate::publish::pipeline::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
-use crate::publish::retry::{RejectedEvent, RetryPlan};
+use crate::publish::retry::{EventRejection, RejectedEvent, RetryPlan};
 use crate::records::{Item, Poison, RecordBuilder};
 use crate::source::row::Operation;
 
@@ -27,7 +26,7 @@ pub(super) struct PoisonHandler {
     pub(super) tolerate: bool,
     pub(super) dead_letters: Option<DeadLetterQueue>,
     pub(super) columns: UnusableColumns,
-    rejected_events: HashMap<RejectedEvent, Diagnostic>,
+    rejected_events: HashMap<RejectedEvent, EventRejection>,
     has_sent_event: bool,
 }
 
@@ -134,7 +133,7 @@ impl PoisonHandler {
         &self,
         item: &Item<'_>,
         record: &Record<'_>,
-    ) -> Option<&Diagnostic> {
+    ) -> Option<&EventRejection> {
         if self.rejected_events.is_empty() {
             None
         } else {
@@ -143,7 +142,7 @@ impl PoisonHandler {
     }
 
     #[cold]
-    fn find_rejection(&self, item: &Item<'_>, record: &Record<'_>) -> Option<&Diagnostic> {
+    fn find_rejection(&self, item: &Item<'_>, record: &Record<'_>) -> Option<&EventRejection> {
         let id = record.event_id();
         // A repeated snapshot has the row at another LSN.
         let anywhere = id.is_some()
@@ -153,7 +152,7 @@ impl PoisonHandler {
                 .rejected_events
                 .iter()
                 .find(|((_, known), _)| *known == id);
-            return found.map(|(_, reason)| reason);
+            return found.map(|(_, rejection)| rejection);
         }
         self.rejected_events.get(&(item.lsn(), id))
     }
