@@ -118,11 +118,13 @@ impl EditedFile {
 
     /// The summary as a heading, with the worker that it is about.
     pub(crate) fn title(&self) -> String {
-        let summary = &self.message.summary;
-        let summary = summary.strip_prefix("file ").unwrap_or(summary);
+        let mut title = self.message.summary.clone();
+        if let Some(initial) = title.get_mut(..1) {
+            initial.make_ascii_uppercase();
+        }
         match &self.worker {
-            Some(worker) => format!("File {summary} (on worker {worker})"),
-            None => format!("File {summary}"),
+            Some(worker) => format!("{title} (on worker {worker})"),
+            None => title,
         }
     }
 }
