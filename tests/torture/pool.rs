@@ -11,7 +11,10 @@ use crate::stage::Stage;
 pub(crate) const PARTITIONS: i32 = 48;
 
 /// Makes walpost log the size of its pool.
-pub(crate) const LOG: (&str, &str) = ("WALPOST_LOG", "info,walpost::producer::pool=debug");
+pub(crate) const LOG: (&str, &str) = (
+    "WALPOST_LOG",
+    "info,walpost::producer::dispatcher::pool=debug",
+);
 
 const GREW: &str = "pool grew";
 const SHRANK: &str = "pool shrank";

@@ -9,4 +9,3 @@ pub(super) mod loggers;
 mod panic_tests;
 pub(super) mod queue;
 pub(super) mod subscriber;
-mod targets;

@@ -19,7 +19,6 @@ use super::console::uses_colour;
 use super::format::LogFormat;
 use super::loggers;
 use super::queue::{self, LogWriter};
-use super::targets::parse_filter;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::redact::{RedactedLines, redact};
@@ -167,13 +166,17 @@ impl Visit for MessageApart<'_> {
 /// too detailed.
 fn filter(level: Option<&str>, variable: Option<&str>) -> Result<EnvFilter, Failure> {
     if let Some(text) = variable.filter(|text| !text.trim().is_empty()) {
-        return parse_filter(text).map_err(|error| {
-            Failure::config(format!(
-                "read the log filter {FILTER_VARIABLE}={text}: use for example info or \
+        // `EnvFilter` does not ignore the spaces around a directive.
+        let directives: Vec<&str> = text.split(',').map(str::trim).collect();
+        return EnvFilter::builder()
+            .parse(directives.join(","))
+            .map_err(|error| {
+                Failure::config(format!(
+                    "read the log filter {FILTER_VARIABLE}={text}: use for example info or \
                  walpost=debug,librdkafka=info"
-            ))
-            .caused_by(error)
-        });
+                ))
+                .caused_by(error)
+            });
     }
     let level = level.unwrap_or("info").to_ascii_lowercase();
     if !LEVELS.contains(&level.as_str()) {
@@ -261,25 +264,19 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_with_a_released_path_selects_the_lines_of_the_moved_module() {
-        let write = || {
-            tracing::info!(target: "walpost::worker::http::access", "access");
-            tracing::info!(target: "walpost::worker::http::peers", "peers");
-            tracing::info!(target: "walpost::worker::fleet", "fleet");
-        };
-        for (filter, expected) in [
-            ("walpost::http=info", [true, true, false]),
-            ("off,walpost::http::peers", [false, true, false]),
-            ("info,walpost::http=off", [false, false, true]),
-            (
-                "walpost::http=info,walpost::http::access=warn",
-                [false, true, false],
-            ),
-            ("walpost::worker::fleet=info", [false, false, true]),
+    fn a_filter_selects_a_module_and_its_children_despite_spaces() {
+        for filter in [
+            "info,walpost::source=debug",
+            " info, walpost::source=debug ",
         ] {
-            let text = logged(None, Some(filter), write);
-            let shown = ["access", "peers", "fleet"].map(|message| text.contains(message));
-            assert_eq!(shown, expected, "{filter}");
+            let text = logged(None, Some(filter), || {
+                tracing::debug!(target: "walpost::source::slot", "selected");
+                tracing::debug!(target: "walpost::sink", "other");
+            });
+            assert!(
+                text.contains("selected") && !text.contains("other"),
+                "{text}"
+            );
         }
     }
 
