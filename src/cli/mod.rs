@@ -499,10 +499,10 @@ const CONDITIONS: [&str; 4] = ["id", "key", "since", "until"];
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Which {
     /// The event with this id. Repeat it for more.
-    #[arg(long, alias = "event", allow_negative_numbers = true)]
+    #[arg(long, allow_negative_numbers = true)]
     id: Vec<String>,
     /// All events with this key (aggregate id). Repeat it for more.
-    #[arg(long, alias = "aggregate", allow_negative_numbers = true)]
+    #[arg(long, allow_negative_numbers = true)]
     key: Vec<String>,
     /// Only records that failed at or after this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago.
     #[arg(long, value_name = "TIME", value_parser = moment)]
@@ -705,8 +705,8 @@ mod tests {
             "walpost offsets set a.json t:0=5 t:1:earliest u=latest",
             "walpost offsets reset a.json",
             "walpost dlq list -w w.properties a.json --since 2h --format json",
-            "walpost dlq show a.json --event 1 --event 2",
-            "walpost dlq replay a.json --aggregate 7 --until 2026-01-31T12:00:00Z",
+            "walpost dlq show a.json --id 1 --id 2",
+            "walpost dlq replay a.json --key 7 --until 2026-01-31T12:00:00Z",
             "walpost dlq discard a.json --all",
             "walpost dlq discard a.json --id -1 --key 7",
             "walpost status -w w.properties a.json b.json --url db:8083",
@@ -726,7 +726,7 @@ mod tests {
             "walpost offsets set a.json t:0",
             "walpost offsets set a.json t:x=1",
             "walpost dlq replay a.json",
-            "walpost dlq discard a.json --all --event 1",
+            "walpost dlq discard a.json --all --id 1",
             "walpost dlq list a.json --since tomorrow",
             "walpost reconcile --all --since 2h a.json",
             "walpost reconcile --repair all a.json",

@@ -1,4 +1,4 @@
-//! The commands and options in messages, against clap's definition. Hidden ones and aliases exist too.
+//! The commands and options in messages, against clap's definition. Hidden ones exist too.
 
 use std::sync::LazyLock;
 
@@ -28,10 +28,9 @@ static MENTION: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 fn has_option(command: &Command, name: &str) -> bool {
-    command.get_arguments().any(|argument| {
-        let aliases = argument.get_all_aliases().unwrap_or_default();
-        argument.get_long() == Some(name) || aliases.contains(&name)
-    })
+    command
+        .get_arguments()
+        .any(|argument| argument.get_long() == Some(name))
 }
 
 fn has_option_anywhere(command: &Command, name: &str) -> bool {

@@ -183,12 +183,7 @@ fn python_records_survive_an_outage_and_only_bad_ones_are_dead_letters() {
     assert_eq!(list.stdout.matches("pending").count(), 3, "{}", list.stdout);
     list.says(&["unknown magic byte", "schema not found", "key=7"]);
     scene.sql("alter table order_view drop constraint no_seven");
-    run_files(
-        &["dlq", "replay", "--aggregate", "7"],
-        &worker,
-        &[&connector],
-    )
-    .expect(0);
+    run_files(&["dlq", "replay", "--key", "7"], &worker, &[&connector]).expect(0);
     expected["7"] = json!("seven");
     expect_view(&mut scene, &expected);
 }

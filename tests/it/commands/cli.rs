@@ -61,9 +61,7 @@ fn help_has_groups_and_each_command_has_its_exit_codes() {
         let words = Vec::from_iter(command.split(' ').chain(["--help"]));
         let help = run(&words).expect(0).says(&["Exit codes:\n  0 "]).stdout;
         let (own, _) = help.split_once("\nLogging:\n").unwrap();
-        for hidden in ["--log-level", "--event ", "--aggregate"] {
-            assert!(!own.contains(hidden), "{help}");
-        }
+        assert!(!own.contains("--log-level"), "{help}");
         assert!(command != "init" || help.lines().count() < 90, "{help}");
         let page = format!("walpost-{}.1", command.replace(' ', "-"));
         assert!(pages.join(&page).exists(), "{page}");

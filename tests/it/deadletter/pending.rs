@@ -110,7 +110,7 @@ fn the_count_survives_a_restart_and_reports_deleted_records_as_lost() {
     let port = walpost.port();
     let direct = |method, verb: &str| http::send(port, method, &format!("{direct}{verb}"), &[], "");
     direct("PUT", "pause").unwrap();
-    dlq(&scene, &connector, &["discard", "--aggregate", "a"]).expect(0);
+    dlq(&scene, &connector, &["discard", "--key", "a"]).expect(0);
     wait_pending(&mut walpost, 4);
 
     // The first of the two was discarded, and so is no loss.

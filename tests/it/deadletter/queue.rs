@@ -213,17 +213,17 @@ fn a_replay_beside_the_running_connector_publishes_in_order_and_releases() {
     let fixed = connector
         .clone()
         .router("route.topic.replacement", &format!("{}.order", scene.name));
-    let front = dlq(&scene, &connector, &["replay", "--aggregate", "a"]);
+    let front = dlq(&scene, &connector, &["replay", "--key", "a"]);
     front.expect(4).says(&["not a valid topic name"]);
-    let list = listed(&scene, &connector, &["--aggregate", "a"]);
+    let list = listed(&scene, &connector, &["--key", "a"]);
     assert_eq!(list.len(), 5, "nothing was published");
     let last = list[4]["event_id"].as_str().unwrap();
-    dlq(&scene, &fixed, &["replay", "--event", last])
+    dlq(&scene, &fixed, &["replay", "--id", last])
         .expect(2)
         .says(&["behind an earlier one", "--key"]);
     // Events arrive all the while.
     let load = Load::start(&scene, "a", 7);
-    let replayed = dlq(&scene, &fixed, &["replay", "--aggregate", "a"]).expect(0);
+    let replayed = dlq(&scene, &fixed, &["replay", "--key", "a"]).expect(0);
     let last = load.finish();
     assert!(
         replayed.stdout.starts_with("replayed "),
@@ -281,8 +281,8 @@ fn letters_can_be_listed_shown_and_discarded_and_a_discard_releases() {
     let causes: Vec<String> = all.iter().map(|letter| field(letter, "cause")).collect();
     assert_eq!(causes, ["poison", "poison", "order"]);
     let first = field(&all[0], "event_id");
-    assert_eq!(listed(&scene, &connector, &["--aggregate", "b"]), all[1..]);
-    assert_eq!(listed(&scene, &connector, &["--event", &first]), all[..1]);
+    assert_eq!(listed(&scene, &connector, &["--key", "b"]), all[1..]);
+    assert_eq!(listed(&scene, &connector, &["--id", &first]), all[..1]);
     assert_eq!(listed(&scene, &connector, &["--since", "1h"]), all);
     assert_eq!(listed(&scene, &connector, &["--until", "1h"]), all[..0]);
     let since = field(&all[1], "time");
@@ -293,12 +293,12 @@ fn letters_can_be_listed_shown_and_discarded_and_a_discard_releases() {
         "only `show` shows contents"
     );
     text.says(&[&first, "public.outbox", "pending", "key=a"]);
-    let words = ["dlq", "show", "--event", &first];
+    let words = ["dlq", "show", "--id", &first];
     let shown = show_files(&words, &scene.worker(), &[&connector]).expect(0);
     assert!(shown.stdout.contains(PAYLOAD_MARKER), "asked for");
     assert!(!shown.stderr.contains(PAYLOAD_MARKER));
-    dlq(&scene, &connector, &["discard", "--event", "nobody"]).expect(2);
-    dlq(&scene, &connector, &["discard", "--aggregate", "a"])
+    dlq(&scene, &connector, &["discard", "--id", "nobody"]).expect(2);
+    dlq(&scene, &connector, &["discard", "--key", "a"])
         .expect(0)
         .says(&["discarded 1 dead letter", &first]);
     wait::until("the aggregate is released", wait::SOON, || {
@@ -313,7 +313,7 @@ fn letters_can_be_listed_shown_and_discarded_and_a_discard_releases() {
     assert_eq!(states, ["discarded", "waiting", "waiting"]);
     walpost.stop();
     // Without anybody running, and after a start.
-    dlq(&scene, &connector, &["discard", "--aggregate", "b"]).expect(0);
+    dlq(&scene, &connector, &["discard", "--key", "b"]).expect(0);
     let mut walpost = walpost.again();
     walpost.wait_streaming();
     scene.event("b", 5);
@@ -371,7 +371,7 @@ fn a_record_that_kafka_refuses_goes_to_the_topic_too() {
         .kafka
         .set_topic(&scene.topic("order"), &[("max.message.bytes", "10000000")]);
     wait::until("the broker knows", wait::SOON, || {
-        dlq(&scene, &connector, &["replay", "--aggregate", "a"]).code == Some(0)
+        dlq(&scene, &connector, &["replay", "--key", "a"]).code == Some(0)
     });
     let published = scene.records("order");
     let bytes = published
@@ -524,8 +524,8 @@ fn rows_of_the_snapshot_and_logical_messages_become_letters() {
     assert_eq!(found[2].key_text(), "m");
     assert_eq!(found[2].header("id"), Some("m4"));
     assert_eq!(numbers(&scene.records("order")), [3]);
-    dlq(&scene, &connector, &["discard", "--event", "m4"]).expect(0);
-    dlq(&scene, &connector, &["replay", "--aggregate", "m"]).expect(0);
+    dlq(&scene, &connector, &["discard", "--id", "m4"]).expect(0);
+    dlq(&scene, &connector, &["replay", "--key", "m"]).expect(0);
     assert_eq!(
         scene.tail("order").at_least(2)[1].value_text(),
         "Struct{n=5}"

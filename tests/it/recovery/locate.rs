@@ -280,7 +280,7 @@ fn an_inbox_row_counts_only_for_its_own_event_and_its_absence_proves_nothing() {
         .scene
         .sql("alter table effect drop constraint closed");
     run_files(
-        &["dlq", "replay", "--event", "3"],
+        &["dlq", "replay", "--id", "3"],
         &outbox.worker,
         &[&with_letters],
     )

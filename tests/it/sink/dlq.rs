@@ -39,7 +39,7 @@ fn dead_letters_of_a_sink_are_applied_after_all_or_given_up() {
     show_files(&["dlq", "show"], &worker, &[&connector])
         .expect(0)
         .says(&["planted-payload", "LOST"]);
-    dlq(&["replay", "--event", "A2"])
+    dlq(&["replay", "--id", "A2"])
         .expect(4)
         .says(&["A2", "23514"]);
     scene.sql("alter table effect drop constraint known");
@@ -60,7 +60,7 @@ fn dead_letters_of_a_sink_are_applied_after_all_or_given_up() {
     wait::until("another is there", wait::SOON, || {
         dlq(&["list"]).stdout.contains("id=B1")
     });
-    dlq(&["discard", "--event", "B1"])
+    dlq(&["discard", "--id", "B1"])
         .expect(0)
         .says(&["discarded 1 dead letter"]);
     assert_eq!(dlq(&["list"]).expect(0).stdout, "");

@@ -123,9 +123,7 @@ fn a_poison_value_blocks_its_computed_key_and_stays_unsent_until_its_replay() {
 
     let mut outbox = outbox.set("transforms.outbox.computed.json.v", r#"{"n":${meta.n}}"#);
     outbox.scene.sql("delete from outbox where body is null");
-    outbox
-        .run(&["dlq", "discard", "--event", KEYLESS])
-        .expect(0);
+    outbox.run(&["dlq", "discard", "--id", KEYLESS]).expect(0);
     outbox.run(&["dlq", "replay", "--all"]).expect(0);
     outbox.assert_exactly([1, 4, 2]);
     wait_unsent(&mut outbox, 0);
