@@ -45,8 +45,6 @@ pub(crate) use status::marking::{MarkProgress, MarkingStatus};
 pub(crate) use status::marks::{
     ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle,
 };
-#[cfg(test)]
-pub(crate) use status::problems::released::Obstacle;
 pub(crate) use status::problems::{Problem, ProblemKind, Severity};
 pub(crate) use status::proof::{
     PossibleLossReport, PossibleLossStatus, UnverifiedReport, VerificationReport,

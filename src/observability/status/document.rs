@@ -1,6 +1,6 @@
 //! The JSON document of `/status`, with the members that all kinds of connector share.
 //!
-//! The same types read the `/status` of other workers, which may run an older release, so a new
+//! The same types read the `/status` of other workers, which may run the previous release, so a new
 //! member needs a default. Members that only this directory can access are written but not read.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use super::change_events::ChangeEventStatus;
 use super::concerns::Concern;
 use super::health::Health;
 use super::history::{POINT, Point};
-use super::problems::released::{self, Obstacle};
+use super::problems::views::{self, Obstacle};
 use super::problems::{self, Problem};
 use super::recent::RecentActivity;
 use super::reconciliation::ReconciliationStatus;
@@ -94,14 +94,10 @@ pub(crate) struct ConnectorStatus {
     /// The run in this process and, after a merge, those in other workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) runs: Vec<RunStatus>,
-    /// The list of which `reasons`, `obstacles`, `concerns` and `warnings` are views. Workers up to
-    /// 0.7.0 send none.
-    #[serde(
-        default,
-        deserialize_with = "released::list_if_known",
-        skip_serializing_if = "Vec::is_empty"
-    )]
-    reported_problems: Vec<Problem>,
+    /// The list of which `reasons`, `obstacles`, `concerns` and `warnings` are views.
+    /// The verdict adds the problems that follow from the figures, after merging those across workers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reported_problems: Vec<Problem>,
 }
 
 /// A connector's counts of errors, retries, dropped events and replaced values in `/status`.
@@ -204,7 +200,7 @@ impl ConnectorStatus {
         let recent = reporter.recent.lock().list(now);
         let board = reporter.board.lock();
         let problems = problems::current(reporter, &board, now);
-        let reasons = released::reasons(&problems);
+        let reasons = views::reasons(&problems);
         let state = board.current_state();
         let delivered = reporter.delivered.load(Relaxed);
         let source = match &reporter.about.slot {
@@ -233,7 +229,7 @@ impl ConnectorStatus {
             detail: StateDetail::new(state, board.state_age(now)),
             ready: reasons.is_empty(),
             reasons,
-            obstacles: released::obstacles(&problems),
+            obstacles: views::obstacles(&problems),
             events_per_second: rounded(board.history.rate(delivered, now)),
             last_delivered_seconds_ago: reporter
                 .last_delivered_us()
@@ -246,7 +242,7 @@ impl ConnectorStatus {
             offsets: redact(&reporter.about.offsets).into_owned(),
             topics: topics(reporter),
             change_events,
-            concerns: released::concerns(&problems),
+            concerns: views::concerns(&problems),
             counters: Counters::new(reporter, &board),
             dead_letters: DeadLetterStatus::new(reporter, &board, now),
             reconciliation: board.reconciled.as_ref().map(|last| last.status(now)),
@@ -268,14 +264,14 @@ impl ConnectorStatus {
         }
     }
 
-    /// Returns the problems that the connector reports. The verdict adds those that follow from its
-    /// figures, which are first merged across workers.
-    pub(crate) fn problems(&self) -> Vec<Problem> {
-        if self.reported_problems.is_empty() {
-            released::read(self)
-        } else {
-            self.reported_problems.clone()
-        }
+    /// Whether another worker has sent the views of some problems, but not their list. A connector
+    /// without problems omits the list too, so its absence alone means nothing.
+    pub(crate) fn lacks_problem_list(&self) -> bool {
+        let shows_problems = !self.reasons.is_empty()
+            || !self.obstacles.is_empty()
+            || !self.concerns.is_empty()
+            || !self.sink.warnings.is_empty();
+        shows_problems && self.reported_problems.is_empty()
     }
 
     /// Adds the status that another worker reports for this connector. A sink runs in every worker,
@@ -291,14 +287,13 @@ impl ConnectorStatus {
             return;
         }
         self.events_per_second += other.events_per_second;
-        let mut problems = self.problems();
-        for problem in other.problems() {
+        for problem in &other.reported_problems {
             let is_same = |own: &Problem| own.title == problem.title && own.cause == problem.cause;
-            if problem.is_readiness_only() || !problems.iter().any(is_same) {
-                problems.push(problem.graded(self.is_stopped()));
+            if problem.is_readiness_only() || !self.reported_problems.iter().any(is_same) {
+                let problem = problem.clone().graded(self.is_stopped());
+                self.reported_problems.push(problem);
             }
         }
-        self.reported_problems = problems;
         self.sink.merge(&other.sink);
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use serde::Serialize;
 
-use super::problems::{self, released};
+use super::problems::{self, views};
 use super::role::state_label;
 use crate::observability::clock::Now;
 use crate::observability::process::Observability;
@@ -129,7 +129,7 @@ fn not_live(reporter: &Reporter, now: Now) -> Vec<String> {
 
 /// Returns the reasons why a connector fails the readiness check, or none if it is ready.
 fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
-    released::reasons(&problems::current(reporter, &reporter.board.lock(), now))
+    views::reasons(&problems::current(reporter, &reporter.board.lock(), now))
 }
 
 /// Whether the connector has stopped without an error, in which case it does not affect the

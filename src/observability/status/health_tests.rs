@@ -8,7 +8,7 @@ use crate::observability::clock::micros;
 use crate::observability::reports::{
     About, Awaited, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, Trouble,
 };
-use crate::observability::status::problems::released::{Obstacle, reasons};
+use crate::observability::status::problems::views::{Obstacle, reasons};
 use crate::observability::status::problems::{Problem, ProblemKind, growing_lag};
 
 /// The connector's problems, as if its thread were sending heartbeats.
@@ -19,7 +19,7 @@ fn responsive(reporter: &Reporter, now: Now) -> Vec<Problem> {
 }
 
 fn obstacles(reporter: &Reporter, now: Now) -> Vec<Obstacle> {
-    released::obstacles(&responsive(reporter, now))
+    views::obstacles(&responsive(reporter, now))
 }
 
 fn reporter() -> (Reporter, Now) {

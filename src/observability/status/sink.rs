@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
-use super::problems::{Problem, released};
+use super::problems::{Problem, views};
 use super::stalls::{SinkStall, StallStatus};
 use crate::common::diagnostic::Diagnostic;
-use crate::common::log::{CodedMessage, LogCode};
+use crate::common::log::CodedMessage;
 use crate::observability::clock::Now;
 use crate::observability::metrics::series::Series;
 use crate::observability::reports::Backlog;
@@ -16,7 +16,7 @@ use crate::observability::reports::Backlog;
 /// The counters and gauges that a sink connector sets directly. Each field is a member of `/status`
 /// unless serde skips it. For a metric, add the field to [`Series::sink`].
 ///
-/// A new field needs `#[serde(default)]`, because older workers do not send it.
+/// A new field needs `#[serde(default)]`, because the previous release does not send it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct SinkFigures {
     /// The number of duplicate or outdated events that the sink has skipped. The field has no
@@ -55,9 +55,6 @@ pub(crate) struct SinkStatus {
     /// The reasons why the sink's read model may be wrong, although its events are applied without
     /// errors.
     pub(crate) warnings: Vec<String>,
-    /// The log code of each of the `warnings`. Workers before 0.7.0 send none.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) warning_codes: Vec<LogCode>,
 }
 
 impl SinkBoard {
@@ -82,15 +79,13 @@ impl SinkBoard {
 impl SinkStatus {
     pub(in crate::observability) fn new(board: &SinkBoard, problems: &[Problem], now: Now) -> Self {
         let backlog = board.backlog_now();
-        let warnings = released::warnings(problems);
         Self {
             lag_records: backlog.map(|backlog| backlog.records.clone()),
             waiting_events: backlog.map(|backlog| backlog.events),
             oldest_waiting_seconds: backlog.map(|backlog| backlog.oldest.as_secs()),
             figures: Some(board.figures.clone()),
             stalls: board.stalls.iter().map(|stall| stall.status(now)).collect(),
-            warnings: warnings.iter().map(CodedMessage::text).collect(),
-            warning_codes: warnings.iter().map(|it| it.code).collect(),
+            warnings: views::warnings(problems),
         }
     }
 

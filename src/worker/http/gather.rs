@@ -187,7 +187,7 @@ async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> PeerAn
         .and_then(|body| serde_json::from_slice::<PeerEdits>(body).ok());
     PeerAnswer {
         worker,
-        figures: status.and_then(|body| figures::parse(&body).ok_or(PeerError::Unreachable)),
+        figures: status.and_then(|body| figures::parse(&body).ok_or(PeerError::Unreadable)),
         edited_files: edits.map(|edits| edits.edited_files).unwrap_or_default(),
     }
 }
@@ -208,5 +208,47 @@ fn of(by_worker: &FiguresByWorker, worker: &str, name: &str) -> Result<Connector
     for other in others.filter(|other| other.name == name) {
         figures.merge(other);
     }
+    // A sink runs in every worker, so an unreadable status may hide its only problem.
+    if figures.direction == Direction::Sink && figures.reported_problems.is_empty() {
+        for (other, answer) in by_worker {
+            if let Err(error @ PeerError::Unreadable) = answer {
+                return Err(format!("Its worker {other} {error}."));
+            }
+        }
+    }
     Ok(figures)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::log::LogCode;
+    use crate::observability::Severity;
+    use crate::worker::herder::State;
+    use crate::worker::verdict::Verdict;
+    use crate::worker::verdict::tests::{seen, working};
+
+    #[test]
+    fn a_connector_in_a_worker_with_an_unreadable_status_is_not_well() {
+        for (direction, owner, expected) in [
+            (Direction::Source, "peer", Severity::Attention),
+            (Direction::Sink, "peer", Severity::Attention),
+            (Direction::Sink, "here", Severity::Attention),
+            (Direction::Source, "here", Severity::Well),
+        ] {
+            let by_worker = BTreeMap::from([
+                ("here".to_owned(), Ok(vec![working(direction)])),
+                ("peer".to_owned(), Err(PeerError::Unreadable)),
+            ]);
+            let mut connector = seen("orders", State::Running, working(direction));
+            connector.figures = of(&by_worker, owner, "orders");
+            let verdict = Verdict::new(Ok(&[connector]), None);
+            assert_eq!(verdict.level, expected, "{direction:?} on {owner}");
+            if expected != Severity::Well {
+                let problem = &verdict.connectors[0].problems[0];
+                assert_eq!(problem.code, LogCode::StatusUnavailable);
+                assert!(problem.remedy.contains("worker peer sends"), "{problem:?}");
+            }
+        }
+    }
 }

@@ -49,6 +49,8 @@ pub(super) enum PeerError {
          listeners.https.ssl.truststore.location verifies; open that worker's own web UI"
     )]
     Unauthorized,
+    #[error("sends a status that this version of walpost cannot read; ask that worker itself")]
+    Unreadable,
 }
 
 impl Peers {

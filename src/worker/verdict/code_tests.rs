@@ -125,27 +125,19 @@ fn readiness_still_names_the_age_of_a_kafka_error() {
 }
 
 #[test]
-fn a_problem_from_an_earlier_or_later_release_keeps_its_level_and_remedy() {
+fn a_problem_with_an_unknown_code_keeps_its_level_and_remedy() {
     let mut status = status_after(Direction::Source, |telemetry| {
         telemetry.trouble(Trouble::Publication, Some("public.scratch".to_owned()));
     });
     let current = problems(&status).remove(0);
     assert_eq!(current.code, LogCode::TableNotPublished);
-    for code in [None, Some(json!("from_a_later_release"))] {
-        status["connectors"][0]["reported_problems"] = match code {
-            None => json!(null),
-            Some(_) => json!([{ "kind": "from_a_later_release" }]),
-        };
-        let obstacle = &mut status["connectors"][0]["obstacles"][0];
-        obstacle.as_object_mut().unwrap().remove("code");
-        if let Some(code) = code {
-            obstacle["code"] = code;
-        }
-        let problem = problems(&status).remove(0);
-        assert_eq!(problem.code, LogCode::CauseUnknown);
-        assert_eq!(problem.level, Severity::Attention);
-        assert_eq!(problem.remedy, current.remedy);
+    for list in ["reported_problems", "obstacles"] {
+        status["connectors"][0][list][0]["code"] = json!("from_a_later_release");
     }
+    let problem = problems(&status).remove(0);
+    assert_eq!(problem.code, LogCode::CauseUnknown);
+    assert_eq!(problem.level, Severity::Attention);
+    assert_eq!(problem.remedy, current.remedy);
 }
 
 #[test]

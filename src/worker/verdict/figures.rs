@@ -14,8 +14,16 @@ pub(crate) fn own(observability: &Observability) -> Vec<ConnectorStatus> {
     ProcessStatus::new(observability).connectors
 }
 
-/// Reads the connectors from the body of another worker's `/status`; `None` if it is invalid.
+/// Reads the connectors from the body of another worker's `/status`; `None` if it is invalid, or
+/// if its problems are not all known. A connector would look well without them.
 pub(crate) fn parse(status: &[u8]) -> Option<Vec<ConnectorStatus>> {
     let status: PeerStatus = serde_json::from_slice(status).ok()?;
+    if status
+        .connectors
+        .iter()
+        .any(ConnectorStatus::lacks_problem_list)
+    {
+        return None;
+    }
     Some(status.connectors)
 }

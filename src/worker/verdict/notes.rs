@@ -68,7 +68,7 @@ pub(super) fn notes(seen: &ObservedConnector) -> Vec<Problem> {
             return vec![known.unwrap_or_else(unknown)];
         }
     };
-    let reported = figures.problems();
+    let reported = &figures.reported_problems;
     let reported_if = |is_wanted: fn(&Problem) -> bool| {
         let problems = reported.iter().filter(move |it| is_wanted(it));
         problems.cloned()
@@ -77,7 +77,7 @@ pub(super) fn notes(seen: &ObservedConnector) -> Vec<Problem> {
     let mut notes = Vec::from_iter(reported_if(|it| it.is_obstacle));
     let has_obstacle = !notes.is_empty();
     if !has_obstacle {
-        notes.extend(failure(seen).or_else(|| not_ready(figures, &reported)));
+        notes.extend(failure(seen).or_else(|| not_ready(figures, reported)));
     }
     notes.extend(losses(figures));
     notes.extend(reported_if(|it| matches!(it.kind, ProblemKind::Concern(_))));
@@ -92,7 +92,7 @@ pub(super) fn notes(seen: &ObservedConnector) -> Vec<Problem> {
     let changes = &figures.change_events;
     notes.extend(changes.incremental_snapshots.iter().filter_map(snapshot));
     notes.extend(marks::notes(&changes.marks.marked_tables));
-    notes.extend(delays(figures, &reported));
+    notes.extend(delays(figures, reported));
     notes.extend(paused);
     if notes.is_empty() {
         notes.extend(starting_task(seen));

@@ -30,7 +30,7 @@ pub(super) fn note(outage: KafkaOutage, connectors: &[ObservedConnector]) -> Opt
 /// Whether the connector has dropped its slot, so that its events no longer wait in the WAL.
 pub(super) fn has_dropped_slot(figures: &ConnectorStatus) -> bool {
     figures
-        .problems()
+        .reported_problems
         .iter()
         .any(|problem| problem.cause_code == Some(LogCode::SlotDropped))
 }

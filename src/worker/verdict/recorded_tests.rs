@@ -1,9 +1,10 @@
-//! Compares readiness, the verdict and the released members of `/status` with a recording, for each
-//! kind of problem. After a deliberate change, `WALPOST_WRITE_STATUSES=1` records them again.
+//! Compares readiness, the verdict and the views of the problems in `/status` with a recording,
+//! for each kind of problem. After a deliberate change, `WALPOST_WRITE_STATUSES=1` records them again.
 
 use serde_json::{Value, json};
 
 use super::Verdict;
+use super::figures::parse;
 use super::tests::{seen, working};
 use crate::observability::{ConnectorStatus, Direction, examples};
 use crate::worker::herder::State;
@@ -16,7 +17,7 @@ fn pick(object: &Value, members: &str) -> Value {
     Value::Object(present.collect())
 }
 
-/// The released members of the verdict on a connector.
+/// The recorded members of the verdict on a connector.
 fn verdict(status: ConnectorStatus) -> Value {
     let state = match status.state.as_str() {
         "paused" => State::Paused,
@@ -27,20 +28,21 @@ fn verdict(status: ConnectorStatus) -> Value {
     let problems = connector["problems"].as_array().unwrap().iter();
     let problems =
         problems.map(|it| pick(it, "level title lasting cause next_step runbook code steps"));
-    let mut released = pick(&verdict, "level headline summary");
-    released["state"] = connector["state"].clone();
-    released["problems"] = problems.collect();
-    released
+    let mut recorded = pick(&verdict, "level headline summary");
+    recorded["state"] = connector["state"].clone();
+    recorded["problems"] = problems.collect();
+    recorded
+}
+
+fn read_by_peer(connector: &Value) -> Option<ConnectorStatus> {
+    let body = json!({ "connectors": [connector] }).to_string();
+    parse(body.as_bytes())?.pop()
 }
 
 fn record(name: &str, status: ConnectorStatus) -> Value {
-    // Another worker derives the same verdict, also from the members that earlier releases send.
-    let mut sent = json!(status);
-    let read = |sent: &Value| verdict(serde_json::from_value(sent.clone()).unwrap());
-    assert_eq!(read(&sent), verdict(status.clone()), "{name}");
-    sent.as_object_mut().unwrap().remove("reported_problems");
-    assert_eq!(read(&sent), verdict(status.clone()), "{name}, as released");
-    let members = "ready reasons obstacles concerns stalls warnings warning_codes";
+    let read = read_by_peer(&json!(status)).unwrap();
+    assert_eq!(verdict(read), verdict(status.clone()), "{name}");
+    let members = "ready reasons obstacles concerns stalls warnings";
     json!({ "case": name, "status": pick(&json!(status), members), "verdict": verdict(status) })
 }
 
@@ -117,4 +119,27 @@ fn each_problem_keeps_its_readiness_verdict_and_members() {
         assert_eq!(record, recorded);
     }
     assert_eq!(records.len(), recorded.lines().count());
+}
+
+#[test]
+fn a_status_is_unreadable_if_its_problems_are_absent_or_of_an_unknown_kind() {
+    let mut tested = 0;
+    for (name, status) in examples() {
+        if status.reported_problems.is_empty() {
+            continue;
+        }
+        let mut sent = json!(status);
+        sent["reported_problems"][0]["kind"] = json!("from_a_later_release");
+        assert!(read_by_peer(&sent).is_none(), "{name}, unknown");
+        sent["reported_problems"] = Value::Null;
+        assert!(read_by_peer(&sent).is_none(), "{name}, null");
+        sent.as_object_mut().unwrap().remove("reported_problems");
+        // A problem that no view shows has no effect on the verdict either.
+        if let Some(read) = read_by_peer(&sent) {
+            assert_eq!(verdict(read), verdict(status), "{name}, absent");
+        } else {
+            tested += 1;
+        }
+    }
+    assert!(tested > 0);
 }

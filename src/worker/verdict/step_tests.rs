@@ -109,7 +109,14 @@ fn a_warning_keeps_its_steps_and_an_earlier_release_gets_them_in_its_remedy() {
     let status = reported(|telemetry| telemetry.add_concern(ConcernKind::LostOffset, cause));
     let dismiss = "walpost verify --dismiss -w w 'a b.json'";
     assert_eq!(status.concerns[0].cause, "lost. Look: `SELECT 1;`.");
-    assert!(status.problems().last().unwrap().remedy.contains(dismiss));
+    assert!(
+        status
+            .reported_problems
+            .last()
+            .unwrap()
+            .remedy
+            .contains(dismiss)
+    );
     let verdict = ConnectorVerdict::new(&seen("orders", State::Running, status));
     assert_eq!(texts(&verdict.problems[0]), ["SELECT 1;", dismiss]);
 }

@@ -3,7 +3,7 @@ use super::{ConnectorVerdict, ObservedConnector, Verdict};
 use crate::common::diagnostic::ConnectorFiles;
 use crate::common::log::LogCode;
 use crate::observability::{
-    About, Backlog, ConnectorStatus, Direction, Observability, Obstacle, ProcessStatus, Severity,
+    About, Backlog, ConnectorStatus, Direction, Observability, Problem, ProcessStatus, Severity,
     State as Doing, Trouble,
 };
 use crate::worker::herder::{InstanceStatus, KafkaOutage, Kind, State, Status};
@@ -57,6 +57,20 @@ pub(crate) fn seen(name: &str, state: State, figures: ConnectorStatus) -> Observ
     }
 }
 
+/// Returns the status of a connector in `state` that has waited for Kafka for `seconds`.
+fn waiting(direction: Direction, state: &str, seconds: f64) -> ConnectorStatus {
+    let mut figures = working(direction);
+    figures.state = state.to_owned();
+    let mut problem = Problem::new(
+        "waiting for kafka",
+        "look at the brokers",
+        LogCode::CauseUnknown,
+    );
+    problem.is_obstacle = true;
+    figures.reported_problems = vec![problem.since(Some(seconds)).graded(figures.is_stopped())];
+    figures
+}
+
 fn level(figures: &ConnectorStatus) -> Severity {
     ConnectorVerdict::new(&seen("orders", State::Running, figures.clone())).level
 }
@@ -89,7 +103,7 @@ fn another_worker_reads_the_figures_that_a_connector_sets() {
 }
 
 #[test]
-fn each_kind_of_connector_has_its_released_members_in_order() {
+fn each_kind_of_connector_has_its_members_in_order() {
     let with_slot = "positions lag slot queue snapshot renamed_tables transport recoveries verification \
                      loss_causes marking";
     let of_sink =
@@ -115,25 +129,13 @@ fn each_kind_of_connector_has_its_released_members_in_order() {
 
 #[test]
 fn a_short_wait_is_a_fact_a_long_one_is_stuck_and_an_error_is_worse() {
-    let mut figures = working(Direction::Source);
-    let mut after = |seconds| {
-        figures.obstacles = vec![Obstacle {
-            what: "waiting for kafka".to_owned(),
-            seconds: Some(seconds),
-            cause: Some("Connection refused".to_owned()),
-            remedy: "look at the brokers".to_owned(),
-            code: None,
-        }];
-        figures.clone()
-    };
-    let short = after(4.0);
-    let long = after(31.0);
+    let short = waiting(Direction::Source, "streaming", 4.0);
+    let long = waiting(Direction::Source, "streaming", 31.0);
     assert_eq!(
         (level(&short), level(&long)),
         (Severity::Waiting, Severity::Stalled)
     );
-    let mut failed = long.clone();
-    failed.state = "stopped".to_owned();
+    let failed = waiting(Direction::Source, "stopped", 31.0);
     assert_eq!(level(&failed), Severity::Failed);
 
     let mut seen = [
@@ -261,7 +263,12 @@ fn all_is_well_only_if_nothing_waits_for_a_person() {
             "a needs attention. 1 event skipped.",
         ),
         (
-            |it| it.reasons.push("the lag keeps growing".to_owned()),
+            |it| {
+                let problem = Problem::new("not ready", "", LogCode::ConnectorNotReady);
+                let reason = "the lag keeps growing".to_owned();
+                it.reported_problems
+                    .push(problem.failing_readiness([reason]));
+            },
             State::Running,
             "a needs attention. Not ready.",
         ),
@@ -300,15 +307,8 @@ fn a_kafka_outage_comes_first_unless_a_connector_has_failed() {
 
 #[test]
 fn a_level_does_not_improve_because_kafka_was_probed() {
-    let mut stalled = working(Direction::Source);
+    let stalled = waiting(Direction::Source, "streaming", 31.0);
     let mut skipping = working(Direction::Source);
-    stalled.obstacles.push(Obstacle {
-        what: "waiting for kafka".to_owned(),
-        seconds: Some(31.0),
-        cause: None,
-        remedy: String::new(),
-        code: None,
-    });
     skipping.skipped_events = 1;
     for (figures, outage, expected) in [
         (stalled, 4, Severity::Stalled),
@@ -356,14 +356,6 @@ fn a_sink_has_the_problems_of_all_its_workers() {
     };
     assert_eq!(merged(|_| {}), Severity::Well);
     assert_eq!(merged(|it| it.skipped_events = 1), Severity::Attention);
-    let stall = |it: &mut ConnectorStatus| {
-        it.obstacles.push(Obstacle {
-            what: "a partition is stalled".to_owned(),
-            seconds: Some(31.0),
-            cause: None,
-            remedy: String::new(),
-            code: None,
-        });
-    };
+    let stall = |it: &mut ConnectorStatus| *it = waiting(Direction::Sink, "streaming", 31.0);
     assert_eq!(merged(stall), Severity::Stalled);
 }

@@ -1,10 +1,10 @@
-//! The one list of a connector's problems. Readiness, the verdict and the released members of
+//! The one list of a connector's problems. Readiness, the verdict and several members of
 //! `/status` are views of it.
 
 mod current;
-pub(in crate::observability) mod released;
 mod sink;
 mod source;
+pub(in crate::observability) mod views;
 
 use std::time::Duration;
 
@@ -126,7 +126,7 @@ pub(crate) struct Problem {
     pub(crate) title: String,
     /// The error or warning behind the problem, as it was logged.
     pub(crate) cause: Option<String>,
-    /// The parts of that cause, if it has more than a summary. Workers before 0.9.0 send none.
+    /// The parts of that cause, if it has more than a summary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cause_parts: Option<Diagnostic>,
     /// The code of that cause, if `code` names only its effect.
@@ -270,7 +270,7 @@ impl Problem {
     }
 
     /// Sets the level of an obstacle, which follows from its age unless the connector `is_stopped`.
-    pub(super) fn graded(self, is_stopped: bool) -> Self {
+    pub(crate) fn graded(self, is_stopped: bool) -> Self {
         let level = match self.seconds {
             _ if !self.is_obstacle => self.level,
             _ if is_stopped => Severity::Failed,

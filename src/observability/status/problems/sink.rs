@@ -134,7 +134,7 @@ pub(super) fn warnings(board: &Board) -> impl Iterator<Item = Problem> {
     warnings.map(|message| warning(message.code, message.diagnostic.clone().redacted()))
 }
 
-pub(super) fn warning(code: LogCode, cause: Diagnostic) -> Problem {
+fn warning(code: LogCode, cause: Diagnostic) -> Problem {
     let remedy = "Apply the remedy that the warning names, and check the rows written so far. A restart \
                   of the connector clears a warning about earlier records.";
     let problem = Problem::new("The read model may be wrong", remedy, code);

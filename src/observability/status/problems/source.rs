@@ -27,9 +27,8 @@ const TABLES_REMEDY: &str = "this does not stop the stream, but changes may be m
     remedy that the warning names; a fix in the database is noticed within 10 s, and a changed \
     connector file needs a restart of the process";
 
-/// The title of the only obstacle that does not block delivery. The text must not change, because
-/// it also identifies the obstacle in the status of a worker that runs another release.
-pub(super) const UNCOVERED_TABLES: &str = "the publication does not cover the selected tables";
+/// The title of the only obstacle that does not block delivery.
+const UNCOVERED_TABLES: &str = "the publication does not cover the selected tables";
 
 /// Returns the problems of a source that streams or takes its initial snapshot.
 pub(super) fn while_running(reporter: &Reporter, board: &Board, now: Now) -> Vec<Problem> {
