@@ -33,8 +33,6 @@ enum Outcome {
     TimedOut,
     /// The time is over, and the status shows no new run.
     NotBegun,
-    /// The worker's status does not tell one run from the next.
-    Unknown,
 }
 
 impl Outcome {
@@ -63,11 +61,6 @@ impl Outcome {
                 );
                 return (text, NOT_WELL);
             }
-            Self::Unknown => (
-                ", but a walpost before 0.9.0 cannot confirm the result. Its status may still be that from \
-                 before the restart",
-                NOT_WELL,
-            ),
         };
         (format!("{name} was restarted{words}."), code)
     }
@@ -92,7 +85,7 @@ pub(crate) async fn restart(
         let text = Layout::stdout().paragraph(0, &format!("{name} was not restarted."));
         return Ok((text + &render(&before), NOT_WELL));
     }
-    let earlier = connector.and_then(|connector| connector.runs.as_deref());
+    let earlier = connector.map(|connector| connector.runs.as_slice());
     let requested = Instant::now();
     progress!("requesting the restart, which waits for the connector to stop");
     api.restart().await?;
@@ -169,7 +162,7 @@ fn is_old(run: &RunStatus, earlier: &[RunStatus], elapsed: Duration) -> bool {
 }
 
 fn has_new_run(verdict: &Verdict, name: &str, earlier: &[RunStatus], elapsed: Duration) -> bool {
-    let runs = find(verdict, name).and_then(|connector| connector.runs.as_deref());
+    let runs = find(verdict, name).map(|connector| connector.runs.as_slice());
     runs.unwrap_or_default()
         .iter()
         .any(|run| !is_old(run, earlier, elapsed))
@@ -201,9 +194,7 @@ fn judge(
     elapsed: Duration,
 ) -> Option<Outcome> {
     let connector = find(verdict, name)?;
-    let Some(runs) = &connector.runs else {
-        return Some(Outcome::Unknown);
-    };
+    let runs = &connector.runs;
     if runs.iter().any(|run| is_old(run, earlier, elapsed)) {
         return None;
     }
@@ -267,7 +258,8 @@ mod tests {
             );
         }
         assert_eq!(outcome(json!([]), Some("failed")), None);
-        assert_eq!(outcome(Value::Null, None), Some(Outcome::Unknown));
+        // A worker whose status is unavailable has no runs.
+        assert_eq!(outcome(json!([]), Some("attention")), None);
     }
 
     fn verdict_with(runs: &[Value], problems: &[Value]) -> Verdict {

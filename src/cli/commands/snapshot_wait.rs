@@ -41,10 +41,7 @@ pub(super) async fn wait_for_all(
 
 /// `None` while a snapshot may be unfinished. Only a streaming connector knows that none is.
 fn outcome(listing: Listing) -> Result<Option<Outcome>, Failure> {
-    let connector_state = listing.connector_state.as_deref().ok_or_else(|| {
-        Failure::config("--wait without --table needs the URL of walpost 0.7 or later")
-    })?;
-    match connector_state {
+    match listing.connector_state.as_str() {
         "streaming" if !listing.is_listing_tables => {}
         state @ ("standby" | "stopped") => {
             return Err(Failure::retriable(format!(
@@ -131,13 +128,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_process_that_cannot_know_the_end_is_an_error() {
-        for (body, class) in [
-            (listing("standby", None, "completed"), Class::Retriable),
-            (listing("stopped", None, "completed"), Class::Retriable),
-            (json!({ "snapshots": [] }), Class::Config),
-        ] {
+        for state in ["standby", "stopped"] {
+            let body = listing(state, None, "completed");
             let failure = wait_for_all(async || Ok(parse(&body))).await.unwrap_err();
-            assert_eq!(failure.class(), class, "{body}");
+            assert_eq!(failure.class(), Class::Retriable, "{body}");
         }
     }
 }

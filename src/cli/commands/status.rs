@@ -147,7 +147,7 @@ pub(super) async fn fetch(process: &Process) -> Result<(Verdict, Value), Failure
             "request the status: HTTP {status}"
         ))),
         (status, _) => Err(Failure::config(format!(
-            "the response (HTTP {status}) has no verdict; the URL must be that of walpost 0.3 or later"
+            "the response (HTTP {status}) has no verdict; the URL must be that of a walpost process"
         ))),
     }
 }
@@ -300,7 +300,7 @@ mod tests {
     fn each_connector_has_a_line_and_its_text_cannot_control_the_terminal() {
         let verdict = json!({ "level": "stalled", "headline": "a is stalled", "summary": "Repeated.", "connectors": [
             { "name": "a\u{1b}[2J", "state": "stalled", "progress": "0 events/s", "problems": [
-                { "title": "Waiting", "lasting": "9 s", "cause": "one\ntwo", "next_step": "Fix it." }] },
+                { "title": "Waiting", "lasting": "9 s", "prose": { "cause": "one\ntwo", "advice": "Fix it." } }] },
             { "name": "b", "state": "reconciling", "progress": "", "problems": [] },
         ]});
         let expected = "a is stalled.\n\
@@ -348,15 +348,5 @@ mod tests {
         let expected = "a is new.\na  new\n  New\n    Code: new_code\n";
         assert_eq!(render(&verdict), expected);
         assert!(parse(br#"{"verdict": {"headline": "no level"}}"#).is_none());
-    }
-
-    #[test]
-    fn the_outage_of_an_earlier_release_keeps_its_next_step() {
-        let verdict = json!({ "level": "waiting", "headline": "Kafka is unreachable", "summary": "Check it.",
-            "kafka": { "title": "No response", "lasting": null, "cause": "refused", "next_step": "" },
-            "connectors": [{ "name": "a", "state": "streaming", "problems": [{ "title": "Waiting" }] }] });
-        let expected = "Kafka is unreachable. Check it.\n  No response\n    Cause: refused\n\
-            a  streaming\n  Waiting\n";
-        assert_eq!(render(&Verdict::deserialize(verdict).unwrap()), expected);
     }
 }

@@ -90,8 +90,8 @@ pub(crate) struct VerificationStatus {
     pub(crate) last_success_seconds_ago: Option<f64>,
     /// The interval of background verification; `None` if it runs only after a possible loss.
     pub(crate) interval_seconds: Option<f64>,
-    /// The number of verified events; `None` in the status of a worker before release 0.4.0.
-    pub(crate) verified_events: Option<u64>,
+    /// The number of verified events.
+    pub(crate) verified_events: u64,
     /// How many of the verified events were dead-lettered or dropped.
     pub(crate) unpublished_events: u64,
     pub(crate) verified_from_timestamp_seconds: Option<f64>,
@@ -107,9 +107,8 @@ pub(crate) struct VerificationStatus {
 
 impl VerificationStatus {
     /// How many of the verified events were found in Kafka.
-    pub(crate) fn published_events(&self) -> Option<u64> {
-        let events = self.verified_events?;
-        Some(events.saturating_sub(self.unpublished_events))
+    pub(crate) fn published_events(&self) -> u64 {
+        self.verified_events.saturating_sub(self.unpublished_events)
     }
 }
 
@@ -216,7 +215,7 @@ impl Comparisons {
         Some(VerificationStatus {
             missing_events: (proof.missing > 0 || is_current).then_some(proof.missing),
             interval_seconds: interval.map(|interval| interval.as_secs_f64()),
-            verified_events: Some(proof.events),
+            verified_events: proof.events,
             unpublished_events: proof.unpublished_events,
             verified_from_timestamp_seconds: proof.from_ms.map(timestamp),
             verified_through_timestamp_seconds: proof.through_ms.map(timestamp),
@@ -311,7 +310,7 @@ impl Series<'_> {
             "walpost_verified_events",
             "Events that background verification has found published, dead-lettered or dropped",
             None,
-            proof.verified_events,
+            Some(proof.verified_events),
         );
         for one in &proof.unverified {
             self.gauge(

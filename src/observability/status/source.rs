@@ -28,7 +28,7 @@ pub(crate) struct SourceFigures {
     /// `None` until the connector has started a producer.
     pub(crate) transport: Option<TransportStatus>,
     /// Whether the slot is invalidated or dropped at its `limit_bytes`, which may otherwise be a
-    /// threshold that only warns. `None` before the first sample, and from workers before 0.9.0.
+    /// threshold that only warns. `None` before the first sample.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) has_wal_limit: Option<bool>,
     /// Whether `synchronous_standby_names` matches the replication connection.
@@ -107,7 +107,7 @@ pub(crate) struct SlotStatus {
     safe_wal_bytes: Option<i64>,
     pub(crate) limit_bytes: Option<u64>,
     pub(crate) seconds_to_limit: Option<u64>,
-    /// How long there has been such a forecast. Workers before 0.7.0 send none.
+    /// How long there has been such a forecast.
     pub(crate) growing_seconds: Option<u64>,
     #[serde(skip_deserializing)]
     inactive_seconds: Option<u64>,

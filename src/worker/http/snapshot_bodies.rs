@@ -67,8 +67,7 @@ pub(crate) struct InvalidKey {
 pub(crate) struct Listing {
     pub(crate) snapshots: Vec<TableSnapshot>,
     pub(crate) initial_load: Option<InitialLoad>,
-    /// `None` before walpost 0.7.
-    pub(crate) connector_state: Option<String>,
+    pub(crate) connector_state: String,
     /// The status warns that Kafka may lack records, for example of a skipped row or a withheld table.
     #[serde(default)]
     pub(crate) may_lack_rows: bool,

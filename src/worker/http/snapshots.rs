@@ -82,7 +82,7 @@ async fn list(
     Ok(Json(Listing {
         snapshots: figures.change_events.incremental_snapshots,
         initial_load: figures.change_events.initial_load,
-        connector_state: Some(figures.state),
+        connector_state: figures.state,
         may_lack_rows,
         is_listing_tables: figures.change_events.is_listing_tables,
     }))

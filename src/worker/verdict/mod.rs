@@ -113,8 +113,8 @@ pub(crate) struct ConnectorVerdict {
     /// A text with the connector's event rate, lag and initial snapshot; empty for a standby, a
     /// reconciliation, or an unavailable status.
     pub(crate) progress: String,
-    /// The connector's current run on each worker, first that of its owner. Workers before 0.9.0 send none.
-    pub(crate) runs: Option<Vec<RunStatus>>,
+    /// The connector's current run on each worker, first that of its owner.
+    pub(crate) runs: Vec<RunStatus>,
     /// How far a source's delivery is verified; `None` if this process does not know.
     pub(crate) verification: Option<Verification>,
     /// The connector's problems, the most severe first.
@@ -149,9 +149,11 @@ impl ConnectorVerdict {
             level,
             state: state.to_owned(),
             progress: seen.figures.as_ref().map(progress).unwrap_or_default(),
-            runs: Some(Vec::from_iter(
-                seen.figures.iter().flat_map(|figures| figures.runs.clone()),
-            )),
+            runs: seen
+                .figures
+                .iter()
+                .flat_map(|figures| figures.runs.clone())
+                .collect(),
             verification: seen
                 .figures
                 .as_ref()

@@ -26,9 +26,8 @@ pub(crate) struct ProblemNote {
     pub(crate) remedy: String,
     /// The steps of the cause and of the remedy, in the order in which they are taken.
     pub(crate) steps: Vec<Step>,
-    /// The prose of `cause` and `remedy` without their steps. Workers before 0.9.0 send none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) prose: Option<Prose>,
+    /// The prose of `cause` and `remedy` without their steps.
+    pub(super) prose: Prose,
     pub(crate) runbook: String,
     pub(crate) code: CodeName,
     /// How long ago the problem began, if that is known.
@@ -63,33 +62,27 @@ pub(super) struct Prose {
 impl ProblemNote {
     /// What has happened, without details and steps.
     pub(crate) fn cause_summary(&self) -> Option<&str> {
-        let cause = self
-            .prose
-            .as_ref()
-            .map_or(&self.cause, |prose| &prose.cause);
-        cause.as_deref()
+        self.prose.cause.as_deref()
     }
 
     /// The sentences that follow the summary of the cause.
     pub(crate) fn details(&self) -> &[String] {
-        self.prose.as_ref().map_or(&[], |prose| &prose.details)
+        &self.prose.details
     }
 
     /// The sentences before the steps, which may be none.
     pub(crate) fn advice(&self) -> &str {
-        self.prose
-            .as_ref()
-            .map_or(&self.remedy, |prose| &prose.advice)
+        &self.prose.advice
     }
 
     /// The sentence after the steps.
     pub(crate) fn closing(&self) -> Option<&str> {
-        self.prose.as_ref()?.closing.as_deref()
+        self.prose.closing.as_deref()
     }
 
     /// The page that the cause refers to, unless that is the runbook.
     pub(crate) fn page(&self) -> Option<&str> {
-        let page = self.prose.as_ref()?.page.as_deref();
+        let page = self.prose.page.as_deref();
         page.filter(|page| *page != self.runbook)
     }
 
@@ -102,10 +95,8 @@ impl ProblemNote {
     /// Replaces the cause by one that has no steps.
     pub(super) fn set_cause(&mut self, cause: Diagnostic) {
         self.cause = Some(cause.to_string());
-        if let Some(prose) = &mut self.prose {
-            prose.cause = Some(cause.summary.clone());
-            prose.details.clone_from(&cause.details);
-        }
+        self.prose.cause = Some(cause.summary.clone());
+        self.prose.details.clone_from(&cause.details);
         self.cause_parts = Some(cause);
     }
 
@@ -113,9 +104,7 @@ impl ProblemNote {
     /// a restart of the connector would not apply a setting in a file. `has_failed` says whether this
     /// problem has stopped the connector.
     pub(super) fn with_restart(mut self, seen: &ObservedConnector, has_failed: bool) -> Self {
-        let Some(prose) = &mut self.prose else {
-            return self;
-        };
+        let prose = &mut self.prose;
         let has_setting = self.steps.iter().any(|step| step.kind == StepKind::Setting);
         // The advice for a failure is general, and ends with the restart. The cause's steps say more.
         let advice = if has_failed {
@@ -204,7 +193,7 @@ impl From<Problem> for ProblemNote {
             cause_parts: problem.cause_parts,
             remedy: String::new(),
             steps,
-            prose: Some(prose),
+            prose,
             runbook: problem.runbook,
             code: CodeName(problem.code.name().to_owned()),
             seconds: problem.seconds,

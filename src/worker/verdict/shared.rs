@@ -167,7 +167,7 @@ impl Cause {
 }
 
 impl Member<'_> {
-    /// `None` if the connector's worker does not respond, or runs a release that does not send them.
+    /// `None` if the connector's worker has not reported them.
     fn servers(&self) -> Option<&Servers> {
         self.seen.figures.as_ref().ok()?.servers.as_ref()
     }

@@ -64,26 +64,25 @@ impl Verification {
             });
         }
         match &figures.source.verification {
-            Some(status) => Self::of_outbox(status),
+            Some(status) => Some(Self::of_outbox(status)),
             None if figures.source.snapshot.is_some() => Some(Self::not_compared_yet()),
             // A connector reports its verification only once it streams.
             None => (figures.state == "streaming").then(Self::off),
         }
     }
 
-    fn of_outbox(status: &VerificationStatus) -> Option<Self> {
-        // A worker before release 0.4.0 does not count the events.
-        let events = status.published_events()?;
+    fn of_outbox(status: &VerificationStatus) -> Self {
+        let events = status.published_events();
         if let Some(missing @ 1..) = status.missing_events {
             let text = format!("{} missing", many(missing, "event"));
-            return Some(Self::new(VerificationState::NotVerified, &text));
+            return Self::new(VerificationState::NotVerified, &text);
         }
         if status.interval_seconds.is_none() {
-            return Some(Self::off());
+            return Self::off();
         }
         // The time is stored with the offset, so it stays true after a restart.
         let Some(through) = status.verified_through_timestamp_seconds else {
-            return Some(Self::not_compared_yet());
+            return Self::not_compared_yet();
         };
         let mut remarks = exceptions(status, events);
         let mut steps = Vec::new();
@@ -96,24 +95,24 @@ impl Verification {
             steps.push(Step::walpost(instruction, &["verify", "--all"]));
         }
         if events == 0 && !remarks.is_empty() {
-            return Some(Self {
+            return Self {
                 remarks,
                 steps,
                 ..Self::new(VerificationState::NotVerified, "no event verified")
-            });
+            };
         }
         if let Some(from) = status.verified_from_timestamp_seconds {
             let from = timestamp(from);
             remarks.push(format!("Outbox rows are compared with Kafka since {from}."));
         }
         let number = many(events, "event");
-        Some(Self {
+        Self {
             state: VerificationState::Verified,
             text: format!("verified through {} ({number})", timestamp(through)),
             through_timestamp_seconds: Some(through),
             remarks,
             steps,
-        })
+        }
     }
 
     pub(super) fn for_connector(mut self, files: &ConnectorFiles) -> Self {

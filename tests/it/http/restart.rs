@@ -170,8 +170,8 @@ fn a_restart_that_is_rejected_or_cannot_be_confirmed_is_no_success() {
         (vec![read_only], 2, "read-only"),
         // The process exits.
         (vec![accepted.clone()], 5, "after the restart"),
-        // An earlier release reports no runs.
-        (vec![accepted, well.clone()], 3, "cannot confirm"),
+        // The status after the restart is unreadable.
+        (vec![accepted, ("200 OK", json!({}))], 2, "has no verdict"),
     ] {
         let url = serving([vec![well.clone(), running.clone()], answers].concat());
         run(&["restart", "--url", &url, "a"])

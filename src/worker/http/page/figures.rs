@@ -259,7 +259,7 @@ fn background_verification(
         return figure;
     };
     if let Some(through) = verification.through_timestamp_seconds {
-        let events = count(status.published_events().unwrap_or_default());
+        let events = count(status.published_events());
         figure = Figure::new(format!("{events} verified")).with(Phrase::at("through ", through));
     }
     if status.error.is_some() {
@@ -352,12 +352,9 @@ mod tests {
         slot.seconds_to_limit = Some(600);
         status.source.figures.has_wal_limit = Some(false);
         assert_eq!(shown(&status, "Retained WAL"), ["12 kB", "no limit"]);
-        // A worker of an earlier release does not say which kind its limit is.
-        for has_wal_limit in [Some(true), None] {
-            status.source.figures.has_wal_limit = has_wal_limit;
-            let expected = ["12 kB", "limit 4.0 GB", "reached in 10 min"];
-            assert_eq!(shown(&status, "Retained WAL"), expected);
-        }
+        status.source.figures.has_wal_limit = Some(true);
+        let expected = ["12 kB", "limit 4.0 GB", "reached in 10 min"];
+        assert_eq!(shown(&status, "Retained WAL"), expected);
     }
 
     #[test]
