@@ -27,13 +27,6 @@ impl Backend {
         }
     }
 
-    pub(super) async fn write_unsplit(&self, draft: Draft) -> Result<(), Failure> {
-        match self {
-            Backend::Kafka(store) => store.write_unsplit(draft).await,
-            Backend::File(store) => store.write(Some(draft.into_members())).await,
-        }
-    }
-
     /// `of_all` also deletes a topic's offsets under other values of `topic.prefix`.
     pub(super) async fn delete(&self, of_all: bool) -> Result<(), Failure> {
         match self {

@@ -28,8 +28,6 @@ pub(crate) struct StartStamp {
     pub(crate) started_ms: i64,
     /// The checksum of `topic.prefix`, the transforms and the column rules.
     pub(crate) routing: u32,
-    /// The checksum of the transforms, which 0.7.0 needs after a rollback.
-    pub(super) transforms: Option<u32>,
     /// The checksum of the configured hosts and ports. Offsets of 0.7.0 or earlier lack it.
     pub(super) host: Option<u32>,
     /// This start or an earlier one has left out the existing rows, under `snapshot.mode=no_data`.

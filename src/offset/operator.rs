@@ -125,7 +125,7 @@ impl OffsetStore {
     }
 
     async fn replace(&self, draft: Draft) -> Result<(), Failure> {
-        self.backend.write_unsplit(draft).await?;
+        self.backend.write(Some(draft)).await?;
         if self.lacks_tables {
             let warning = Diagnostic::new("replaced an offset whose tables were unreadable")
                 .detail(WITHOUT_TABLES);

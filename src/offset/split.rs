@@ -5,15 +5,14 @@
 //! | Record | Key | Value |
 //! |---|---|---|
 //! | Offset record | Connect's | The other members; `walpost_tables`, as `sha256:` and the hexadecimal hash of the table state; `walpost_tables_ms`, when the tables record was written |
-//! | Tables record | `[name,{"server":prefix,"walpost_tables_of":prefix}]` | The same, but with the hash in `walpost_tables_sha256` and only OIDs in `walpost_tables`; `walpost_tables_zstd`, the table state as the base64 of one Zstandard frame |
+//! | Tables record | `[name,{"server":prefix,"walpost_tables_of":prefix}]` | The same, but with the hash in `walpost_tables_sha256` instead of `walpost_tables`; `walpost_tables_zstd`, the table state as the base64 of one Zstandard frame |
 //!
 //! A tables record is thus a whole offset by itself. All values are primitive, as Connect requires.
 //!
-//! The hash is in `walpost_tables` because earlier releases stop unless that member is a list. They
-//! would read an absent table state as empty, and forget which tables have lost a mask.
+//! The hash is in `walpost_tables` because a reader that does not join the records stops unless that member is a
+//! list. It would read an absent table state as empty, and forget which tables have lost a mask.
 //!
-//! For that reason, 0.6.0 also ignores the offset record when it looks for the owner of a slot. It finds
-//! the owner in the tables record instead, whose key has `server`, and whose `walpost_tables` is a list.
+//! The tables records of 0.9.0 and earlier also have a list of OIDs in `walpost_tables`, which is ignored.
 //!
 //! | Newest offset record | The stored offset |
 //! |---|---|
@@ -37,7 +36,6 @@ use tokio::time::Instant;
 use super::backlog::Backlog;
 use super::codec::names::{BACKLOG, COMPRESSED, HASH, TABLES, WORK, WRITTEN_MS};
 use super::draft::{Draft, SharedMember};
-use super::ownership;
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
 use crate::common::text::hex_digits;
@@ -204,7 +202,6 @@ fn tables_record(
         written_ms: wall_clock_ms(),
     };
     let members = &mut draft.members;
-    members.insert(TABLES.to_owned(), oid_list(&state).into());
     members.insert(HASH.to_owned(), reference.hash.as_str().into());
     members.insert(WRITTEN_MS.to_owned(), reference.written_ms.into());
     members.insert(COMPRESSED.to_owned(), compressed.into());
@@ -216,20 +213,6 @@ fn tables_record(
         value: value.clone(),
     };
     Ok((value, receipt))
-}
-
-/// Lists the connector's tables as the partitions of one nameless table, each by its distance from the
-/// previous OID. That takes a few bytes per table, and 0.6.0 recognizes an owner's table by its OID.
-fn oid_list(state: &[SharedMember]) -> String {
-    let list = state.iter().find(|(name, _)| *name == TABLES);
-    let tables = list.and_then(|(_, text)| ownership::decode(text));
-    let mut entry = vec![Value::from(0), "".into(), "".into()];
-    let mut previous = 0;
-    for oid in tables.unwrap_or_default().into_keys().map(i64::from) {
-        entry.push((oid - previous).into());
-        previous = oid;
-    }
-    Value::from(vec![entry]).to_string()
 }
 
 /// An intact tables record.

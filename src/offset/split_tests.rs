@@ -69,11 +69,11 @@ fn the_tables_record_has_its_released_value() {
         record[TABLES],
         format!("sha256:{}", released[HASH].as_str().unwrap())
     );
-    assert_eq!(parse(&tables.unwrap())[TABLES], released[TABLES]);
+    assert_eq!(parse(&tables.unwrap())[HASH], released[HASH]);
 }
 
 #[test]
-fn both_records_are_valid_for_connect_and_only_the_tables_record_decodes_without_a_join() {
+fn both_records_are_valid_for_connect_and_the_offset_record_does_not_decode_without_a_join() {
     let mut whole = offset(1, "k", Some("w"));
     whole.insert(
         TABLES.to_owned(),
@@ -86,8 +86,6 @@ fn both_records_are_valid_for_connect_and_only_the_tables_record_decodes_without
     }
     let problem = StoredOffset::decode(&record).unwrap_err();
     assert_eq!(problem, "walpost_tables is not a list of tables");
-    let oids = StoredOffset::decode(&tables).unwrap().tables.into_keys();
-    assert_eq!(Vec::from_iter(oids), [0, 15, 20, 30]);
 }
 
 #[tokio::test(start_paused = true)]

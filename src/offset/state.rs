@@ -42,7 +42,6 @@ impl OffsetState {
             mode: Mode::of(connector),
             stamp: StartStamp {
                 routing: connector.recovery.routing_checksum,
-                transforms: Some(connector.recovery.transforms_checksum),
                 host: Some(connector.recovery.host_checksum),
                 ..StartStamp::default()
             },

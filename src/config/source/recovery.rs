@@ -18,8 +18,6 @@ pub(crate) struct RecoveryOptions {
     pub(crate) routing_checksum: u32,
     /// Changes with the properties, other than the include lists, that decide which values are published.
     pub(crate) rules_checksum: u32,
-    /// The checksum of the transforms and their predicates alone.
-    pub(crate) transforms_checksum: u32,
     /// The checksum of the configured hosts and ports.
     pub(crate) host_checksum: u32,
     pub(crate) version_column: Option<String>,
@@ -39,7 +37,6 @@ impl RecoveryOptions {
             verify_interval: Some(own.millis("verify.interval.ms")).filter(|time| !time.is_zero()),
             routing_checksum: routing_checksum(settings),
             rules_checksum: rules_checksum(settings),
-            transforms_checksum: transforms_checksum(settings),
             host_checksum: host_checksum(hosts),
             version_column: column("outbox.version.column"),
             sequence_column: column("outbox.sequence.column"),
@@ -87,10 +84,6 @@ fn rules_checksum(settings: &Settings) -> u32 {
         "table.exclude.list",
     ];
     checksum(settings, &NAMES, &PREFIXES)
-}
-
-fn transforms_checksum(settings: &Settings) -> u32 {
-    checksum(settings, &[], &["transforms", "predicates"])
 }
 
 /// FNV-1a of the sorted, comma-separated `host:port` pairs, in lower case. Offsets store it.

@@ -32,7 +32,6 @@ pub(super) fn decode(members: &Map<String, Value>) -> Metadata {
         stamp: StartStamp {
             started_ms: number(names::STARTED_MS).unwrap_or(0),
             routing: checksum(names::ROUTING).unwrap_or(0),
-            transforms: checksum(names::TRANSFORMS),
             host: checksum(names::HOST),
             has_skipped_snapshot: members.get(names::SNAPSHOT_SKIPPED) == Some(&Value::Bool(true)),
         },
@@ -141,7 +140,6 @@ fn add_stamp(members: &mut Map<String, Value>, stamp: StartStamp) {
         members.insert(names::STARTED_MS.to_owned(), stamp.started_ms.into());
         members.insert(names::ROUTING.to_owned(), stamp.routing.into());
     }
-    add(members, names::TRANSFORMS, stamp.transforms);
     add(members, names::HOST, stamp.host);
     if stamp.has_skipped_snapshot {
         members.insert(names::SNAPSHOT_SKIPPED.to_owned(), true.into());

@@ -9,7 +9,6 @@ pub(super) const PREVIOUS_PUBLICATION: &str = "walpost_previous_publication";
 pub(super) const FORMER_DATABASES: &str = "walpost_former_databases";
 pub(super) const STARTED_MS: &str = "walpost_started_ms";
 pub(super) const ROUTING: &str = "walpost_routing";
-pub(super) const TRANSFORMS: &str = "walpost_transforms";
 pub(super) const HOST: &str = "walpost_host";
 pub(super) const SNAPSHOT_SKIPPED: &str = "walpost_snapshot_skipped";
 pub(crate) const TABLES: &str = "walpost_tables";

@@ -18,7 +18,6 @@ use super::split::Splitter;
 use super::transaction::OffsetRecords;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
-use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
 use crate::config::{KafkaProperties, OffsetStorage, SourceConnector, StorageTopic, Worker};
 use crate::kafka::{
@@ -32,9 +31,6 @@ const OFFSETS_TOPIC: StorageKind = StorageKind {
     content: "positions",
     stem: "offset",
 };
-
-/// The room that a record needs beside its key and value.
-const BATCH_OVERHEAD: usize = 256;
 
 /// A tables record that takes this share of its limit is worth a warning.
 const WARNING_PERCENT: usize = 70;
@@ -247,23 +243,6 @@ impl KafkaStore {
             Some(record) => self.produce(&record.key, Some(&record.value)).await,
             None => Ok(()),
         }
-    }
-
-    /// Writes the offset as one record if it fits, which allows a rollback to 0.6.0 or earlier.
-    pub(super) async fn write_unsplit(&self, draft: Draft) -> Result<(), Failure> {
-        let value = draft.clone().into_bytes();
-        if self.key.len() + value.len() + BATCH_OVERHEAD > self.record_limit {
-            self.write(Some(draft)).await?;
-            warn!(
-                LogCode::OffsetLarge,
-                topic = self.primary.topic.as_str(),
-                bytes = value.len(),
-                limit = self.record_limit,
-                "the offset does not fit into one record, so walpost 0.6.0 and earlier cannot read it"
-            );
-            return Ok(());
-        }
-        self.produce(&self.key, Some(&value)).await
     }
 
     async fn produce(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), Failure> {

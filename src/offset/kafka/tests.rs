@@ -155,7 +155,7 @@ async fn the_next_commit_corrects_both_records_of_a_frozen_process() {
     assert_eq!(read(&active).await, Some(large(3, "new")));
 }
 
-/// Debezium and earlier releases leave the tables record behind.
+/// Debezium and an offset that has shrunk leave the tables record behind.
 #[tokio::test]
 async fn a_tables_record_alone_is_no_offset_and_is_deleted_with_its_prefix() {
     let mock = mock(&["offsets"]);
@@ -177,19 +177,6 @@ async fn a_tables_record_alone_is_no_offset_and_is_deleted_with_its_prefix() {
         store.delete(all_prefixes).await.unwrap();
         let keys = store.search(&store.primary, |it| it.keys_of_connector());
         assert_eq!(keys.await.unwrap().len(), left);
-    }
-}
-
-#[tokio::test]
-async fn an_operators_offset_is_split_only_if_it_does_not_fit() {
-    let mock = mock(&["offsets"]);
-    let mut store = KafkaStore::new(place(&mock, "offsets"), None, "c", "p");
-    for (limit, records) in [(6_000, 1), (5_000, 2)] {
-        store.record_limit = limit;
-        store.write_unsplit(large(1, "t").into()).await.unwrap();
-        assert_eq!(read(&store).await, Some(large(1, "t")));
-        let keys = store.search(&store.primary, |it| it.keys_of_connector());
-        assert_eq!(keys.await.unwrap().len(), records);
     }
 }
 

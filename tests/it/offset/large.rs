@@ -338,11 +338,11 @@ fn the_commands_and_the_rest_api_see_one_whole_offset() {
     let whole = &listed["offsets"][0]["offset"];
     assert_eq!(whole["walpost_tables_ms"], Value::Null);
 
-    // The result is one record, as an earlier release needs it.
     large.offsets("set", &[&lsn]).expect(0);
+    let after_set = send("GET", "offsets", "").json();
     for member in ["walpost_tables", "walpost_snapshot_tables"] {
         assert!(whole[member].as_str().unwrap().contains("table_1"));
-        assert_eq!(large.newest().0.json()[member], whole[member]);
+        assert_eq!(after_set["offsets"][0]["offset"][member], whole[member]);
     }
     let padded = format!("{listed}{}", " ".repeat(2 << 20));
     assert_eq!(send("PATCH", "offsets", &padded).status, 200);
@@ -405,8 +405,9 @@ fn a_warning_precedes_the_size_limit() {
         let is_repeated = !exactly_once && delivered == "c1 c2 c2";
         assert!(delivered == "c1 c2" || is_repeated, "{delivered}");
         walpost.stop();
-        let set = large.offsets("set", &[&lsn_of(&large.newest().0)]);
-        set.expect(0).says(&["does not fit into one record"]);
+        large
+            .offsets("set", &[&lsn_of(&large.newest().0)])
+            .expect(0);
     }
 }
 

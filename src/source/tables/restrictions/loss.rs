@@ -135,8 +135,6 @@ impl Part {
                 name: now.name.clone(),
                 rule_names: now.rule_names.clone(),
                 is_unknown: true,
-                // This makes 0.6.0 withhold the table too, after a rollback.
-                had_unknown_name: true,
                 ..TableRestriction::default()
             }),
             cause: format!(
