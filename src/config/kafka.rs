@@ -323,8 +323,8 @@ fn check_login_handler(found: &BTreeMap<&str, &Setting>, findings: &mut Findings
     }
 }
 
-/// PEM text takes precedence over a store file beside it, as in earlier releases. Two sources from different
-/// files or prefixes stay, and `kafka` rejects them: one would replace another author's store.
+/// PEM text takes precedence over a store file beside it, so a file that sets both still works. Two sources from
+/// different files or prefixes stay, and `kafka` rejects them: one would replace another author's store.
 fn prefer_inline_stores(found: &mut BTreeMap<&str, &Setting>, findings: &mut Findings) {
     for sources in [TRUST_SOURCES, KEY_SOURCES] {
         let names = sources.map(|name| format!("ssl.{name}"));

@@ -2,7 +2,7 @@
 //!
 //! In a [split offset](super::split), the table state has their text in `walpost_snapshots_backlog`. The offset
 //! record has the rest of `walpost_snapshots`, and two byte positions that join the texts. Any other offset has the
-//! joined text, which earlier releases can read.
+//! joined text.
 
 use std::sync::Arc;
 

@@ -56,7 +56,7 @@ impl OffsetStore {
                 wait.newest_oid = earlier.newest_oid;
             }
         }
-        // Debezium and earlier releases read this as an unfinished snapshot.
+        // Debezium reads this as an unfinished snapshot.
         let draft = codec::encode_unfinished_snapshot(Metadata {
             table_wait: Some(wait.clone()),
             ..Metadata::default()

@@ -35,7 +35,7 @@ pub(crate) enum RecoveryCause {
 }
 
 impl RecoveryCause {
-    /// The released name of the cause in logs, metrics and reports.
+    /// The name of the cause in logs, metrics and reports.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::NoGap => "none",

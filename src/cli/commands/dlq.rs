@@ -102,7 +102,7 @@ fn describe(entry: Entry<'_>) -> String {
     let text = |name: &str| summary[name].as_str().unwrap_or("-");
     let [time, state, cause, key, id, reason] =
         ["time", "state", "cause", "aggregate", "event_id", "reason"].map(text);
-    // The JSON keeps its released value.
+    // The manual documents the value `waiting` for JSON output.
     let state = if state == "waiting" { "pending" } else { state };
     let common = format!("{state} {cause} key={key} id={id}");
     let columns = match entry {

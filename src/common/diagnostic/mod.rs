@@ -1,7 +1,7 @@
 //! A message in parts: what happened, further sentences, and the steps to take.
 //!
 //! Errors, coded warnings and the findings of `check` share this type. [`Layout`] arranges the parts for a terminal,
-//! and `Display` composes the one line that logs and the released JSON members have.
+//! and `Display` composes the one line that logs and the JSON members have.
 
 mod files;
 mod layout;

@@ -62,7 +62,7 @@ impl GroupMonitor {
         let before = std::mem::take(&mut self.ahead);
         let mut diverted = Vec::new();
         for (topic_partition, log) in logs {
-            // An older version commits without writing offsets to the database.
+            // Only these kinds of commit say which offsets the database should have.
             let (Ok(row), Some(commit @ (Commit::Checkpointed(_) | Commit::Moved(..)))) =
                 (stored.get(topic_partition), &log.commit)
             else {

@@ -209,7 +209,7 @@ pub(super) async fn coverage_at_start(
         .await?
         .is_some();
     check.tables().await?;
-    // Not a warning, because earlier releases have created such publications by default.
+    // Not a warning, because walpost itself has created many such publications, which are still in use.
     if let Some(advice) = &check.truncate_advice {
         info!("{advice}");
     }

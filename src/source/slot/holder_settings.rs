@@ -13,7 +13,7 @@ use crate::postgres::Session;
 const RULES_CLASS: i32 = i32::from_be_bytes(*b"wlpr");
 const LISTS_CLASS: i32 = i32::from_be_bytes(*b"wlpl");
 
-/// The locks of a slot's holder. Another program, and walpost 0.8.0 or earlier, match no settings.
+/// The locks of a slot's holder. Another program has none, and so matches no settings.
 pub(crate) struct HolderSettings {
     /// Both keys of each lock.
     locks: Vec<String>,

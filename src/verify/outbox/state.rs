@@ -76,7 +76,7 @@ impl AbsenceReason {
         Self::Rerouted,
     ];
 
-    /// The released name of the reason in JSON, metrics and the stored offset.
+    /// The name of the reason in JSON, metrics and the stored offset.
     pub(crate) fn label(self) -> &'static str {
         self.texts().0
     }

@@ -121,7 +121,7 @@ fn a_kafka_outage_covers_its_consequences_and_names_idle_connectors_too() {
         "connector_paused: paused",
     ];
     assert_shown(&seen, true, &expected);
-    // The released members still list every problem.
+    // The JSON members still list every problem.
     let verdict = verdict(&seen, true);
     assert_eq!(verdict.connectors[0].problems.len(), 4);
     assert!(verdict.kafka.is_some());

@@ -56,11 +56,11 @@ fn a_failure_has_the_steps_of_its_cause_and_then_a_restart() {
     assert_eq!(note.cause_summary(), Some("no slot"));
     assert_eq!(note.details(), ["Events may be missing."]);
     assert_eq!((note.advice(), note.closing()), ("", None));
-    let released = json!(note);
+    let sent = json!(note);
     let cause = format!("no slot. Events may be missing. Recover: `{recover}`.");
-    assert_eq!(released["cause"], cause);
+    assert_eq!(sent["cause"], cause);
     let next_step = format!("Recover: `{recover}`. Then restart the connector: `{restart}`.");
-    assert_eq!(released["next_step"], next_step);
+    assert_eq!(sent["next_step"], next_step);
 
     let note = note_of_failure("no slot".into(), true);
     assert_eq!(texts(&note), ["walpost restart -w w orders"]);

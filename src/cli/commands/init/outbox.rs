@@ -42,7 +42,7 @@ pub(super) async fn find(
         others: Vec::new(),
     };
     let wanted = match &routed[..] {
-        // Scripts that were written for 0.1.0 get the table that it chose.
+        // A script cannot be asked, so it gets the only table that has the router's columns.
         [only] if request.tables.is_empty() && !is_described && !dialogue.asks() => {
             Some(only.label())
         }

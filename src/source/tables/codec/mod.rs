@@ -1,4 +1,4 @@
-//! The text of [`KnownTables`] in the offset, which earlier releases read and write too.
+//! The text of [`KnownTables`] in the offset, which is a stored format.
 //!
 //! The text is JSON with one collection for each part of an entry. Only the types of this module are serialized, so
 //! their field names and their order must not change, while those of the working state may.
