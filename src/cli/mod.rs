@@ -21,6 +21,7 @@ use clap_complete::Shell;
 
 use crate::cli::commands::init::{self, InitRequest};
 use crate::cli::commands::{LetterFilter, ListFormat, OffsetArgument};
+use crate::common::decoding::variable_text;
 use crate::config::LoadRequest;
 use crate::observability::LogFormat;
 use crate::reconcile::{ReconcileRequest, Since};
@@ -646,10 +647,10 @@ pub(crate) fn request(worker_file: Option<PathBuf>, connector_files: Vec<PathBuf
     }
 }
 
-/// Variables that are not text cannot be named in a placeholder or be a property.
+/// A variable whose name is not text cannot be named in a placeholder or be a property.
 fn environment() -> Vec<(String, String)> {
     std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, variable_text(value))))
         .collect()
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod background;
 pub(crate) mod calendar;
 pub(crate) mod check_result;
 pub(crate) mod control;
+pub(crate) mod decoding;
 pub(crate) mod diagnostic;
 pub(crate) mod error;
 pub(crate) mod event_id;

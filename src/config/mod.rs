@@ -54,7 +54,7 @@ pub(crate) use problem::{Notice, NoticeKind, Problem, printable};
 pub(crate) use properties::naming::Object as NamedObject;
 pub(crate) use properties::record_effects::{Effect, Hashing};
 pub(crate) use rest::Endpoints;
-pub(crate) use rest::users;
+pub(crate) use rest::UsersFile;
 pub(crate) use secret::Secret;
 pub(crate) use source::change_events::{ChangeEvents, MigrationStrategy, SnapshotMethod};
 pub(crate) use source::column_mismatch::ColumnMismatch;

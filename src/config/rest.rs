@@ -9,6 +9,7 @@ use super::secret::Secret;
 use super::settings::Settings;
 use super::validated::{ClientAuth, Login, Pem, ServerTls};
 use super::{files, value};
+use crate::common::decoding::{Decoded, NOT_UTF8};
 use crate::common::keystore::{KEY_SOURCES, TRUST_SOURCES, conflict};
 
 pub(super) const BASIC_AUTH: &str = "BasicAuthSecurityRestExtension";
@@ -39,12 +40,33 @@ impl Endpoints {
     }
 }
 
-/// Names and passwords of a file with `user=password` lines; of one that cannot be read, none.
-pub(crate) fn users(bytes: &[u8]) -> Vec<(String, String)> {
-    let mut users = Vec::new();
-    match files::properties(bytes, |user, password| users.push((user, password))) {
-        Ok(()) => users,
-        Err(_) => Vec::new(),
+/// The content of a file with `user=password` lines.
+pub(crate) struct UsersFile {
+    /// Names and passwords. An entry that cannot be decoded is left out, and an invalid file has none.
+    pub(crate) users: Vec<(String, String)>,
+    /// Why users are missing. It follows the file's name in a message.
+    pub(crate) problem: Option<String>,
+}
+
+impl UsersFile {
+    pub(crate) fn parse(bytes: &[u8]) -> Self {
+        let decoded = Decoded::new(bytes);
+        let mut users = Vec::new();
+        let mut problem = None;
+        let outcome = files::properties(&decoded.text, |user, password| {
+            if decoded.is_undecodable(&user) {
+                problem = Some(format!("has a user name that {NOT_UTF8}"));
+            } else if decoded.is_undecodable(&password) {
+                problem = Some(format!("has a password for {user:?} that {NOT_UTF8}"));
+            } else {
+                users.push((user, password));
+            }
+        });
+        if let Err(line) = outcome {
+            users.clear();
+            problem = Some(format!("cannot be read{line}"));
+        }
+        Self { users, problem }
     }
 }
 
@@ -73,12 +95,12 @@ pub(super) fn login(settings: &Settings, findings: &mut Findings) -> Option<Logi
     }
     match &users {
         Some(file) => {
-            let read = crate::common::file::read(file).map_err(|error| format!(": {error}"));
-            if read.as_ref().is_ok_and(|bytes| !files::misread_names(bytes).is_empty()) {
-                view.warn(USERS, format!("{}: {}", file.display(), files::MISREAD), findings);
-            }
-            if let Err(cause) = read.and_then(|bytes| files::properties(&bytes, |_, _| ())) {
-                view.problem(USERS, format!("{} cannot be read{cause}", file.display()), findings);
+            let problem = match crate::common::file::read(file) {
+                Ok(bytes) => UsersFile::parse(&bytes).problem,
+                Err(error) => Some(format!("cannot be read: {error}")),
+            };
+            if let Some(problem) = problem {
+                view.problem(USERS, format!("{} {problem}", file.display()), findings);
             }
         }
         None if is_asked => view.notice(

@@ -50,7 +50,7 @@ impl Process {
         for warning in &address.warnings {
             warning.log();
         }
-        let mut process = match worker_url::named(options.url.as_deref()) {
+        let mut process = match worker_url::named(options.url.as_deref())? {
             Some(url) => Self {
                 hint: options.url.is_none().then(|| VARIABLE_HINT.to_owned()),
                 ..Self::at(url)
@@ -84,7 +84,7 @@ impl Process {
     fn without_connector_file(options: &ListenerOptions) -> Result<Self, Failure> {
         match options.worker {
             Some(_) => Self::of(read(&[], options)?, &[], options),
-            None => Ok(Self::at(worker_url::or_default(options.url.as_deref()))),
+            None => Ok(Self::at(worker_url::or_default(options.url.as_deref())?)),
         }
     }
 

@@ -69,8 +69,7 @@ pub(super) fn running_connector(
     config: &Config,
     url: Option<&str>,
 ) -> Result<ConnectorApi, Failure> {
-    let url = worker_url::or_listener(url, &config.worker);
-    let url = url.ok_or_else(worker_url::no_fixed_port)?;
+    let url = worker_url::or_listener(url, &config.worker)?;
     Ok(ConnectorApi::new(
         &url,
         &config.single_source("verify")?.name,

@@ -2,25 +2,31 @@
 
 use std::net::IpAddr;
 
+use crate::common::decoding::{check_variable, variable_text};
 use crate::common::error::Failure;
 use crate::config::{Listener, Worker, Writers};
 
 /// The URL on the command line, or else in `WALPOST_URL`.
-pub(super) fn named(argument: Option<&str>) -> Option<String> {
-    let variable = std::env::var("WALPOST_URL").ok();
-    let variable = variable.filter(|url| !url.is_empty());
-    argument.map(str::to_owned).or(variable)
+pub(super) fn named(argument: Option<&str>) -> Result<Option<String>, Failure> {
+    if let Some(url) = argument {
+        return Ok(Some(url.to_owned()));
+    }
+    let url = variable_text(std::env::var_os("WALPOST_URL").unwrap_or_default());
+    check_variable("WALPOST_URL", &url).map_err(Failure::config)?;
+    Ok((!url.is_empty()).then_some(url))
 }
 
 /// For a command that reads no configuration.
-pub(super) fn or_default(argument: Option<&str>) -> String {
-    named(argument).unwrap_or_else(|| "http://localhost:8083".to_owned())
+pub(super) fn or_default(argument: Option<&str>) -> Result<String, Failure> {
+    Ok(named(argument)?.unwrap_or_else(|| "http://localhost:8083".to_owned()))
 }
 
-/// `None` if no URL is named and no listener has a fixed port.
-pub(super) fn or_listener(argument: Option<&str>, worker: &Worker) -> Option<String> {
+/// Fails if no URL is named and no listener has a fixed port.
+pub(super) fn or_listener(argument: Option<&str>, worker: &Worker) -> Result<String, Failure> {
     let all_accept_writes = worker.writers == Writers::All || worker.login.is_some();
-    named(argument).or_else(|| local_url(&worker.listeners, all_accept_writes))
+    named(argument)?
+        .or_else(|| local_url(&worker.listeners, all_accept_writes))
+        .ok_or_else(no_fixed_port)
 }
 
 pub(super) fn no_fixed_port() -> Failure {

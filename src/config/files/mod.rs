@@ -18,11 +18,12 @@ mod tree;
 
 use std::path::Path;
 
-pub(super) use text::{MISREAD, Pairs, decode, limit, misread_names, properties};
+pub(super) use text::{Pairs, limit, properties};
 
 use super::connector::{POSTGRES_CLASSES, is_connector_property};
 use super::loading::written::Properties;
 use super::problem::{Findings, Notice};
+use crate::common::decoding::{Decoded, NOT_UTF8};
 use documents::Entry;
 
 const MAX_CONNECTORS: usize = 1000;
@@ -33,12 +34,15 @@ const UNRECOGNIZED: &str = "unrecognized format: no connector found; expected Ka
     .properties, a Strimzi KafkaConnector, Debezium Server's application.properties, or the output \
     of GET /connectors?expand=info";
 
+const HAS_NUL: &str = "unrecognized format: it has NUL bytes, so it is binary, or UTF-16 without a byte \
+    order mark; save the file as UTF-8";
+
 const EMPTY_WORKER: &str = "the worker file is empty or has only comments, so the defaults apply; the \
     converters fall back to strings, unless a connector or a CONNECT_* variable sets them";
 
 /// Whether `notice` says that a file is probably not read as its author has meant it.
 pub(super) fn is_about_misreading(notice: &Notice) -> bool {
-    [EMPTY_WORKER, MISREAD].contains(&notice.text.as_str())
+    notice.text == EMPTY_WORKER
 }
 
 /// Reads the file at `path` with `parse`. If that fails, the problem goes to `findings`, and the result is empty.
@@ -74,11 +78,11 @@ pub(super) fn parse_worker(
     bytes: &[u8],
     findings: &mut Findings,
 ) -> Result<Pairs, String> {
-    let (Ok(text) | Err(text)) = text::decode(bytes);
-    if text.contains('\0') || tree::json(&text).is_some() || is_yaml(origin, &text) {
+    let decoded = decode(bytes)?;
+    if tree::json(&decoded.text).is_some() || is_yaml(origin, &decoded.text) {
         return Err("unrecognized format: a worker file must be .properties".to_owned());
     }
-    let pairs = text::parse(origin, bytes, findings)?;
+    let pairs = text::parse(origin, &decoded, findings)?;
     if pairs.is_empty() {
         findings.warn_of_file(origin, EMPTY_WORKER);
     }
@@ -89,26 +93,37 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     crate::common::file::read(path).map_err(|error| format!("cannot be read: {error}"))
 }
 
+fn decode(bytes: &[u8]) -> Result<Decoded<'_>, String> {
+    let decoded = Decoded::new(bytes);
+    if decoded.text.contains('\0') {
+        return Err(HAS_NUL.to_owned());
+    }
+    Ok(decoded)
+}
+
 fn entries(
     origin: &str,
     bytes: &[u8],
     environment: &[(String, String)],
     findings: &mut Findings,
 ) -> Result<Vec<Entry>, String> {
-    let decoded = text::decode(bytes);
-    let (Ok(text) | Err(text)) = &decoded;
-    if text.contains('\0') {
-        return Err(UNRECOGNIZED.to_owned());
-    }
+    let decoded = decode(bytes)?;
+    let text = &decoded.text;
     if let Some(tree) = tree::json(text).or_else(|| is_yaml(origin, text).then(|| tree::yaml(text)))
     {
-        if decoded.is_err() {
-            return Err("is neither UTF-8 nor UTF-16; save it as UTF-8".to_owned());
+        let tree = match tree {
+            Ok(tree) => tree,
+            Err(error) if decoded.is_intact() => return Err(error),
+            Err(error) => return Err(format!("{error}; it also {NOT_UTF8}")),
+        };
+        let mut entries = documents::connectors(origin, &tree, findings);
+        for entry in &mut entries {
+            text::report_undecodable(origin, &decoded, &entry.pairs, &mut entry.findings);
         }
-        return Ok(documents::connectors(origin, &tree?, findings));
+        return Ok(entries);
     }
     let mut entry = Entry::default();
-    entry.pairs = text::parse(origin, bytes, &mut entry.findings)?;
+    entry.pairs = text::parse(origin, &decoded, &mut entry.findings)?;
     if server::matches(&entry.pairs) {
         entry.pairs = server::translate(origin, &entry.pairs, environment, &mut entry.findings);
     } else if !entry

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::text::Pairs;
+use crate::common::decoding::check_variable;
 
 const MAX_DEPTH: usize = 32;
 /// Bytes that all expansions together may read; references can multiply exponentially.
@@ -16,6 +17,8 @@ pub(super) enum ExpansionError {
     Undefined(String),
     /// References are circular, or expand to too much text.
     Unbounded,
+    /// A variable is not UTF-8. The message names it.
+    Undecodable(String),
 }
 
 /// A file and the environment it is read in.
@@ -78,16 +81,32 @@ impl<'a> Sources<'a> {
 
     /// The expanded value of `name`.
     pub(super) fn get(&self, name: &str) -> Result<String, ExpansionError> {
-        self.expand(self.raw(name).unwrap_or_default(), 0)
+        self.expand(self.decoded(name)?.unwrap_or_default(), 0)
     }
 
     /// The value of `name` as written.
     pub(super) fn raw(&self, name: &str) -> Option<&'a str> {
+        match self.overriding_variable(name) {
+            Some((_, value)) => Some(value),
+            None => self.file.get(name).copied(),
+        }
+    }
+
+    /// As [`Self::raw`], but rejects a variable that is not UTF-8.
+    fn decoded(&self, name: &str) -> Result<Option<&'a str>, ExpansionError> {
+        if let Some((variable, value)) = self.overriding_variable(name) {
+            check_variable(variable, value).map_err(ExpansionError::Undecodable)?;
+        }
+        Ok(self.raw(name))
+    }
+
+    /// The name and value of the variable that sets the property `name`.
+    fn overriding_variable(&self, name: &str) -> Option<(&'a str, &'a str)> {
         let spellings = [name, &variable(name), &variable(name).to_uppercase()];
-        let set = spellings
+        spellings
             .iter()
-            .find_map(|name| self.environment.get(*name));
-        set.or_else(|| self.file.get(name)).copied()
+            .find_map(|name| self.environment.get_key_value(*name))
+            .map(|(name, value)| (*name, *value))
     }
 
     fn expand(&self, mut text: &str, depth: usize) -> Result<String, ExpansionError> {
@@ -105,7 +124,7 @@ impl<'a> Sources<'a> {
                 let (name, default) = split_outside_expressions(expression, ':');
                 let name = self.expand(name, depth + 1)?;
                 let found = self
-                    .raw(&name)
+                    .decoded(&name)?
                     .or(default)
                     .ok_or(ExpansionError::Undefined(name))?;
                 value.push_str(&self.expand(found, depth + 1)?);

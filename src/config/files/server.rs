@@ -140,6 +140,7 @@ fn expand(
                 server.insert(rest.to_owned(), value);
                 continue;
             }
+            Err(ExpansionError::Undecodable(text)) => text,
             Err(ExpansionError::Unbounded) => {
                 "its ${…} expressions are circular or too large".to_owned()
             }

@@ -1,24 +1,85 @@
-//! The warnings about files that are accepted, but probably not read as they were meant.
+//! Files that are empty, or not in UTF-8.
 
 use std::fs;
 
-use crate::config::{LoadRequest, Loaded, NoticeKind, load};
+use crate::config::{Connector, LoadRequest, Loaded, NoticeKind, Problem, UsersFile, load};
 
 const CONNECTOR: &[u8] =
     b"database.hostname=db\ndatabase.user=u\ndatabase.dbname=d\ntable.include.list=public.outbox\n";
 const WORKER: &[u8] = b"bootstrap.servers=kafka:9092\n";
 
-/// Loads a worker file, and a connector file with the lines `more`.
-fn load_files(worker: &[u8], more: &[u8]) -> Loaded {
+fn try_to_load(
+    worker: &[u8],
+    connector: &[u8],
+    variables: &[(&str, &str)],
+) -> Result<Loaded, Vec<Problem>> {
     let folder = tempfile::tempdir().unwrap();
     let request = LoadRequest {
         worker_file: Some(folder.path().join("worker")),
         connector_files: vec![folder.path().join("shop")],
-        environment: Vec::new(),
+        environment: variables
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect(),
     };
     fs::write(folder.path().join("worker"), worker).unwrap();
-    fs::write(folder.path().join("shop"), [CONNECTOR, more].concat()).unwrap();
-    load(&request).unwrap()
+    fs::write(folder.path().join("shop"), connector).unwrap();
+    load(&request)
+}
+
+/// A connector file with the lines `more`.
+fn connector(more: impl AsRef<[u8]>) -> Vec<u8> {
+    [CONNECTOR, more.as_ref()].concat()
+}
+
+/// Loads a worker file, and a connector file with the lines `more`.
+fn load_files(worker: &[u8], more: &[u8]) -> Loaded {
+    try_to_load(worker, &connector(more), &[]).unwrap()
+}
+
+/// A connector in JSON and in YAML, with a comment and a password.
+fn documents(comment: &[u8], password: &[u8]) -> [Vec<u8>; 2] {
+    let members: &[u8] = br#""database.hostname": "db", "database.user": "u", "database.dbname": "d", "table.include.list": "public.outbox", "database.password": ""#;
+    let json: [&[u8]; 7] = [b"// ", comment, b"\n{", members, password, b"\"", b"}\n"];
+    let yaml: [&[u8]; 6] = [
+        b"# ",
+        comment,
+        b"\nkind: KafkaConnector\nspec:\n  config: {",
+        members,
+        password,
+        b"\"}\n",
+    ];
+    [json.concat(), yaml.concat()]
+}
+
+fn password(connector: &[u8]) -> String {
+    let loaded = try_to_load(WORKER, connector, &[]).unwrap();
+    match &loaded.config.connectors[..] {
+        [Connector::Source(source)] => source
+            .database
+            .password
+            .as_ref()
+            .unwrap()
+            .reveal()
+            .to_owned(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Asserts that there is one problem, which has `expected` and does not quote the value.
+#[track_caller]
+fn assert_problem(outcome: Result<Loaded, Vec<Problem>>, expected: &str) {
+    let problems = outcome.err().unwrap();
+    assert_eq!(problems.len(), 1, "{problems:?}");
+    let text = problems[0].to_string();
+    assert!(
+        text.contains(expected) && !text.contains("planted"),
+        "{text}"
+    );
+}
+
+fn without_mark(text: &[u8]) -> Vec<u8> {
+    text.iter().flat_map(|byte| [*byte, 0]).collect()
 }
 
 /// The properties of the warnings that mention `cause`.
@@ -50,49 +111,117 @@ fn a_worker_file_without_a_property_gets_a_warning() {
 }
 
 #[test]
-fn windows_1252_keeps_its_result_and_gets_a_warning_without_the_value() {
-    let worker = [WORKER, b"client.id=\x93a\x94\n"].concat();
-    let loaded = load_files(&worker, b"database.password=plan\\\n  ted\x80\n");
-    assert_eq!(
-        warned(&loaded, "Windows-1252"),
-        ["client.id", "database.password"]
+fn an_undecodable_value_is_an_error_that_names_its_property() {
+    let [json, yaml] = documents(b"", b"planted\xfc");
+    let properties = connector(b"database.password=planted\\\n  \x80\n");
+    for file in [json, yaml, properties] {
+        assert_problem(
+            try_to_load(WORKER, &file, &[]),
+            "database.password: its value is not UTF-8; save the file as UTF-8",
+        );
+    }
+    assert_problem(
+        try_to_load(b"client.id=planted\x93", CONNECTOR, &[]),
+        "client.id: its value is not UTF-8",
     );
-    assert_eq!(
-        loaded.config.definition.connector().0["database.password"],
-        "planted\u{80}"
-    );
-    assert!(!format!("{:?}", loaded.notices).contains("planted"));
 }
 
 #[test]
-fn a_file_that_is_read_as_it_was_meant_gets_no_warning() {
-    for more in [
-        "database.password=€ “ü” \u{80}\n".as_bytes(),
-        b"database.password=\xfc\xa4\xff\n",
-        b"# 5 \x80\ndatabase.password=\xfc\\u0080\\u20ac\n",
-        b"database.password=\x80\ndatabase.password=later\n",
+fn an_undecodable_separator_does_not_reveal_the_value() {
+    assert_problem(
+        try_to_load(WORKER, &connector(b"database.password\xa0planted"), &[]),
+        "the name that starts with \"database.password\" is not UTF-8",
+    );
+}
+
+#[test]
+fn comments_may_be_in_any_encoding() {
+    let [json, yaml] = documents(b"5 \x80 \xfc", "€ü".as_bytes());
+    let properties = connector(b"# 5 \x80 \xe2\ndatabase.password=\\u20ac\xc3\xbc\n");
+    for file in [json, yaml, properties] {
+        assert_eq!(password(&file), "€ü");
+    }
+}
+
+#[test]
+fn a_value_in_utf8_may_have_the_replacement_character() {
+    let [json, yaml] = documents(b"", "a\u{fffd}".as_bytes());
+    for file in [json, yaml, connector("database.password=a\u{fffd}")] {
+        assert_eq!(password(&file), "a\u{fffd}");
+    }
+}
+
+#[test]
+fn utf16_without_a_byte_order_mark_is_named() {
+    let expected = "UTF-16 without a byte order mark; save the file as UTF-8";
+    assert_problem(try_to_load(WORKER, &without_mark(CONNECTOR), &[]), expected);
+    assert_problem(try_to_load(&without_mark(WORKER), CONNECTOR, &[]), expected);
+}
+
+#[test]
+fn a_placeholder_fails_only_if_its_own_value_is_undecodable() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(
+        folder.path().join("shared"),
+        b"bad=planted\xfc\ngood=\xc3\xbc\n",
+    )
+    .unwrap();
+    fs::write(folder.path().join("wide"), without_mark(b"good=planted\n")).unwrap();
+    let path = folder.path().display();
+    let file = connector(format!("database.password=${{file:{path}/shared:good}}"));
+    assert_eq!(password(&file), "ü");
+    for placeholder in [
+        format!("file:{path}/shared:bad"),
+        format!("file:{path}/wide:good"),
+        format!("dir:{path}:shared"),
+        format!("dir:{path}:wide"),
     ] {
-        assert_eq!(
-            warned(&load_files(WORKER, more), "Windows-1252"),
-            [""; 0],
-            "{more:?}"
+        let file = connector(format!("database.password=${{{placeholder}}}"));
+        assert_problem(
+            try_to_load(WORKER, &file, &[]),
+            "is not UTF-8; save the file as UTF-8",
         );
     }
 }
 
 #[test]
-fn the_files_of_placeholders_and_users_get_the_warning_too() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("secrets");
-    fs::write(&path, b"password=planted\x80\nuser=\xfc\n").unwrap();
-    let path = path.display();
-    let more = format!(
-        "database.password=${{file:{path}:password}}\ndatabase.user=${{file:{path}:user}}\nrest.users.file={path}\n"
-    );
-    let loaded = load_files(WORKER, more.as_bytes());
+fn an_undecodable_variable_is_an_error_only_where_it_is_used() {
+    let server = include_str!("../../../connector-configs/debezium-server.properties");
+    let with_default = format!("{server}\ndebezium.source.database.password=${{SECRET:other}}");
+    for (file, variable) in [
+        (connector("database.password=${env:SECRET}"), "SECRET"),
+        (connector(""), "CONNECT_SSL_KEY_PASSWORD"),
+        (with_default.into_bytes(), "SECRET"),
+        (server.into(), "DEBEZIUM_SOURCE_DATABASE_PASSWORD"),
+    ] {
+        assert_problem(
+            try_to_load(WORKER, &file, &[(variable, "planted\0")]),
+            &format!("the variable {variable} is not UTF-8; set it in UTF-8"),
+        );
+    }
+    try_to_load(WORKER, CONNECTOR, &[("OTHER", "planted\0")]).unwrap();
+}
+
+#[test]
+fn a_user_with_an_undecodable_password_is_named_and_left_out() {
+    let content = b"# \xfc\nann=planted\xfc\nbob=b\n";
     assert_eq!(
-        warned(&loaded, "Windows-1252"),
-        ["database.password", "rest.users.file"]
+        UsersFile::parse(content).users,
+        [("bob".to_owned(), "b".to_owned())]
     );
-    assert!(!format!("{:?}", loaded.notices).contains("planted"));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let with_users = connector(format!("rest.users.file={}", file.path().display()));
+    for (content, expected) in [
+        (
+            content.to_vec(),
+            "has a password for \"ann\" that is not UTF-8",
+        ),
+        (
+            without_mark(b"ann=planted"),
+            "has a user name that is not UTF-8",
+        ),
+    ] {
+        fs::write(&file, content).unwrap();
+        assert_problem(try_to_load(WORKER, &with_users, &[]), expected);
+    }
 }

@@ -1,16 +1,14 @@
-//! Text encodings and the `.properties` syntax.
+//! The `.properties` syntax.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::UTF_8;
 use java_properties::PropertiesIter;
 
+use crate::common::decoding::{Decoded, NOT_UTF8};
 use crate::common::redact::is_ordinary;
 use crate::config::check::belongs_to_worker;
 use crate::config::computed::{self, ComputedKind};
 use crate::config::connector::is_connector_property;
-use crate::config::problem::Findings;
+use crate::config::problem::{Findings, printable};
 
 /// Names and values in the order of the file.
 pub(in crate::config) type Pairs = Vec<(String, String)>;
@@ -20,11 +18,6 @@ const MAX_PROPERTIES: usize = 5000;
 
 /// Bounds the memory for any `.properties` file, also one with users or secrets.
 const MAX_ENTRIES: usize = 100_000;
-
-/// The warning about each property of [`misread_names`].
-pub(in crate::config) const MISREAD: &str = "the file is not UTF-8, and seems to be Windows-1252; it is read as \
-    ISO-8859-1, as in Java, which turns the euro sign, typographic quotes and dashes into control characters; \
-    save the file as UTF-8";
 
 /// Rejects more properties than a connector or a worker can have.
 pub(in crate::config) fn limit(properties: usize) -> Result<(), String> {
@@ -37,29 +30,13 @@ pub(in crate::config) fn limit(properties: usize) -> Result<(), String> {
     }
 }
 
-/// The text of a UTF-8 or UTF-16 file. The error holds the file read as Latin-1, as Java reads
-/// `.properties`.
-pub(in crate::config) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Cow<'_, str>> {
-    let (encoding, mark) = Encoding::for_bom(bytes).unwrap_or(match bytes {
-        [_, 0, _, 0, ..] => (UTF_16LE, 0),
-        [0, _, 0, _, ..] => (UTF_16BE, 0),
-        _ => (UTF_8, 0),
-    });
-    let bytes = &bytes[mark..];
-    encoding
-        .decode_without_bom_handling_and_without_replacement(bytes)
-        .ok_or_else(|| encoding_rs::mem::decode_latin1(bytes))
-}
-
 /// Calls `each` with every entry; an error names the line, where it is known.
 pub(in crate::config) fn properties(
-    bytes: &[u8],
+    text: &str,
     mut each: impl FnMut(String, String),
 ) -> Result<(), String> {
-    // Decoded here, since the decoder of the library panics where a file ends within what may be a
-    // byte order mark.
-    let (Ok(text) | Err(text)) = decode(bytes);
     let mut entries = 0;
+    // The library assumes Windows-1252 unless it is given an encoding.
     PropertiesIter::new_with_encoding(text.as_bytes(), UTF_8)
         .read_into(|name, value| {
             entries += 1;
@@ -78,33 +55,38 @@ pub(in crate::config) fn properties(
     }
 }
 
-/// The properties that the author of a Windows-1252 file has meant differently than they are read.
-///
-/// The encodings differ only where ISO-8859-1 has control characters, which no text contains. Comparing the
-/// entries leaves out comments and `\u` escapes.
-pub(in crate::config) fn misread_names(bytes: &[u8]) -> Vec<String> {
-    let Err(as_latin1) = decode(bytes) else {
-        return Vec::new();
-    };
-    let same_bytes = encoding_rs::mem::encode_latin1_lossy(&as_latin1);
-    let (as_windows, _) = WINDOWS_1252.decode_without_bom_handling(&same_bytes);
-    let [read, meant] = [&*as_latin1, &*as_windows].map(|text| {
-        let mut entries = BTreeMap::new();
-        // The caller reports a syntax error.
-        let _ = properties(text.as_bytes(), |name, value| {
-            entries.insert(name, value);
-        });
-        entries
-    });
-    read.into_iter()
-        .filter(|(name, value)| meant.get(name) != Some(value))
-        .map(|(name, _)| name)
-        .collect()
+/// Adds a problem for each of `pairs` whose name or value could not be decoded.
+pub(super) fn report_undecodable(
+    origin: &str,
+    decoded: &Decoded<'_>,
+    pairs: &Pairs,
+    findings: &mut Findings,
+) {
+    for (name, value) in pairs {
+        if decoded.is_undecodable(name) {
+            // If the separator is undecodable, the value has become a part of the name.
+            let start = name
+                .split(char::REPLACEMENT_CHARACTER)
+                .next()
+                .unwrap_or_default();
+            let text = format!(
+                "the name that starts with \"{}\" {NOT_UTF8}",
+                printable(start)
+            );
+            findings.problem_of_file(origin, text);
+        } else if decoded.is_undecodable(value) {
+            findings.problem(origin, name, format!("its value {NOT_UTF8}"));
+        }
+    }
 }
 
 /// Reads a worker or connector file, with warnings for syntax that other formats have.
-pub(super) fn parse(origin: &str, bytes: &[u8], findings: &mut Findings) -> Result<Pairs, String> {
-    let (Ok(text) | Err(text)) = decode(bytes);
+pub(super) fn parse(
+    origin: &str,
+    decoded: &Decoded<'_>,
+    findings: &mut Findings,
+) -> Result<Pairs, String> {
+    let text = &decoded.text;
     let ends_entry =
         |line: &&str| !line.is_empty() && !line.starts_with(['#', '!']) && !line.ends_with('\\');
     limit(
@@ -114,7 +96,7 @@ pub(super) fn parse(origin: &str, bytes: &[u8], findings: &mut Findings) -> Resu
             .count(),
     )?;
     let mut entries = Pairs::new();
-    properties(text.as_bytes(), |name, value| entries.push((name, value)))
+    properties(text, |name, value| entries.push((name, value)))
         .map_err(|line| format!("is not a valid .properties file{line}"))?;
     limit(entries.len())?;
     let mut pairs = Pairs::new();
@@ -130,12 +112,7 @@ pub(super) fn parse(origin: &str, bytes: &[u8], findings: &mut Findings) -> Resu
         }
         pairs.push((name, value));
     }
-    for name in misread_names(bytes) {
-        // Any other name is a piece of a pasted secret.
-        if pairs.iter().any(|(known, _)| *known == name) {
-            findings.warn(origin, &name, MISREAD);
-        }
-    }
+    report_undecodable(origin, decoded, &pairs, findings);
     Ok(pairs)
 }
 

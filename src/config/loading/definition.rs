@@ -66,6 +66,7 @@ pub(crate) struct LoadRequest {
     /// The connectors' files, JSON or `.properties`.
     pub(crate) connector_files: Vec<PathBuf>,
     /// The environment, for `CONNECT_*` and `${env:…}`.
+    /// The values are those of [`crate::common::decoding::variable_text`].
     pub(crate) environment: Vec<(String, String)>,
 }
 
@@ -170,7 +171,7 @@ impl Definition {
         unwritten: Option<Written>,
         findings: &mut Findings,
     ) -> Self {
-        let variables = environment::worker_pairs(&request.environment);
+        let variables = environment::worker_pairs(&request.environment, findings);
         let mut worker = vec![(ENVIRONMENT.to_owned(), variables)];
         let mut files_as_read = Vec::new();
         if let Some(path) = &request.worker_file {
@@ -580,7 +581,6 @@ fn settings(
             text: value,
             values: mut resolved,
             problems,
-            warnings,
         } = placeholders.resolve(written, written.contains("${") && hides(name, written));
         if has_private_key(written) {
             resolved.push((MASK.to_owned(), written.clone()));
@@ -595,9 +595,6 @@ fn settings(
         for text in problems {
             findings.problem_of_name(origin, name, text);
             findings.skip_value(origin, name);
-        }
-        for text in warnings {
-            findings.warn(origin, name, text);
         }
         if placeholders.is_deferred(written) {
             findings.defer(origin, name);

@@ -1,5 +1,6 @@
 //! Worker properties from the environment, as the images of Connect and Debezium spell them.
 
+use crate::common::decoding::check_variable;
 use crate::config::check::overrides::{ALLOWED_FILES, ALLOWED_URLS};
 use crate::config::connector::is_debezium;
 use crate::config::files::Pairs;
@@ -24,9 +25,12 @@ const SHORT: [(&str, &str); 9] = [
 ];
 
 /// The worker properties in `environment`. `CONNECT_*` wins over a short name.
-pub(super) fn worker_pairs(environment: &[(String, String)]) -> Pairs {
+pub(super) fn worker_pairs(environment: &[(String, String)], findings: &mut Findings) -> Pairs {
     let mut pairs = Pairs::new();
-    let mut put = |name: String, value: &str| {
+    let mut put = |variable: &str, name: String, value: &str| {
+        if let Err(text) = check_variable(variable, value) {
+            findings.problem(ENVIRONMENT, &name, text);
+        }
         pairs.retain(|(known, _)| *known != name);
         pairs.push((name, value.to_owned()));
     };
@@ -35,7 +39,7 @@ pub(super) fn worker_pairs(environment: &[(String, String)]) -> Pairs {
         if let Some((_, name)) = SHORT.iter().find(|(short, _)| short == variable)
             && !value.starts_with("tcp://")
         {
-            put((*name).to_owned(), value);
+            put(variable, (*name).to_owned(), value);
         }
     }
     // Kafka reads these restrictions from Java's system properties.
@@ -44,14 +48,14 @@ pub(super) fn worker_pairs(environment: &[(String, String)]) -> Pairs {
         if let Some((name, value)) = option.strip_prefix("-D").and_then(|it| it.split_once('='))
             && [ALLOWED_URLS, ALLOWED_FILES].contains(&name)
         {
-            put(name.to_owned(), value);
+            put("KAFKA_OPTS", name.to_owned(), value);
         }
     }
     for (variable, value) in environment {
         if let Some(rest) = variable.strip_prefix("CONNECT_")
             && !is_service_link(rest)
         {
-            put(property_name(rest), value);
+            put(variable, property_name(rest), value);
         }
     }
     pairs
@@ -145,7 +149,7 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        worker_pairs(&environment)
+        worker_pairs(&environment, &mut Findings::default())
     }
 
     #[test]

@@ -54,7 +54,7 @@ fn properties_follow_java() {
         user("! note\ndatabase.user:  a \\u00e9é \\\n   c".as_bytes()),
         "a éé c"
     );
-    assert_eq!(user(b"database.user=\xe9"), "é");
+    assert_eq!(user(b"# \xe9\ndatabase.user=\\u00e9"), "é");
 }
 
 #[test]

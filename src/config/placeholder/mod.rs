@@ -15,6 +15,7 @@ use std::path::{Component, Path};
 
 use super::files::Pairs;
 use super::{files, value};
+use crate::common::decoding::{Decoded, NOT_UTF8, check_variable};
 use provider_limits::Limit;
 use providers::{BUILT_IN, Lookup, Provider, built_in, declare, restrict};
 use remote::{Reference, RemoteValues};
@@ -50,7 +51,6 @@ pub(super) struct Resolved {
     /// Each placeholder with its value.
     pub(super) values: Vec<(String, String)>,
     pub(super) problems: Vec<String>,
-    pub(super) warnings: Vec<String>,
 }
 
 impl Placeholders {
@@ -121,7 +121,7 @@ impl Placeholders {
             }
             let is_known = self.providers.contains_key(provider)
                 || BUILT_IN.iter().any(|(name, _)| *name == provider);
-            let found = self.look_up(provider, path, key, &mut resolved.warnings);
+            let found = self.look_up(provider, path, key);
             let (count, bytes) = self.used.get();
             let size = found.as_ref().map_or(0, String::len);
             self.used.set((count + 1, bytes + size));
@@ -171,13 +171,7 @@ impl Placeholders {
             .any(|reference| self.remote.get(reference).is_none())
     }
 
-    fn look_up(
-        &self,
-        name: &str,
-        path: &str,
-        key: &str,
-        warnings: &mut Vec<String>,
-    ) -> Result<String, String> {
+    fn look_up(&self, name: &str, path: &str, key: &str) -> Result<String, String> {
         let Some(provider) = self.providers.get(name) else {
             return Err(if self.declared_only {
                 format!(
@@ -210,7 +204,7 @@ impl Placeholders {
             Lookup::File | Lookup::Dir if path.is_empty() => {
                 Err("a path is missing; write ${file:/path:key} or ${dir:/path:file}".to_owned())
             }
-            Lookup::File => from_file(self, provider, path, key, warnings),
+            Lookup::File => from_file(self, provider, path, key),
             Lookup::Dir => from_folder(self, provider, path, key),
         }
     }
@@ -228,10 +222,12 @@ impl Placeholders {
 
     fn variable(&self, provider: &Provider, name: &str) -> Result<String, String> {
         provider.limits.check_variable(name)?;
-        self.environment
+        let value = self
+            .environment
             .get(name)
-            .cloned()
-            .ok_or_else(|| format!("the variable {name} is not set"))
+            .ok_or_else(|| format!("the variable {name} is not set"))?;
+        check_variable(name, value)?;
+        Ok(value.clone())
     }
 }
 
@@ -267,20 +263,27 @@ fn from_file(
     provider: &Provider,
     path: &str,
     key: &str,
-    warnings: &mut Vec<String>,
 ) -> Result<String, String> {
     let bytes = placeholders.read(provider, Path::new(path))?;
-    if files::misread_names(&bytes).iter().any(|name| name == key) {
-        warnings.push(format!("{path}: {}", files::MISREAD));
-    }
+    let decoded = Decoded::new(&bytes);
     let mut found = None;
-    files::properties(&bytes, |name, value| {
-        if name == key {
+    let mut has_undecodable_key = false;
+    files::properties(&decoded.text, |name, value| {
+        if decoded.is_undecodable(&name) {
+            has_undecodable_key = true;
+        } else if name == key {
             found = Some(value);
         }
     })
     .map_err(|line| format!("{path} is not a valid .properties file{line}"))?;
-    found.ok_or_else(|| format!("{path} has no key {key:?}"))
+    match found {
+        Some(value) if decoded.is_undecodable(&value) => {
+            Err(format!("the value of {key:?} in {path} {NOT_UTF8}"))
+        }
+        Some(value) => Ok(value),
+        None if has_undecodable_key => Err(format!("{path} has no key {key:?}, and {NOT_UTF8}")),
+        None => Err(format!("{path} has no key {key:?}")),
+    }
 }
 
 fn from_folder(
@@ -297,8 +300,12 @@ fn from_folder(
         return Err(format!("{key:?} is not the name of a file"));
     }
     let file = Path::new(path).join(key);
-    String::from_utf8(placeholders.read(provider, &file)?)
-        .map_err(|_| format!("{} is not UTF-8", file.display()))
+    // Every byte belongs to the value, even a byte order mark, because the server may have got its
+    // password from the same file.
+    match String::from_utf8(placeholders.read(provider, &file)?) {
+        Ok(text) if !text.contains('\0') => Ok(text),
+        _ => Err(format!("{} {NOT_UTF8}", file.display())),
+    }
 }
 
 #[cfg(test)]

@@ -78,11 +78,12 @@ impl Reference {
     ) -> Result<Self, &'static str> {
         let decoded = |text: &str| {
             percent_encoding::percent_decode_str(text)
-                .decode_utf8_lossy()
-                .into_owned()
+                .decode_utf8()
+                .map(String::from)
+                .map_err(|_| "its percent-encoded bytes are not UTF-8")
         };
         // `?ttl=` asks Connect to poll; here each new connection gets current values.
-        let bare_key = decoded(key.split('?').next().unwrap_or(key));
+        let bare_key = decoded(key.split('?').next().unwrap_or(key))?;
         let (name, key) = match service {
             Service::KubernetesSecret | Service::KubernetesConfigMap => {
                 let is_name = |part: &str| part.starts_with(|c: char| c.is_ascii_alphanumeric());
@@ -93,7 +94,7 @@ impl Reference {
                 (path.to_owned(), key.to_owned())
             }
             _ if path == "arn" => return Err("write the colons of an ARN as %3A"),
-            Service::SecretsManager if !path.is_empty() => (decoded(path), bare_key),
+            Service::SecretsManager if !path.is_empty() => (decoded(path)?, bare_key),
             _ if bare_key.is_empty() => return Err("the name is missing"),
             _ => (bare_key, String::new()),
         };

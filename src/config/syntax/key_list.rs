@@ -8,7 +8,7 @@ use csv::{ReaderBuilder, StringRecord};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::config::files::decode;
+use crate::common::decoding::{Decoded, NOT_UTF8};
 
 /// The keys of a request are stored in each offset until they are read, so these two limit its size.
 pub(crate) const MAX_REQUEST_KEYS: usize = 1_000;
@@ -72,8 +72,11 @@ pub(crate) fn key_bytes(key: &Key) -> usize {
 
 /// The distinct keys of a file.
 pub(crate) fn parse(bytes: &[u8], columns: &[KeyColumn]) -> Result<Vec<ListedKey>, String> {
-    let text = decode(bytes).map_err(|_| "it is neither UTF-8 nor UTF-16".to_owned())?;
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let decoded = Decoded::new(bytes);
+    let text = decoded.text.replace("\r\n", "\n").replace('\r', "\n");
+    if let Some(index) = text.lines().position(|line| decoded.is_undecodable(line)) {
+        return Err(format!("line {} {NOT_UTF8}", index + 1));
+    }
     let start = text.trim_start();
     let is_object = |rest: &str| rest.trim_start().starts_with('"');
     // A UUID may be written in braces.
@@ -332,6 +335,11 @@ mod tests {
             assert!(error.contains(expected), "{text}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }
-        assert!(read(b"caf\xe9", &["code"]).unwrap_err().contains("UTF-8"));
+        for (bytes, line) in [(&b"a\r\ncaf\xe9"[..], 2), (b"1\x002\x00", 1)] {
+            assert_eq!(
+                read(bytes, &["code"]).unwrap_err(),
+                format!("line {line} is not UTF-8; save the file as UTF-8")
+            );
+        }
     }
 }

@@ -10,6 +10,7 @@ use hyper::header::AUTHORIZATION;
 use hyper::{Request, StatusCode};
 use serde_json::Value;
 
+use crate::common::decoding::{Decoded, NOT_UTF8, check_variables};
 use crate::common::error::Failure;
 use crate::common::keystore;
 use crate::config::placeholder::remote::{Reference, Resource, Service};
@@ -62,11 +63,12 @@ pub(super) fn select(
 }
 
 fn request(resource: &Resource) -> Result<Request<Bytes>, Failure> {
+    check_variables("KUBERNETES_").map_err(Failure::config)?;
     let server = server()?;
     let (namespace, name) = match (resource.name.split_once('/'), variable("NAMESPACE")) {
         (Some((namespace, name)), _) => (namespace.to_owned(), name),
         (None, Some(namespace)) => (namespace, &*resource.name),
-        (None, None) => (read(None, "namespace")?, &*resource.name),
+        (None, None) => (read_text(None, "namespace")?, &*resource.name),
     };
     let kind = match resource.service {
         Service::KubernetesSecret => "secrets",
@@ -75,7 +77,7 @@ fn request(resource: &Resource) -> Result<Request<Bytes>, Failure> {
     // The kubelet rotates the token, so it is read for each request.
     let token = match variable("AUTH_TOKEN") {
         Some(token) => token,
-        None => read(variable("AUTH_SERVICEACCOUNT_TOKEN"), "token")?,
+        None => read_text(variable("AUTH_SERVICEACCOUNT_TOKEN"), "token")?,
     };
     let namespace = encode_component(&namespace);
     let name = encode_component(name);
@@ -101,7 +103,7 @@ fn server() -> Result<String, Failure> {
 
 fn client() -> Result<HttpClient, Failure> {
     let pem = read(variable("CERTS_CA_FILE"), "ca.crt")?;
-    let trust = keystore::certificates(pem.as_bytes(), None)
+    let trust = keystore::certificates(&pem, None)
         .map_err(|error| Failure::config(format!("the cluster's CA file {error}")))?;
     HttpClient::new(HttpOptions {
         trust: Some(trust),
@@ -117,12 +119,41 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// The file at `path`, or else the service account's file of this name.
-fn read(path: Option<String>, name: &str) -> Result<String, Failure> {
+fn read(path: Option<String>, name: &str) -> Result<Vec<u8>, Failure> {
     let path = path.unwrap_or_else(|| format!("{SERVICE_ACCOUNT}/{name}"));
-    let bytes = crate::common::file::read(&path).map_err(|error| {
+    crate::common::file::read(&path).map_err(|error| {
         Failure::config(format!(
             "cannot read {path} (a pod needs automountServiceAccountToken): {error}"
         ))
-    })?;
-    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+    })
+}
+
+fn read_text(path: Option<String>, name: &str) -> Result<String, Failure> {
+    let bytes = read(path, name)?;
+    let decoded = Decoded::new(&bytes);
+    if !decoded.is_intact() {
+        return Err(Failure::config(format!(
+            "the service account's {name} {NOT_UTF8}"
+        )));
+    }
+    Ok(decoded.text.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_undecodable_token_is_an_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().display().to_string();
+        std::fs::write(&file, b"t\n").unwrap();
+        assert_eq!(read_text(Some(path.clone()), "token").unwrap(), "t");
+        std::fs::write(&file, b"planted\xfc").unwrap();
+        let text = read_text(Some(path), "token").unwrap_err().to_string();
+        assert!(
+            text.contains(NOT_UTF8) && !text.contains("planted"),
+            "{text}"
+        );
+    }
 }

@@ -33,6 +33,7 @@ use collector::Collector;
 pub(crate) use queue::Counts;
 use queue::Queue;
 
+use crate::common::decoding::check_variables;
 use crate::common::log::{LogCode, warn};
 
 /// The header with the context that a span continues.
@@ -53,11 +54,12 @@ struct Export {
 /// no event from being delivered.
 pub(crate) fn start() {
     let environment = Environment(&|name| std::env::var(name).ok());
-    let started = match environment.asks_for_spans() {
-        Ok(false) => return,
-        Ok(true) => Export::start(&environment),
-        Err(problem) => Err(problem),
-    };
+    let started =
+        match check_variables("OTEL_EXPORTER_OTLP_").and_then(|()| environment.asks_for_spans()) {
+            Ok(false) => return,
+            Ok(true) => Export::start(&environment),
+            Err(problem) => Err(problem),
+        };
     match started {
         Ok(export) => {
             info!("sending spans to the OpenTelemetry collector");

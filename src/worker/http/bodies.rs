@@ -1,7 +1,6 @@
 //! Parses request bodies into the herder's arguments, without I/O. Errors do not quote values that
 //! may be secrets.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
@@ -10,6 +9,7 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use crate::admin::dlq::{LetterFilter, Selection};
+use crate::common::decoding::Decoded;
 use crate::config::Properties;
 use crate::worker::herder::{PartitionOffset, Refusal, Target};
 
@@ -179,18 +179,17 @@ fn members(bytes: &[u8]) -> Result<BTreeMap<String, Box<RawValue>>, Refusal> {
 /// Parses JSON in UTF-8 or UTF-16. Accepts the byte order mark that Windows tools write, and
 /// requires it for UTF-16.
 fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes[2..].chunks_exact(2);
-        let units: Vec<u16> = units.map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16_lossy(&units).into_bytes().into()
-    };
-    let utf8: Cow<'_, [u8]> = match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => rest.into(),
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
-        _ => bytes.into(),
-    };
-    serde_json::from_slice(&utf8).map_err(|error| {
+    let decoded = Decoded::new(bytes);
+    if !decoded.is_intact() {
+        let subject = match undecodable_property(&decoded) {
+            Some(name) => format!("the value of {name:?}"),
+            None => "the body".to_owned(),
+        };
+        return Err(invalid(format!(
+            "{subject} is not UTF-8; send the body as UTF-8"
+        )));
+    }
+    serde_json::from_str(&decoded.text).map_err(|error| {
         // The parser's message may quote a value.
         let line = error.line();
         let column = error.column();
@@ -198,6 +197,19 @@ fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
             "the body is not a JSON object (line {line}, column {column})"
         ))
     })
+}
+
+fn undecodable_property(decoded: &Decoded<'_>) -> Option<String> {
+    let body: Value = serde_json::from_str(&decoded.text).ok()?;
+    let properties = body.get("config").unwrap_or(&body).as_object()?;
+    properties
+        .iter()
+        .find(|(_, value)| {
+            value
+                .as_str()
+                .is_some_and(|text| decoded.is_undecodable(text))
+        })
+        .map(|(name, _)| name.clone())
 }
 
 fn set(members: BTreeMap<String, Box<RawValue>>) -> Result<Properties, Refusal> {
@@ -298,6 +310,33 @@ mod tests {
         for written in [marked, wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
             assert_eq!(config(None, &written).unwrap().0, read);
         }
+    }
+
+    #[test]
+    fn an_undecodable_body_is_rejected_with_the_remedy() {
+        let mut lone_surrogate = vec![0xfeff];
+        lone_surrogate.extend(r#"{"a":"planted"#.encode_utf16());
+        lone_surrogate.push(0xd800);
+        lone_surrogate.extend(r#""}"#.encode_utf16());
+        let lone_surrogate: Vec<u8> = lone_surrogate
+            .into_iter()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        for (body, subject) in [
+            (&lone_surrogate[..], "the value of \"a\""),
+            (
+                b"{\"config\":{\"a\":\"planted\xfc\"}}",
+                "the value of \"a\"",
+            ),
+            (b"{\0}\0", "the body"),
+        ] {
+            let refusal = config(None, body).unwrap_err().to_string();
+            let expected = format!("{subject} is not UTF-8; send the body as UTF-8");
+            assert!(refusal.contains(&expected), "{refusal}");
+            assert!(!refusal.contains("planted"), "{refusal}");
+        }
+        let written = config(None, "{\"a\":\"\u{fffd}\"}".as_bytes()).unwrap();
+        assert_eq!(written.0["a"], "\u{fffd}");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
 use crate::common::log::{LogCode, warn};
-use crate::config::{Login, users};
+use crate::config::{Login, UsersFile};
 
 /// The paths that need no authentication, because health probes and metrics scrapers have no
 /// credentials.
@@ -61,7 +61,20 @@ async fn user(headers: &HeaderMap, file: Option<&Path>) -> Option<String> {
     let path = file.to_owned();
     let read = tokio::task::spawn_blocking(|| crate::common::file::read(path)).await;
     match read.unwrap_or_else(|error| Err(error.into())) {
-        Ok(bytes) => is_one_of(&users(&bytes), &name, &password).then_some(name),
+        Ok(bytes) => {
+            let UsersFile { users, problem } = UsersFile::parse(&bytes);
+            if is_one_of(&users, &name, &password) {
+                return Some(name);
+            }
+            if let Some(problem) = problem {
+                warn!(
+                    LogCode::ListenerFailed,
+                    "rest.users.file {} {problem}",
+                    file.display()
+                );
+            }
+            None
+        }
         Err(error) => {
             warn!(
                 LogCode::ListenerFailed,

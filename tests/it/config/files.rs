@@ -47,12 +47,27 @@ fn every_format_is_read_in_every_encoding() {
         );
         let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for bytes in [text.as_bytes(), &little, &little[2..], &big] {
+        for bytes in [text.as_bytes(), &little, &big] {
             validate(bytes)
                 .expect(0)
                 .says(&["database \"shop\" at büro:5432"]);
         }
+        for bytes in [&little[2..], &big[2..]] {
+            validate(bytes)
+                .expect(2)
+                .says(&["UTF-16 without a byte order mark", "save the file as UTF-8"]);
+        }
     }
+}
+
+#[test]
+fn a_password_that_is_not_utf8_is_an_error() {
+    validate([MINIMAL.as_bytes(), b"database.password=planted-\x80\n"].concat())
+        .expect(2)
+        .says(&[
+            "database.password: its value is not UTF-8",
+            "save the file as UTF-8",
+        ]);
 }
 
 #[test]

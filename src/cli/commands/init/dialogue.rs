@@ -171,6 +171,9 @@ impl Dialogue {
                 self.asked += 1;
                 Ok(line.trim_end_matches(['\n', '\r']).to_owned())
             }
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(Failure::config(
+                format!("the answer to \"{question}\" is not UTF-8; set the terminal to UTF-8"),
+            )),
             Err(error) => Err(Failure::config("read an answer").caused_by(error)),
         }
     }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::InitRequest;
 use super::dialogue::Dialogue;
+use crate::common::decoding::check_variable;
 use crate::common::error::Failure;
 use crate::config::{Database, Host, Secret, SslMode, database_at, url_query};
 use crate::outbound::http_client::encode_component;
@@ -37,7 +38,7 @@ impl InitRequest {
         let found = variables.find(|(known, _)| known == name);
         found
             .map(|(_, value)| &**value)
-            .filter(|value| !value.is_empty())
+            .filter(|value| !value.is_empty() && check_variable(name, value).is_ok())
     }
 
     /// Whether anything says which database is meant.
@@ -58,6 +59,11 @@ impl InitRequest {
 
     /// The database at `url`; without one it is where `psql` would go. Options win over both.
     fn database(&self, url: Option<&str>) -> Result<Database, Failure> {
+        for (name, value) in &self.environment {
+            if name.starts_with("PG") || self.password_env.as_ref() == Some(name) {
+                check_variable(name, value).map_err(Failure::config)?;
+            }
+        }
         let user = self.variable("PGUSER").or_else(|| self.variable("USER"));
         let user = self.user.as_deref().or(user).unwrap_or("postgres");
         let secured = self.with_psql_variables(url.unwrap_or("postgresql://localhost"));
@@ -227,6 +233,20 @@ mod tests {
         ] {
             let database = database_at(url, "nobody").unwrap();
             assert_eq!(address(&database, Some(&database.user)), url);
+        }
+    }
+
+    #[test]
+    fn an_undecodable_password_variable_is_an_error() {
+        for (name, is_used) in [("PGPASSWORD", true), ("OWN", true), ("OTHER", false)] {
+            let request = InitRequest {
+                environment: vec![(name.to_owned(), "planted\0".to_owned())],
+                password_env: Some("OWN".to_owned()),
+                ..InitRequest::default()
+            };
+            let error = request.database(None).err().map(|error| error.to_string());
+            let expected = format!("the variable {name} is not UTF-8; set it in UTF-8");
+            assert_eq!(error, is_used.then_some(expected));
         }
     }
 

@@ -12,8 +12,9 @@ use openssl::sha;
 use openssl::sign::Signer;
 use reqsign_aws_v4::EMPTY_STRING_SHA256;
 use reqsign_core::crypto::CryptoProvider;
-use reqsign_core::{Context, Error, ErrorKind, FileRead, HttpSend, OsEnv, StaticEnv};
+use reqsign_core::{Context, Error, ErrorKind, FileRead, HttpSend, StaticEnv};
 
+use crate::common::decoding::{NOT_UTF8, check_variables};
 use crate::common::error::Failure;
 use crate::common::keystore;
 use crate::common::log::LogCode;
@@ -23,6 +24,8 @@ use crate::outbound::http_client::{HttpClient, HttpOptions, Proxy, is_transient}
 const PARSED_CONFIG: &str = "\0config";
 
 pub(super) fn context() -> Result<Context, Failure> {
+    check_variables("AWS_")
+        .map_err(|text| Failure::config(text).coded(LogCode::CredentialsUnavailable))?;
     let bundle = std::env::var("AWS_CA_BUNDLE")
         .ok()
         .filter(|path| !path.is_empty());
@@ -48,8 +51,15 @@ pub(super) fn context() -> Result<Context, Failure> {
             ..options()
         })?,
     };
+    // reqsign's `OsEnv` panics when it lists the variables, if any of them is not UTF-8.
+    let environment = StaticEnv {
+        home_dir: std::env::home_dir(),
+        envs: std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+            .collect(),
+    };
     Ok(Context::new()
-        .with_env(OsEnv)
+        .with_env(environment)
         .with_file_read(Files::default())
         .with_http_send(http)
         .with_crypto(Crypto::Standard))
@@ -123,7 +133,7 @@ impl HttpSend for Http {
     }
 }
 
-/// Reads token files as they are.
+/// Reads token files as they are. reqsign would replace the bytes that are not UTF-8.
 #[derive(Default)]
 struct Files {
     /// The content of [`PARSED_CONFIG`].
@@ -138,10 +148,15 @@ impl fmt::Debug for Files {
 
 impl FileRead for Files {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
-        Ok(match path {
-            PARSED_CONFIG => self.config.clone().into_bytes(),
-            _ => crate::common::file::read(path)?,
-        })
+        if path == PARSED_CONFIG {
+            return Ok(self.config.clone().into_bytes());
+        }
+        let bytes = crate::common::file::read(path)?;
+        if str::from_utf8(&bytes).is_err() || bytes.contains(&0) {
+            let cause = Failure::config(format!("{path} {NOT_UTF8}"));
+            return Err(Error::config_invalid("invalid token file").with_source(cause));
+        }
+        Ok(bytes)
     }
 }
 
@@ -185,4 +200,22 @@ fn hmac<const N: usize>(
     mac.ok()
         .and_then(|mac| mac.try_into().ok())
         .ok_or_else(|| Error::unexpected("HMAC failed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_undecodable_token_file_is_an_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, b"planted\xfc").unwrap();
+        let path = file.path().to_str().unwrap();
+        let error = Files::default().file_read(path).await.unwrap_err();
+        let text = failure("load AWS credentials", &error).to_string();
+        assert!(
+            text.contains(NOT_UTF8) && !text.contains("planted"),
+            "{text}"
+        );
+    }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::common::decoding::{Decoded, NOT_UTF8};
+
 /// No `Debug`: values are secrets.
 pub(crate) struct Section {
     /// The text between the brackets.
@@ -15,18 +17,20 @@ pub(super) struct Setting {
     pub(super) value: String,
     /// An earlier line of the section has the same name.
     pub(super) is_repeated: bool,
+    /// `value` is not UTF-8. That is an error only if the setting is used.
+    pub(super) is_undecodable: bool,
     /// The further indented lines below it. They are sub-properties if `value` is empty.
     pub(super) continuation: Vec<String>,
 }
 
 /// The sections in the order of the file. An error names a line and never quotes it.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<Section>, String> {
-    // Comments may be in any encoding.
-    let text = String::from_utf8_lossy(bytes).replace("\r\n", "\n");
+    let decoded = Decoded::new(bytes);
+    let text = decoded.text.replace("\r\n", "\n");
     let mut parser = Parser::default();
     for (line, number) in text.split(['\n', '\r']).zip(1..) {
         parser
-            .read(line.trim_start_matches('\u{feff}'), number)
+            .read(&decoded, line, number)
             .map_err(|problem| format!("line {number} {problem}"))?;
     }
     Ok(parser.sections)
@@ -40,13 +44,18 @@ struct Parser {
 }
 
 impl Parser {
-    fn read(&mut self, line: &str, number: usize) -> Result<(), &'static str> {
+    fn read(
+        &mut self,
+        decoded: &Decoded<'_>,
+        line: &str,
+        number: usize,
+    ) -> Result<(), &'static str> {
         let text = line.trim();
         if text.is_empty() || text.starts_with(['#', ';']) {
             return Ok(());
         }
         if text.contains('\0') {
-            return Err("is not UTF-8 text");
+            return Err(NOT_UTF8);
         }
         let indent = line.chars().take_while(|c| c.is_whitespace()).count();
         if let Some(setting) = self.continued_at(indent) {
@@ -70,6 +79,7 @@ impl Parser {
                 line: number,
                 value: value.to_owned(),
                 is_repeated: earlier.is_some(),
+                is_undecodable: decoded.is_undecodable(value),
                 // Kept, because they may hide credentials.
                 continuation: earlier.map(|it| it.continuation).unwrap_or_default(),
             };
@@ -147,6 +157,15 @@ mod tests {
     }
 
     #[test]
+    fn only_an_undecodable_value_is_marked() {
+        let sections = parse(b"# \xfc\n[p]\na=\xfc\nb=c # \xfc").unwrap();
+        assert!(sections[0].settings["a"].is_undecodable);
+        assert!(!sections[0].settings["b"].is_undecodable);
+        let sections = parse(b"\xff\xfe[\0p\0]\0\n\0a\0=\0\xfc\0").unwrap();
+        assert_eq!(sections[0].settings["a"].value, "ü");
+    }
+
+    #[test]
     fn a_malformed_line_is_named_and_not_quoted() {
         for (text, expected) in [
             (
@@ -161,7 +180,7 @@ mod tests {
             ("[]", "1 is an incomplete section header"),
             ("a=secret", "1 is a setting above the first section header"),
             ("[p]\ns3=\n secret", "3 is a sub-property without ="),
-            ("[\0p\0]\0", "1 is not UTF-8 text"),
+            ("[\0p\0]\0", "1 is not UTF-8; save the file as UTF-8"),
         ] {
             let error = parse(text.as_bytes()).err().unwrap();
             assert_eq!(error, format!("line {expected}"));

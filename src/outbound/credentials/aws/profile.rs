@@ -12,6 +12,7 @@ use reqsign_core::Context;
 
 use super::context::with_config;
 use super::ini::{self, Section, Setting};
+use crate::common::decoding::NOT_UTF8;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 
@@ -35,6 +36,9 @@ pub(super) const SSO: [&str; 5] = [
     "sso_session",
     "sso_start_url",
 ];
+
+/// The other settings whose values are sent to AWS as they are.
+const SENT: [&str; 3] = ["aws_security_token", "external_id", "role_session_name"];
 
 fn is_credential(name: &str) -> bool {
     CREDENTIALS.contains(&name) || SSO.contains(&name)
@@ -218,6 +222,23 @@ impl<'a> Profile<'a> {
     pub(super) fn credential_setting(&self) -> Option<&'static str> {
         let mut names = CREDENTIALS.into_iter().chain(SSO);
         names.find(|name| provides_credentials(name) && self.setting(name).is_some())
+    }
+
+    /// Fails if a setting that decides the credentials is not UTF-8.
+    pub(super) fn check_encoding(&self) -> Result<(), Failure> {
+        for (path, section) in &self.sections {
+            for (name, setting) in &section.settings {
+                if setting.is_undecodable && (is_credential(name) || SENT.contains(&name.as_str()))
+                {
+                    return Err(Failure::config(format!(
+                        "read the AWS profiles in {path}: {name} in line {} {NOT_UTF8}",
+                        setting.line
+                    ))
+                    .coded(LogCode::CredentialsUnavailable));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Fails if indentation has made credentials part of another value, or if a section has them twice, as

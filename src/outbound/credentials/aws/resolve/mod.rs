@@ -86,6 +86,7 @@ fn plan<'a>(profiles: &'a Profiles, mut profile: Profile<'a>) -> Result<Option<P
     let mut roles: Vec<Profile<'a>> = Vec::new();
     let origin = loop {
         profile.check_layout()?;
+        profile.check_encoding()?;
         let source = profile.get("source_profile");
         // A source provides its keys rather than its role, unless it continues the chain.
         let ends_chain = source.is_none_or(|source| source == profile.name);

@@ -87,6 +87,30 @@ async fn sections_and_files_are_combined() {
     }
 }
 
+#[test]
+fn an_undecodable_secret_stops_only_its_own_profile() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let content = b"[a]\naws_access_key_id = A\naws_secret_access_key = planted\xfc\n\
+        [b]\naws_access_key_id = B\naws_secret_access_key = s\nnote = \xfc\n";
+    fs::write(&file, content).unwrap();
+    let path = file.path().display().to_string();
+    let context = Context::new().with_env(StaticEnv {
+        home_dir: None,
+        envs: [("AWS_SHARED_CREDENTIALS_FILE".into(), path)].into(),
+    });
+    let profiles = Profiles::read(&context).unwrap();
+    let error = plan(&profiles, profiles.get("a"))
+        .err()
+        .unwrap()
+        .to_string();
+    let expected = "aws_secret_access_key in line 3 is not UTF-8; save the file as UTF-8";
+    assert!(
+        error.contains(expected) && !error.contains("planted"),
+        "{error}"
+    );
+    assert!(plan(&profiles, profiles.get("b")).unwrap().is_some());
+}
+
 #[tokio::test]
 async fn unusable_credentials_are_an_error() {
     for (settings, expected) in [
