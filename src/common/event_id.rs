@@ -9,8 +9,6 @@ use std::borrow::Cow;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::text::hex_digits;
-
 /// What a converter writes around a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wrapping {
@@ -70,7 +68,7 @@ pub(crate) fn decode_event_id(header_value: &[u8]) -> Cow<'_, str> {
 fn binary_id(bytes: &[u8]) -> String {
     match uuid::Uuid::from_slice(bytes) {
         Ok(uuid) => uuid.to_string(),
-        Err(_) => format!("\\x{}", hex_digits(bytes)),
+        Err(_) => format!("\\x{}", faster_hex::hex_string(bytes)),
     }
 }
 

@@ -40,15 +40,6 @@ pub(crate) fn and_more(omitted: u64) -> String {
     }
 }
 
-/// Two lower-case hexadecimal digits for each byte.
-pub(crate) fn hex_digits(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    nibbles
-        .map(|nibble| char::from(DIGITS[usize::from(nibble)]))
-        .collect()
-}
-
 /// One line of output, with control characters and bidirectional overrides as `\uXXXX`. Compact
 /// JSON keeps its meaning.
 pub(crate) fn line(text: &str) -> String {

@@ -203,20 +203,15 @@ async fn stored_tables(
 /// A value as the text of a header. That of a `bytea` depends on `binary.handling.mode`.
 fn header_forms(text: &str) -> Vec<String> {
     let mut forms = vec![text.to_owned()];
-    if let Some(hex) = text.strip_prefix(r"\x") {
-        let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-        if let Some(bytes) = (0..hex.len())
-            .step_by(2)
-            .map(byte)
-            .collect::<Option<Vec<_>>>()
-        {
-            forms.extend([
-                hex.to_owned(),
-                STANDARD.encode(&bytes),
-                URL_SAFE.encode(&bytes),
-                display::text(&display::encode(Some(&bytes))),
-            ]);
-        }
+    if let Some(hex) = text.strip_prefix(r"\x")
+        && let Ok(bytes) = faster_hex::hex_decode_vec(hex.as_bytes())
+    {
+        forms.extend([
+            hex.to_owned(),
+            STANDARD.encode(&bytes),
+            URL_SAFE.encode(&bytes),
+            display::text(&display::encode(Some(&bytes))),
+        ]);
     }
     forms
 }

@@ -38,7 +38,6 @@ use super::codec::names::{BACKLOG, COMPRESSED, HASH, TABLES, WORK, WRITTEN_MS};
 use super::draft::{Draft, SharedMember};
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
-use crate::common::text::hex_digits;
 
 const HASH_PREFIX: &str = "sha256:";
 
@@ -267,7 +266,7 @@ pub(super) fn without_reference(mut members: Map<String, Value>) -> Map<String, 
 }
 
 fn hash(json: &[u8]) -> String {
-    hex_digits(&Sha256::digest(json))
+    faster_hex::hex_string(&Sha256::digest(json))
 }
 
 fn compress(json: &[u8]) -> Result<String, Failure> {

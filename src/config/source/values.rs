@@ -51,25 +51,9 @@ pub(super) fn read(view: &View<'_>) -> ValueOptions {
 
 /// What follows `hex:`, digits in pairs; any other text as it is.
 fn bytes(text: String) -> Vec<u8> {
-    let pairs = |digits: &str| -> Option<Vec<u8>> {
-        let digit = |byte: &u8| {
-            char::from(*byte)
-                .to_digit(16)
-                .and_then(|digit| u8::try_from(digit).ok())
-        };
-        digits
-            .as_bytes()
-            .chunks(2)
-            .map(|pair| match pair {
-                [high, low] => Some(digit(high)? << 4 | digit(low)?),
-                _ => None,
-            })
-            .collect()
-    };
-    match text.strip_prefix("hex:").and_then(pairs) {
-        Some(bytes) => bytes,
-        None => text.into_bytes(),
-    }
+    text.strip_prefix("hex:")
+        .and_then(|digits| faster_hex::hex_decode_vec(digits.as_bytes()).ok())
+        .unwrap_or_else(|| text.into_bytes())
 }
 
 #[cfg(test)]

@@ -212,13 +212,11 @@ fn columns(change: &Change<'_>) -> BTreeMap<String, Vec<u8>> {
     let Operation::Read { new } = change.operation else {
         return BTreeMap::new();
     };
-    let byte = |hex: &[u8]| u8::from_str_radix(std::str::from_utf8(hex).ok()?, 16).ok();
     let columns = change.relation.columns.iter().enumerate();
     let values = columns.filter_map(|(index, column)| {
         let value = match new.cell(index) {
-            // The prefix \x is no byte.
             Cell::Text(text) if column.type_oid == BYTEA => {
-                text.chunks(2).filter_map(byte).collect()
+                faster_hex::hex_decode_vec(text.strip_prefix(br"\x")?).ok()?
             }
             Cell::Text(text) if !TIME_TYPES.contains(&column.type_oid) => text.to_vec(),
             _ => return None,

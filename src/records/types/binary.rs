@@ -14,38 +14,13 @@ pub(in crate::records) fn present(mode: BinaryMode, bytes: Cow<'_, [u8]>) -> Val
         BinaryMode::Bytes => Value::Buffer(bytes),
         BinaryMode::Base64 => Value::String(STANDARD.encode(bytes).into()),
         BinaryMode::Base64UrlSafe => Value::String(URL_SAFE.encode(bytes).into()),
-        BinaryMode::Hex => {
-            const DIGITS: &[u8; 16] = b"0123456789abcdef";
-            let digit = |nibble: u8| char::from(DIGITS[usize::from(nibble & 15)]);
-            let text: String = bytes
-                .iter()
-                .flat_map(|&byte| [digit(byte >> 4), digit(byte)])
-                .collect();
-            Value::String(text.into())
-        }
+        BinaryMode::Hex => Value::String(faster_hex::hex_string(&bytes).into()),
     }
 }
 
 /// Reads Postgres' `\x0aff`.
 pub(super) fn parse_bytea(text: &str) -> Option<Vec<u8>> {
-    parse_hex(text.strip_prefix("\\x")?)
-}
-
-pub(super) fn parse_hex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes();
-    let nibble = |digit: u8| match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        b'A'..=b'F' => Some(digit - b'A' + 10),
-        _ => None,
-    };
-    digits
-        .chunks(2)
-        .map(|pair| match pair {
-            &[high, low] => Some(nibble(high)? << 4 | nibble(low)?),
-            _ => None,
-        })
-        .collect()
+    faster_hex::hex_decode_vec(text.strip_prefix("\\x")?.as_bytes()).ok()
 }
 
 /// Reads `0101` into little-endian bytes; bytes without a bit set are left off at the end.

@@ -7,7 +7,6 @@ use jiff::Timestamp;
 use num_bigint::BigInt;
 
 use super::{Codec, Precision};
-use crate::common::text::hex_digits;
 use crate::config::{BinaryMode, DecimalMode, TimeMode};
 use crate::records::changes::KeyPart;
 
@@ -58,7 +57,7 @@ fn unit(mode: TimeMode, is_millis: bool) -> i128 {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    format!("\\x{}", hex_digits(bytes))
+    format!("\\x{}", faster_hex::hex_string(bytes))
 }
 
 #[cfg(test)]

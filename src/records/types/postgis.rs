@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use super::binary;
 use super::describe::field;
 use crate::records::schema::{Kind, Schema};
 use crate::records::value::{Struct, Value};
@@ -35,7 +34,7 @@ fn schema(name: &'static str, doc: &'static str) -> Schema {
 }
 
 pub(super) fn decode<'a>(schema: &Arc<Schema>, text: &str) -> Option<Value<'a>> {
-    let wkb = binary::parse_hex(text)?;
+    let wkb = faster_hex::hex_decode_vec(text.as_bytes()).ok()?;
     let is_little_endian = *wkb.first()? != 0;
     let word = |at: usize| {
         let bytes = *wkb.get(at..)?.first_chunk()?;

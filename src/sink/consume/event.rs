@@ -20,7 +20,6 @@ use crate::common::error::Failure;
 use crate::common::event_id::{
     EventId, InvalidJson, Wrapping, parse_json_string, strip_envelope, unwrap_scalar,
 };
-use crate::common::text::hex_digits;
 use crate::config::{Converter, Converters, EventHeaders, JsonConverter, SinkConnector, Versions};
 use crate::registry::Reader;
 use crate::sink::apply::jsonb;
@@ -265,7 +264,7 @@ impl Decoder {
             record_name: record_name.map(str::to_owned),
             version,
             payload,
-            value_digest: opaque_value.map(|value| hex_digits(&Sha256::digest(value))),
+            value_digest: opaque_value.map(|value| faster_hex::hex_string(&Sha256::digest(value))),
             original: self
                 .uses_original
                 .then(|| Box::new(Original::of(record, wrapping_of(converter)))),

@@ -16,7 +16,6 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::common::event_id::{EventId, Wrapping};
-use crate::common::text::hex_digits;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::sink) struct Original {
@@ -97,7 +96,7 @@ impl Original {
 }
 
 fn bytea(bytes: &[u8]) -> String {
-    format!("\\x{}", hex_digits(bytes))
+    format!("\\x{}", faster_hex::hex_string(bytes))
 }
 
 #[cfg(test)]

@@ -472,8 +472,7 @@ mod tests {
         let offsets: StoredOffsets = rows
             .filter_map(|row| {
                 let hex = row["digest"].as_str()?.strip_prefix("\\x")?;
-                let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-                let text = String::from_utf8((0..hex.len()).step_by(2).map(byte).collect());
+                let text = String::from_utf8(faster_hex::hex_decode_vec(hex.as_bytes()).unwrap());
                 Some((row["event_id"].as_str()?.to_owned(), text.ok()?))
             })
             .collect();
