@@ -48,7 +48,7 @@ impl KeyPartitioner {
     pub(crate) fn hash(self, key: &[u8]) -> Option<u32> {
         match self {
             Self::Murmur2 => Some(murmur2(key) & 0x7fff_ffff),
-            Self::Consistent => (!key.is_empty()).then(|| crc32(key)),
+            Self::Consistent => (!key.is_empty()).then(|| crc32fast::hash(key)),
             // Sarama negates a negative remainder, whereas Java clears the sign bit.
             Self::Fnv1a => Some(fnv1a(key).cast_signed().unsigned_abs()),
         }
@@ -76,25 +76,4 @@ pub(crate) fn murmur2(data: &[u8]) -> u32 {
     }
     hash = (hash ^ (hash >> 13)).wrapping_mul(M);
     hash ^ (hash >> 15)
-}
-
-fn crc32(data: &[u8]) -> u32 {
-    const TABLE: [u32; 256] = {
-        let mut table = [0; 256];
-        let mut byte = 0;
-        while byte < table.len() {
-            let mut crc = byte as u32;
-            let mut bit = 0;
-            while bit < 8 {
-                crc = (crc >> 1) ^ ((crc & 1) * 0xedb8_8320);
-                bit += 1;
-            }
-            table[byte] = crc;
-            byte += 1;
-        }
-        table
-    };
-    !data.iter().fold(u32::MAX, |crc, byte| {
-        (crc >> 8) ^ TABLE[usize::from(crc as u8 ^ byte)]
-    })
 }
