@@ -18,10 +18,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 
 use crate::cli::commands::init::{self, InitRequest};
 use crate::cli::commands::{LetterFilter, ListFormat, OffsetArgument};
 use crate::common::decoding::variable_text;
+use crate::common::text::UNIX_EPOCH_UTC;
 use crate::config::LoadRequest;
 use crate::observability::LogFormat;
 use crate::reconcile::{ReconcileRequest, Since};
@@ -526,36 +529,30 @@ impl From<Which> for LetterFilter {
 
 /// Milliseconds since the Unix epoch.
 fn moment(text: &str) -> Result<i64, String> {
-    let time = match humantime::parse_duration(text) {
-        Ok(ago) => SystemTime::now().checked_sub(ago),
-        Err(_) => zoned(text),
+    let since_epoch = match humantime::parse_duration(text) {
+        Ok(ago) => SystemTime::now()
+            .checked_sub(ago)
+            .and_then(|time| time.duration_since(UNIX_EPOCH).ok()),
+        Err(_) => parse_timestamp(text),
     };
-    time.and_then(|time| time.duration_since(UNIX_EPOCH).ok())
+    since_epoch
         .and_then(|since| i64::try_from(since.as_millis()).ok())
         .ok_or_else(|| {
             "expected a timestamp like 2026-01-31T12:00:00Z or a duration like 2h".to_owned()
         })
 }
 
-/// A time as RFC 3339 has it, or as Postgres prints it; without a zone it is UTC.
-fn zoned(text: &str) -> Option<SystemTime> {
-    const DATE: usize = "2026-01-31".len();
-    let zone = text.get(DATE..)?.find(['+', '-']);
-    let (local, zone) = text.split_at(zone.map_or(text.len(), |zone| DATE + zone));
-    let time = humantime::parse_rfc3339_weak(local).ok()?;
-    let digits = zone.get(1..).unwrap_or_default().replace(':', "");
-    let minutes = match (digits.len(), digits.parse::<u64>().ok()) {
-        (0, _) => 0,
-        (2, Some(hours)) => hours * 60,
-        (4, Some(both)) => both / 100 * 60 + both % 100,
-        _ => return None,
-    };
-    let offset = Duration::from_secs(minutes * 60);
-    if zone.starts_with('-') {
-        time.checked_add(offset)
-    } else {
-        time.checked_sub(offset)
+/// The time since the Unix epoch, from RFC 3339 or from what Postgres prints. Without an offset it is UTC.
+fn parse_timestamp(text: &str) -> Option<Duration> {
+    let pieces = Pieces::parse(text).ok()?;
+    // No time zone database is linked, so a zone's name would be ignored.
+    if pieces.time_zone_annotation().is_some() {
+        return None;
     }
+    let local = pieces.date().to_datetime(pieces.time()?);
+    let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
+    let since_epoch = local.duration_since(UNIX_EPOCH_UTC) - offset.duration_since(Offset::UTC);
+    since_epoch.try_into().ok()
 }
 
 /// What to compare, and what to do about it.
@@ -680,9 +677,13 @@ mod tests {
         ] {
             assert_eq!(moment(same), noon, "{same}");
         }
+        assert_eq!(moment("9999-12-31T23:59:59Z"), Ok(253_402_300_799_000));
         for wrong in [
             "",
             "yesterday",
+            "2026-01-31",
+            "1969-12-31T23:59:59Z",
+            "2026-01-31T12:00:00[Europe/Berlin]",
             "2026-01-31T12:00:00+1",
             "2026-01-31T12:00:00+x",
             "ˇ2026-01-31",

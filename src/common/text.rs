@@ -2,6 +2,12 @@
 
 use std::fmt::{Display, Write as _};
 
+use jiff::SignedDuration;
+use jiff::civil::{DateTime, datetime};
+
+/// Times are civil times in UTC, because `jiff::Timestamp` ends a day before the year 9999 does.
+pub(crate) const UNIX_EPOCH_UTC: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
+
 /// The number with the words that agree with it: `1 row is`, `2 rows are`.
 pub(crate) fn counted(number: impl Display, one: &str, many: &str) -> String {
     let number = number.to_string();
@@ -40,6 +46,22 @@ pub(crate) fn and_more(omitted: u64) -> String {
     }
 }
 
+/// Unix milliseconds as `--since` takes them, rounded down to a second: `2026-01-31T12:00:00Z`.
+pub(crate) fn rfc3339(ms: i64) -> String {
+    format!("{:.0}Z", utc(ms))
+}
+
+/// Unix milliseconds as `2026-01-31T12:00:00.000Z`.
+pub(crate) fn rfc3339_millis(ms: i64) -> String {
+    format!("{:.3}Z", utc(ms))
+}
+
+/// A time outside the years 1970 to 9999 becomes the nearest time within them.
+fn utc(ms: i64) -> DateTime {
+    const END_OF_9999_MS: i64 = 253_402_300_799_000;
+    UNIX_EPOCH_UTC.saturating_add(SignedDuration::from_millis(ms.clamp(0, END_OF_9999_MS)))
+}
+
 /// One line of output, with control characters and bidirectional overrides as `\uXXXX`. Compact
 /// JSON keeps its meaning.
 pub(crate) fn line(text: &str) -> String {
@@ -71,4 +93,22 @@ fn escape(text: &str, kept: &[char]) -> String {
         }
     }
     escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_rounded_down_and_stay_within_four_digit_years() {
+        for (ms, seconds, fraction) in [
+            (-1, "1970-01-01T00:00:00", "000"),
+            (1_769_860_800_050, "2026-01-31T12:00:00", "050"),
+            (1_769_860_800_999, "2026-01-31T12:00:00", "999"),
+            (i64::MAX, "9999-12-31T23:59:59", "000"),
+        ] {
+            assert_eq!(rfc3339(ms), format!("{seconds}Z"));
+            assert_eq!(rfc3339_millis(ms), format!("{seconds}.{fraction}Z"));
+        }
+    }
 }

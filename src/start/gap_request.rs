@@ -1,8 +1,8 @@
 //! What a planned recovery knows about its gap. `verify/outbox/recovery` chooses the rows from it.
 
 use crate::common::lsn::Lsn;
+use crate::common::text::rfc3339;
 use crate::offset::{ExistingRowsLoss, Horizon, NextStep, Ownership};
-use crate::source::rfc3339;
 
 /// How the server's WAL relates to the WAL that the stored offset refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,11 +1,10 @@
 //! A dead-letter record as the CLI and the REST API present it.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use rdkafka::Message;
 use serde_json::{Value, json};
 
 use crate::common::error::Failure;
+use crate::common::text::rfc3339_millis;
 use crate::deadletter::{Action, FoundLetter, LetterId};
 use crate::sink::SinkLetter;
 
@@ -60,7 +59,7 @@ impl<'a> Entry<'a> {
     pub(crate) fn summary(self) -> Value {
         match self {
             Entry::Source(found @ FoundLetter { letter, .. }) => json!({
-                "time": rfc3339(self.time_ms()),
+                "time": rfc3339_millis(self.time_ms()),
                 "state": found.settled.map_or("waiting", Action::label),
                 "cause": letter.cause.label(),
                 "event_id": letter.event_id,
@@ -73,7 +72,7 @@ impl<'a> Entry<'a> {
                 "offset": found.offset,
             }),
             Entry::Sink(found @ FoundLetter { letter, .. }) => json!({
-                "time": rfc3339(self.time_ms()),
+                "time": rfc3339_millis(self.time_ms()),
                 "state": found.settled.map_or("waiting", Action::label),
                 "cause": letter.get("cause"),
                 "event_id": letter.get("event.id"),
@@ -100,9 +99,4 @@ impl<'a> Entry<'a> {
             }
         })
     }
-}
-
-fn rfc3339(time_ms: i64) -> String {
-    let elapsed = Duration::from_millis(time_ms.try_into().unwrap_or_default());
-    humantime::format_rfc3339_millis(UNIX_EPOCH + elapsed).to_string()
 }

@@ -10,10 +10,10 @@ use crate::admin::verify::Verified;
 use crate::admin::verify::findings::{Conclusion, Findings};
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
-use crate::common::text::{and_more, counted};
+use crate::common::text::{and_more, counted, rfc3339};
 use crate::config::{Config, printable};
 use crate::offset::NextStep;
-use crate::source::{TableSummary, rfc3339};
+use crate::source::TableSummary;
 use crate::start::{RecoverOptions, RecoveryCause, SlotFate};
 use crate::verify::outbox::{AbsenceReason, ComparisonReport, RowState};
 

@@ -11,11 +11,10 @@ use crate::admin::verify::SlotUse;
 use crate::avro::Side;
 use crate::common::diagnostic::{Diagnostic, Layout};
 use crate::common::error::Failure;
-use crate::common::text::line;
+use crate::common::text::{line, rfc3339};
 use crate::config::{Config, Connector, printable};
 use crate::dry_run::display;
 use crate::registry::Reader;
-use crate::source::rfc3339;
 use crate::verify::outbox::Target;
 
 /// Finds the events of `target` in a source and its sinks, and returns what to print.

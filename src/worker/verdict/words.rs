@@ -1,7 +1,6 @@
 //! Formats numbers, times and log messages for the status and the web UI.
 
-use crate::common::text::count;
-use crate::source::rfc3339;
+use crate::common::text::{count, rfc3339};
 
 /// Formats a duration with a single unit, such as `0.2 s`, `42 s`, `90 min`, `20 h` or `5 d`.
 pub(crate) fn duration(seconds: f64) -> String {

@@ -41,7 +41,7 @@ use place::Tid;
 pub(crate) use place::{BlockRange, RowPlace};
 use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, RENEWED, TIED, Tids, UNVERSIONED};
 pub(crate) use query::{Condition, UNKNOWN_COMMAND};
-pub(crate) use summary::{TableSummary, rfc3339};
+pub(crate) use summary::TableSummary;
 pub(crate) use survey::{TableSurvey, counted_changes, counted_deletes};
 pub(crate) use table::{ComparedTable, FoundRow, RowFilters, TableActivity, VersionSample};
 

@@ -1,8 +1,7 @@
 //! Describes a selection of rows for an operator.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use super::{Condition, Selection};
+use crate::common::text::rfc3339;
 
 /// Which rows of a table were compared, and by which columns.
 #[derive(Debug)]
@@ -52,11 +51,4 @@ fn describe(condition: &Condition, time: &str) -> String {
         Condition::InTables(..) => "a late partition".to_owned(),
         _ => "other signs of the gap".to_owned(),
     }
-}
-
-/// A time as `--since` takes it, rounded down to a second.
-pub(crate) fn rfc3339(ms: i64) -> String {
-    const END_OF_9999_MS: i64 = 253_402_300_799_000;
-    let since_epoch = Duration::from_millis(ms.clamp(0, END_OF_9999_MS).unsigned_abs());
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).to_string()
 }

@@ -4,10 +4,9 @@
 //! the offset has none, or the table was rewritten, restored from a dump or updated. Without a horizon, no
 //! transaction is assumed to have been open for more than an hour.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use super::TableRules;
 use super::dates::OVERLAP_US;
+use crate::common::text::rfc3339_millis;
 use crate::common::xid::FullXid;
 use crate::offset::{Witness, XminSample};
 use crate::source::{Condition, FoundRow};
@@ -124,8 +123,8 @@ impl TableRules {
         if let Some((cutoff_ms, gap_ms)) = cutoff.filter(|(cutoff, gap)| cutoff > gap) {
             return Some(format!(
                 "the cleanup's cutoff, {}, is later than {}, when the gap's oldest transaction may have begun",
-                format_time(cutoff_ms),
-                format_time(gap_ms)
+                rfc3339_millis(cutoff_ms),
+                rfc3339_millis(gap_ms)
             ));
         }
         let Some(witness) = &gap.witness else {
@@ -146,10 +145,4 @@ impl TableRules {
             )
         })
     }
-}
-
-fn format_time(ms: i64) -> String {
-    const YEAR_9999_MS: i64 = 253_402_300_799_000;
-    let since_epoch = Duration::from_millis(ms.clamp(0, YEAR_9999_MS).unsigned_abs());
-    humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch).to_string()
 }

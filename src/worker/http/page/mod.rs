@@ -15,8 +15,6 @@ mod manual_files;
 mod search;
 mod view;
 
-use std::time::SystemTime;
-
 use askama::Template;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -214,7 +212,7 @@ impl Fleet {
             Some(Row::new(seen, connector))
         });
         let rows = rows.collect();
-        let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let time = format!("{:.0}", jiff::Timestamp::now());
         Self {
             root,
             verdict,
