@@ -8,7 +8,7 @@ use openssl::hash::{MessageDigest, hash};
 
 use super::{Codec, Precision, Unconvertible, calendar, decode, literal, pgvector, postgis};
 use crate::config::{BinaryMode, DecimalMode, IntervalMode, TimeMode};
-use crate::records::java::{Decimal, put};
+use crate::records::java::Decimal;
 use crate::records::schema::Schema;
 use crate::records::value::Value;
 
@@ -167,17 +167,7 @@ fn unavailable_array<'a>(
 
 /// The version 3 UUID of `name`, without a namespace.
 fn name_based_uuid(name: &[u8]) -> Result<String, Unconvertible> {
-    let mut bytes = hash(MessageDigest::md5(), name).map_err(|_| Unconvertible)?;
-    bytes[6] = bytes[6] & 0x0f | 0x30;
-    bytes[8] = bytes[8] & 0x3f | 0x80;
-    let mut text = String::new();
-    for (at, byte) in bytes.iter().enumerate() {
-        let dash = if matches!(at, 4 | 6 | 8 | 10) {
-            "-"
-        } else {
-            ""
-        };
-        put(&mut text, format_args!("{dash}{byte:02x}"));
-    }
-    Ok(text)
+    let digest = hash(MessageDigest::md5(), name).map_err(|_| Unconvertible)?;
+    let bytes = digest[..].try_into().map_err(|_| Unconvertible)?;
+    Ok(uuid::Builder::from_md5_bytes(bytes).into_uuid().to_string())
 }
