@@ -69,7 +69,7 @@ pub(crate) enum Message {
         relations: Vec<u32>,
     },
     /// A logical message.
-    Message {
+    Logical {
         /// Belongs to the transaction that is open.
         transactional: bool,
         /// Its position.
@@ -246,7 +246,7 @@ fn logical_message(cursor: &mut Cursor<'_>, bytes: &[u8]) -> Result<Message, Mal
     let from = bytes.len() - cursor.remaining();
     let length = cursor.text("the prefix of Message")?.len();
     let content = cursor.u32("the length of Message")? as usize;
-    Ok(Message::Message {
+    Ok(Message::Logical {
         transactional,
         lsn,
         prefix: from..from + length,

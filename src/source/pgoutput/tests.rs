@@ -164,7 +164,7 @@ fn what_the_router_never_needs_is_still_read_to_its_end() {
         .u32(3)
         .put(b"{}x")
         .0;
-    let Message::Message {
+    let Message::Logical {
         prefix, content, ..
     } = one(&bytes)
     else {

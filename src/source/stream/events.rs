@@ -253,7 +253,7 @@ impl Source {
                 self.handle_change(relation, start, range, old, EventParts::Delete)
             }
             Message::Truncate { relations } => self.handle_truncate(start, relations),
-            Message::Message {
+            Message::Logical {
                 transactional,
                 lsn,
                 prefix,

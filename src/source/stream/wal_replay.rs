@@ -170,7 +170,7 @@ impl CommitSearch {
                 self.on_begin(xid, commit);
             }
             Message::Commit { end_lsn, .. } => self.is_done = end_lsn >= self.end,
-            Message::Message {
+            Message::Logical {
                 transactional: false,
                 lsn,
                 content,
@@ -186,7 +186,7 @@ impl CommitSearch {
             | Message::Update { .. }
             | Message::Delete { .. }
             | Message::Truncate { .. }
-            | Message::Message { .. } => self.seen.last = self.open.or(self.seen.last),
+            | Message::Logical { .. } => self.seen.last = self.open.or(self.seen.last),
             Message::Origin | Message::Relation(_) | Message::Type | Message::Undone => {}
         }
     }
@@ -222,7 +222,7 @@ mod tests {
     }
 
     fn message(transactional: bool, lsn: u64) -> Message {
-        Message::Message {
+        Message::Logical {
             transactional,
             lsn,
             prefix: 0..0,
