@@ -7,7 +7,7 @@ use super::problem::{Findings, Notice, Problem};
 use super::rest::BASIC_AUTH;
 use super::settings::{Setting, Settings};
 use super::validated::Listener;
-use super::{files, value, worker};
+use super::{value, worker};
 
 const LISTENER_PROPERTIES: [&str; 3] = ["listeners", "rest.host.name", "rest.port"];
 
@@ -48,7 +48,8 @@ impl ProcessAddress {
             }
         }
         let get = |name| definition.worker_value(name).unwrap_or_default();
-        findings.notices.retain(files::is_about_misreading);
+        // A warning about a whole file may explain a wrong address; one about a property cannot.
+        findings.notices.retain(|notice| notice.property.is_none());
         Ok(Self {
             connectors,
             warnings: findings.notices,

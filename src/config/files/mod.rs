@@ -22,7 +22,7 @@ pub(super) use text::{Pairs, limit, properties};
 
 use super::connector::{POSTGRES_CLASSES, is_connector_property};
 use super::loading::written::Properties;
-use super::problem::{Findings, Notice};
+use super::problem::Findings;
 use crate::common::decoding::{Decoded, NOT_UTF8};
 use documents::Entry;
 
@@ -39,11 +39,6 @@ const HAS_NUL: &str = "unrecognized format: it has NUL bytes, so it is binary, o
 
 const EMPTY_WORKER: &str = "the worker file is empty or has only comments, so the defaults apply; the \
     converters fall back to strings, unless a connector or a CONNECT_* variable sets them";
-
-/// Whether `notice` says that a file is probably not read as its author has meant it.
-pub(super) fn is_about_misreading(notice: &Notice) -> bool {
-    notice.text == EMPTY_WORKER
-}
 
 /// Reads the file at `path` with `parse`. If that fails, the problem goes to `findings`, and the result is empty.
 pub(super) fn read_with<T: Default>(
