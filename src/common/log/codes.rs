@@ -404,7 +404,7 @@ log_codes! {
     // Problems that only the status reports.
     /// Another worker, or the status topic, reports a problem without a known code.
     CauseUnknown = "cause_unknown", "troubleshooting.md";
-    /// The connector's worker does not report its status.
+    /// The connector's worker does not report its status, or reports one that this version cannot read.
     StatusUnavailable = "status_unavailable", "high-availability.md#cluster-mode";
     /// The connector is starting.
     ConnectorStarting = "connector_starting", "rest-api.md#when-a-task-is-running";

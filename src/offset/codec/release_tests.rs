@@ -34,6 +34,12 @@ fn assert_survives(text: &str) {
     if Reference::of(&members).is_some() {
         return;
     }
+    // Earlier releases wrote this checksum, but only 0.7.0 compared it.
+    let mut kept = members.clone();
+    let text = match kept.shift_remove("walpost_transforms") {
+        Some(_) => &Value::Object(kept).to_string(),
+        None => text,
+    };
     let text_of = |draft: Draft| String::from_utf8(draft.into_bytes()).unwrap();
     let offset = decode(members);
     assert_eq!(text_of(encode_again(&offset, Metadata::default())), text);

@@ -95,16 +95,15 @@ fn verification_is_stated_with_each_connector_and_not_in_the_summary() {
     let off = source("b", Value::Null);
     let mut changes = source("c", Value::Null);
     changes.change_events.operations.insert("c".to_owned(), 0);
-    let old_worker = source("d", json!({"missing_events": 0}));
     let sink = working(Direction::Sink);
-    let all = verdict(&[&proven, &off, &changes, &old_worker, &sink]);
+    let all = verdict(&[&proven, &off, &changes, &sink]);
     assert_eq!(all.headline, "All is well");
     assert_eq!(all.summary, "The connectors have caught up.");
     let connectors = all.connectors.iter();
     let states = connectors.map(|connector| json!(connector.verification)["state"].clone());
     assert_eq!(
         Value::from_iter(states),
-        json!(["verified", "off", "on_request", null, null])
+        json!(["verified", "off", "on_request", null])
     );
 
     let mut standby = source("e", Value::Null);

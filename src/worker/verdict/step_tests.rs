@@ -9,7 +9,9 @@ use super::{ConnectorVerdict, ProblemNote, Verdict, figures};
 use crate::common::diagnostic::{ConnectorFiles, Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
-use crate::observability::{ConcernKind, ConnectorStatus, Direction, Observability, Telemetry};
+use crate::observability::{
+    ConcernKind, ConnectorStatus, Direction, Observability, Problem, Telemetry,
+};
 use crate::worker::herder::{KafkaOutage, State};
 
 /// The status after `report`, as another worker reads it.
@@ -139,16 +141,18 @@ fn the_other_transport_is_a_step_only_if_it_may_help() {
         let mut steps = verdict.problems.iter().flat_map(texts);
         steps.any(|text| text == "producer.override.transport=auto")
     };
+    late["reported_problems"] = json!([]);
     assert!(has_step(late.clone()));
+    let obstacle = Problem {
+        is_obstacle: true,
+        ..Problem::new("waiting for kafka", "", LogCode::KafkaUnreachable)
+    };
     for (pointer, value) in [
         ("/lag/delivered/seconds", json!(5)),
         ("/queue/fill_ratio", json!(0.3)),
         ("/events_per_second", json!(0)),
         ("/transport/auto_differs", json!(false)),
-        (
-            "/obstacles",
-            json!([{ "what": "waiting for kafka", "remedy": "" }]),
-        ),
+        ("/reported_problems", json!([obstacle])),
     ] {
         assert!(!has_step(with(late.clone(), pointer, value)), "{pointer}");
     }
