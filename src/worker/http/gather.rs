@@ -12,7 +12,7 @@ use super::peers::{PeerError, Peers};
 use crate::common::diagnostic::ConnectorFiles;
 use crate::config::EditedFile;
 use crate::observability::{ConnectorStatus, Direction};
-use crate::worker::herder::{Herder, Refusal, Status};
+use crate::worker::herder::{Herder, Refusal, State, Status};
 use crate::worker::verdict::{ObservedConnector, figures};
 
 pub(super) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
@@ -90,11 +90,18 @@ pub(super) async fn see_with_edits(
     }
     let mut answers = asked.join_all().await;
     answers.sort_by(|one, other| one.worker.cmp(&other.worker));
+    let is_cluster = !answers.is_empty();
     for answer in answers {
+        // The status topic keeps the last worker of a stopped task, which may be long gone. It holds
+        // no partition of a sink.
+        let is_gone = matches!(answer.figures, Err(PeerError::Unreachable))
+            && !has_running_task(&statuses, &answer.worker);
+        if is_gone {
+            continue;
+        }
         by_worker.insert(answer.worker, answer.figures);
         edited_files.extend(answer.edited_files);
     }
-    let is_cluster = by_worker.len() > 1;
     let connectors: Vec<ObservedConnector> = statuses
         .into_iter()
         .map(|status| {
@@ -153,6 +160,11 @@ fn owner(status: &Status) -> String {
     task.unwrap_or(&status.connector).worker_id.clone()
 }
 
+fn has_running_task(statuses: &[Status], worker: &str) -> bool {
+    let mut tasks = statuses.iter().flat_map(|status| &status.tasks);
+    tasks.any(|task| task.standing.worker_id == worker && task.standing.state == State::Running)
+}
+
 fn config_files(herder: &Herder, name: &str) -> ConnectorFiles {
     // The connector may just have been deleted.
     let definition = herder.definition_of(name).ok();
@@ -208,11 +220,12 @@ fn of(by_worker: &FiguresByWorker, worker: &str, name: &str) -> Result<Connector
     for other in others.filter(|other| other.name == name) {
         figures.merge(other);
     }
-    // A sink runs in every worker, so an unreadable status may hide its only problem.
+    // A sink runs in every worker, so a missing status may hide its only problem.
     if figures.direction == Direction::Sink && figures.reported_problems.is_empty() {
         for (other, answer) in by_worker {
-            if let Err(error @ PeerError::Unreadable) = answer {
-                return Err(format!("Its worker {other} {error}."));
+            match answer {
+                Ok(_) | Err(PeerError::Foreign) => {}
+                Err(error) => return Err(format!("Its worker {other} {error}.")),
             }
         }
     }
@@ -224,7 +237,6 @@ mod tests {
     use super::*;
     use crate::common::log::LogCode;
     use crate::observability::Severity;
-    use crate::worker::herder::State;
     use crate::worker::verdict::Verdict;
     use crate::worker::verdict::tests::{seen, working};
 
@@ -249,6 +261,23 @@ mod tests {
                 assert_eq!(problem.code, LogCode::StatusUnavailable);
                 assert!(problem.remedy.contains("worker peer sends"), "{problem:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_sink_is_not_well_without_the_status_of_a_worker_that_may_run_it() {
+        for (error, is_known) in [
+            (PeerError::Unreachable, false),
+            (PeerError::Unverified, false),
+            (PeerError::Unauthorized, false),
+            (PeerError::Foreign, true),
+        ] {
+            let by_worker = BTreeMap::from([
+                ("here".to_owned(), Ok(vec![working(Direction::Sink)])),
+                ("peer".to_owned(), Err(error)),
+            ]);
+            let figures = of(&by_worker, "here", "orders");
+            assert_eq!(figures.is_ok(), is_known, "{error}");
         }
     }
 }

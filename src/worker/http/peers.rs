@@ -51,6 +51,9 @@ pub(super) enum PeerError {
     Unauthorized,
     #[error("sends a status that this version of walpost cannot read; ask that worker itself")]
     Unreadable,
+    /// Probably a worker of Kafka Connect in the same cluster.
+    #[error("is not a walpost worker")]
+    Foreign,
 }
 
 impl Peers {
@@ -65,6 +68,7 @@ impl Peers {
             .await?
         {
             (StatusCode::OK, body) => Ok(body),
+            (StatusCode::NOT_FOUND, _) => Err(PeerError::Foreign),
             _ => Err(PeerError::Unreachable),
         }
     }
