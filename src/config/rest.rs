@@ -54,10 +54,9 @@ impl UsersFile {
         let mut users = Vec::new();
         let mut problem = None;
         let outcome = files::properties(&decoded.text, |user, password| {
-            if decoded.is_undecodable(&user) {
-                problem = Some(format!("has a user name that {NOT_UTF8}"));
-            } else if decoded.is_undecodable(&password) {
-                problem = Some(format!("has a password for {user:?} that {NOT_UTF8}"));
+            // The name is not shown, because in a malformed file it can be a part of a password.
+            if decoded.is_undecodable(&user) || decoded.is_undecodable(&password) {
+                problem = Some(format!("has a user name or a password that {NOT_UTF8}"));
             } else {
                 users.push((user, password));
             }

@@ -203,7 +203,7 @@ fn an_undecodable_variable_is_an_error_only_where_it_is_used() {
 }
 
 #[test]
-fn a_user_with_an_undecodable_password_is_named_and_left_out() {
+fn a_user_with_an_undecodable_password_is_reported_and_left_out() {
     let content = b"# \xfc\nann=planted\xfc\nbob=b\n";
     assert_eq!(
         UsersFile::parse(content).users,
@@ -214,11 +214,11 @@ fn a_user_with_an_undecodable_password_is_named_and_left_out() {
     for (content, expected) in [
         (
             content.to_vec(),
-            "has a password for \"ann\" that is not UTF-8",
+            "has a user name or a password that is not UTF-8",
         ),
         (
             without_mark(b"ann=planted"),
-            "has a user name that is not UTF-8",
+            "has a user name or a password that is not UTF-8",
         ),
     ] {
         fs::write(&file, content).unwrap();

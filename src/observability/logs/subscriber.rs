@@ -19,6 +19,7 @@ use super::console::uses_colour;
 use super::format::LogFormat;
 use super::loggers;
 use super::queue::{self, LogWriter};
+use crate::common::decoding::check_variables;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::redact::{RedactedLines, redact};
@@ -37,6 +38,7 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// `Config`: the level or the filter is not valid. `Internal`: called twice.
 pub(crate) fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failure> {
     codes::set_format(format);
+    check_variables(FILTER_VARIABLE).map_err(Failure::config)?;
     let variable = std::env::var(FILTER_VARIABLE).ok();
     let filter = filter(level, variable.as_deref())?;
     let initial = filter.clone();

@@ -32,6 +32,8 @@ pub(super) struct Login {
     pub(super) variable: Option<String>,
 }
 
+const LOGIN_VARIABLES: [&str; 5] = ["PGHOST", "PGPORT", "PGDATABASE", "PGUSER", "PGPASSWORD"];
+
 impl InitRequest {
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
         let mut variables = self.environment.iter();
@@ -60,7 +62,10 @@ impl InitRequest {
     /// The database at `url`; without one it is where `psql` would go. Options win over both.
     fn database(&self, url: Option<&str>) -> Result<Database, Failure> {
         for (name, value) in &self.environment {
-            if name.starts_with("PG") || self.password_env.as_ref() == Some(name) {
+            let is_used = LOGIN_VARIABLES.contains(&name.as_str())
+                || PSQL_VARIABLES.iter().any(|(variable, _)| variable == name)
+                || self.password_env.as_ref() == Some(name);
+            if is_used {
                 check_variable(name, value).map_err(Failure::config)?;
             }
         }
@@ -238,7 +243,7 @@ mod tests {
 
     #[test]
     fn an_undecodable_password_variable_is_an_error() {
-        for (name, is_used) in [("PGPASSWORD", true), ("OWN", true), ("OTHER", false)] {
+        for (name, is_used) in [("PGPASSWORD", true), ("OWN", true), ("PGDATA", false)] {
             let request = InitRequest {
                 environment: vec![(name.to_owned(), "planted\0".to_owned())],
                 password_env: Some("OWN".to_owned()),
