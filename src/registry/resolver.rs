@@ -41,7 +41,7 @@ impl Resolver {
         }
     }
 
-    /// [`RecordBuilder::record_of`] for any converter. The outer error is not the event's fault.
+    /// What becomes of an item, with any converter. The outer error is not the event's fault.
     pub(crate) async fn record_of(
         &mut self,
         record_builder: &mut RecordBuilder,

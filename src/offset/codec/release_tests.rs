@@ -29,22 +29,20 @@ fn offsets_in(file: &Path) -> Vec<String> {
 }
 
 fn assert_survives(text: &str) {
-    let members: Map<String, Value> = serde_json::from_str(text).unwrap();
+    let mut members: Map<String, Value> = serde_json::from_str(text).unwrap();
     // The store joins a split offset before it is decoded.
     if Reference::of(&members).is_some() {
         return;
     }
-    // Earlier releases wrote this checksum, but only 0.7.0 compared it.
-    let mut kept = members.clone();
-    let text = match kept.shift_remove("walpost_transforms") {
-        Some(_) => &Value::Object(kept).to_string(),
-        None => text,
-    };
     let text_of = |draft: Draft| String::from_utf8(draft.into_bytes()).unwrap();
-    let offset = decode(members);
+    let offset = decode(members.clone());
     assert_eq!(text_of(encode_again(&offset, Metadata::default())), text);
 
-    // The typed fields alone give the same bytes.
+    // The typed fields alone give the same bytes, apart from a checksum that only 0.7.0 compared.
+    let text = match members.shift_remove("walpost_transforms") {
+        Some(_) => &Value::Object(members).to_string(),
+        None => text,
+    };
     let stored = offset.stored.unwrap();
     let draft = match stored.position {
         Some(at) => encode(at, stored.partial, offset.metadata),
