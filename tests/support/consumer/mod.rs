@@ -117,7 +117,7 @@ pub(crate) fn read(bootstrap: &str, topics: &[&str]) -> Vec<Record> {
 /// As [`read`], with the given isolation.
 pub(crate) fn read_as(bootstrap: &str, topics: &[&str], isolation: Isolation) -> Vec<Record> {
     let consumer = consumer(bootstrap, isolation, 20);
-    let counts = partition_counts(&consumer, topics);
+    let counts = partition_counts(&consumer, bootstrap, topics);
     let mut open: usize = counts.values().sum();
     let mut list = TopicPartitionList::new();
     for (topic, count) in &counts {
@@ -146,10 +146,14 @@ pub(crate) fn read_as(bootstrap: &str, topics: &[&str], isolation: Isolation) ->
     records
 }
 
-fn partition_counts(consumer: &BaseConsumer, topics: &[&str]) -> BTreeMap<String, usize> {
+fn partition_counts(
+    consumer: &BaseConsumer,
+    bootstrap: &str,
+    topics: &[&str],
+) -> BTreeMap<String, usize> {
     let count = |topic| {
         wait::value("Kafka describes a topic", wait::SOON, || {
-            partition_count(consumer, topic)
+            partition_count(consumer, bootstrap, topic)
         })
     };
     topics
@@ -159,8 +163,11 @@ fn partition_counts(consumer: &BaseConsumer, topics: &[&str]) -> BTreeMap<String
 }
 
 /// 0 if the topic does not exist. The shared cluster has too many topics to list them each time.
-fn partition_count(consumer: &BaseConsumer, topic: &str) -> Option<usize> {
+fn partition_count(consumer: &BaseConsumer, bootstrap: &str, topic: &str) -> Option<usize> {
     let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(2));
+    if metadata.is_err() {
+        hold(consumer.client(), bootstrap);
+    }
     Some(metadata.ok()?.topics().first()?.partitions().len())
 }
 
@@ -311,7 +318,7 @@ impl Tail {
             if self.assigned.contains_key(name) {
                 continue;
             }
-            let count = partition_count(&self.consumer, name)?;
+            let count = partition_count(&self.consumer, &self.bootstrap, name)?;
             if count == 0 {
                 continue;
             }
