@@ -137,7 +137,9 @@ impl Routines {
     fn add_a_table(&mut self) {
         let first = self.mode.first;
         self.insert(first, 1);
-        let walpost = self.first_page.start_with_own_file(4, &self.shop);
+        let mut walpost = self.first_page.start_with_own_file(4, &self.shop);
+        // The page edits the file before it stops the process, which may notice that meanwhile.
+        walpost.allow_codes(&["config_edited"]);
         self.expect_rows(first, &[1]);
 
         let mut page = self.page("Add a table");
