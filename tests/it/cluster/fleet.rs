@@ -101,6 +101,12 @@ fn one_is_paused_stopped_restarted_and_replaced_while_its_neighbour_streams() {
 
     request(walpost, "DELETE", &path, "", 204);
     request(walpost, "PUT", &format!("{path}/pause"), "", 404);
+    // As in Connect, the answer precedes the end of the task.
+    wait::until(
+        "the deleted connector has released its slot",
+        wait::SOON,
+        || scene.walsender().is_none(),
+    );
     both(&mut scene, false);
     process.stop();
 }
