@@ -214,7 +214,11 @@ fn retained_wal(status: &ConnectorStatus) -> Option<Figure> {
 }
 
 fn verification(status: &ConnectorStatus) -> Option<Figure> {
-    let verification = Verification::of(status)?;
+    let recovery = status.source.recoveries.as_ref().and_then(recovered);
+    let Some(verification) = Verification::of(status) else {
+        // A recovery ends while the connector is starting, when its verification may be unknown.
+        return recovery.map(|recovery| Figure::new("unknown").with(recovery));
+    };
     let mut figure = match verification.state {
         VerificationState::OnRequest => {
             comparison(status.change_events.marks.last_comparison.as_ref())
@@ -224,8 +228,7 @@ fn verification(status: &ConnectorStatus) -> Option<Figure> {
         }
         _ => background_verification(&verification, status.source.verification.as_ref()),
     };
-    let recoveries = status.source.recoveries.as_ref();
-    figure.details.extend(recoveries.and_then(recovered));
+    figure.details.extend(recovery);
     Some(figure)
 }
 
@@ -355,6 +358,20 @@ mod tests {
         status.source.figures.has_wal_limit = Some(true);
         let expected = ["12 kB", "limit 4.0 GB", "reached in 10 min"];
         assert_eq!(shown(&status, "Retained WAL"), expected);
+    }
+
+    #[test]
+    fn a_recovery_is_shown_also_while_the_connector_does_not_stream() {
+        for state in ["starting", "retrying", "stopped"] {
+            let mut status = working(Direction::Source);
+            status.state = state.to_owned();
+            assert_eq!(shown(&status, "Verification"), [""; 0], "{state}");
+            let recoveries = status.source.recoveries.as_mut().unwrap();
+            recoveries.causes.insert("late_table".to_owned(), 1);
+            recoveries.published_rows = 2;
+            let expected = ["unknown", "recovered 2 rows (late_table)"];
+            assert_eq!(shown(&status, "Verification"), expected, "{state}");
+        }
     }
 
     #[test]
