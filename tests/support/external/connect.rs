@@ -1,13 +1,15 @@
 //! A real worker of Kafka Connect, with Debezium's connector.
 
 use std::fs::File;
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::cleanup::{self, Service, Signal};
+use crate::support::cleanup::{self, Service};
 use crate::support::{Connector, Scene, Worker, http, kafka, logs, ports, services, wait, weight};
 
 /// A worker starts slowly, and more so on a machine that has much else to do.
@@ -35,6 +37,8 @@ pub(crate) fn worker_topics(scene: &Scene) -> Worker {
 pub(crate) struct Connect {
     service: Service,
     log: PathBuf,
+    /// The port of Jetty's `ShutdownMonitor`.
+    stop_port: u16,
     /// Of its REST interface.
     pub(crate) address: String,
 }
@@ -77,6 +81,7 @@ impl Connect {
         let folder = cleanup::folder("connect");
         let log = folder.join("connect.log");
         let port = ports::free();
+        let stop_port = ports::free();
         let file = worker
             .clone()
             .set("listeners", &format!("http://127.0.0.1:{port}"))
@@ -84,6 +89,8 @@ impl Connect {
         let mut command = kafka::java();
         command
             .args(options)
+            .arg(format!("-DSTOP.PORT={stop_port}"))
+            .arg("-DSTOP.KEY=key")
             .arg(match worker.get("offset.storage.file.filename") {
                 "" => "org.apache.kafka.connect.cli.ConnectDistributed",
                 _ => "org.apache.kafka.connect.cli.ConnectStandalone",
@@ -95,6 +102,7 @@ impl Connect {
         Self {
             service: Service::start(&mut command, "KILL"),
             log,
+            stop_port,
             address: format!("http://127.0.0.1:{port}"),
         }
     }
@@ -151,10 +159,16 @@ impl Connect {
         self.service.pid()
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Shuts the worker down gracefully, so that it commits its offsets and leaves its group.
+    ///
+    /// SIGTERM can hang the worker, because it runs Connect's and Jetty's shutdown hooks at once. If
+    /// Connect's hook is already stopping the REST server, Jetty's hook destroys the server. Its thread
+    /// pool then never stops, and Connect waits for that forever. Jetty's `stopexit` command stops
+    /// the server first, and then runs Connect's hook.
     pub(crate) fn stop(mut self) {
-        self.service.signal(Signal::TERM);
-        self.service.wait("Connect ends", LONG);
+        let mut monitor = TcpStream::connect(("127.0.0.1", self.stop_port)).unwrap();
+        monitor.write_all(b"key\nstopexit\n").unwrap();
+        self.service.wait("Connect", LONG);
     }
 
     /// SIGKILL.

@@ -49,9 +49,7 @@ impl DryRun {
     }
 
     pub(crate) fn finish(mut self) -> Finished {
-        let status = self
-            .process
-            .wait("the command ends", Duration::from_secs(600));
+        let status = self.process.wait("the command", Duration::from_secs(600));
         Finished {
             code: status.code(),
             stdout: self.read("stdout"),
