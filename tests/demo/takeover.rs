@@ -142,7 +142,7 @@ pub(crate) fn run(connectors: usize) {
         assert_eq!(first.len(), written, "the last event of {topic} is missing");
         events += written;
     }
-    java.stop();
+    java.kill();
     println!(
         "  {} events over takeover and rollback: none missing, each key in order",
         thousands(events)

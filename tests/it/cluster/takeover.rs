@@ -411,7 +411,7 @@ fn there_and_back(exactly_once: bool, kills: bool) {
         let ids: HashSet<_> = records.iter().map(|record| record.header("id")).collect();
         assert_eq!(ids.len(), records.len(), "each event once");
     }
-    java.stop();
+    java.kill();
 }
 
 #[test]

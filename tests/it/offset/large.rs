@@ -427,7 +427,7 @@ fn debezium_resumes_from_the_offset_record() {
     let mut tail = tail(&large.scene, "orders");
     let records = tail.within(2, std::time::Duration::from_secs(180));
     assert_eq!(summary(records), "c1 c2");
-    java.stop();
+    java.kill();
 }
 
 /// Each record with an invalid key that a search reads causes a warning.
