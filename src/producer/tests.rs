@@ -195,25 +195,38 @@ async fn a_refused_record_is_named_after_the_positions_before_it() {
 #[tokio::test]
 async fn a_batch_that_is_too_large_is_tried_again_in_smaller_ones() {
     let mock = cluster(1);
-    let options = options(&mock, &[("linger.ms", "100")]);
+    let options = options(&mock, &[]);
     for learned in [125_000, 15_625] {
-        let mut producer = warmed_up(&options).await;
-        // Also for later requests, in case a busy machine splits the batch.
+        // The mock rejects a request of any size, and a record that is rejected alone is a poison event.
+        // So librdkafka must wait for all ten records. The dispatcher would prevent that: it shortens
+        // `linger.ms`, though not its synonym, and sends a partition's first record alone.
+        let mut settings = client_settings(&options).unwrap();
+        settings.unset("linger.ms");
+        settings.force("queue.buffering.max.ms", "60000");
+        settings.force("batch.num.messages", "10");
+        let mut producer = Producer::start(&options, settings).unwrap();
+        producer.prepare(TOPIC).await.unwrap();
         mock.request_errors(
             Api::Produce,
-            &[Answer::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE; 5],
+            &[Answer::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE],
         );
         for n in 0..10 {
-            producer
-                .enqueue(&record("k", "1", b"{}"), origin(10 + n))
-                .unwrap();
+            let record = record("k", "1", b"{}");
+            let tracking = Tracking {
+                queued_at: Instant::now(),
+                size: record.size(),
+                opaque: producer.tracker.assign_opaque(origin(10 + n)),
+                alone: false,
+            };
+            let copy = dispatcher::queued::RecordArena::default().copy(&record, tracking);
+            assert!(producer.client.sender(TOPIC, 0)(&copy, n == 9));
+            producer.tracker.count_enqueued(record.size());
         }
         producer.seal(Some(end(99)));
         let failure = next(&mut producer).await.unwrap_err();
         assert_eq!(failure.class(), Class::Retriable, "{failure}");
         assert_eq!(failure.origin(), None, "no row is to blame");
         assert_eq!(options.batch_size.learned(), Some(learned));
-        mock.clear_request_errors(Api::Produce);
     }
 }
 
