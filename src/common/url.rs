@@ -18,6 +18,13 @@ pub(crate) fn split_credentials(text: &str) -> (Option<&str>, &str) {
     }
 }
 
+/// The credentials in what follows a URL's scheme, if they have a password. An `@` in the path cannot be
+/// told from the end of a password with a `/` or `?`, so this may include the address.
+pub(crate) fn credentials_with_password(rest: &str) -> Option<&str> {
+    let (credentials, _) = split_credentials(rest);
+    credentials.filter(|credentials| credentials.contains(':'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

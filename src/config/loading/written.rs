@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::common::url::split_credentials;
+use crate::common::url::credentials_with_password;
 use crate::config::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 use crate::config::properties::{Kind, families};
 
@@ -106,6 +106,14 @@ pub(in crate::config) fn conceals(name: &str) -> bool {
         "api.key",
         "access.key",
         "keystore.key",
+        "key.pem",
+        "passwd",
+        "apikey",
+        "accesskey",
+        "authorization",
+        "request.header",
+        "http.header",
+        "oauthbearer.config",
     ];
     is_secret(name) || words.iter().any(|word| lower.contains(word))
 }
@@ -124,20 +132,36 @@ pub(super) fn has_private_key(value: &str) -> bool {
     value.contains("PRIVATE KEY-----")
 }
 
-/// Whether `value` names an address together with a login for it.
+/// Whether `value` has a URL with credentials, before the host or in the query.
 fn has_login(value: &str) -> bool {
     value.match_indices("://").any(|(at, _)| {
-        let scheme = &value[..at];
+        let scheme = value[..at].to_ascii_lowercase();
         let rest = &value[at + 3..];
-        // The password in a database URL may contain any of the delimiters.
-        let authority = if scheme.ends_with("postgresql") || scheme.ends_with("postgres") {
-            rest
-        } else {
-            rest.split(['/', '?', '#', ',']).next().unwrap_or_default()
-        };
-        let (login, _) = split_credentials(authority);
-        login.is_some_and(|login| login.contains(':'))
+        let authority = rest.split(['/', '?', '#', ',']).next().unwrap_or_default();
+        // HTTP services accept a token in place of the user.
+        let has_token =
+            (scheme.ends_with("http") || scheme.ends_with("https")) && authority.contains('@');
+        has_token || credentials_with_password(rest).is_some() || has_secret_parameter(rest)
     })
+}
+
+fn has_secret_parameter(url: &str) -> bool {
+    const ENDINGS: [&str; 7] = [
+        "secret",
+        "token",
+        "apikey",
+        "api_key",
+        "api-key",
+        "pwd",
+        "signature",
+    ];
+    url.split(['?', '&', ';'])
+        .skip(1)
+        .filter_map(|parameter| parameter.split_once('='))
+        .any(|(name, _)| {
+            let name = name.to_ascii_lowercase();
+            ENDINGS.iter().any(|ending| name.ends_with(ending))
+        })
 }
 
 #[cfg(test)]
@@ -166,6 +190,22 @@ mod tests {
     }
 
     #[test]
+    fn credentials_in_an_http_url_are_hidden_whatever_they_contain() {
+        for url in [
+            "https://u:a/b@registry",
+            "https://u:a?b@registry:8081/path",
+            "https://u:12/a#b,c@registry",
+            "http://first:8081,HTTPS://token@second",
+            "https://registry/path?a=b&access_token=t",
+        ] {
+            assert!(hides("link", url), "{url}");
+        }
+        for url in ["https://registry:8081/a?b=c", "postgresql://u@db:5432/l"] {
+            assert!(!hides("link", url), "{url}");
+        }
+    }
+
+    #[test]
     fn secrets_are_masked_and_a_mask_that_comes_back_is_the_secret() {
         let stored = config(&[
             ("database.password", "p"),
@@ -176,7 +216,7 @@ mod tests {
                 "value.converter.schema.registry.url",
                 "http://u:p@registry:8081",
             ),
-            ("transforms.other.link", "http://registry:8081/@a:b"),
+            ("transforms.other.link", "http://registry/@a:b"),
             ("transforms.outbox.table.field.event.key", "k"),
             ("topic.prefix", "orders"),
         ]);

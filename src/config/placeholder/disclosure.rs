@@ -1,7 +1,7 @@
 //! Decides which resolved placeholders a message may show: only valid names, hosts and topics.
 
 use crate::common::redact::{Redactor, is_ordinary};
-use crate::common::url::split_credentials;
+use crate::common::url::{credentials_with_password, split_credentials};
 use crate::config::loading::written::{conceals, hides};
 use crate::config::problem::{Notice, Problem};
 use crate::config::properties::{Kind, Property, Status};
@@ -241,6 +241,37 @@ fn hide_url_paths(setting: &Setting, value: &str, placeholder: &str, redactor: &
             && login.contains(':')
         {
             redactor.hide(login, placeholder);
+        }
+        // If the password has a `/` or `?`, a parser takes its beginning for the port.
+        if let Some(login) = credentials_with_password(rest)
+            && login.len() > authority.len()
+        {
+            redactor.hide(login, placeholder);
+            redactor.hide(authority, placeholder);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_of_a_password_with_a_delimiter_stays_in_a_url() {
+        for password in ["1234/planted", "1234?planted", "1234/a@planted"] {
+            let url = format!("https://user:{password}@registry/path");
+            let setting = Setting::plain("", "url".to_owned(), url.clone());
+            for value in [password, &url] {
+                let mut redactor = Redactor::new();
+                hide_url_paths(&setting, value, "${env:X}", &mut redactor);
+                for message in [&url, "connect to https://user:1234 failed"] {
+                    let shown = redactor.apply(message);
+                    assert!(
+                        !shown.contains("1234") && !shown.contains("planted"),
+                        "{shown}"
+                    );
+                }
+            }
         }
     }
 }
