@@ -47,7 +47,7 @@ pub(crate) use loading::definition::{
 };
 pub(crate) use loading::edits::{EditedFile, FileContent, WatchedFile};
 pub(crate) use loading::effective::EffectiveConfig;
-pub(crate) use loading::written::Properties;
+pub(crate) use loading::written::{Properties, mask_java_trace};
 pub(crate) use placeholder::replace_placeholders;
 pub(crate) use plugins::{Plugin, plugins};
 pub(crate) use problem::{Notice, NoticeKind, Problem, printable};

@@ -1,7 +1,7 @@
 //! The properties that apply to one connector, for display. Placeholders stay unresolved.
 
 use super::legacy;
-use super::written::{MASK, hides};
+use super::written::{MASK, is_masked};
 use crate::config::check::{Scope, belongs_to_worker, connector_scope};
 use crate::config::connector::{is_reconciliation, is_sink};
 use crate::config::converters::CONVERTERS;
@@ -77,7 +77,7 @@ fn settings<'a>(pairs: impl Iterator<Item = &'a (String, String)>) -> Settings {
 
 fn masked(settings: &Settings) -> Pairs {
     let pair = |Setting { name, value, .. }: &Setting| {
-        let shown = if hides(name, value) { MASK } else { value };
+        let shown = if is_masked(name, value) { MASK } else { value };
         (name.clone(), shown.to_owned())
     };
     settings.iter().map(pair).collect()

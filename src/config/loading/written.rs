@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::common::url::credentials_with_password;
 use crate::config::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
+use crate::config::placeholder::replace_placeholders;
 use crate::config::properties::{Kind, families};
 
 /// What stands before the settings of Kafka producers and consumers in a connector's file.
@@ -19,6 +20,9 @@ pub(in crate::config) const CLIENT_PREFIXES: [&str; 4] = [
 
 /// What stands for a secret; Connect's tools write it, too.
 pub(in crate::config) const MASK: &str = "******";
+
+/// What stands for a secret in the result of a validation, as in Connect.
+pub(in crate::config) const HIDDEN: &str = "[hidden]";
 
 /// Names and values, placeholders unresolved.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,17 +55,34 @@ impl Properties {
     /// Hides the secrets.
     pub(crate) fn mask(&mut self) {
         for (name, value) in &mut self.0 {
-            if hides(name, value) {
+            if is_masked(name, value) {
                 MASK.clone_into(value);
             }
         }
+    }
+
+    /// Hides the secrets, except for a value that consists only of placeholders.
+    pub(crate) fn mask_literals(&mut self) {
+        for (name, value) in &mut self.0 {
+            if is_masked(name, value) && !replace_placeholders(value, "").is_empty() {
+                MASK.clone_into(value);
+            }
+        }
+    }
+
+    /// The names of the secrets whose value is a mask.
+    pub(crate) fn masked_secrets(&self) -> impl Iterator<Item = &str> {
+        self.0
+            .iter()
+            .filter(|(name, value)| is_mask(value) && is_masked(name, value))
+            .map(|(name, _)| name.as_str())
     }
 
     /// Puts the `stored` values back where a mask has come back, whoever put it there: tools mask by rules
     /// of their own.
     pub(crate) fn unmask(&mut self, stored: &Properties) {
         for (name, value) in &mut self.0 {
-            if value == MASK
+            if is_mask(value)
                 && let Some(known) = stored.0.get(name)
             {
                 value.clone_from(known);
@@ -75,6 +96,28 @@ impl fmt::Debug for Properties {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()
     }
+}
+
+fn is_mask(value: &str) -> bool {
+    [MASK, HIDDEN].contains(&value)
+}
+
+/// Whether the REST API and the web UI mask `value`. A constant record header may hold a token.
+pub(super) fn is_masked(name: &str, value: &str) -> bool {
+    hides(name, value) || name.ends_with(".value.literal")
+}
+
+/// Masks the lines of a Java stack trace that have a secret. Java's exceptions quote URLs and JAAS
+/// entries whole, and their traces stay in the status topic after a takeover.
+pub(crate) fn mask_java_trace(trace: String) -> String {
+    if !trace.contains("\n\tat ") {
+        return trace;
+    }
+    let lines: Vec<&str> = trace
+        .split('\n')
+        .map(|line| if contains_secret(line) { MASK } else { line })
+        .collect();
+    lines.join("\n")
 }
 
 /// Whether the property called `name` is a secret.
@@ -203,6 +246,44 @@ mod tests {
         for url in ["https://registry:8081/a?b=c", "postgresql://u@db:5432/l"] {
             assert!(!hides("link", url), "{url}");
         }
+    }
+
+    #[test]
+    fn every_kind_of_literal_secret_is_masked() {
+        let mut shown = config(&[
+            ("database.password", "${env:A}planted"),
+            ("producer.override.sasl.jaas.config", "planted"),
+            ("producer.override.ssl.keystore.key", "planted"),
+            ("schema.history.internal.producer.ssl.key.pem", "planted"),
+            ("value.converter.basic.auth.user.info", "u:planted"),
+            ("value.converter.request.header.X-Key", "planted"),
+            (
+                "key.converter.schema.registry.request.header.X-Key",
+                "planted",
+            ),
+            (
+                "key.converter.apicurio.registry.request.headers.X",
+                "planted",
+            ),
+            ("transforms.header.value.literal", "planted"),
+            ("connection.url", "postgresql://u:planted@${env:HOST}/l"),
+            ("connection.password", "${file:/run/db:password}"),
+        ]);
+        shown.mask_literals();
+        let visible: Vec<&String> = shown.0.values().filter(|value| *value != MASK).collect();
+        assert_eq!(visible, ["${file:/run/db:password}"]);
+        assert_eq!(shown.masked_secrets().count(), 10);
+        let replacement = config(&[("transforms.mask.replacement", MASK)]);
+        assert_eq!(replacement.masked_secrets().count(), 0);
+    }
+
+    #[test]
+    fn a_java_trace_loses_its_lines_with_secrets() {
+        let trace = "Failed\nCaused by: No driver for jdbc:x://db?password=p\n\tat a.B(B.java:1)\n";
+        assert_eq!(
+            mask_java_trace(trace.to_owned()),
+            "Failed\n******\n\tat a.B(B.java:1)\n"
+        );
     }
 
     #[test]

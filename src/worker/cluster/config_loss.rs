@@ -15,8 +15,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A broker that has just started may not know the topic yet.
 const MISSING_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) const CONFIG_LOSS_REMEDY: &str = "save the output of GET /connectors?expand=info, restart \
-    every worker, and register the connectors again";
+pub(crate) const CONFIG_LOSS_REMEDY: &str = "save the output of GET /connectors?expand=info from a \
+    client with write access, restart every worker, and register the connectors again";
 
 /// Compares the end of the config topic with what the worker has read.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, SetOnce};
 
 use super::{Herder, Info, InstanceStatus, Kind, Refusal, State, Status, Target, TaskStatus};
-use crate::config::Properties;
+use crate::config::{Properties, mask_java_trace};
 use crate::worker::cluster::{Cluster, Entry, PublishedStatus, StatusRecord, Verdict};
 use crate::worker::fleet::RunState;
 
@@ -140,7 +140,7 @@ impl From<StatusRecord> for InstanceStatus {
             state: record.parsed_state(),
             worker_id: record.worker_id,
             version: record.version,
-            trace: record.trace,
+            trace: record.trace.map(mask_java_trace),
         }
     }
 }

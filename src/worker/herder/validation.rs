@@ -89,6 +89,17 @@ impl Herder {
 
     /// Resolves the configuration, and connects to its database.
     async fn checked(&self, config: &Properties) -> Result<(Worker, Connector), Vec<Problem>> {
+        // A mask that remains had no stored value to stand for, as in a copy of another connector.
+        let masked: Vec<Problem> = config
+            .masked_secrets()
+            .map(|property| {
+                let text = "is a masked secret, and no value is stored for it; send the real value";
+                problem(config, property, &Refusal::Invalid(text.to_owned()))
+            })
+            .collect();
+        if !masked.is_empty() {
+            return Err(masked);
+        }
         let taken = |definition: &Definition| match Cluster::refusal(definition) {
             Some(reason) => Err(vec![problem(
                 config,

@@ -1,6 +1,8 @@
-//! Decides which clients may change connectors and read their secrets: authenticated users, clients
-//! of a loopback listener, and with `rest.write=all` any client. Cross-origin browser requests
-//! never have write access.
+//! Decides which clients may change connectors and read their secrets.
+//!
+//! Authenticated users may do both, and with `rest.write=all` so may any client. Other clients of a
+//! loopback listener may write, but do not see the secrets of connector files. Cross-origin browser
+//! requests may do neither.
 
 use std::net::IpAddr;
 
@@ -13,45 +15,84 @@ use axum::response::Response;
 use super::error;
 use super::listeners::ListenerInfo;
 use super::users::AuthenticatedUser;
-use crate::config::Writers;
+use crate::config::{Properties, Writers};
 
 const FORWARDED_HOST: header::HeaderName = header::HeaderName::from_static("x-forwarded-host");
 
-/// Whether the request's client may change connectors. Secrets, and the row keys in offsets, are
-/// masked for a client that may not.
+/// The worker's settings that decide on access.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AccessPolicy {
+    pub(super) writers: Writers,
+    /// Whether the connectors come from files.
+    pub(super) has_files: bool,
+}
+
+/// Whether the request's client may change connectors. The row keys in offsets are masked for a
+/// client that may not.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MayWrite(pub(super) bool);
 
+/// What the request's client sees of the secrets in a connector's configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SecretAccess {
+    Values,
+    Placeholders,
+    Nothing,
+}
+
+impl SecretAccess {
+    /// `config` as the client may see it.
+    pub(super) fn show(self, mut config: Properties) -> Properties {
+        match self {
+            Self::Values => {}
+            Self::Placeholders => config.mask_literals(),
+            Self::Nothing => config.mask(),
+        }
+        config
+    }
+}
+
 /// Middleware that limits clients without write access to GET and HEAD, and attaches [`MayWrite`]
-/// to the requests that pass.
+/// and [`SecretAccess`] to the requests that pass.
 pub(super) async fn guard(
-    State(writers): State<Writers>,
+    State(policy): State<AccessPolicy>,
     request: Request,
     next: Next,
 ) -> Response {
     let (mut parts, body) = request.into_parts();
-    let verdict = may_write(writers, &parts);
+    let is_trusted =
+        policy.writers == Writers::All || parts.extensions.get::<AuthenticatedUser>().is_some();
+    let verdict = may_write(is_trusted, &parts);
     if let Err(why) = &verdict
         && !matches!(parts.method, Method::GET | Method::HEAD)
     {
         return error(StatusCode::FORBIDDEN, why);
     }
+    // Every local user reaches a loopback listener, whatever the permissions of the files are. In a
+    // cluster, masking would protect nothing: a writer can point a connector at its own server.
+    let secrets = if verdict.is_err() {
+        SecretAccess::Nothing
+    } else if policy.has_files && !is_trusted {
+        SecretAccess::Placeholders
+    } else {
+        SecretAccess::Values
+    };
     parts.extensions.insert(MayWrite(verdict.is_ok()));
+    parts.extensions.insert(secrets);
     next.run(Request::from_parts(parts, body)).await
 }
 
 /// Checks whether a request has write access. The error is the explanation for the client.
-fn may_write(writers: Writers, parts: &Parts) -> Result<(), &'static str> {
-    let is_known = parts.extensions.get::<AuthenticatedUser>().is_some();
+fn may_write(is_trusted: bool, parts: &Parts) -> Result<(), &'static str> {
     let local = parts
         .extensions
         .get::<ListenerInfo>()
         .is_some_and(|listener| listener.local);
-    if !local && !is_known && writers == Writers::Local {
+    if !local && !is_trusted {
         return Err(
             "this listener is read-only because it is reachable from other hosts without \
              authentication; to change connectors, set rest.users.file or rest.write=all in the \
-             worker file",
+             worker file, or CONNECT_REST_USERS_FILE or CONNECT_REST_WRITE=all in a container",
         );
     }
     let host = header(&parts.headers, header::HOST).map(str::to_ascii_lowercase);

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
-use super::access::{self, MayWrite};
+use super::access::{self, AccessPolicy, MayWrite, SecretAccess};
 use super::listeners::ListenerInfo;
 use super::{bodies, error, letters, missing, not_found, page, snapshots, startup, worker};
 use crate::config::{Properties, Writers};
@@ -40,6 +40,10 @@ pub(super) type Answer<T> = Result<Json<T>, Refusal>;
 /// Builds the routes of the REST API and the web UI, with their access check and their time and
 /// size limits.
 pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
+    let policy = AccessPolicy {
+        writers,
+        has_files: herder.has_files(),
+    };
     worker::routes(herder.serves_admin())
         .route("/connectors", get(list).post(create))
         .route("/connectors/{name}", get(info).delete(delete))
@@ -76,7 +80,7 @@ pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
             herder.clone(),
             startup::hold_request,
         ))
-        .route_layer(middleware::from_fn_with_state(writers, access::guard))
+        .route_layer(middleware::from_fn_with_state(policy, access::guard))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(herder)
 }
@@ -190,7 +194,7 @@ impl IntoResponse for Refusal {
 
 async fn list(
     State(herder): State<Herder>,
-    Extension(may): Extension<MayWrite>,
+    Extension(secrets): Extension<SecretAccess>,
     query: Query,
 ) -> Answer<Value> {
     let names = herder.names()?;
@@ -211,7 +215,7 @@ async fn list(
             let Ok(info) = herder.info(&name) else {
                 continue;
             };
-            one.insert("info".to_owned(), json!(mask_for_client(info, may)));
+            one.insert("info".to_owned(), json!(mask_for_client(info, secrets)));
         }
         all.insert(name, Value::Object(one));
     }
@@ -230,12 +234,12 @@ async fn create(
 
 async fn info(
     State(herder): State<Herder>,
-    Extension(may): Extension<MayWrite>,
+    Extension(secrets): Extension<SecretAccess>,
     PathParams(name): PathParams<String>,
 ) -> Answer<Info> {
     herder
         .info(&name)
-        .map(|info| Json(mask_for_client(info, may)))
+        .map(|info| Json(mask_for_client(info, secrets)))
 }
 
 async fn delete(
@@ -247,12 +251,12 @@ async fn delete(
 
 async fn config(
     State(herder): State<Herder>,
-    Extension(may): Extension<MayWrite>,
+    Extension(secrets): Extension<SecretAccess>,
     PathParams(name): PathParams<String>,
 ) -> Answer<Properties> {
     herder
         .info(&name)
-        .map(|info| Json(mask_for_client(info, may).config))
+        .map(|info| Json(secrets.show(info.config)))
 }
 
 async fn configure(
@@ -329,15 +333,12 @@ async fn stop(
 
 async fn tasks(
     State(herder): State<Herder>,
-    Extension(may): Extension<MayWrite>,
+    Extension(secrets): Extension<SecretAccess>,
     PathParams(name): PathParams<String>,
 ) -> Answer<Vec<Value>> {
-    let MayWrite(may_write) = may;
     let tasks = herder.tasks(&name)?.into_iter().zip(0_u32..);
-    let tasks = tasks.map(|(mut config, task)| {
-        if !may_write {
-            config.mask();
-        }
+    let tasks = tasks.map(|(config, task)| {
+        let config = secrets.show(config);
         let connector = name.clone();
         json!({ "id": TaskId { connector, task }, "config": config })
     });
@@ -421,11 +422,8 @@ fn done(message: &str) -> Json<Value> {
     Json(json!({ "message": message }))
 }
 
-/// Masks the secrets in `info` unless the client has write access.
-fn mask_for_client(mut info: Info, MayWrite(may_write): MayWrite) -> Info {
-    if !may_write {
-        info.config.mask();
-    }
+fn mask_for_client(mut info: Info, secrets: SecretAccess) -> Info {
+    info.config = secrets.show(info.config);
     info
 }
 

@@ -8,7 +8,7 @@ use axum::routing::{get, put};
 use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 
-use super::access::MayWrite;
+use super::access::{MayWrite, SecretAccess};
 use super::connect::{Answer, Body, PathParams, Query};
 use super::peers::Peers;
 use super::{bodies, page};
@@ -85,9 +85,19 @@ async fn fields(PathParams(plugin): PathParams<String>) -> Answer<Vec<Field>> {
 
 async fn validate(
     State(herder): State<Herder>,
+    Extension(secrets): Extension<SecretAccess>,
     PathParams(plugin): PathParams<String>,
     body: Body,
 ) -> Answer<Validation> {
+    // A validation reads any file that a placeholder names, and sends passwords to the server that the
+    // request names.
+    if secrets != SecretAccess::Values {
+        return Err(Refusal::Disabled(
+            "a validation can reveal the secrets of this worker's connector files; run `walpost \
+             check FILE` instead, or set rest.users.file or rest.write=all in the worker file"
+                .to_owned(),
+        ));
+    }
     let config = bodies::config(None, &body.0)?;
     herder.validate(&plugin, config).await.map(Json)
 }

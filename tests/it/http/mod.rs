@@ -10,6 +10,7 @@ mod probes;
 pub(crate) mod rest;
 mod restart;
 mod search;
+mod secrets;
 mod shared_cause;
 mod transcript;
 pub(crate) mod verdict;
