@@ -21,9 +21,32 @@ overwrite() {
     export "$twin=$value"
 }
 
+listeners() { echo "${CONNECT_LISTENERS:-http://$CONNECT_REST_HOST_NAME:$CONNECT_REST_PORT}"; }
+
+# Whether only loopback listeners accept changes.
+is_read_only() {
+    [[ ${CONNECT_REST_WRITE,,} != *all* && -z ${CONNECT_REST_USERS_FILE// /} &&
+        $CONNECT_REST_EXTENSION_CLASSES != *BasicAuthSecurityRestExtension* ]]
+}
+
+# Gives commands in this container a listener that accepts changes. It has its own port, because proxies such as
+# sidecars pass the network's requests to the published port on 127.0.0.1. That port follows from the first
+# listener's, so that workers can share the host's network. It comes last, since the first listener is advertised.
+add_loopback_listener() {
+    local listeners port=8083
+    listeners=$(listeners)
+    [[ ! ${listeners,,} =~ http://(localhost|127\.[0-9.]+|\[?::1\]?): ]] || return 0
+    [[ ! ${listeners%%,*} =~ :([0-9]+)[/\ ]*$ ]] || port=$((10#${BASH_REMATCH[1]}))
+    ((port == 0)) || port=$((port > 64835 ? port - 700 : port + 700))
+    export CONNECT_LISTENERS=$listeners,http://127.0.0.1:$port
+    # walpost serves /admin only while both lists are equal.
+    [[ $CONNECT_ADMIN_LISTENERS != "$listeners" ]] || export CONNECT_ADMIN_LISTENERS=$CONNECT_LISTENERS
+}
+
 # The listener for commands in this container: without TLS if possible, and then on loopback.
 local_url() {
-    local listeners=${CONNECT_LISTENERS:-http://$CONNECT_REST_HOST_NAME:$CONNECT_REST_PORT} start
+    local listeners start
+    listeners=$(listeners)
     for start in 'http://(localhost|127\.|\[::1\])' http:// https://; do
         if [[ ${listeners,,} =~ ${start}[^,]*:[0-9]+ ]]; then
             local url=${BASH_REMATCH[0]}
@@ -59,6 +82,7 @@ esac
 [[ $REST_PORT != tcp://* ]] || unset REST_PORT
 [[ $CONNECT_REST_PORT != tcp://* ]] || unset CONNECT_REST_PORT
 [[ -n $CONNECT_LISTENERS ]] || unset CONNECT_LISTENERS
+[[ -n $CONNECT_REST_WRITE ]] || unset CONNECT_REST_WRITE
 
 if [[ -n $BOOTSTRAP_SERVERS ]]; then
     overwrite BOOTSTRAP_SERVERS
@@ -78,6 +102,8 @@ if [[ -n $BOOTSTRAP_SERVERS ]]; then
     # 0 is the port of the first listener.
     default_port=${CONNECT_LISTENERS:+0}
     overwrite ADVERTISED_PORT "${default_port:-$CONNECT_REST_PORT}" CONNECT_REST_ADVERTISED_PORT
+    # The next run may find a CONNECT_LISTENERS that this one has made.
+    export ADVERTISED_PORT=$CONNECT_REST_ADVERTISED_PORT
 else
     export CONNECT_REST_HOST_NAME=${CONNECT_REST_HOST_NAME:-} CONNECT_REST_PORT=${CONNECT_REST_PORT:-8083}
 fi
@@ -86,6 +112,7 @@ export CONNECT_CHANGE_EVENTS=${CONNECT_CHANGE_EVENTS:-true}
 export CONNECT_TABLE_WAIT_ENABLED=${CONNECT_TABLE_WAIT_ENABLED:-true}
 # In Connect, a provider's class alone does not enable it.
 export CONNECT_CONFIG_PROVIDERS=${CONNECT_CONFIG_PROVIDERS:-}
+if is_read_only; then add_loopback_listener; fi
 export WALPOST_URL=${WALPOST_URL:-$(local_url)}
 
 case ${1:-start} in
@@ -95,12 +122,10 @@ case ${1:-start} in
         # Debezium's image reads this file, whose converter options decide the format of every record.
         mounted=/kafka/config/connect-distributed.properties
         [[ ! -s $mounted ]] || die "$mounted is not supported; move its settings to CONNECT_* variables, and remove it"
-        # With authentication, walpost rejects anonymous requests whatever rest.write is.
-        export CONNECT_REST_WRITE=${CONNECT_REST_WRITE:-all}
-        if [[ ${CONNECT_REST_WRITE,,} == *all* && -z ${CONNECT_REST_USERS_FILE// /} &&
-            $CONNECT_REST_EXTENSION_CLASSES != *BasicAuthSecurityRestExtension* ]]; then
-            warn "the REST API has no authentication: every client can change connectors and read their passwords;" \
-                "to require a login, set CONNECT_REST_USERS_FILE (rest.users.file) to a file of user=password lines"
+        if is_read_only; then
+            echo "notice: the REST API masks secrets and rejects changes, except in this container at $(local_url);" \
+                "to accept changes from the network, set CONNECT_REST_USERS_FILE to a file of user=password lines," \
+                "or on a trusted network set CONNECT_REST_WRITE=all" >&2
         fi
         exec walpost run "${@:2}"
         ;;

@@ -301,6 +301,13 @@ async fn forward(
         .post(&worker, &path, body.0, login)
         .await
         .map_err(|error| Refusal::Failed(format!("the connector's worker {worker} {error}")))?;
+    // A loopback client's write access does not extend to another worker's listener.
+    if code == StatusCode::FORBIDDEN {
+        return Err(Refusal::Disabled(format!(
+            "the connector runs on worker {worker}, which rejects changes from other hosts; run the \
+             command on that worker, or set rest.write=all (CONNECT_REST_WRITE=all) there"
+        )));
+    }
     let json = [(
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/json"),

@@ -156,7 +156,9 @@ fn the_connect_image_replaces_debeziums_with_the_same_variables() {
 
     let late = connector_for(&scene, "late");
     let headers = [("content-type", "application/json")];
-    let answer = http::send(port, "POST", "/connectors", &headers, &late.json()).unwrap();
+    let register = |port| http::send(port, "POST", "/connectors", &headers, &late.json()).unwrap();
+    assert_eq!(register(port).status, 403);
+    let answer = register(port + 700);
     assert_eq!(answer.status, 201, "{answer:?}");
     let path = format!("/connectors/{}/status", late.name);
     wait::until("the task runs without its table", wait::SOON, || {

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::support::plain::plain;
-use crate::support::{Scene, Walpost, cleanup, command, connect, http, ports};
+use crate::support::{Scene, Walpost, cleanup, command, connect, http, ports, postgres};
 
 pub(super) const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 
@@ -107,8 +107,39 @@ fn commands_get_the_url_of_the_workers_listener() {
         ("https://:1,http://h:2", "http://h:2"),
         ("http://:1,http://127.0.0.1:2", "http://127.0.0.1:2"),
     ] {
-        let variables = format!("BOOTSTRAP_SERVERS=k:1 REST_PORT=7 CONNECT_LISTENERS={listeners}");
+        let variables = format!(
+            "BOOTSTRAP_SERVERS=k:1 REST_PORT=7 CONNECT_LISTENERS={listeners} CONNECT_REST_WRITE=all"
+        );
         assert_exports(&variables, &format!("WALPOST_URL={url}"));
+    }
+}
+
+#[test]
+fn a_read_only_worker_gets_one_loopback_listener_for_commands() {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/docker/connect-entrypoint.sh");
+    for (variables, first, port) in [
+        ("BOOTSTRAP_SERVERS=k:1", "http://:8083", 8783),
+        (
+            "BOOTSTRAP_SERVERS=k:1 REST_PORT=65000",
+            "http://:65000",
+            64300,
+        ),
+        ("CONNECT_REST_PORT=7 CONNECT_REST_WRITE=", "http://:7", 707),
+        ("CONNECT_LISTENERS=https://h:1/", "https://h:1/", 701),
+        (
+            "CONNECT_LISTENERS=http://:1,http://127.0.0.1:2",
+            "http://:1",
+            2,
+        ),
+    ] {
+        let url = format!("http://127.0.0.1:{port}");
+        let listeners = format!("CONNECT_LISTENERS={first},{url}");
+        assert_exports(variables, &format!("{listeners} WALPOST_URL={url}"));
+        // In the image, `walpost` runs the script again.
+        let twice = entrypoint(variables, &[script, "env"]).output().unwrap();
+        let exported = String::from_utf8_lossy(&twice.stdout);
+        assert!(exported.lines().any(|line| line == listeners), "{exported}");
+        assert!(twice.stderr.is_empty(), "{twice:?}");
     }
 }
 
@@ -153,8 +184,8 @@ fn the_binary_warns_of_a_converter_that_debeziums_image_ignores() {
 }
 
 #[test]
-fn every_client_may_write_until_a_login_is_configured() {
-    let scene = Scene::new("entrypoint");
+fn the_network_needs_authentication_or_one_line_to_change_connectors() {
+    let mut scene = Scene::new("entrypoint");
     let worker = connect::worker_topics(&scene);
     let port = ports::free();
     let variables = format!(
@@ -179,20 +210,44 @@ fn every_client_may_write_until_a_login_is_configured() {
         http::send(port, "POST", "/connectors", &headers, &connector.json()).unwrap()
     };
     let anonymous = ("accept", "*/*");
-    let warning = "set CONNECT_REST_USERS_FILE";
+    let line = "CONNECT_REST_WRITE=all";
+    let config = format!("/connectors/{}/config", scene.name);
+    let password = || http::get(port, &config).unwrap().json()["database.password"].clone();
 
-    let mut walpost = start(&variables).allowing(warning);
-    walpost.wait_log(warning);
+    let mut walpost = start(&variables);
+    walpost.wait_log(line);
+    let rejected = register(anonymous);
+    assert_eq!(rejected.status, 403, "{rejected:?}");
+    assert!(rejected.body.contains(line), "{rejected:?}");
+    let headers = [("content-type", "application/json")];
+    let valid = scene.connector().json();
+    let created = http::send(port + 700, "POST", "/connectors", &headers, &valid).unwrap();
+    assert_eq!(created.status, 201, "{created:?}");
+    walpost.wait_log("streaming has started");
+    assert_eq!(password(), "******");
+    let restarted = entrypoint(&variables, &["walpost", "restart", &scene.name])
+        .output()
+        .unwrap();
+    assert!(restarted.status.success(), "{restarted:?}");
+    scene.event("k", 1);
+    scene.tail("order").at_least(1);
+    let health = entrypoint(&variables, &["healthcheck"]).output().unwrap();
+    assert!(health.status.success(), "{health:?}");
+    walpost.stop();
+
+    let mut walpost = start(&format!("{variables} {line}"));
+    assert!(!walpost.log().contains(line));
     let answer = register(anonymous);
     assert!(answer.body.contains("declares no provider"), "{answer:?}");
     assert_eq!(register(("origin", "http://other.invalid")).status, 403);
+    assert_eq!(password(), postgres::PASSWORD);
     walpost.stop();
 
     let users = cleanup::folder("users").join("users");
     std::fs::write(&users, "a=b\n").unwrap();
     let variables = format!("{variables} CONNECT_REST_USERS_FILE={}", users.display());
     let mut walpost = start(&variables);
-    assert!(!walpost.log().contains(warning));
+    assert!(!walpost.log().contains(line));
     assert_eq!(register(anonymous).status, 401);
     assert_eq!(register(("authorization", "Basic YTpi")).status, 400);
     let health = entrypoint(&variables, &["healthcheck"]).output().unwrap();
