@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::check::{Scope, connector_scope};
 use super::connector::{is_reconciliation, is_sink};
-use super::loading::written::{HIDDEN, Properties, conceals, hides};
+use super::loading::written::{HIDDEN, Properties, conceals, is_masked};
 use super::problem::{Problem, printable};
 use super::properties::{
     CONNECTOR, DATABASE, FRAMEWORK, Family, Kind, OWN, Property, RECONCILE, SINK, Status,
@@ -142,7 +142,7 @@ impl Checked {
         let name = definition.name.clone();
         let given = config.0.get(&name).cloned();
         let value = match given {
-            Some(value) if hides(&name, &value) => Some(HIDDEN.to_owned()),
+            Some(value) if is_masked(&name, &value) => Some(HIDDEN.to_owned()),
             Some(value) => Some(value),
             None => definition.default_value.map(str::to_owned),
         };

@@ -11,18 +11,33 @@ use tokio::net::TcpSocket;
 /// the range that outgoing connections use, so that it is still free when the server that is to
 /// have it starts, or starts again.
 pub(crate) fn free() -> u16 {
-    /// Abstract sockets, each named after a port, which the kernel forgets with the process.
-    static TAKEN: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
+    free_with(&[])
+}
+
+/// As [`free`], and the same holds for the ports that are `distances` above it.
+pub(crate) fn free_with(distances: &[u16]) -> u16 {
     static RANGE: LazyLock<Range<u16>> = LazyLock::new(|| quiet(outgoing()));
     loop {
         let port = fastrand::u16(RANGE.clone());
-        let name = SocketAddr::from_abstract_name(format!("walpost-port-{port}")).unwrap();
-        if let Ok(taken) = UnixListener::bind_addr(&name)
-            && can_bind(port)
-        {
-            TAKEN.lock().unwrap().push(taken);
+        let mut others = distances
+            .iter()
+            .map(|distance| port.saturating_add(*distance));
+        if reserve(port) && others.all(|other| RANGE.contains(&other) && reserve(other)) {
             return port;
         }
+    }
+}
+
+fn reserve(port: u16) -> bool {
+    /// Abstract sockets, each named after a port, which the kernel forgets with the process.
+    static TAKEN: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
+    let name = SocketAddr::from_abstract_name(format!("walpost-port-{port}")).unwrap();
+    match UnixListener::bind_addr(&name) {
+        Ok(taken) if can_bind(port) => {
+            TAKEN.lock().unwrap().push(taken);
+            true
+        }
+        _ => false,
     }
 }
 

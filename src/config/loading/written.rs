@@ -70,11 +70,12 @@ impl Properties {
         }
     }
 
-    /// The names of the secrets whose value is a mask.
+    /// The names of the secrets whose value is a mask. A name that only sounds secret does not count:
+    /// asterisks are a usual value of `transforms.password.replacement`.
     pub(crate) fn masked_secrets(&self) -> impl Iterator<Item = &str> {
         self.0
             .iter()
-            .filter(|(name, value)| is_mask(value) && is_masked(name, value))
+            .filter(|(name, value)| is_mask(value) && (is_secret(name) || is_header_value(name)))
             .map(|(name, _)| name.as_str())
     }
 
@@ -102,9 +103,14 @@ fn is_mask(value: &str) -> bool {
     [MASK, HIDDEN].contains(&value)
 }
 
-/// Whether the REST API and the web UI mask `value`. A constant record header may hold a token.
-pub(super) fn is_masked(name: &str, value: &str) -> bool {
-    hides(name, value) || name.ends_with(".value.literal")
+/// Whether the REST API and the web UI mask `value`.
+pub(in crate::config) fn is_masked(name: &str, value: &str) -> bool {
+    hides(name, value) || is_header_value(name)
+}
+
+/// A constant record header may hold a token.
+fn is_header_value(name: &str) -> bool {
+    name.ends_with(".value.literal")
 }
 
 /// Masks the lines of a Java stack trace that have a secret. Java's exceptions quote URLs and JAAS
@@ -272,8 +278,8 @@ mod tests {
         shown.mask_literals();
         let visible: Vec<&String> = shown.0.values().filter(|value| *value != MASK).collect();
         assert_eq!(visible, ["${file:/run/db:password}"]);
-        assert_eq!(shown.masked_secrets().count(), 10);
-        let replacement = config(&[("transforms.mask.replacement", MASK)]);
+        assert_eq!(shown.masked_secrets().next(), Some("connection.url"));
+        let replacement = config(&[("transforms.password.replacement", MASK)]);
         assert_eq!(replacement.masked_secrets().count(), 0);
     }
 

@@ -7,17 +7,17 @@ use crate::support::command::no_secret;
 use crate::support::{Connector, Scene, Walpost, cleanup, connect, http, postgres};
 
 const VALIDATE: &str = "/connector-plugins/PostgresConnector/config/validate";
-const HEADER: &str = "transforms.token.value.literal";
+const HEADER: &str = "transforms.insert.value.literal";
 
 fn connector(scene: &Scene) -> Connector {
     scene
         .connector()
-        .set("transforms", "outbox,token")
+        .set("transforms", "outbox,insert")
         .set(
-            "transforms.token.type",
+            "transforms.insert.type",
             "org.apache.kafka.connect.transforms.InsertHeader",
         )
-        .set("transforms.token.header", "authorization")
+        .set("transforms.insert.header", "authorization")
         .set(HEADER, "planted-token")
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::entrypoint::JSON;
+use super::entrypoint::{JSON, LOOPBACK_DISTANCE};
 use crate::support::connect::{self, Connect};
 use crate::support::consumer::Record;
 use crate::support::image::Image;
@@ -22,7 +22,7 @@ impl Container {
     /// With the variables from which Debezium's image makes `worker`.
     fn new(worker: &Worker) -> Self {
         let image = Image::connect();
-        let port = ports::free();
+        let port = ports::free_with(&[LOOPBACK_DISTANCE]);
         let port_text = port.to_string();
         let variables = [
             ("BOOTSTRAP_SERVERS", worker.get("bootstrap.servers")),
@@ -158,7 +158,7 @@ fn the_connect_image_replaces_debeziums_with_the_same_variables() {
     let headers = [("content-type", "application/json")];
     let register = |port| http::send(port, "POST", "/connectors", &headers, &late.json()).unwrap();
     assert_eq!(register(port).status, 403);
-    let answer = register(port + 700);
+    let answer = register(port + LOOPBACK_DISTANCE);
     assert_eq!(answer.status, 201, "{answer:?}");
     let path = format!("/connectors/{}/status", late.name);
     wait::until("the task runs without its table", wait::SOON, || {

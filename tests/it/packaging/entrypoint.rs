@@ -7,6 +7,9 @@ use crate::support::{Scene, Walpost, cleanup, command, connect, http, ports, pos
 
 pub(super) const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 
+/// How far the port of the loopback listener is above that of the first listener.
+pub(super) const LOOPBACK_DISTANCE: u16 = 700;
+
 /// `variables` has `NAME=value` words.
 fn entrypoint(variables: &str, arguments: &[&str]) -> Command {
     let root = env!("CARGO_MANIFEST_DIR");
@@ -187,10 +190,11 @@ fn the_binary_warns_of_a_converter_that_debeziums_image_ignores() {
 fn the_network_needs_authentication_or_one_line_to_change_connectors() {
     let mut scene = Scene::new("entrypoint");
     let worker = connect::worker_topics(&scene);
-    let port = ports::free();
+    let port = ports::free_with(&[LOOPBACK_DISTANCE]);
     let variables = format!(
         "BOOTSTRAP_SERVERS={} GROUP_ID={} REST_PORT={port} ADVERTISED_HOST_NAME=127.0.0.1
          CONFIG_STORAGE_TOPIC={} OFFSET_STORAGE_TOPIC={} STATUS_STORAGE_TOPIC={}
+         KEY_CONVERTER=StringConverter VALUE_CONVERTER=StringConverter
          CONNECT_OFFSET_STORAGE_PARTITIONS=1 CONNECT_STATUS_STORAGE_PARTITIONS=1
          CONNECT_CONFIG_PROVIDERS_ENV_CLASS=org.apache.kafka.common.config.provider.EnvVarConfigProvider",
         scene.kafka.bootstrap(),
@@ -221,7 +225,14 @@ fn the_network_needs_authentication_or_one_line_to_change_connectors() {
     assert!(rejected.body.contains(line), "{rejected:?}");
     let headers = [("content-type", "application/json")];
     let valid = scene.connector().json();
-    let created = http::send(port + 700, "POST", "/connectors", &headers, &valid).unwrap();
+    let created = http::send(
+        port + LOOPBACK_DISTANCE,
+        "POST",
+        "/connectors",
+        &headers,
+        &valid,
+    )
+    .unwrap();
     assert_eq!(created.status, 201, "{created:?}");
     walpost.wait_log("streaming has started");
     assert_eq!(password(), "******");
