@@ -173,14 +173,15 @@ fn options(text: &str) -> Option<Vec<(String, String)>> {
 /// The database at `url`, of which no file speaks yet. Where it names no user, `user` comes.
 ///
 /// # Errors
-/// What is wrong with the URL.
+/// What is wrong with the URL, as the rest of a sentence whose subject is the URL.
 pub(crate) fn database_at(url: &str, user: &str) -> Result<Database, String> {
     let mut settings = Settings::new("");
     let mut put = |name: &str, value: &str| {
         settings.put(Setting::plain("", name.to_owned(), value.to_owned()));
     };
     put(URL, url);
-    if parse(url.trim())?.get(&["user"]).is_none() {
+    let parsed = parse(url.trim()).map_err(|expected| format!("is not valid: {expected}"))?;
+    if parsed.get(&["user"]).is_none() {
         put("connection.username", user);
     }
     let mut findings = Findings::default();

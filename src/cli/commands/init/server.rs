@@ -242,6 +242,16 @@ mod tests {
     }
 
     #[test]
+    fn an_undecodable_password_in_the_url_is_an_error() {
+        let url = "postgresql://me:planted%FF@db/shop";
+        let error = InitRequest::default().database(Some(url)).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "the database's address is not valid: its percent-encoded bytes are not UTF-8"
+        );
+    }
+
+    #[test]
     fn an_undecodable_password_variable_is_an_error() {
         for (name, is_used) in [("PGPASSWORD", true), ("OWN", true), ("PGDATA", false)] {
             let request = InitRequest {
