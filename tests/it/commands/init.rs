@@ -94,7 +94,11 @@ fn a_database_without_an_outbox_gets_one_when_told_to() {
     assert_eq!(scene.number(tables), Some(0), "nobody said yes");
     init(&scene, &["--install"])
         .expect(0)
-        .says(&["walpost run --keep-running", "walpost check"]);
+        .says(&["walpost run --keep-running", "walpost check"])
+        .says(&[
+            "wrote the password of role walpost",
+            ".secret; do not commit this file",
+        ]);
     let written = fs::read_to_string(file(&scene)).unwrap();
     no_secret(&written);
     assert!(

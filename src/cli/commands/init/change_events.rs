@@ -146,6 +146,7 @@ pub(super) async fn init_change_events(
     for sentences in [&topics, RETENTION, CONSUMERS] {
         text += &layout.paragraph(2, sentences);
     }
+    text += &place.secret_notice(&login);
     for note in notes {
         text += &layout.diagnostic("note: ", &note.for_connector(&files));
     }

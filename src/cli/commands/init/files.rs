@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::polled::Polled;
 use super::server::Login;
 use super::survey::{PUBLICATION, Stream};
+use crate::common::diagnostic::Layout;
 use crate::common::error::Failure;
 use crate::config::{Database, Host, SslMode};
 use crate::source::OutboxTable;
@@ -85,6 +86,19 @@ impl Place {
         share(&self.secret)
             .map_err(|error| Failure::config(format!("chown or chmod {path}")).caused_by(error))?;
         Ok(Some(format!("${{file:{path}:password}}")))
+    }
+
+    /// The line of output that names the file of [`Place::keep_secret`]. It is empty if there is no such file.
+    pub(super) fn secret_notice(&self, login: &Login) -> String {
+        if login.database.password.is_none() || login.variable.is_some() {
+            return String::new();
+        }
+        let notice = format!(
+            "wrote the password of role {} to {}; do not commit this file",
+            login.database.user,
+            self.connector.with_extension("secret").display()
+        );
+        Layout::stdout().item(0, &notice)
     }
 
     /// The file with the password, once it is there.

@@ -236,7 +236,7 @@ async fn init_outbox(
         let reason = reason.for_connector(&request.connector_files(&place.connector));
         dialogue.note(verification::without_repetition(reason, &trial.problems));
     }
-    answer(&next(request, &place, &table, polled))?;
+    answer(&next(request, &place, &login, &table, polled))?;
     if let Some(cleanup) = cleanup {
         answer(&cleanup.schedule())?;
     }
@@ -462,6 +462,7 @@ async fn install(
 fn next(
     request: &InitRequest,
     place: &Place,
+    login: &Login,
     table: &OutboxTable,
     polled: Option<&polled::Polled>,
 ) -> String {
@@ -479,7 +480,7 @@ fn next(
             Step::walpost_with_operands("Start both directions", &RUN, &[&sink]),
             Step::command("Place an order in another terminal", &["sh", &script]),
         ];
-        return layout.item(0, &wrote) + &next_steps(steps, &files);
+        return layout.item(0, &wrote) + &place.secret_notice(login) + &next_steps(steps, &files);
     }
     // Without a marker, nothing shows which rows were written while neither was running.
     let overlaps = polled.is_some_and(|polled| polled.privilege.is_none());
@@ -493,6 +494,7 @@ fn next(
         0,
         &format!("wrote {} for {}", files.connector, table.label()),
     );
+    text += &place.secret_notice(login);
     text += &next_steps(steps, &files);
     if overlaps {
         text += &layout.paragraph(
