@@ -1,5 +1,5 @@
-//! Enforces `channel_binding` and `require_auth` on the server's authentication requests, before the
-//! client answers them with a password.
+//! Enforces `channel_binding`, `require_auth` and the default of `sslmode` on the server's authentication
+//! requests, before the client answers them with a password.
 //!
 //! tokio-postgres has no hook for `require_auth`, so the server's messages are checked on their way
 //! to it.
@@ -11,20 +11,36 @@ use std::task::{Context, Poll, ready};
 use postgres_protocol::authentication::sasl::SCRAM_SHA_256_PLUS;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::socket::{Opened, Stream};
+use super::tls::offer_mode;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::{Database, Requirements};
+use crate::config::{Database, Requirements, SslMode};
 
 /// The server does not authenticate as the configuration requires.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct Violation(String);
+pub(super) enum Violation {
+    #[error("{0}")]
+    Requirement(String),
+    #[error("the server asks for a cleartext password on an unencrypted connection")]
+    CleartextPassword,
+}
 
 impl Violation {
-    pub(super) fn failure(&self, attempt: &str) -> Failure {
-        Failure::config(format!("{attempt}: {self}"))
+    pub(super) fn failure(&self, db: &Database, attempt: &str) -> Failure {
+        let failure = Failure::config(attempt)
             .coded(LogCode::PostgresAuthenticationFailed)
             .about_access()
+            .caused_by(self.clone());
+        if *self != Self::CleartextPassword {
+            return failure;
+        }
+        let failure = failure.detail(
+            "The password was not sent. Let the server accept TLS from this client, or use \
+             scram-sha-256 in pg_hba.conf.",
+        );
+        let purpose = "To send the password unencrypted instead";
+        offer_mode(failure, &db.tls, purpose, "prefer")
     }
 }
 
@@ -43,20 +59,28 @@ pub(super) struct AuthCheck {
     required: Requirements,
     /// The connection has channel binding data, which both of our clients use if the server offers to.
     can_bind: bool,
+    /// A cleartext password would cross the network unencrypted, and no `sslmode` allows that.
+    rejects_cleartext: bool,
     stage: Stage,
 }
 
 impl AuthCheck {
-    pub(super) fn new(db: &Database, can_bind: bool) -> Self {
+    pub(super) fn new(db: &Database, opened: &Opened) -> Self {
+        let is_exposed = matches!(opened.stream, Stream::Tcp(_)) && !opened.host.is_local();
         Self {
             required: db.requirements.clone(),
-            can_bind,
+            can_bind: opened.end_point.is_some(),
+            rejects_cleartext: is_exposed && db.tls.mode == SslMode::Unset,
             stage: Stage::Start,
         }
     }
 
     /// Checks the server's next message.
     pub(super) fn message(&mut self, tag: u8, body: &[u8]) -> Result<(), Violation> {
+        if self.stage == Stage::Authenticated && tag == b'R' {
+            let text = "the server asks for authentication a second time";
+            return Err(Violation::Requirement(text.to_owned()));
+        }
         if self.stage == Stage::Authenticated || matches!(tag, b'E' | b'N' | b'v') {
             return Ok(());
         }
@@ -64,6 +88,9 @@ impl AuthCheck {
         let request = request.map(|(code, rest)| (u32::from_be_bytes(*code), rest));
         // The codes of AuthenticationOk, CleartextPassword, MD5Password, SASL, SASLContinue, SASLFinal.
         self.stage = match (self.stage, request) {
+            (_, Some((3, _))) if self.rejects_cleartext => {
+                return Err(Violation::CleartextPassword);
+            }
             (Stage::Start, Some((0, _))) => self.allow("none", false, Stage::Authenticated)?,
             (Stage::Start, Some((3, _))) => self.allow("password", false, Stage::Password)?,
             (Stage::Start, Some((5, _))) => self.allow("md5", false, Stage::Password)?,
@@ -81,7 +108,7 @@ impl AuthCheck {
             (stage, _) if self.required == Requirements::default() => stage,
             _ => {
                 let text = "the server did not complete the authentication";
-                return Err(Violation(text.to_owned()));
+                return Err(Violation::Requirement(text.to_owned()));
             }
         };
         Ok(())
@@ -89,13 +116,13 @@ impl AuthCheck {
 
     fn allow(&self, method: &str, binds: bool, next: Stage) -> Result<Stage, Violation> {
         if !self.required.allows(method) {
-            return Err(Violation(format!(
+            return Err(Violation::Requirement(format!(
                 "the server's authentication method is {method}, which require_auth (requireAuth) does \
                  not allow"
             )));
         }
         if self.required.channel_binding && !binds {
-            return Err(Violation(format!(
+            return Err(Violation::Requirement(format!(
                 "channel binding is required, but the server's authentication method is {method} \
                  without it; it needs TLS and SCRAM-SHA-256"
             )));
@@ -117,7 +144,9 @@ impl<S> Checked<S> {
     pub(super) fn new(stream: S, check: AuthCheck) -> Self {
         Self {
             stream,
-            check: Some(check).filter(|check| check.required != Requirements::default()),
+            check: Some(check).filter(|check| {
+                check.rejects_cleartext || check.required != Requirements::default()
+            }),
             pending: Vec::new(),
         }
     }
@@ -127,7 +156,8 @@ impl<S> Checked<S> {
             return Ok(());
         };
         self.pending.extend(received);
-        while let Some((&[tag, length @ ..], rest)) = self.pending.split_first_chunk::<5>()
+        while check.stage != Stage::Authenticated
+            && let Some((&[tag, length @ ..], rest)) = self.pending.split_first_chunk::<5>()
             && let Some(body) = rest.get(..(u32::from_be_bytes(length) as usize).saturating_sub(4))
         {
             check.message(tag, body)?;
@@ -186,7 +216,31 @@ mod tests {
     fn binding_required() -> Checked<()> {
         let url = "postgresql://db/l?channel_binding=require";
         let db = crate::config::database_at(url, "u").unwrap();
-        Checked::new((), AuthCheck::new(&db, true))
+        let check = AuthCheck {
+            required: db.requirements,
+            can_bind: true,
+            rejects_cleartext: false,
+            stage: Stage::Start,
+        };
+        Checked::new((), check)
+    }
+
+    /// The replication connection answers every request that passes the check, in whatever order.
+    #[test]
+    fn no_earlier_request_lets_one_for_a_cleartext_password_pass() {
+        for earlier in [&[][..], &[0], &[5], &[5, 0], &[10], &[10, 11, 12, 0]] {
+            let mut check = AuthCheck {
+                required: Requirements::default(),
+                can_bind: false,
+                rejects_cleartext: true,
+                stage: Stage::Start,
+            };
+            for code in earlier {
+                check.message(b'R', &u32::to_be_bytes(*code)).unwrap();
+            }
+            let outcome = check.message(b'R', &3_u32.to_be_bytes());
+            assert!(outcome.is_err(), "{earlier:?}");
+        }
     }
 
     proptest! {

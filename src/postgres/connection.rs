@@ -105,6 +105,7 @@ impl Connection {
         let db = &*crate::outbound::credentials::with_iam_token(db, &opened.host).await?;
         let peer = opened.host.to_string();
         let attempt = format!("log in to {peer} as {:?}", db.user);
+        let check = AuthCheck::new(db, &opened);
         let mut connection = Self {
             buffer: ReadBuffer::new(opened.stream.is_roomy()),
             watchdog: Watchdog::new(db, &opened.host),
@@ -115,7 +116,7 @@ impl Connection {
         };
         connection.send(&startup(db, purpose)?).await?;
         connection
-            .authenticate(db, opened.end_point, &attempt)
+            .authenticate(db, check, opened.end_point, &attempt)
             .await?;
         connection.stream.is_logged_in.store(true, Relaxed);
         Ok(connection)
@@ -125,16 +126,16 @@ impl Connection {
     async fn authenticate(
         &mut self,
         db: &Database,
+        mut check: AuthCheck,
         end_point: Option<Vec<u8>>,
         attempt: &str,
     ) -> Result<(), Failure> {
         let mut scram = None;
-        let mut check = AuthCheck::new(db, end_point.is_some());
         loop {
             let frame = self.frame().await?;
             check
                 .message(frame.tag, self.buffer.bytes(frame.body.clone()))
-                .map_err(|violation| violation.failure(attempt))?;
+                .map_err(|violation| violation.failure(db, attempt))?;
             let answer = match self.parse(&frame)? {
                 Message::AuthenticationOk => None,
                 Message::AuthenticationCleartextPassword => Some(cleartext(db, attempt)?),

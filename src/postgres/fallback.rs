@@ -1,12 +1,13 @@
-//! What to report when `sslmode=prefer` or `allow` tries a server both with and without TLS.
+//! What to report when `sslmode` may try a server both with and without TLS.
 
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 
+use super::tls::offer_mode;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::config::Host;
+use crate::config::{Host, Tls};
 
 /// The error to report when both tries failed. `pg_hba.conf` usually admits only one of them, and
 /// that one has the real cause, such as a wrong password.
@@ -25,6 +26,21 @@ pub(super) fn cause(first: Option<Failure>, second: Failure) -> Failure {
     }
 }
 
+/// Adds the remedy to a failed handshake that is not followed by a try in plain text. Other failures,
+/// such as a wrong password, are no reason to give up TLS.
+pub(super) fn offer(failure: Failure, tls: &Tls) -> Failure {
+    if failure.code() != LogCode::PostgresTlsFailed {
+        return failure;
+    }
+    let failure = failure.detail("Correct the TLS settings of the server.");
+    offer_mode(
+        failure,
+        tls,
+        "To connect without encryption when TLS fails",
+        "prefer",
+    )
+}
+
 /// Logs that a connection is unencrypted, once per server and reason.
 pub(super) fn log(host: &Host, tls_failure: Option<&Failure>) {
     static LOGGED: Mutex<BTreeSet<(String, Option<String>)>> = Mutex::new(BTreeSet::new());
@@ -38,12 +54,13 @@ pub(super) fn log(host: &Host, tls_failure: Option<&Failure>) {
             LogCode::PostgresTlsFallback,
             %host,
             error,
-            "the TLS connection failed; sslmode=prefer falls back to plain text (unencrypted), \
-             which sslmode=require prevents"
+            "the TLS connection failed, so walpost falls back to plain text (unencrypted); let \
+             pg_hba.conf and the server's TLS settings accept it, or set sslmode=disable if plain \
+             text is intended"
         ),
         None => tracing::info!(
             %host,
-            "the server does not offer TLS; sslmode=prefer falls back to plain text (unencrypted)"
+            "the server does not offer TLS, so walpost falls back to plain text (unencrypted)"
         ),
     }
 }

@@ -282,11 +282,12 @@ async fn log_in(
     if let Some(password) = &db.password {
         config.password(password.reveal());
     }
+    let check = AuthCheck::new(db, &opened);
     let host = opened.host;
     let end_point = opened.end_point;
     let stream = ClosingStream::new(opened.stream);
     let is_logged_in = Arc::clone(&stream.is_logged_in);
-    let stream = Checked::new(stream, AuthCheck::new(db, end_point.is_some()));
+    let stream = Checked::new(stream, check);
     let (client, connection) = config
         .connect_raw(stream, ReadyTls { end_point })
         .await
@@ -314,7 +315,7 @@ async fn log_in(
 fn login_failure(db: &Database, attempt: &str, error: &tokio_postgres::Error) -> Failure {
     let inner = cause(error).and_then(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
     if let Some(violation) = inner.and_then(|inner| inner.downcast_ref::<Violation>()) {
-        return violation.failure(attempt);
+        return violation.failure(db, attempt);
     }
     let of_the_server = error.as_db_error().is_some();
     let of_the_line =

@@ -14,7 +14,9 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
+use super::auth::Violation;
 use super::fallback;
+use super::sqlstate::ServerError;
 use super::tls::{self, TlsStream};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
@@ -77,7 +79,7 @@ fn ways(mode: SslMode, host: &Host) -> &'static [Encryption] {
     match mode {
         SslMode::Disable => &[Encryption::Never],
         SslMode::Allow => &[Encryption::Never, Encryption::Always],
-        SslMode::Prefer => &[Encryption::IfOffered, Encryption::Never],
+        SslMode::Unset | SslMode::Prefer => &[Encryption::IfOffered, Encryption::Never],
         SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => &[Encryption::Always],
     }
 }
@@ -97,6 +99,8 @@ pub(super) struct Attempts<'a> {
     /// The stream handed out last is TCP without TLS.
     plain: bool,
     unreachable: Option<Failure>,
+    /// Why the first server that was passed over as insecure cannot be used.
+    insecure: Option<Failure>,
 }
 
 impl<'a> Attempts<'a> {
@@ -117,6 +121,7 @@ impl<'a> Attempts<'a> {
             rejected: None,
             plain: false,
             unreachable: None,
+            insecure: None,
         }
     }
 
@@ -143,8 +148,9 @@ impl<'a> Attempts<'a> {
             }
             let Some((host, target)) = self.servers.pop_front() else {
                 return Err(self
-                    .unreachable
+                    .insecure
                     .take()
+                    .or(self.unreachable.take())
                     .unwrap_or_else(|| Failure::config("database.hostname names no host")));
             };
             if host.is_socket() || host.address.is_some() {
@@ -164,10 +170,16 @@ impl<'a> Attempts<'a> {
     }
 
     /// Takes the failure of a log-in over the stream handed out last. A server that cannot be
-    /// reached, or is not what was asked for, is passed over; a refusal can only be changed by
-    /// encrypting or not.
-    pub(super) fn failed(&mut self, failure: Failure) -> Result<(), Failure> {
+    /// reached securely, or is not what was asked for, is passed over; a refusal can only be changed
+    /// by encrypting or not.
+    pub(super) fn failed(&mut self, mut failure: Failure) -> Result<(), Failure> {
         let earlier = self.rejected.take();
+        if self.forbids_fallback(&failure) {
+            self.ways.clear();
+            failure = fallback::offer(failure, &self.db.tls);
+        }
+        let is_insecure = failure.code() == LogCode::PostgresTlsFailed
+            || failure.cause_of_type() == Some(&Violation::CleartextPassword);
         match failure.class() {
             Class::Retriable => {
                 self.ways.clear();
@@ -178,15 +190,34 @@ impl<'a> Attempts<'a> {
                 self.rejected = Some(failure);
                 Ok(())
             }
+            Class::Config if is_insecure => {
+                self.insecure
+                    .get_or_insert(fallback::cause(earlier, failure));
+                Ok(())
+            }
             _ => Err(fallback::cause(earlier, failure)),
         }
+    }
+
+    /// Whether the try in plain text must not follow this failure of TLS. Without `sslmode`, it follows
+    /// only on this machine, or if `pg_hba.conf` admits no encrypted connection: for this client, that
+    /// is a server without TLS.
+    fn forbids_fallback(&self, failure: &Failure) -> bool {
+        let is_local = self
+            .current
+            .as_ref()
+            .is_some_and(|(host, _)| host.is_local());
+        let is_not_admitted = failure
+            .cause_of_type()
+            .is_some_and(ServerError::is_of_pg_hba);
+        self.db.tls.mode == SslMode::Unset && !self.ways.is_empty() && !is_local && !is_not_admitted
     }
 
     /// Authentication succeeded over the stream handed out last.
     pub(super) fn succeeded(self) {
         if let Some((host, _)) = &self.current
             && self.plain
-            && self.db.tls.mode == SslMode::Prefer
+            && matches!(self.db.tls.mode, SslMode::Unset | SslMode::Prefer)
         {
             fallback::log(host, self.rejected.as_ref());
         }
@@ -349,11 +380,7 @@ async fn open_stream(
         if encryption == Encryption::IfOffered {
             return Ok((Stream::Tcp(tcp), None));
         }
-        return Err(Failure::config(format!(
-            "connect to {host}: database.sslmode requires TLS, but the server does not support it"
-        ))
-        .coded(LogCode::PostgresTlsFailed)
-        .about_access());
+        return Err(tls::not_offered(host, &db.tls));
     }
     let client = match prepared {
         Some(client) => client,

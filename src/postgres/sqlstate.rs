@@ -115,6 +115,12 @@ impl ServerError {
         }
     }
 
+    /// Whether `pg_hba.conf` has no entry for the connection, or rejects it. Every translation of
+    /// these messages names the file.
+    pub(super) fn is_of_pg_hba(&self) -> bool {
+        self.code == "28000" && self.message.contains("pg_hba.conf")
+    }
+
     /// Whether the stream ended on something in the data, so that it will end there again.
     pub(crate) fn is_about_a_row(&self) -> bool {
         ["22", "54", "XX"]

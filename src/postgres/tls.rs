@@ -11,11 +11,12 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 
+use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::keystore::{self, StoreError};
 use crate::common::log::LogCode;
 use crate::common::tls::{self, setup};
-use crate::config::{Database, Secret, SslMode, Tls, TlsVersion};
+use crate::config::{Database, Host, Secret, SslMode, Tls, TlsVersion};
 
 /// A walsender writes one TLS record per row; unbuffered, each would cost two system calls.
 const READ_BUFFER: usize = 64 << 10;
@@ -24,13 +25,13 @@ pub(super) type TlsStream = tls::TlsStream<BufReader<TcpStream>>;
 
 /// The client side of one connection. Files are read each time, so the next connection picks up a
 /// renewed certificate.
-pub(super) struct Client {
+pub(super) struct Client<'a> {
     context: SslContext,
-    mode: SslMode,
+    tls: &'a Tls,
 }
 
-impl Client {
-    pub(super) fn new(db: &Database) -> Result<Self, Failure> {
+impl<'a> Client<'a> {
+    pub(super) fn new(db: &'a Database) -> Result<Self, Failure> {
         let tls = &db.tls;
         let mut builder = tls::context(ssl::SslMethod::tls_client())?;
         match db.requirements.tls_version {
@@ -45,7 +46,7 @@ impl Client {
         present_certificate(&mut builder, tls)?;
         Ok(Self {
             context: builder.build(),
-            mode: tls.mode,
+            tls,
         })
     }
 
@@ -58,12 +59,20 @@ impl Client {
             return Err(self.handshake_failure(host, stream.ssl().verify_result(), error));
         }
         let certificate = stream.ssl().peer_certificate();
-        if self.mode == SslMode::VerifyFull && !certificate.is_some_and(|own| is_for(&own, host)) {
-            return Err(rejected(
+        if self.tls.mode == SslMode::VerifyFull
+            && !certificate.is_some_and(|own| is_for(&own, host))
+        {
+            let failure = rejected(
                 host,
                 "the server's certificate does not match database.hostname; use the host name in \
-                 the certificate, or verify-ca, which does not compare names",
-            ));
+                 the certificate",
+            );
+            // The system's CAs issue certificates to anyone, so only the name identifies a server.
+            if !self.tls.trusts_file() {
+                return Err(failure);
+            }
+            let purpose = "To accept any certificate of this CA, whatever host it names";
+            return Err(offer_mode(failure, self.tls, purpose, "verify-ca"));
         }
         Ok(stream)
     }
@@ -74,7 +83,7 @@ impl Client {
         verdict: X509VerifyResult,
         error: ssl::Error,
     ) -> Failure {
-        if verifies(self.mode) && verdict != X509VerifyResult::OK {
+        if verifies(self.tls.mode) && verdict != X509VerifyResult::OK {
             // X509_V_ERR_* of x509_vfy.h.
             let advice = match verdict.as_raw() {
                 2 | 18..=21 => {
@@ -96,6 +105,38 @@ impl Client {
                 .caused_by(error.to_string()),
         }
     }
+}
+
+/// Adds the remedy of a weaker `mode`. `purpose` begins the sentence, and states what that mode accepts.
+pub(super) fn offer_mode(failure: Failure, tls: &Tls, purpose: &str, mode: &str) -> Failure {
+    match tls.mode_property {
+        Some(property) => {
+            failure.step(Step::setting(format!("{purpose}, set"), property, mode).manual())
+        }
+        // A URL may contain a password, so no step can repeat it.
+        None => failure.detail(format!("{purpose}, set database.sslmode to {mode}.")),
+    }
+}
+
+/// The server has no TLS, and the mode needs it.
+pub(super) fn not_offered(host: &Host, tls: &Tls) -> Failure {
+    let failure = Failure::config(format!(
+        "connect to {host}: database.sslmode requires TLS, but the server does not support it"
+    ))
+    .coded(LogCode::PostgresTlsFailed)
+    .about_access();
+    if tls.mode != SslMode::VerifyFull || !tls.trusts_file() {
+        return failure;
+    }
+    let failure = failure.detail(
+        "A CA in database.sslrootcert makes verify-full the default mode. Enable TLS on the server.",
+    );
+    offer_mode(
+        failure,
+        tls,
+        "To connect without encryption instead",
+        "disable",
+    )
 }
 
 fn verifies(mode: SslMode) -> bool {

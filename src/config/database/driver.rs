@@ -15,13 +15,15 @@ pub(super) fn tls(mode: SslMode, get: Lookup<'_>) -> Tls {
         path("sslkey").filter(|key| key.extension().is_some_and(|it| it == "p12" || it == "pfx"));
     let uses_java_roots =
         get("sslfactory").is_some_and(|it| it.trim().ends_with("DefaultJavaSSLFactory"));
-    // Both drivers prefer this file to the system's CA certificates.
+    // Both drivers prefer this file to the system's CA certificates. Without a mode it is not used, and
+    // `init` must not write its name into a file, where that would mean `verify-full`.
     let default_roots = || {
         let file = std::env::home_dir()?.join(".postgresql/root.crt");
-        (!uses_java_roots && file.is_file()).then_some(file)
+        (mode != SslMode::Unset && !uses_java_roots && file.is_file()).then_some(file)
     };
     Tls {
         mode,
+        mode_property: None,
         root_cert: path("sslrootcert").or_else(default_roots),
         cert: path("sslcert").or(store),
         key: path("sslkey"),
@@ -31,10 +33,10 @@ pub(super) fn tls(mode: SslMode, get: Lookup<'_>) -> Tls {
 
 /// The mode if `sslmode` is not set.
 pub(super) fn default_mode(ssl: bool, get: Lookup<'_>) -> SslMode {
-    if ssl || get("sslrootcert").is_some_and(|path| path == "system") {
+    if ssl || get("sslrootcert").is_some_and(|path| !path.trim().is_empty()) {
         SslMode::VerifyFull
     } else {
-        SslMode::Prefer
+        SslMode::Unset
     }
 }
 
@@ -43,9 +45,10 @@ pub(super) fn with_factory(mode: SslMode, get: Lookup<'_>) -> SslMode {
     let factory = get("sslfactory").unwrap_or_default().to_ascii_lowercase();
     match (factory.trim().strip_prefix("org.postgresql.ssl."), mode) {
         (Some("nonvalidatingfactory"), SslMode::VerifyCa | SslMode::VerifyFull) => SslMode::Require,
-        (Some("defaultjavasslfactory"), SslMode::Allow | SslMode::Prefer | SslMode::Require) => {
-            SslMode::VerifyCa
-        }
+        (
+            Some("defaultjavasslfactory"),
+            SslMode::Unset | SslMode::Allow | SslMode::Prefer | SslMode::Require,
+        ) => SslMode::VerifyCa,
         _ => mode,
     }
 }

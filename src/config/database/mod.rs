@@ -32,7 +32,11 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
     let seconds = |name: &str| Some(Duration::from_secs(get(name)?.trim().parse().ok()?));
     let mode = SslMode::of_word(&word("sslmode"))
         .unwrap_or_else(|| driver::default_mode(word("ssl") == "true", &get));
-    let tls = driver::tls(driver::with_factory(mode, &get), &get);
+    let mut tls = driver::tls(driver::with_factory(mode, &get), &get);
+    tls.mode_property = match settings.get("driver.sslmode") {
+        Some(_) => Some("driver.sslmode"),
+        None => Some("database.sslmode"),
+    };
     match (&tls.cert, &tls.key) {
         (Some(_), None) => view.problem("database.sslcert", "requires database.sslkey", findings),
         (None, Some(_)) => view.problem("database.sslkey", "requires database.sslcert", findings),

@@ -100,7 +100,7 @@ pub(super) fn read(tls: &Tls, get: Lookup<'_>) -> Result<Requirements, Objection
     }
     let may_be_plain = matches!(
         tls.mode,
-        SslMode::Disable | SslMode::Allow | SslMode::Prefer
+        SslMode::Unset | SslMode::Disable | SslMode::Allow | SslMode::Prefer
     );
     for name in ["sslNegotiation", "sslnegotiation"] {
         if may_be_plain && word(name).is_some_and(|word| word == "direct") {

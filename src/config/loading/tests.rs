@@ -125,6 +125,27 @@ fn the_timeouts_of_the_jdbc_driver_apply() {
 }
 
 #[test]
+fn a_named_ca_means_verify_full_unless_a_mode_is_set() {
+    for (lines, expected) in [
+        ("", "Unset"),
+        ("database.sslrootcert=", "Unset"),
+        ("database.sslmode=prefer", "Prefer"),
+        ("database.sslrootcert=/ca.pem", "VerifyFull"),
+        (
+            "driver.sslrootcert=/ca.pem\ndatabase.ssl=false",
+            "VerifyFull",
+        ),
+        (
+            "driver.sslrootcert=/ca.pem\ndatabase.sslmode=prefer",
+            "Prefer",
+        ),
+    ] {
+        let mode = source(debezium(lines)).database.tls.mode;
+        assert_eq!(format!("{mode:?}"), expected, "{lines}");
+    }
+}
+
+#[test]
 fn the_ssl_mode_of_other_connectors_is_enforced() {
     let mode = |lines: &str| format!("{:?}", source(debezium(lines)).database.tls.mode);
     for (lines, expected) in [

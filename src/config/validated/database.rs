@@ -80,6 +80,8 @@ impl Database {
 pub(crate) struct Tls {
     /// `database.sslmode`.
     pub(crate) mode: SslMode,
+    /// The property that a remedy must set to change the mode. `None` if the mode is a parameter of a URL.
+    pub(crate) mode_property: Option<&'static str>,
     /// `database.sslrootcert`: PEM.
     pub(crate) root_cert: Option<PathBuf>,
     /// `database.sslcert`: PEM.
@@ -91,6 +93,11 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
+    /// Whether the CA certificates are those of a file, and not the system's.
+    pub(crate) fn trusts_file(&self) -> bool {
+        self.root_cert.is_some() && !self.trusts_system()
+    }
+
     /// libpq's `sslrootcert=system`.
     pub(crate) fn trusts_system(&self) -> bool {
         self.root_cert
@@ -115,11 +122,14 @@ pub(crate) struct RdsIam {
 /// libpq's meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SslMode {
+    /// No setting chooses a mode. Like `Prefer`, except that a server on another machine gets neither
+    /// plain text after TLS has failed, nor a cleartext password without TLS.
+    Unset,
     /// Never TLS.
     Disable,
     /// Plain first, TLS if the server insists.
     Allow,
-    /// TLS first, plain if the server has none.
+    /// TLS first, plain if the server has none or TLS fails.
     Prefer,
     /// TLS, certificate unchecked.
     Require,
@@ -139,20 +149,21 @@ impl SslMode {
         SslMode::VerifyFull,
     ];
 
-    /// libpq's word.
-    pub(crate) fn word(self) -> &'static str {
-        match self {
+    /// libpq's word, if a setting can choose this mode.
+    pub(crate) fn word(self) -> Option<&'static str> {
+        Some(match self {
+            SslMode::Unset => return None,
             SslMode::Disable => "disable",
             SslMode::Allow => "allow",
             SslMode::Prefer => "prefer",
             SslMode::Require => "require",
             SslMode::VerifyCa => "verify-ca",
             SslMode::VerifyFull => "verify-full",
-        }
+        })
     }
 
     /// The mode with this name.
     pub(in crate::config) fn of_word(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|mode| mode.word() == word)
+        Self::ALL.into_iter().find(|mode| mode.word() == Some(word))
     }
 }

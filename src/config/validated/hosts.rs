@@ -29,6 +29,18 @@ impl Host {
     pub(crate) fn is_socket(&self) -> bool {
         self.name.starts_with('/')
     }
+
+    /// Whether a connection stays on this machine. The resolved address decides, not the name.
+    pub(crate) fn is_local(&self) -> bool {
+        match self.address {
+            Some(address) => {
+                let ip = address.ip().to_canonical();
+                // The kernel connects `0.0.0.0` and `::` to loopback.
+                ip.is_loopback() || ip.is_unspecified()
+            }
+            None => self.is_socket(),
+        }
+    }
 }
 
 /// `host:port`, `[host]:port` for an IPv6 address, or the path of the socket.

@@ -1,9 +1,10 @@
 //! TLS, certificates and sockets, on both kinds of connection.
 
 use super::server::Server;
+use super::support::postgres::network_address;
 use super::support::tls::Authority;
 use crate::common::error::{Class, Failure};
-use crate::config::{Database, Host, SessionTarget, SslMode};
+use crate::config::{Database, Host, Secret, SessionTarget, SslMode};
 use crate::postgres::Session;
 use crate::source::Replication;
 
@@ -112,6 +113,76 @@ async fn each_mode_verifies_what_it_promises() {
     both(&database).await.unwrap();
     database.tls.mode = SslMode::Disable;
     refused(&database).await;
+}
+
+/// Each kind of connection by itself fails with `error`, or succeeds if there is none.
+async fn expect_of_each(database: &Database, error: Option<&str>) {
+    let session = Session::open(database, "test").await.err();
+    let replication = Replication::open(database).await.err();
+    for failure in [session, replication] {
+        let is_expected = match (&failure, error) {
+            (Some(failure), Some(error)) => {
+                failure.class() == Class::Config && failure.to_string().contains(error)
+            }
+            (None, None) => true,
+            _ => false,
+        };
+        assert!(is_expected, "{error:?}: {failure:?} of {database:?}");
+    }
+}
+
+#[tokio::test]
+async fn without_a_mode_only_a_local_server_gets_a_fallback_or_a_cleartext_password() {
+    let authority = Authority::new();
+    let server = Server::start_with_tls(&authority, &authority.sign("db.example", "db.example"));
+    let sql = "SET password_encryption = md5; CREATE ROLE cdc LOGIN SUPERUSER PASSWORD 'secret'";
+    server.session().await.execute(sql).await.unwrap();
+    server.set(
+        "listen_addresses",
+        &format!("localhost,{}", network_address()),
+    );
+    let at = |hosts: &[&str]| Database {
+        hosts: hosts
+            .iter()
+            .map(|name| Host::new(*name, server.port))
+            .collect(),
+        ..server.database()
+    };
+    let remote = at(&[network_address()]);
+    let remote_then_local = at(&[network_address(), "localhost"]);
+    let mut prefer = remote.clone();
+    prefer.tls.mode = SslMode::Prefer;
+    let hashed = Database {
+        user: "cdc".to_owned(),
+        password: Some(Secret::new("secret")),
+        ..remote.clone()
+    };
+    let expect = async |rules: &str, error: Option<&str>| {
+        server.host_based_access(rules);
+        expect_of_each(&remote, error).await;
+        expect_of_each(&prefer, None).await;
+        expect_of_each(&at(&["localhost"]), None).await;
+        expect_of_each(&at(&["/nowhere", network_address()]), error).await;
+    };
+    let scram = "host all all samehost scram-sha-256\n";
+    let password = "host all all samehost password\n";
+    let cleartext = Some("asks for a cleartext password");
+
+    expect(password, None).await;
+    expect("hostnossl all all samehost scram-sha-256\n", None).await;
+    expect("hostnossl all all samehost password\n", cleartext).await;
+    expect_of_each(&remote_then_local, None).await;
+    let by_certificate = format!("hostssl all all samehost cert\n{scram}");
+    expect(&by_certificate, Some("client certificate")).await;
+
+    server.fail_handshakes();
+    expect(scram, Some("TLS handshake")).await;
+    expect_of_each(&remote_then_local, None).await;
+
+    server.set("ssl", "off");
+    expect(password, cleartext).await;
+    expect("host all all samehost md5\n", None).await;
+    expect_of_each(&hashed, None).await;
 }
 
 #[tokio::test]

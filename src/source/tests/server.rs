@@ -34,6 +34,16 @@ impl Server {
         server
     }
 
+    /// Takes effect with the next restart.
+    pub(super) fn fail_handshakes(&self) {
+        self.postgres.fail_handshakes();
+    }
+
+    /// Takes effect with the next restart.
+    pub(super) fn set(&self, name: &str, value: &str) {
+        self.postgres.set(name, value);
+    }
+
     pub(super) fn stop(&self) {
         self.postgres.stop(Shutdown::Fast);
     }
@@ -59,7 +69,8 @@ impl Server {
             iam: None,
             tls: Tls {
                 key_password: None,
-                mode: SslMode::Prefer,
+                mode: SslMode::Unset,
+                mode_property: Some("database.sslmode"),
                 root_cert: None,
                 cert: None,
                 key: None,

@@ -130,7 +130,7 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
         &[
             "database.password\n******",
             "database.port",
-            "database.sslmode",
+            "database.tcpKeepAlive",
         ],
     );
     inspect(&browser, "configuration");

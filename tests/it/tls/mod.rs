@@ -1,5 +1,6 @@
 //! Encrypted and authenticated on both sides.
 
+mod defaults;
 pub(crate) mod trust;
 
 use std::path::Path;

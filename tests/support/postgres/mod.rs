@@ -5,6 +5,7 @@ mod dump;
 mod external;
 
 use std::collections::HashMap;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -46,6 +47,19 @@ const SETTINGS: &[(&str, &str)] = &[
     // Else the machine's.
     ("timezone", "UTC"),
 ];
+
+/// An IPv4 address of this machine that is not loopback, so that walpost treats a server there as remote.
+pub(crate) fn network_address() -> &'static str {
+    static ADDRESS: LazyLock<String> = LazyLock::new(|| {
+        let output = plain("hostname").arg("-I").output().unwrap();
+        String::from_utf8_lossy(&output.stdout)
+            .split_whitespace()
+            .find(|word| word.parse::<Ipv4Addr>().is_ok_and(|ip| !ip.is_loopback()))
+            .expect("this test needs a network interface with an IPv4 address")
+            .to_owned()
+    });
+    &ADDRESS
+}
 
 /// How to stop.
 #[derive(Debug, Clone, Copy)]
@@ -232,6 +246,12 @@ impl Postgres {
         }
         self.set("ssl", "on");
         self.set("ssl_ca_file", "ca.crt");
+    }
+
+    /// From the next start, an encrypted server offers TLS with only a cipher that no client can use.
+    pub(crate) fn fail_handshakes(&self) {
+        self.set("ssl_max_protocol_version", "TLSv1.2");
+        self.set("ssl_ciphers", "PSK-AES128-GCM-SHA256");
     }
 
     /// Changes a setting; takes effect at the next start.

@@ -12,7 +12,7 @@ use super::server::Login;
 use super::survey::{PUBLICATION, Stream};
 use crate::common::diagnostic::Layout;
 use crate::common::error::Failure;
-use crate::config::{Database, Host, SslMode};
+use crate::config::{Database, Host};
 use crate::source::OutboxTable;
 
 /// Names and values in the order in which they are written.
@@ -181,7 +181,6 @@ pub(super) fn connection(login: &Login, secret: Option<&str>, stream: &Stream) -
     let (hostname, port) = hostname_and_port(database);
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let tls = &database.tls;
-    let mode = Some(tls.mode).filter(|mode| *mode != SslMode::Prefer);
     let required = database.requirements.settings();
     let required = |name: &str| Some(required.iter().find(|(it, _)| *it == name)?.1.clone());
     given(vec![
@@ -190,7 +189,7 @@ pub(super) fn connection(login: &Login, secret: Option<&str>, stream: &Stream) -
         ("database.user", Some(database.user.clone())),
         ("database.password", secret.map(str::to_owned)),
         ("database.dbname", Some(database.dbname.clone())),
-        ("database.sslmode", mode.map(|mode| mode.word().to_owned())),
+        ("database.sslmode", tls.mode.word().map(str::to_owned)),
         ("database.sslrootcert", path(&tls.root_cert)),
         ("database.sslcert", path(&tls.cert)),
         ("database.sslkey", path(&tls.key)),

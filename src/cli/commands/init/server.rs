@@ -7,12 +7,12 @@ use super::InitRequest;
 use super::dialogue::Dialogue;
 use crate::common::decoding::check_variable;
 use crate::common::error::Failure;
-use crate::config::{Database, Host, Secret, SslMode, database_at, url_query};
+use crate::config::{Database, Host, Secret, database_at, url_query};
 use crate::outbound::http_client::encode_component;
 use crate::postgres::Session;
 
 /// What the properties that messages name are called on the command line.
-const WORDS: [(&str, &str); 6] = [
+const WORDS: [(&str, &str); 7] = [
     ("database.port", "--port"),
     ("database.user", "--user"),
     (
@@ -21,7 +21,11 @@ const WORDS: [(&str, &str); 6] = [
     ),
     ("database.hostname", "--host"),
     ("database.dbname", "--dbname"),
-    ("database.sslmode", "sslmode in --url"),
+    ("database.sslmode", "sslmode (in --url, or PGSSLMODE)"),
+    (
+        "database.sslrootcert",
+        "sslrootcert (in --url, or PGSSLROOTCERT)",
+    ),
 ];
 
 /// How the connector will log in.
@@ -196,10 +200,7 @@ pub(super) fn address(database: &Database, user: Option<&str>) -> String {
     let text =
         |path: &Option<PathBuf>| Some(encode_component(&path.as_ref()?.display().to_string()));
     let parameters = [
-        (
-            "sslmode",
-            (tls.mode != SslMode::Prefer).then(|| tls.mode.word().to_owned()),
-        ),
+        ("sslmode", tls.mode.word().map(str::to_owned)),
         ("sslrootcert", text(&tls.root_cert)),
         ("sslcert", text(&tls.cert)),
         ("sslkey", text(&tls.key)),
@@ -232,6 +233,7 @@ mod tests {
     fn an_address_leads_back_to_its_database() {
         for url in [
             "postgresql://me@db:5433/my%20db?sslmode=require",
+            "postgresql://me@db:5432/shop?sslmode=prefer&sslrootcert=%2Fca.pem",
             "postgresql://me@%2Frun%2Fpg:5432/shop",
             "postgresql://me@[::1]:5432/shop",
             "postgresql://me@a:1,b:2/shop?sslmode=verify-full&sslrootcert=%2Fca.pem",
