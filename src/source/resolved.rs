@@ -257,9 +257,18 @@ impl RuleNames {
 
     /// For a table under whose name the publication sends rows.
     pub(crate) fn of(sender: &Table, filter: &TableFilter) -> Self {
-        let (schema, table) = sender.configured_name(filter);
+        Self::with_roots(
+            &sender.configured_name(filter),
+            &sender.ancestor_names,
+            filter,
+        )
+    }
+
+    /// For the table with the configured `name`, which is a partition of the `roots`.
+    pub(super) fn with_roots(name: &TableName, roots: &[TableName], filter: &TableFilter) -> Self {
+        let (schema, table) = name;
         let mut names = Self::from_names(vec![format!("{schema}.{table}")]);
-        names.add_roots(filter, sender.ancestor_names.iter());
+        names.add_roots(filter, roots.iter());
         names
     }
 

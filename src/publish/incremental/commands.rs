@@ -10,6 +10,7 @@ use tracing::info;
 
 use super::IncrementalSnapshots;
 use super::cycle::{JobState, PlannedJob, ReaderState, WaitingRequests};
+use super::hidden_key::hides_planned_key;
 use super::queue::wholly_requested;
 use super::waits::{FailedStep, JobObstacle};
 use crate::common::background;
@@ -284,7 +285,11 @@ impl IncrementalSnapshots {
         };
         job.oid = plan.oid;
         self.flow.is_initial_load = job.is_initial;
-        if !job.scan.use_key(&plan.key, &plan.order) {
+        let has_same_key = job.scan.use_key(&plan.key, &plan.order);
+        let has_same_hiding = job
+            .scan
+            .use_hiding(hides_planned_key(&self.connector, &plan));
+        if !has_same_key || !has_same_hiding {
             self.stream.uncommitted.scan = None;
             self.checkpoints.is_dirty = true;
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::hidden_key::HiddenProgress;
 use super::jobs::Job;
 use super::waits::{FailedStep, SavedWait};
 use super::{IncrementalSnapshots, SnapshotCall};
@@ -37,6 +38,7 @@ struct CarriedOver {
     /// The requests to stop a snapshot that were still waiting when the stream ended.
     stops: Vec<SnapshotCall>,
     waits: Vec<SavedWait>,
+    hidden_progress: HiddenProgress,
 }
 
 /// How the last snapshot chunk made the stream restart: a row was rejected for good, or could not be published yet.
@@ -84,10 +86,12 @@ impl SnapshotHandover {
 }
 
 impl IncrementalSnapshots {
-    /// After a restart of the stream, takes over the waits and the unapplied stop requests, and fails or pauses the
-    /// snapshot whose chunk caused the restart.
+    /// After a restart of the stream, takes over the waits, the progress by a hidden key and the unapplied stop
+    /// requests, and fails or pauses the snapshot whose chunk caused the restart.
     pub(super) fn take_over(&mut self) {
         let state = std::mem::take(&mut *self.handover.0.lock());
+        self.hidden_progress = state.hidden_progress;
+        self.hidden_progress.restore(&mut self.queue.work.jobs);
         for wait in state.waits {
             wait.restore(&mut self.queue.work.jobs);
         }
@@ -116,6 +120,7 @@ impl Drop for IncrementalSnapshots {
     fn drop(&mut self) {
         self.flush_report();
         self.handover.0.lock().waits = self.waits.save(&self.queue.work.jobs);
+        self.handover.0.lock().hidden_progress = std::mem::take(&mut self.hidden_progress);
         self.calls.incoming.close();
         let unread = std::iter::from_fn(|| self.calls.incoming.try_recv().ok());
         let unread = unread.filter_map(|call| match call {

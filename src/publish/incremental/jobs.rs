@@ -26,6 +26,7 @@ pub(super) struct Job {
     pub(super) oid: u32,
     pub(super) wanted: Wanted,
     pub(super) estimated_rows: Option<u64>,
+    #[serde(serialize_with = "Scan::serialize_for_offset")]
     pub(super) scan: Scan,
     /// In a snapshot of named keys of a partitioned table, the keys of the partitions that are still to be read.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]

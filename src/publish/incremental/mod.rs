@@ -6,7 +6,7 @@
 //!
 //! - Running: `cycle` is the state machine, `commands` talks to the reader, and `events` puts chunks into the
 //!   stream. `chunk_flow` sizes them, `checkpoints` waits for the offset, and `handover` outlasts a restart of the
-//!   stream. `waits` follows the snapshots that are held up.
+//!   stream. `waits` follows the snapshots that are held up. `hidden_key` keeps hidden values out of the offset.
 //! - Stored with the offset: `queue` has the jobs and the [known tables](crate::source::tables). `stored_tables`
 //!   reads and changes those tables while no stream runs.
 //! - `load` queues and follows the tables of `snapshot.method=incremental`.
@@ -26,6 +26,7 @@ mod findings;
 mod finished;
 mod handover;
 mod hidden;
+mod hidden_key;
 mod jobs;
 mod load;
 mod obsolete;
@@ -68,6 +69,8 @@ use cycle::SnapshotCycle;
 use events::StreamHistory;
 pub(crate) use finished::FinishedSnapshots;
 pub(super) use handover::SnapshotHandover;
+use hidden_key::HiddenProgress;
+pub(super) use hidden_key::remove_hidden_keys;
 pub(crate) use load::load_obstacle;
 pub(super) use load::plan_load;
 use old_keys::OldKeyDeletions;
@@ -132,6 +135,7 @@ pub(super) struct IncrementalSnapshots {
     flow: ChunkFlow,
     waits: Waits,
     handover: SnapshotHandover,
+    hidden_progress: HiddenProgress,
     finished: FinishedSnapshots,
     thread: ReaderThread,
     timer: Timer,
@@ -178,6 +182,7 @@ impl IncrementalSnapshots {
             flow,
             waits: Waits::new(Instant::now()),
             handover: context.snapshot_handover.clone(),
+            hidden_progress: HiddenProgress::default(),
             finished: context.finished_snapshots.clone(),
             thread: ReaderThread::spawn(reader)?,
             timer: Timer::new(),
@@ -280,6 +285,7 @@ impl IncrementalSnapshots {
             self.queue.log_ends(self.checkpoints.stored, stored);
             self.checkpoints.stored = stored;
             self.waits.on_stored(stored);
+            self.hidden_progress.on_stored(stored);
             self.on_load_stored(stored);
             if self.store.possible_losses().may_lack_existing_rows()
                 && self.queue.has_published_all(self.catalog.tables(), stored)
@@ -330,10 +336,14 @@ impl IncrementalSnapshots {
     /// Returns the number of the checkpoint.
     fn checkpoint(&mut self, at: Lsn, awaits_rows: bool) -> u64 {
         self.record_load_failures();
+        let hidden = HiddenProgress::copy_running(&mut self.queue.work.jobs);
         let log = self.store.snapshots();
         let number = self
             .queue
             .checkpoint(|members| log.push(at, members, awaits_rows));
+        if let Some(scan) = hidden {
+            self.hidden_progress.keep(number, scan);
+        }
         self.checkpoints.on_taken(number);
         self.update_write_delay();
         self.report();

@@ -19,7 +19,9 @@ use crate::config::SnapshotMode;
 use crate::offset::{Horizon, Mode, Partial, PossibleLoss, RowScope, with_repair_of_deletes};
 use crate::postgres::SessionPermit;
 use crate::publish::context::{Context, Learned};
-use crate::publish::incremental::{StreamStart, adopt_tables, follow_publication};
+use crate::publish::incremental::{
+    StreamStart, adopt_tables, follow_publication, remove_hidden_keys,
+};
 use crate::publish::pipeline::dead_letters::ReadFrom;
 use crate::publish::tasks::publication;
 use crate::publish::{Recovered, possible_loss};
@@ -72,6 +74,7 @@ pub(super) async fn set_up(
              stopping the stream"
         );
     }
+    Box::pin(remove_hidden_keys(ready)).await?;
     context.observers.begin_attempt(ready, &plan.start).await?;
     // Without an offset nothing shows the gap, and a first start would hide it.
     if matches!(plan.start, Start::Decided(Decision::Create { .. }))

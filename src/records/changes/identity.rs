@@ -136,7 +136,7 @@ fn probe_delete(
     last.ok_or_else(|| "skipped.operations or a transform drops its deletes".to_owned())
 }
 
-fn transform_refusal(transform: &Transform, key_columns: usize) -> Option<String> {
+pub(super) fn transform_refusal(transform: &Transform, key_columns: usize) -> Option<String> {
     let effect = match transform.kind.effects().identity {
         IdentityEffect::Keeps => return None,
         IdentityEffect::KeepsOneKeyField if key_columns <= 1 => return None,

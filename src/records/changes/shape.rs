@@ -1,10 +1,11 @@
 //! Which columns a table's change events have, for finding the migrations that alter them and the values that they hide.
 
 use super::destination::PublishedTable;
+use super::identity::transform_refusal;
 use super::with_record_key;
 use crate::config::SourceConnector;
 use crate::records::columns::Table;
-use crate::records::{null_defaults, transform};
+use crate::records::{null_defaults, raw_topic, transform};
 use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::RecordShape;
 use crate::source::{ColumnRule, Hiding, RuleNames};
@@ -58,6 +59,15 @@ pub(crate) fn hides_any_column(
     } else {
         vec![Hiding::Nothing; relation.columns.len()]
     };
+    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let key_columns = keyed
+        .columns
+        .iter()
+        .filter(|column| column.key.is_some())
+        .count();
+    let may_replace_key = transform::possible_transforms(&connector.routing.transforms, topic)
+        .into_iter()
+        .any(|transform| transform_refusal(transform, key_columns).is_some());
     let all = relation.columns.iter().enumerate();
     all.filter(|(_, column)| columns.contains(&column.name))
         .any(|(index, column)| {
@@ -65,7 +75,7 @@ pub(crate) fn hides_any_column(
             let has_rule = Hiding::of(&rule) > Hiding::Nothing;
             if keyed.columns[index].key.is_some() {
                 // Rules do not apply to the key, but a transform may replace it.
-                transformed[index] == Hiding::All || (has_rule && has_transforms)
+                transformed[index] == Hiding::All || (has_rule && may_replace_key)
             } else {
                 has_rule || transformed[index] > Hiding::Nothing
             }

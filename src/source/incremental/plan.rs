@@ -31,6 +31,7 @@ pub(crate) struct Plan {
     /// be at an older definition of the table.
     pub(crate) relation: Arc<Relation>,
     pub(crate) resolved: ResolvedTable,
+    pub(crate) rule_names: RuleNames,
     pub(crate) key: Vec<String>,
     pub(crate) key_positions: Vec<usize>,
     /// Changes with the table's OID and files, and with the types and collations of the key.
@@ -173,6 +174,7 @@ impl Plan {
         Ok(Some(Self {
             oid,
             resolved,
+            rule_names: names,
             key_positions: key.iter().filter_map(position).collect(),
             order: order + &String::from_iter(orders.iter().map(ColumnOrder::deviation)),
             key_types: key_types(&key, &attributes),

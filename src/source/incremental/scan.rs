@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::window::{RowChange, Window};
 use super::{Extent, Key, Range};
@@ -35,6 +35,12 @@ pub(crate) struct Scan {
     named: Option<BTreeSet<Key>>,
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) deletes: u64,
+    /// A rule or a transform hides a column of `key`, so the progress must stay out of the offset.
+    #[serde(skip)]
+    pub(crate) is_key_hidden: bool,
+    /// What the offset has instead of such progress: the id under which a process keeps it in memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) memory_id: Option<String>,
 }
 
 /// What a chunk publishes.
@@ -77,6 +83,31 @@ impl Scan {
         is_same
     }
 
+    /// Starts over if the key has become hidden or visible. Returns whether the progress was kept.
+    pub(crate) fn use_hiding(&mut self, is_key_hidden: bool) -> bool {
+        let is_same = self.is_key_hidden == is_key_hidden;
+        if !is_same {
+            self.is_key_hidden = is_key_hidden;
+            self.restart();
+        }
+        is_same
+    }
+
+    /// Writes what the offset may have. With a hidden key, that is a scan which has not begun.
+    pub(crate) fn serialize_for_offset<S: Serializer>(
+        &self,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        if !self.is_key_hidden {
+            return self.serialize(serializer);
+        }
+        let not_begun = Self {
+            memory_id: self.memory_id.clone(),
+            ..Self::default()
+        };
+        not_begun.serialize(serializer)
+    }
+
     /// An open window must be spoiled, too. Named keys do not depend on each other, so they only go on.
     pub(crate) fn restart(&mut self) {
         if self.named.is_some() {
@@ -85,6 +116,7 @@ impl Scan {
         *self = Self {
             key: std::mem::take(&mut self.key),
             order: std::mem::take(&mut self.order),
+            is_key_hidden: self.is_key_hidden,
             ..Self::default()
         };
     }

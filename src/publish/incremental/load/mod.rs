@@ -127,7 +127,7 @@ pub(crate) fn load_obstacle(
     } else if omits_generated_column(connector, table, relation) {
         Some("an incremental snapshot would omit its generated columns")
     } else if hides_any_column(connector, relation, facts, names, key) {
-        Some("an incremental snapshot would store values of its hidden key in the offset")
+        Some("its key is hidden, so an incremental snapshot could not resume after a restart")
     } else {
         None
     }

@@ -20,6 +20,8 @@ use super::known::options::PublicationOptions;
 use super::restrictions::Restrictions;
 use crate::common::diagnostic::Step;
 use crate::common::lsn::Lsn;
+use crate::config::TableFilter;
+use crate::source::RuleNames;
 use crate::source::catalog::{Publication, Table, TableName};
 use attached::AttachedPartitions;
 pub(super) use definition::{ColumnState, TableDefinition};
@@ -47,7 +49,7 @@ pub(crate) struct CapturedTable {
     pub(crate) partitions: Vec<Origin>,
     pub(crate) definition: Arc<TableDefinition>,
     pub(crate) estimated_rows: Option<u64>,
-    /// The columns of its usable key, whose values the offset stores as a snapshot's cursor, or why it has none.
+    /// The columns of its usable key, whose values are a snapshot's cursor, or why it has none.
     pub(crate) chunk_key: Result<Vec<String>, NoUsableKey>,
     pub(in crate::source) exposure: Exposure,
 }
@@ -56,6 +58,10 @@ impl CapturedTable {
     /// The partitions whose rows are sent under its name, and then the table itself.
     pub(super) fn parts(&self) -> impl Iterator<Item = &Origin> {
         self.partitions.iter().chain([&self.origin])
+    }
+
+    pub(crate) fn rule_names(&self, filter: &TableFilter) -> RuleNames {
+        RuleNames::with_roots(&self.name, &self.exposure.roots, filter)
     }
 
     /// The `schema.table` of each table that it is a partition of, nearest first.

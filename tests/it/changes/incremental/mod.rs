@@ -2,6 +2,7 @@
 
 mod changed;
 mod debezium;
+mod hidden_key;
 mod incomplete;
 mod keys;
 mod load;
