@@ -261,6 +261,8 @@ struct Check<'a> {
     is_before_changes: bool,
     /// The planned statements are printed for another role, which is taken to own the tables and the publication.
     assumes_privileges: bool,
+    /// The caller asks before it adds a table that [another reader](super::publication::other_readers) could expose.
+    asks_about_readers: bool,
 }
 
 /// What the problem of a table means when there is no slot yet, or no other table works.
@@ -311,6 +313,7 @@ impl<'a> Check<'a> {
             streaming: false,
             is_before_changes: false,
             assumes_privileges: false,
+            asks_about_readers: false,
         }
     }
 

@@ -5,14 +5,17 @@
 //! and its options, row filters and column lists stay.
 
 use super::{Check, RouteTable};
-use crate::common::diagnostic::Diagnostic;
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::config::{Autocreate, NamedEntry, SourceConnector};
-use crate::postgres::Session;
+use crate::postgres::{Session, identifier};
 use crate::source::catalog::{Catalog, Publication, Table};
 use crate::source::named::unmatched_entries;
-use crate::source::publication::prepare_publication;
+use crate::source::publication::other_readers::OtherReaders;
 use crate::source::publication::replica_identity::set_identities;
+use crate::source::publication::row_filter::missing_row_filter;
+use crate::source::publication::{create_statements, in_transaction, prepare_publication};
+use crate::source::slot::holder_settings::is_one_name;
 use crate::source::tables::LastListing;
 
 /// What a [`PublicationPlan`] is made for.
@@ -43,6 +46,10 @@ pub(crate) struct PublicationPlan<'a> {
     pub(crate) published: Vec<Table>,
     /// What the statements do not solve.
     pub(crate) problems: Vec<Diagnostic>,
+    /// Why the plan must not be applied: it would guess the publication's row filter or tables.
+    pub(crate) guess: Option<Diagnostic>,
+    /// Why the operator must confirm the additions.
+    pub(crate) other_readers: Option<Diagnostic>,
 }
 
 impl<'a> PublicationPlan<'a> {
@@ -58,6 +65,12 @@ impl<'a> PublicationPlan<'a> {
         };
         if may_choose_tables {
             connector.publication.autocreate = Autocreate::Filtered;
+        } else if !is_new
+            && connector.publication.tolerate_mismatch
+            && connector.publication.autocreate == Autocreate::Filtered
+        {
+            // The administrator could add a table that the connector's own role must leave out.
+            connector.publication.autocreate = Autocreate::Disabled;
         }
         if is_new && connector.change_events.is_none() {
             // As `init --install` creates it, so that `publication.sql` can fill it again.
@@ -87,7 +100,7 @@ impl<'a> PublicationPlan<'a> {
         for table in &tables {
             let is_added = is_added(table);
             if is_added {
-                added.push(table.label());
+                added.push(table);
             } else if publication.sender(table).is_none() {
                 continue;
             }
@@ -109,6 +122,18 @@ impl<'a> PublicationPlan<'a> {
                     .detail("Run the migration that creates the table, or correct the list.")
             }));
         }
+        let existing = (!is_new).then_some(&publication);
+        let mut guess = tables
+            .iter()
+            .find_map(|table| missing_row_filter(&connector, table, existing));
+        let mut other_readers = None;
+        if !is_new {
+            let readers = OtherReaders::read(catalog, &connector, request.routing, &added);
+            other_readers = Box::pin(readers).await?.risk(&connector, &added);
+        } else if connector.publication.tolerate_mismatch && !added.is_empty() {
+            guess = Some(unknown_tables(&connector, &tables)?);
+        }
+        let added = added.into_iter().map(Table::label).collect();
         let statements = if is_blocked {
             Vec::new()
         } else {
@@ -122,6 +147,8 @@ impl<'a> PublicationPlan<'a> {
             added,
             published,
             problems,
+            guess,
+            other_readers,
         })
     }
 
@@ -167,6 +194,7 @@ impl<'a> PlanRequest<'a> {
             streaming: !is_new,
             has_backlog: self.has_slot && !is_new,
             assumes_privileges: self.assumes_privileges,
+            asks_about_readers: true,
             ..Check::new(self.session, connector, self.routing, self.earlier)
         }
     }
@@ -217,6 +245,31 @@ fn may_fill(connector: &SourceConnector) -> Result<bool, Failure> {
     }
 }
 
+/// Why a file that accepts a publication without some of its `tables` gets no new one.
+fn unknown_tables(connector: &SourceConnector, tables: &[Table]) -> Result<Diagnostic, Failure> {
+    let name = &connector.publication.name;
+    let mut empty = connector.clone();
+    empty.publication.autocreate = Autocreate::NoTables;
+    let statements = create_statements(&empty, tables, &[])?;
+    let addition = Step::sql(
+        "Add each table that may be published, and repeat this command",
+        format!(
+            "ALTER PUBLICATION {} ADD TABLE table_name",
+            identifier(name)
+        ),
+    );
+    Ok(Diagnostic::new(format!(
+        "publication {name:?} does not exist, and the file does not say which tables it leaves out"
+    ))
+    .detail(
+        "With publication.mismatch.strategy=warn, a publication may lack selected tables on purpose. If it should \
+         have them all, remove that property.",
+    )
+    .steps(in_transaction("Otherwise create it without tables", statements))
+    .step(addition.manual())
+    .see("docs/routine-changes.md#set-up-the-next-environment"))
+}
+
 /// Whether an existing publication gets the selected tables in every mode.
 async fn may_extend(request: PlanRequest<'_>, publication: &Publication) -> Result<bool, Failure> {
     let connector = request.connector;
@@ -244,13 +297,8 @@ async fn may_extend(request: PlanRequest<'_>, publication: &Publication) -> Resu
         .any(|table| publication.sender(table).is_some()))
 }
 
-/// Whether the entry spells out a name. A pattern may be meant for tables that come later.
 fn names_one_table(entry: &NamedEntry) -> bool {
-    entry.property == "table.include.list"
-        && !entry
-            .text
-            .replace(r"\.", ".")
-            .contains(['*', '+', '?', '|', '[', '{', '\\'])
+    entry.property == "table.include.list" && is_one_name(&entry.text)
 }
 
 pub(super) fn assume_ownership(table: &mut Table) {

@@ -13,7 +13,9 @@ use crate::source::ReplicationSlot;
 use crate::source::catalog::{Catalog, Publication, Table, TableName};
 use crate::source::change_events::publication::{replaces_all_tables, takes_every_table};
 use crate::source::publication::coverage::{MissingTable, PublicationChange};
+use crate::source::publication::other_readers::OtherReaders;
 use crate::source::publication::replica_identity::lacks_identity;
+use crate::source::publication::row_filter::missing_row_filter;
 use crate::source::publication::{
     SWITCH_GUIDE, alter_statement, create_statements, creation_disabled, identity_statements,
     in_transaction, inserts_only, may_be_empty, narrowing_problem, needs_updates, switch_steps,
@@ -34,6 +36,8 @@ struct Existing {
     extensible: bool,
     /// Who may use the publication too, so that nothing is removed from it.
     other_reader: Option<String>,
+    /// Who could publish the hidden columns of a table that is added.
+    readers: OtherReaders,
 }
 
 impl Check<'_> {
@@ -131,7 +135,13 @@ impl Check<'_> {
                     .await?;
             }
         }
+        let mut additions = Vec::new();
+        if !self.asks_about_readers && !state.all_tables && !self.lets_publication_choose(&state) {
+            additions.extend(tables.iter().filter(|table| state.sender(table).is_none()));
+        }
+        let readers = OtherReaders::read(self.catalog, self.connector, self.routing, &additions);
         Ok(Existing {
+            readers: Box::pin(readers).await?,
             extensible: extensible && !state.all_tables,
             state,
             row_filters,
@@ -251,7 +261,13 @@ impl Check<'_> {
         let breaks_writes = self.connector.change_events.is_some()
             && state.needs_identity
             && lacks_identity(table, state);
-        if unfit.is_empty() && breaks_writes {
+        // With a slot, the operator may have removed the filter on purpose.
+        if (entry.is_none() || !self.has_backlog)
+            && let Some(problem) = missing_row_filter(self.connector, table, Some(state))
+        {
+            let problems = vec![(Severity::Fatal, problem)];
+            self.add_problems(table, LogCode::TableNotPublished, problems);
+        } else if unfit.is_empty() && breaks_writes {
             self.without_identity(table, state, missing.is_empty(), existing.in_use);
         } else if unfit.is_empty() {
             self.addition(table, &missing, existing);
@@ -361,6 +377,10 @@ impl Check<'_> {
                 "Take it out of the publication's EXCEPT clause, by setting the publication to all tables \
                  with the exceptions that remain.",
 ).see("docs/table-changes.md")
+        } else if let Some(risk) = existing.readers.risk(self.connector, &[table]) {
+            lacks
+                .caused_by(risk)
+                .steps(steps.into_iter().map(Step::manual))
         } else if !existing.extensible || breaks_writes {
             lacks.steps(steps)
         } else if !may_alter {

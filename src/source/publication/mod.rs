@@ -13,8 +13,10 @@
 
 pub(super) mod coverage;
 pub(super) mod draft;
+pub(super) mod other_readers;
 pub(super) mod probe;
 pub(super) mod replica_identity;
+pub(super) mod row_filter;
 pub(super) mod switch;
 
 use super::catalog::{Catalog, Publication, Table, TableName};
@@ -31,6 +33,7 @@ use crate::postgres::{
 use coverage::Coverage;
 use draft::{TABLES_PER_TRANSACTION, create_in_batches};
 use replica_identity::set_identities;
+use row_filter::missing_row_filter;
 
 /// For statements that an operator runs. The application's statements queue behind an exclusive lock request.
 const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
@@ -376,6 +379,12 @@ fn plan_creation(
         .filter(|table| has_tables && !is_left_out(connector, table))
         .filter(|table| !losses.iter().any(|loss| loss.withholds(table)))
         .collect();
+    if let Some(problem) = tables
+        .iter()
+        .find_map(|table| missing_row_filter(connector, table, None))
+    {
+        return Err(Failure::of(Class::Config, problem).coded(LogCode::PublicationMissing));
+    }
     let members: Vec<String> = tables
         .iter()
         .map(|table| member(&table.name, table.has_children))

@@ -1,17 +1,18 @@
 //! With which settings the holder of a slot runs, which may no longer be those of its file.
 //!
-//! The walsender has a shared advisory lock for each of two checksums. Unlike the stored offset, these locks always
+//! The walsender has a shared advisory lock for each of three checksums. Unlike the stored offset, these locks always
 //! describe the present holder, and `init --for` can read them without Kafka.
 
 use sha2::{Digest, Sha256};
 
 use crate::common::error::Failure;
 use crate::config::{SourceConnector, TableFilter};
-use crate::postgres::Session;
+use crate::postgres::{Session, literal};
 
 /// The first keys of the locks.
 const RULES_CLASS: i32 = i32::from_be_bytes(*b"wlpr");
 const LISTS_CLASS: i32 = i32::from_be_bytes(*b"wlpl");
+const PUBLICATION_CLASS: i32 = i32::from_be_bytes(*b"wlpp");
 
 /// The locks of a slot's holder. Another program has none, and so matches no settings.
 pub(crate) struct HolderSettings {
@@ -49,13 +50,58 @@ impl HolderSettings {
     }
 }
 
+/// The other slots of the database whose readers may take a table that is added to the connector's publication.
+/// Temporary slots are those of previews and of snapshots beside a permanent slot.
+pub(in crate::source) async fn possible_readers(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<Vec<String>, Failure> {
+    let sql = format!(
+        "SELECT slot_name FROM pg_replication_slots s WHERE database = current_database() AND slot_name <> {} \
+         AND plugin = 'pgoutput' AND NOT temporary AND NOT EXISTS (SELECT FROM pg_locks l \
+         WHERE l.locktype = 'advisory' AND l.pid = s.active_pid AND l.classid = {PUBLICATION_CLASS} \
+         AND l.classid || ', ' || l.objid <> '{}') ORDER BY 1",
+        literal(&connector.slot.name),
+        publication_keys(&connector.publication.name)
+    );
+    let rows = session.rows("look for other slots", &sql).await?;
+    let names = rows.iter().filter_map(|row| row.get(0));
+    Ok(names.map(str::to_owned).collect())
+}
+
 /// The expressions of a `SELECT` that take the locks.
 pub(super) fn lock_calls(connector: &SourceConnector) -> String {
+    // A connector that spells out its tables takes no other one from any publication.
+    let included = &connector.tables.tables.include;
+    let has_only_names =
+        !included.is_empty() && included.iter().all(|entry| is_one_name(entry.as_str()));
+    let publication = if has_only_names {
+        ""
+    } else {
+        &connector.publication.name
+    };
     format!(
-        "pg_try_advisory_lock_shared({}), pg_try_advisory_lock_shared({})",
+        "pg_try_advisory_lock_shared({}), pg_try_advisory_lock_shared({}), pg_try_advisory_lock_shared({})",
         rules_keys(connector),
-        lists_keys(&connector.tables)
+        lists_keys(&connector.tables),
+        publication_keys(publication)
     )
+}
+
+/// Whether an entry of a list spells out a name. A pattern may be meant for tables that come later.
+pub(in crate::source) fn is_one_name(entry: &str) -> bool {
+    !entry
+        .replace(r"\.", ".")
+        .contains(['*', '+', '?', '|', '[', '{', '\\'])
+}
+
+fn publication_keys(name: &str) -> String {
+    keys(PUBLICATION_CLASS, checksum(name))
+}
+
+fn checksum(text: &str) -> u32 {
+    let digest = Sha256::digest(text);
+    u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
 }
 
 fn rules_keys(connector: &SourceConnector) -> String {
@@ -70,9 +116,8 @@ fn lists_keys(filter: &TableFilter) -> String {
             entries
         })
     });
-    let digest = Sha256::digest(serde_json::json!([lists, filter.partitions]).to_string());
-    let checksum = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
-    keys(LISTS_CLASS, checksum)
+    let text = serde_json::json!([lists, filter.partitions]).to_string();
+    keys(LISTS_CLASS, checksum(&text))
 }
 
 /// The second key has 31 bits, so that the signed argument and the unsigned `objid` are the same number.

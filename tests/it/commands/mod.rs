@@ -8,6 +8,7 @@ mod init_again;
 pub(crate) mod init_cleanup;
 mod init_cut_over;
 mod init_for;
+mod init_for_hidden;
 mod init_managed;
 mod init_pasted;
 mod init_polled;

@@ -52,6 +52,9 @@ pub(crate) struct InitRequest {
     /// publishes the existing rows. Asks first.
     #[arg(long, help_heading = "Existing file")]
     pub(super) start_over: bool,
+    /// With --for, add a table with hidden columns although another slot may use the publication. --yes does not.
+    #[arg(long, requires = "for_file", help_heading = "Existing file")]
+    pub(super) accept_other_readers: bool,
     /// libpq or JDBC URL [default: PGHOST, PGPORT, PGUSER and PGDATABASE]. As in psql, PGSSLMODE,
     /// PGSSLROOTCERT, PGCHANNELBINDING and PGREQUIREAUTH also apply to a libpq URL that lacks them.
     #[arg(long, value_name = "URL", help_heading = "Database")]

@@ -6,6 +6,7 @@
 mod access;
 mod loading;
 mod marking;
+mod other_readers;
 mod privileges;
 mod replacement;
 mod running;
@@ -141,6 +142,9 @@ impl<'a> Preparation<'a> {
             }
             dialogue.warn(obstacle.within("do not run these statements yet"));
         }
+        if let Some(risk) = &plan.other_readers {
+            other_readers::confirm(self, risk.clone(), dialogue).map_err(unchanged)?;
+        }
 
         if self.request.print_sql {
             if self.request.start_over {
@@ -178,6 +182,9 @@ impl<'a> Preparation<'a> {
         let source = &self.file.source;
         if plan.is_new && self.slot.is_some() && !self.request.start_over {
             return Err(self.slot_precedes_publication());
+        }
+        if let Some(guess) = &plan.guess {
+            return Err(Failure::of(Class::Config, guess.clone()));
         }
         // Before an offset is discarded, the next start must be known to work.
         let is_blocked =

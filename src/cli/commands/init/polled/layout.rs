@@ -315,6 +315,7 @@ impl<'t> Layout<'t> {
             "true" => String::new(),
             _ => format!(" WHERE {unsent}"),
         };
+        // `source/publication/row_filter` recognizes the condition of `--where` by this form.
         let select = format!(
             "SELECT * FROM {}{filter} ORDER BY {}",
             self.table.sql,
