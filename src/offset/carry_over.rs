@@ -2,8 +2,8 @@
 //!
 //! `offsets reset` deletes every member, and the unfinished snapshots of earlier names.
 //! An heir loads its predecessor's offset with a new stamp, and then
-//! starts as usual. From another host, it gets only `tables`, `lost_roots`, `snapshots.known` and the
-//! possible losses.
+//! starts as usual. From another host, it gets only `tables`, `lost_roots`, `snapshots.known`,
+//! `hidden_names` and the possible losses.
 //!
 //! | Member | A start, also an heir's | `offsets set` | Either, in another cluster or database |
 //! |---|---|---|---|
@@ -14,6 +14,7 @@
 //! | `former_databases` | Kept, with the old name after a rename | The same | Kept, with the other database's name |
 //! | `stamp` | New, with the old `has_skipped_snapshot` | Kept (1) | As for a start |
 //! | `tables`, `lost_roots`, `snapshots.known` | Kept | Kept | Dropped |
+//! | `hidden_names` | Kept | Kept | Kept, without OIDs and column numbers |
 //! | `snapshots.work` | Kept | Kept | The same |
 //! | `source_time_us` | Kept | Dropped if the LSN advances | The same |
 //! | `possible_losses` | Kept | Kept; raised if the new LSN skips events, or if the tables of change events are lost | The same |
@@ -30,11 +31,13 @@
 //! only if it has this server's identity.
 
 use super::draft::Draft;
+use super::hidden_names::CurrentNames;
 use super::lineage::StartStamp;
 use super::source_time::SourceTime;
 use super::{
-    Horizon, Metadata, Mode, Offset, OffsetIdentity, OffsetState, OwnTables, Ownership,
-    PossibleLoss, PossibleLosses, SnapshotLog, SnapshotMembers, StoredOffset, codec, ownership,
+    HiddenNames, Horizon, Metadata, Mode, Offset, OffsetIdentity, OffsetState, OwnTables,
+    Ownership, PossibleLoss, PossibleLosses, SnapshotLog, SnapshotMembers, StoredOffset, codec,
+    ownership,
 };
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::xid::FullXid;
@@ -68,6 +71,7 @@ impl Offset {
             stamp,
             tables: old.tables,
             lost_roots: old.lost_roots,
+            hidden_names: old.hidden_names,
             snapshots: SnapshotMembers {
                 known: Some(old.snapshots.known?),
                 ..SnapshotMembers::default()
@@ -92,6 +96,11 @@ impl OffsetState {
         if let Some(here) = &self.identity {
             self.former_databases = metadata.databases_before(&here.database);
         }
+        let place = |of: &OffsetIdentity| (of.system_id.clone(), of.database.clone());
+        let here = self.identity.as_ref().map(place);
+        let stored_here = stored.filter(|stored| stored.identity.as_ref().map(place) == here);
+        let hidden_names = HiddenNames::of(&metadata, stored_here.is_some());
+        self.hidden_names = CurrentNames::recalled(hidden_names);
         // Every field is named, so that a new one cannot be forgotten.
         let Metadata {
             publications,
@@ -101,6 +110,7 @@ impl OffsetState {
             possible_losses,
             lasting_losses,
             former_databases: _,
+            hidden_names: _,
             // `stored` has these.
             identity: _,
             tables: _,
@@ -113,9 +123,7 @@ impl OffsetState {
             stopped_behind: _,
             table_wait: _,
         } = metadata;
-        let place = |of: &OffsetIdentity| (of.system_id.clone(), of.database.clone());
-        let here = self.identity.as_ref().map(place);
-        match stored.filter(|stored| stored.identity.as_ref().map(place) == here) {
+        match stored_here {
             Some(stored) => {
                 ownership.recall(stored.tables.clone());
                 let roots = lost_roots.as_deref().and_then(ownership::decode_roots);

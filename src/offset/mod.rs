@@ -15,6 +15,7 @@ mod file;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod gap;
+mod hidden_names;
 mod horizon;
 mod kafka;
 mod lineage;
@@ -49,6 +50,9 @@ use draft::Draft;
 pub(crate) use existing_rows::ExistingRowsLoss;
 use file::FileStore;
 pub(crate) use gap::{Gap, invalidating_setting, with_repair_of_deletes};
+pub(crate) use hidden_names::{
+    ColumnName, ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID,
+};
 pub(crate) use horizon::{
     ChangeCounts, Checkpoint, ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch,
     FollowedTopic, Horizon, HorizonTracker, LateJoin, LogAnchor, LogHistory, MissingEvents,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use super::draft::Draft;
+use super::hidden_names::CurrentNames;
 use super::lineage::StartStamp;
 use super::source_time::SourceTime;
 use super::write_requests::WriteRequests;
@@ -24,6 +25,7 @@ pub(super) struct OffsetState {
     /// The timeline that a replica has reached since `identity` was read, or 0.
     pub(super) later_timeline: AtomicU32,
     pub(super) ownership: Ownership,
+    pub(super) hidden_names: CurrentNames,
     pub(super) horizon: HorizonTracker,
     pub(super) wal_evidence: EvidenceLog,
     pub(super) snapshots: SnapshotLog,
@@ -108,6 +110,7 @@ impl OffsetState {
             stamp: self.stamp,
             tables: self.ownership.encode_for_offset(at),
             lost_roots: self.ownership.encode_roots_for_offset(at).map(Arc::from),
+            hidden_names: self.hidden_names.for_offset(),
             ..Metadata::default()
         };
         if self.mode == Mode::ChangeEvents {

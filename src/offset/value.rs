@@ -38,6 +38,8 @@ pub(crate) struct Metadata {
     pub(super) tables: Option<Arc<str>>,
     /// The roots that partitions had when the changes after the offset were written, and no longer have.
     pub(super) lost_roots: Option<Arc<str>>,
+    /// The names that the connector has hidden and published; `None` if it hides nothing.
+    pub(super) hidden_names: Option<Arc<str>>,
     /// Only with change events.
     pub(crate) snapshots: SnapshotMembers,
     /// The greatest published source time, in microseconds since the Unix epoch by the primary's clock.

@@ -147,9 +147,8 @@ pub(super) async fn preflight(
             Err(_) => break,
         };
         if !following.tables.renamed.is_empty()
-            || !earlier.restrictions.is_empty()
+            || earlier.has_restrictions()
             || !earlier.partitions.is_empty()
-            || earlier.is_lost
         {
             found = Preflight::for_run(session, &following, route_table, &earlier).await;
         }

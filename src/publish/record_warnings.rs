@@ -9,7 +9,7 @@ use tracing::info;
 use super::pipeline::tombstones::tombstone_warnings;
 use super::surprises::{change_tables, find_surprises};
 use crate::common::check_result::Outcome;
-use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::SourceConnector;
@@ -25,7 +25,6 @@ pub(super) async fn record_warnings(
         .into_iter()
         .chain(new_tables_warning(catalog, connector).await?)
         .map(Diagnostic::new)
-        .chain(unguarded_columns_warning(connector))
         .map(|warning| (LogCode::RecordsAtRisk, warning))
         .collect();
     if connector.change_events.is_none() {
@@ -46,19 +45,4 @@ pub(super) async fn record_warnings(
         }
     }
     Ok(warnings)
-}
-
-/// Returns the warning for a connector that hides columns, and would not stop if a migration exposed one.
-pub(super) fn unguarded_columns_warning(connector: &SourceConnector) -> Option<Diagnostic> {
-    if !connector.hides_columns() || connector.routing.columns.mismatch.fails {
-        return None;
-    }
-    let warning = Diagnostic::new(
-        "a migration that renames a hidden column or changes its type can publish its values",
-    );
-    Some(warning.step(Step::setting(
-        "Let the connector stop before that",
-        "column.rule.mismatch.strategy",
-        "fail",
-    )))
 }

@@ -9,10 +9,9 @@ use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::records::{
-    exposed_columns, incomplete_key, publishes_changes, shared_topics, verify_hidden,
+    ExposedColumn, exposed_columns, incomplete_key, publishes_changes, shared_topics, verify_hidden,
 };
 use crate::source::catalog::Table;
-use crate::source::tables::ExposedColumn;
 use crate::source::{
     Catalog, RuleNames, SelectedTables, UnqualifiedRules, full_identity_conflict,
     instead_of_full_identity, with_planned_identities,
@@ -31,8 +30,6 @@ pub(crate) struct TableFindings {
     pub(crate) shared_topics: Vec<String>,
     /// The warnings for tables on which `skip.messages.without.change` has no effect.
     pub(crate) unskipped: Vec<Diagnostic>,
-    /// A rule exposes a column because it lacks the schema.
-    has_unqualified_rule: bool,
 }
 
 impl TableFindings {
@@ -65,8 +62,6 @@ impl TableFindings {
                         (seen.len() == 1).then(|| incomplete_key(connector, &relation, &resolved));
                     findings.incomplete_keys.extend(key.flatten());
                     let exposed = exposed_columns(connector, &relation, &resolved);
-                    findings.has_unqualified_rule |=
-                        !exposed.is_empty() && !resolved.unqualified_rules.is_empty();
                     findings.exposed_columns.extend(exposed);
                 }
             }
@@ -125,7 +120,7 @@ async fn unskipped(
     Ok(by_conflict.into_iter().map(warning).collect())
 }
 
-/// For a start without a slot: a failure for each table with an incomplete key and for rules without their schema, or
+/// For a start without a slot: a failure for each table with an incomplete key and for rules that hide nothing, or
 /// the one of a query.
 pub(super) async fn verify_first_start(
     session: &Session,
@@ -139,9 +134,7 @@ pub(super) async fn verify_first_start(
     let keys = findings.incomplete_keys.into_iter();
     let mut failures =
         Vec::from_iter(keys.map(|text| Failure::config(text).coded(LogCode::KeyIncomplete)));
-    if findings.has_unqualified_rule {
-        failures.extend(verify_hidden(connector, &findings.exposed_columns).err());
-    }
+    failures.extend(verify_hidden(connector, &findings.exposed_columns).err());
     if failures.is_empty() {
         Ok(())
     } else {

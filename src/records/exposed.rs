@@ -3,18 +3,33 @@
 use super::changes::with_record_key;
 use super::columns::{BoundColumn, Table};
 use super::route_table;
-use crate::common::error::Failure;
+use super::transform::missed_columns;
+use crate::common::diagnostic::Diagnostic;
+use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::config::{ColumnMismatch, SourceConnector};
 use crate::source::row::Relation;
-use crate::source::tables::ExposedColumn;
-use crate::source::{ColumnRule, ResolvedTable, TableRouting};
+use crate::source::{ColumnRule, Hiding, ResolvedTable, TableRouting};
 
 const IN_KEY: &str = "is hidden in the value, but is published in the key; name other columns of the replica \
     identity in message.key.columns, or change the rule so that it shows the column";
 
+const NOT_A_FIELD: &str = "the record has no such field at that transform; put the transform after the \
+    unwrapping, and before any that renames the field";
+
 const TRUNCATED_INSTEAD: &str = "is not masked, because column.truncate.to.<n>.chars matches it too and takes \
     precedence; remove it from that property";
+
+/// A column that is published although a rule or a transform means to hide it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ExposedColumn {
+    /// Its `schema.table.column`.
+    path: String,
+    /// The cause, and how to hide the column.
+    pub(crate) text: String,
+    /// It is in the record's key, from which no rule removes it.
+    is_key: bool,
+}
 
 /// Returns each such column that is not accepted.
 pub(crate) fn exposed_columns(
@@ -24,7 +39,10 @@ pub(crate) fn exposed_columns(
 ) -> Vec<ExposedColumn> {
     let ResolvedTable { facts, rules, .. } = resolved;
     let is_hidden = |rule: &ColumnRule| rule.hidden_as.is_some() || rule.truncate.is_some();
-    if !rules.iter().any(is_hidden) && resolved.unqualified_rules.is_empty() {
+    if !rules.iter().any(is_hidden)
+        && resolved.unqualified_rules.is_empty()
+        && connector.hidden_fields().next().is_none()
+    {
         return Vec::new();
     }
     let routing = route_table(connector, &relation.schema, &relation.table);
@@ -35,6 +53,7 @@ pub(crate) fn exposed_columns(
     let mut exposed = Vec::from_iter(unqualified.map(|rule| ExposedColumn {
         path: rule.path.clone(),
         text: rule.text(),
+        is_key: false,
     }));
     // The key of an outbox event is a column of the value, to which the rules apply.
     let options = connector.change_events.as_ref();
@@ -42,14 +61,24 @@ pub(crate) fn exposed_columns(
     let keyed = options.map(|it| with_record_key(relation, facts, it));
     let table = Table::new(relation, keyed.as_ref().unwrap_or(facts), rules, connector);
     let tables = &resolved.rule_names;
+    let mismatch = &connector.routing.columns.mismatch;
+    let is_key = |index: usize| keyed.is_some() && table.key.iter().any(|it| it.index == index);
+    if keyed.is_some() {
+        for (index, property) in missed_columns(connector, relation, facts) {
+            let name = &relation.columns[index].name;
+            if Hiding::of(&rules[index]) < Hiding::All
+                && !mismatch.accepts_column(tables, name)
+                && let Some(root) = tables.last()
+            {
+                let path = format!("{root}.{name}");
+                let text = format!("column {path} is in {property}, but {NOT_A_FIELD}");
+                let is_key = is_key(index);
+                exposed.push(ExposedColumn { path, text, is_key });
+            }
+        }
+    }
     for (index, (rule, column)) in rules.iter().zip(&relation.columns).enumerate() {
-        if !is_hidden(rule)
-            || connector
-                .routing
-                .columns
-                .mismatch
-                .accepts(tables, &column.name)
-        {
+        if !is_hidden(rule) || mismatch.accepts_column(tables, &column.name) {
             continue;
         }
         let bound = table.columns.iter().find(|it| it.index == index);
@@ -57,7 +86,7 @@ pub(crate) fn exposed_columns(
         if rule.hidden_as.is_none() && !bound.is_some_and(BoundColumn::is_truncated) {
             continue;
         }
-        let cause = if keyed.is_some() && table.key.iter().any(|it| it.index == index) {
+        let cause = if is_key(index) {
             Some(IN_KEY.to_owned())
         } else {
             bound.and_then(|it| cause_in_value(rule, it))
@@ -68,7 +97,8 @@ pub(crate) fn exposed_columns(
                 "column {} {cause}",
                 rule.hidden_as.as_ref().unwrap_or(&path)
             );
-            exposed.push(ExposedColumn { path, text });
+            let is_key = is_key(index);
+            exposed.push(ExposedColumn { path, text, is_key });
         }
     }
     exposed
@@ -98,17 +128,17 @@ pub(crate) fn verify_hidden(
     connector: &SourceConnector,
     exposed: &[ExposedColumn],
 ) -> Result<(), Failure> {
-    let mismatch = &connector.routing.columns.mismatch;
-    if exposed.is_empty() || !mismatch.fails {
+    let rules = &connector.routing.columns;
+    if exposed.is_empty() || !rules.mismatch.fails {
         return Ok(());
     }
     let causes = Vec::from_iter(exposed.iter().map(|it| it.text.as_str()));
-    let text = format!(
-        "walpost stops before it publishes a hidden value ({}=fail), and no change is lost: {}; or, to publish \
-         the values, {}",
-        ColumnMismatch::STRATEGY,
-        causes.join("; "),
-        mismatch.accept_advice(exposed.iter().map(|it| it.path.as_str()))
-    );
-    Err(Failure::config(text).coded(LogCode::ColumnRuleMismatch))
+    let paths = Vec::from_iter(exposed.iter().map(|it| it.path.as_str()));
+    let hideable = exposed.iter().filter(|it| !it.is_key);
+    let hideable = Vec::from_iter(hideable.map(|it| it.path.as_str()));
+    let problem = Diagnostic::new(causes.join("; ")).within(ColumnMismatch::STOPS);
+    let problem = rules
+        .with_decision(problem, &paths, &hideable)
+        .see("docs/hide-columns.md#a-rule-does-not-hide-its-column");
+    Err(Failure::of(Class::Config, problem).coded(LogCode::ColumnRuleMismatch))
 }

@@ -60,7 +60,7 @@ pub(crate) use computed::fixture::check_template;
 pub(crate) use convert::avro::{Pending, SchemaRequest, WriteError};
 pub(crate) use event_router::id_header;
 pub(crate) use expand::Form;
-pub(crate) use exposed::{exposed_columns, verify_hidden};
+pub(crate) use exposed::{ExposedColumn, exposed_columns, verify_hidden};
 pub(crate) use names::{field_name, is_topic};
 pub(crate) use omitted::{incomplete_key, omission_warnings, unknown_type_remedy};
 pub(crate) use poison::{Poison, PoisonCause};

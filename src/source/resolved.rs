@@ -29,8 +29,6 @@ pub(crate) struct ResolvedTable {
     pub(crate) numbered_columns: Vec<(i16, String)>,
     /// The `schema.table` names under which the rules have matched: its own, and then those of its roots.
     pub(crate) rule_names: Vec<String>,
-    /// The OID of the table that it is, or recently was, a partition of. It is read only if columns are hidden.
-    pub(crate) root: Option<u32>,
     /// The table or its key is gone, and neither the WAL nor another table says what the key was.
     pub(crate) is_key_unknown: bool,
     /// The rules that miss one of its columns for lack of the schema. Finding them needs a session.
@@ -99,19 +97,16 @@ impl ResolvedTable {
         }
         let options = connector.change_events.as_ref();
         let description = catalog.description(relation, options, &hints).await?;
-        let mut topmost = None;
         let mut names = RuleNames::own(relation);
         if connector.hides_columns() {
             let recorded = &hints.roots;
             let mut lineage = catalog.lineage(relation.oid).await?;
-            topmost = lineage.first().and_then(|it| it.ancestors.last().copied());
             let was_partition_of = ownership.and_then(|it| it.find(relation.oid));
             if lineage.len() <= 1
                 && let Some(Own::PartitionOf(root)) = was_partition_of
             {
                 // The recorded root may itself be a partition of a table that is not selected.
                 lineage = catalog.lineage(root).await?;
-                topmost = Some(root);
             }
             let slot = stream.map(|_| connector.slot.name.as_str());
             let roots = lineage.iter().skip(1).filter(|table| table.partitioned);
@@ -124,11 +119,10 @@ impl ResolvedTable {
                 names.add_guesses(&connector.routing.columns, relation, guessed);
             }
         }
-        let mut table = match stream {
+        let table = match stream {
             Some(_) => Self::described(connector, relation, description, &names),
             None => Self::for_snapshot(connector, relation, description, &names),
         };
-        table.root = topmost;
         table
             .with_unqualified_rules(session, connector, relation)
             .await
@@ -177,7 +171,6 @@ impl ResolvedTable {
             catalog_columns: Vec::new(),
             numbered_columns: Vec::new(),
             rule_names: names.names.clone(),
-            root: None,
             is_key_unknown: false,
             unqualified_rules: Vec::new(),
         }
@@ -309,7 +302,11 @@ impl RuleNames {
         }
     }
 
-    fn rules(&self, connector: &SourceConnector, relation: &Relation) -> Vec<ColumnRule> {
+    pub(super) fn rules(
+        &self,
+        connector: &SourceConnector,
+        relation: &Relation,
+    ) -> Vec<ColumnRule> {
         let rules = &connector.routing.columns;
         let columns = relation.columns.iter();
         columns.map(|it| self.rule(rules, &it.name)).collect()

@@ -12,9 +12,16 @@ pub(crate) fn known_in(facts: &StartupFacts) -> KnownTables {
     known
 }
 
-/// Returns the published tables, and the masks and filters of each, from the stored offset in `facts`.
+/// Returns the published tables, and what was hidden of them, from the stored offset in `facts`.
 pub(crate) fn listing_in(facts: &StartupFacts) -> LastListing {
-    known_in(facts).last_listing()
+    let offset = facts.lineage.offset.as_deref();
+    let is_of_this_database = facts.stored_in_this_database().is_some();
+    let names = offset.map(|offset| offset.hidden_names(is_of_this_database));
+    LastListing::new(
+        &known_in(facts),
+        names.unwrap_or_default(),
+        facts.stored.as_ref(),
+    )
 }
 
 pub(crate) fn decode_tables(text: Option<&str>) -> KnownTables {

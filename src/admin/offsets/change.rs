@@ -11,7 +11,8 @@ use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::{SourceConnector, Worker};
 use crate::offset::{
-    ExistingRowsLoss, Mode, OffsetStore, Ownership, PossibleLoss, SnapshotState, StoredOffset,
+    ExistingRowsLoss, HiddenNames, Mode, OffsetStore, Ownership, PossibleLoss, SnapshotState,
+    StoredOffset,
 };
 use crate::postgres::Session;
 use crate::producer::{BatchSize, Producer, producer_options};
@@ -94,7 +95,8 @@ impl OffsetChange {
                 Mode::ChangeEvents => PossibleLoss::Gap,
             });
         }
-        if store.has_foreign_tables() && source.hides_by_name() {
+        let has_names = store.with_hidden_names(HiddenNames::hides_anything);
+        if store.has_foreign_tables() && source.hides_by_name() && !has_names {
             raise_unknown_rules(store, source).await?;
         }
         let loss = match (previous.as_ref().map(|it| it.snapshot), new_state) {
@@ -122,8 +124,8 @@ impl OffsetChange {
     }
 }
 
-/// The tables of another database are forgotten, and with them the masks and exclusions that no longer apply. A rule
-/// that matches nothing is the only trace of one, so no table then gets a snapshot until an operator confirms the rules.
+/// An offset of 0.9.0 or earlier knows what was hidden only by the OIDs of its own database. A rule that matches nothing
+/// is then the only trace of a rename, so no table gets a snapshot until an operator confirms the rules.
 async fn raise_unknown_rules(store: &OffsetStore, source: &SourceConnector) -> Result<(), Failure> {
     let losses = store.possible_losses();
     losses.raise(PossibleLoss::ExistingRows(ExistingRowsLoss::UnknownRules));

@@ -230,8 +230,6 @@ log_codes! {
     ColumnMissing = "column_missing", "table-changes.md#rename-or-drop-a-column";
     /// A column is left out of the records, because of its type or because it is generated.
     ColumnOmitted = "column_omitted", "missing-event.md#a-column-is-missing";
-    /// A table that hides a column has a new one, which is published.
-    ColumnAdded = "column_added", "hide-columns.md#new-columns";
     /// The connector stops before publishing a hidden value.
     ColumnRuleMismatch = "column_rule_mismatch", "hide-columns.md#stop-before-a-hidden-value";
     /// A column is published although a rule means to hide it.

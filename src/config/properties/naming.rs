@@ -13,6 +13,8 @@ pub(crate) enum Object {
     Table,
     /// As `schema.table.column`.
     Column,
+    /// Either of those two.
+    ColumnOrTable,
     /// A column of the selected tables, by its name alone.
     OutboxColumn,
     /// A field of a change event: a column by its name alone, or a member that the connector adds.
@@ -70,7 +72,7 @@ static NAMING: &[Naming] = &[
     hides("column.exclude.list", Object::Column),
     hides("column.mask.with.<n>.chars", Object::Column),
     hides("column.truncate.to.<n>.chars", Object::Column),
-    hides("column.rule.mismatch.accept.list", Object::Column),
+    hides("column.rule.mismatch.accept.list", Object::ColumnOrTable),
     names("column.propagate.source.type", Object::Column, Syntax::Expressions),
     names("message.key.columns", Object::Column, Syntax::KeyColumns),
     names("replica.identity.autoset.values", Object::Table, Syntax::Identities),

@@ -28,15 +28,23 @@ pub(in super::super) static OWN: Family = Family {
         ),
         works(
             "column.rule.mismatch.strategy",
-            Kind::Choice(&["warn", "fail"]),
-            "warn",
-            "Whether the connector warns or stops if a [hidden column would be published](hide-columns.md#stop-before-a-hidden-value).",
+            Kind::Choice(&["fail", "warn"]),
+            "fail",
+            "Whether the connector stops or only warns before it [publishes a hidden value](hide-columns.md#stop-before-a-hidden-value).",
         ),
         works(
             "column.rule.mismatch.accept.list",
             Kind::Regexes,
             "",
-            "Columns, as `schema.table.column`, that may be published although a rule has failed to hide them.",
+            "Columns, as `schema.table.column`, that may be published although they would stop the connector. A \
+             `schema.table` may be published without its row filter or its exclusion.",
+        ),
+        works(
+            "column.rule.absent.list",
+            Kind::Regexes,
+            "",
+            "Entries of column rules and transforms that are meant for a former or a future name, and so \
+             [need not match a column](hide-columns.md#a-rule-matches-no-column).",
         ),
         works(
             "migration.strategy",

@@ -1,46 +1,98 @@
-//! `column.rule.mismatch.*`: what happens if a rule or a transform fails to hide its column.
+//! `column.rule.*`: what happens before a name is published that nobody has decided on, and how a file decides.
 
 use std::sync::Arc;
 
-use crate::config::problem::Findings;
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::config::properties::OWN;
 use crate::config::settings::Settings;
-use crate::config::validated::{Pattern, SourceConnector};
+use crate::config::validated::{ColumnRules, Pattern};
+use crate::config::value;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ColumnMismatch {
-    /// The connector stops before it publishes such a column.
+    /// The connector stops before it publishes such a name.
     pub(crate) fails: bool,
-    /// Expressions for the `schema.table.column` that may be published all the same.
+    /// Expressions for the `schema.table.column` and `schema.table` that may be published.
     accepted: Arc<Vec<Pattern>>,
+    /// The entries of rules and transforms that need not match a column.
+    absent: Arc<Vec<String>>,
 }
 
 impl ColumnMismatch {
     pub(crate) const STRATEGY: &str = "column.rule.mismatch.strategy";
     const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
+    const ABSENT_LIST: &str = "column.rule.absent.list";
+
+    /// The start of the error.
+    pub(crate) const STOPS: &str = "walpost stops before it publishes a hidden value";
 
     pub(super) fn read(settings: &Settings) -> Self {
         let own = settings.view("", &OWN);
+        let absent = settings.get(Self::ABSENT_LIST).unwrap_or_default();
         Self {
             fails: own.choice(Self::STRATEGY) == "fail",
             accepted: Arc::new(own.patterns(Self::ACCEPT_LIST)),
+            absent: Arc::new(value::expressions(absent)),
         }
     }
 
-    /// Whether `column` is accepted under any of the `schema.table` names in `tables`.
-    pub(crate) fn accepts(&self, tables: &[String], column: &str) -> bool {
-        let mut paths = tables.iter().map(|table| format!("{table}.{column}"));
-        paths.any(|path| self.accepted.iter().any(|it| it.matches(&path)))
+    // Each of these takes the `schema.table` names by which rules match one table.
+
+    pub(crate) fn accepts_by_pattern(&self, tables: &[String], column: &str) -> bool {
+        let mut accepted = self.accepted.iter();
+        accepted.any(|it| it.matches_column(tables, column))
     }
 
-    /// Returns the advice on how to accept the columns with these `schema.table.column` names.
-    pub(crate) fn accept_advice<'p>(&self, paths: impl Iterator<Item = &'p str>) -> String {
-        let list = Vec::from_iter(paths.map(Self::expression)).join(",");
-        if self.accepted.is_empty() {
-            format!("set {}={list}", Self::ACCEPT_LIST)
-        } else {
-            format!("add {list} to {}", Self::ACCEPT_LIST)
-        }
+    /// Whether an entry has the name of `column`. It may have a wildcard for the table.
+    pub(crate) fn accepts_column(&self, tables: &[String], column: &str) -> bool {
+        let mut accepted = self.accepted.iter();
+        accepted.any(|it| it.spells_column(tables, column))
+    }
+
+    pub(crate) fn accepts_exactly(&self, tables: &[String], column: &str) -> bool {
+        let mut accepted = self.accepted.iter();
+        accepted.any(|it| it.spells_table_and_column(tables, column))
+    }
+
+    /// Whether an entry matches `column` in this table, but not in the `other` one.
+    pub(crate) fn accepts_only_in(&self, tables: &[String], other: &str, column: &str) -> bool {
+        let hidden = format!("{other}.{column}");
+        let mut accepted = self.accepted.iter();
+        accepted.any(|it| it.matches_column(tables, column) && !it.matches(&hidden))
+    }
+
+    /// Whether the table may be published without its row filter or its exclusion.
+    pub(crate) fn accepts_table(&self, tables: &[String]) -> bool {
+        self.accepted.iter().any(|it| it.spells_table(tables))
+    }
+
+    /// Whether the `entry` of a rule or a transform is meant for a former or a future name.
+    pub(crate) fn may_be_absent(&self, entry: &str) -> bool {
+        let mut absent = self.absent.iter();
+        absent.any(|it| without_backslashes(it) == without_backslashes(entry))
+    }
+
+    /// Returns the clause that says how to accept these `schema.table.column` or `schema.table` names.
+    pub(crate) fn accept_advice<'p>(&self, paths: impl IntoIterator<Item = &'p str>) -> String {
+        let list = Self::extended(&self.accepted, paths);
+        format!("set {}={list}", Self::ACCEPT_LIST)
+    }
+
+    /// Returns the clause that says how to declare that `entry` need not match.
+    pub(crate) fn absent_advice(&self, entry: &str) -> String {
+        let entries = self.absent.iter().map(String::as_str).chain([entry]);
+        let list = Vec::from_iter(entries.map(without_backslashes)).join(",");
+        format!("set {}={list}", Self::ABSENT_LIST)
+    }
+
+    /// Returns the value of a list that has the `present` expressions, and one for each of the `paths`.
+    pub(crate) fn extended<'p>(
+        present: &[Pattern],
+        paths: impl IntoIterator<Item = &'p str>,
+    ) -> String {
+        let present = present.iter().map(|it| without_backslashes(it.as_str()));
+        let added = paths.into_iter().map(Self::expression);
+        Vec::from_iter(present.chain(added)).join(",")
     }
 
     /// Returns an expression that matches `path`. It has no backslash, whose spelling depends on the file's format.
@@ -52,74 +104,91 @@ impl ColumnMismatch {
     }
 }
 
-/// An outbox's offset does not record columns, so only an include list keeps a renamed one out of dead letters.
-pub(super) fn validate(source: &SourceConnector, settings: &Settings, findings: &mut Findings) {
-    let rules = &source.routing.columns;
-    if rules.mismatch.fails
-        && source.change_events.is_none()
-        && source.errors.letters_in_use().is_some()
-        && rules.can_hide()
-        && rules.filter.include.is_empty()
-    {
-        findings.problem(
-            settings.origin(),
-            ColumnMismatch::STRATEGY,
-            "is fail, but a dead letter would have the value of a renamed column; name the outbox's columns in \
-             column.include.list, in place of any column.exclude.list",
-        );
+/// Writes an entry of a list so that it can be pasted into any file, as far as it has only escaped dots.
+fn without_backslashes(entry: &str) -> String {
+    entry.replace(r"\.", "[.]").replace(',', r"\,")
+}
+
+impl ColumnRules {
+    /// Adds both ways to decide on the columns with these `schema.table.column` names. No rule can hide those that
+    /// `hideable` lacks.
+    pub(crate) fn with_decision(
+        &self,
+        mut problem: Diagnostic,
+        paths: &[&str],
+        hideable: &[&str],
+    ) -> Diagnostic {
+        let accept = self.mismatch.accept_advice(paths.iter().copied());
+        if hideable.is_empty() {
+            return problem.detail(format!("To publish the values, {accept} instead."));
+        }
+        if self.filter.include.is_empty() {
+            let value = ColumnMismatch::extended(&self.filter.exclude, hideable.iter().copied());
+            let step = Step::setting("Keep the values hidden", "column.exclude.list", &value);
+            problem = problem.step(step);
+        } else {
+            problem =
+                problem.detail("To keep the values hidden, leave them out of column.include.list.");
+        }
+        problem.detail(format!("To publish the values, {accept} instead."))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{WorkerPairs, source_from_pairs};
+    use crate::config::SourceConnector;
 
-    #[test]
-    fn the_advice_accepts_a_column_with_any_name() {
-        let advice = ColumnMismatch::default().accept_advice(["s.t.tax (id), $"].into_iter());
-        let property = advice
-            .strip_prefix("set ")
-            .unwrap()
-            .split_once('=')
-            .unwrap();
-        let mismatch = SourceConnector::for_test(&[property])
-            .routing
-            .columns
-            .mismatch;
-        assert!(mismatch.accepts(&["s.t".to_owned()], "tax (id), $"));
-        assert!(!mismatch.accepts(&["s.t".to_owned()], "tax"));
-        assert!(
-            mismatch
-                .accept_advice(["s.t.a"].into_iter())
-                .starts_with("add s.t.a to ")
-        );
+    fn mismatch_after(advice: &str) -> ColumnMismatch {
+        let property = advice.strip_prefix("set ").unwrap().split_once('=');
+        let connector = SourceConnector::for_test(&[property.unwrap()]);
+        connector.routing.columns.mismatch
     }
 
     #[test]
-    fn dead_letters_need_an_include_list() {
-        for (rule, is_valid) in [
-            (("column.exclude.list", "public.outbox.ssn"), false),
-            (
-                (
-                    "column.include.list",
-                    "public.outbox.(id|aggregate.*|payload)",
-                ),
-                true,
-            ),
+    fn the_advice_accepts_a_column_with_any_name_and_keeps_the_earlier_entries() {
+        let table = ["s.t".to_owned()];
+        let first = mismatch_after(&ColumnMismatch::default().accept_advice(["s.t.tax (id), $"]));
+        let second = mismatch_after(&first.accept_advice(["s.t.a"]));
+        for column in ["tax (id), $", "a"] {
+            assert!(second.accepts_exactly(&table, column), "{column}");
+        }
+        assert!(!second.accepts_by_pattern(&table, "tax"));
+    }
+
+    #[test]
+    fn the_advice_declares_an_entry_with_any_syntax_as_absent() {
+        let entry = r"s\.t\.a{1,3}";
+        let mismatch = mismatch_after(&ColumnMismatch::default().absent_advice(entry));
+        assert!(mismatch.may_be_absent(entry));
+        assert!(!mismatch.may_be_absent("s.t.a"));
+    }
+
+    #[test]
+    fn a_wildcard_is_no_exact_name() {
+        let table = ["s.t".to_owned()];
+        for (entry, names_column, is_exact) in [
+            ("S.T.TAX_1", true, true),
+            (r"s\.t\.(tax_1|other)", true, true),
+            (r".*\.tax_1", true, false),
+            (r"s\.t.*\.tax_1", true, false),
+            (r"s\.t\..*", false, false),
+            (r"s\.t\.tax_\d+", false, false),
+            (r"s\.t\..*_1", false, false),
         ] {
-            let pairs = [
-                ("name", "orders"),
-                ("table.include.list", "public.outbox"),
-                ("errors.tolerance", "all"),
-                ("errors.deadletterqueue.topic.name", "letters"),
-                (ColumnMismatch::STRATEGY, "fail"),
-                rule,
-            ];
-            let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            let worker = WorkerPairs(vec![("bootstrap.servers".to_owned(), "unused".to_owned())]);
-            let source = source_from_pairs("test", pairs.into(), &worker);
-            assert_eq!(source.is_ok(), is_valid, "{rule:?}");
+            let mismatch = mismatch_after(&format!("set {}={entry}", ColumnMismatch::ACCEPT_LIST));
+            assert!(mismatch.accepts_by_pattern(&table, "tax_1"), "{entry}");
+            assert_eq!(
+                mismatch.accepts_column(&table, "tax_1"),
+                names_column,
+                "{entry}"
+            );
+            assert_eq!(
+                mismatch.accepts_exactly(&table, "tax_1"),
+                is_exact,
+                "{entry}"
+            );
+            assert!(!mismatch.accepts_table(&table), "{entry}");
         }
     }
 }

@@ -131,7 +131,6 @@ pub(super) fn read(
         name,
         topic_prefix,
     };
-    column_mismatch::validate(&source, settings, findings);
     super::computed::validate(&source, settings, findings);
     source
 }

@@ -121,6 +121,13 @@ impl SourceConnector {
             || (self.change_events.is_some() && transforms.any(|it| it.kind.effects().can_hide))
     }
 
+    /// Each field that a transform of change events is to mask or to remove from the value, with its property.
+    pub(crate) fn hidden_fields(&self) -> impl Iterator<Item = (String, &String)> {
+        let transforms = self.routing.transforms.iter();
+        let transforms = transforms.filter(|_| self.change_events.is_some());
+        transforms.flat_map(Transform::hidden_fields)
+    }
+
     /// Whether this is the signal table, and its rows are no change events.
     pub(crate) fn reads_only_signals(&self, schema: &str, table: &str) -> bool {
         let options = self.change_events.as_ref();

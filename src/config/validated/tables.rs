@@ -61,6 +61,39 @@ impl Pattern {
         self.may_match(name) && self.regex.is_match(name).unwrap_or(false)
     }
 
+    // Each of these takes the `schema.table` names by which rules match one table.
+
+    pub(crate) fn matches_column(&self, tables: &[String], column: &str) -> bool {
+        let mut paths = tables.iter().map(|table| format!("{table}.{column}"));
+        paths.any(|path| self.matches(&path))
+    }
+
+    /// Whether it matches `column` by its name, and not by a wildcard.
+    pub(crate) fn spells_column(&self, tables: &[String], column: &str) -> bool {
+        let mut tables = tables.iter();
+        tables.any(|table| self.spells(&format!("{table}."), column, ""))
+    }
+
+    pub(crate) fn spells_table_and_column(&self, tables: &[String], column: &str) -> bool {
+        tables.iter().any(|table| {
+            self.spells(&format!("{table}."), column, "")
+                && self.spells("", table, &format!(".{column}"))
+        })
+    }
+
+    pub(crate) fn spells_table(&self, tables: &[String]) -> bool {
+        tables.iter().any(|table| self.spells("", table, ""))
+    }
+
+    /// Whether it matches `name` between `before` and `after`, but no longer name in its place.
+    fn spells(&self, before: &str, name: &str, after: &str) -> bool {
+        let matches = |name: &str| self.matches(&format!("{before}{name}{after}"));
+        matches(name)
+            && !matches(&format!("x{name}"))
+            && !matches(&format!("{name}x"))
+            && !matches(&format!("{name}0"))
+    }
+
     /// Compares only ASCII, because other letters, such as the Kelvin sign, can match an ASCII letter.
     fn may_match(&self, name: &str) -> bool {
         let ascii = name.bytes().take_while(u8::is_ascii);
@@ -166,7 +199,7 @@ pub(crate) struct ColumnRules {
     pub(crate) truncate: Vec<(usize, Vec<Pattern>)>,
     /// `column.propagate.source.type`: columns whose schema carries `__debezium.source.column.*`.
     pub(crate) propagate_source_type: Vec<Pattern>,
-    /// `column.rule.mismatch.*`, which also applies to the transforms that hide columns.
+    /// `column.rule.*`, which also applies to the transforms that hide columns.
     pub(crate) mismatch: ColumnMismatch,
 }
 

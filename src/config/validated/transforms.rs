@@ -17,6 +17,23 @@ pub(crate) struct Transform {
 }
 
 impl Transform {
+    /// Each field that it is to mask or to remove from the value, with its property.
+    pub(crate) fn hidden_fields(&self) -> impl Iterator<Item = (String, &String)> {
+        let (option, fields) = match &self.kind {
+            TransformKind::Change(ChangeTransform::Mask(mask)) if !mask.of_key => {
+                ("fields", &mask.fields[..])
+            }
+            TransformKind::Fields(FieldTransform {
+                of_key: false,
+                action: FieldAction::ReplaceField { exclude, .. },
+                ..
+            }) => ("exclude", &exclude[..]),
+            _ => ("", &[][..]),
+        };
+        let property = move || format!("transforms.{}.{option}", self.property_alias());
+        fields.iter().map(move |field| (property(), field))
+    }
+
     /// Alias under which the default router's options are set.
     pub(crate) const DEFAULT_ALIAS: &str = "outbox";
 

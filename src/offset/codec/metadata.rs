@@ -37,6 +37,7 @@ pub(super) fn decode(members: &Map<String, Value>) -> Metadata {
         },
         tables: text(names::TABLES).map(Arc::from),
         lost_roots: text(names::LOST_ROOTS).map(Arc::from),
+        hidden_names: text(names::HIDDEN_NAMES).map(Arc::from),
         snapshots: SnapshotMembers {
             work: text(names::WORK).map(Arc::from),
             known: text(names::KNOWN).map(Arc::from),
@@ -69,6 +70,7 @@ pub(super) fn encode(mut members: Map<String, Value>, metadata: Metadata) -> Dra
         stamp,
         tables,
         lost_roots,
+        hidden_names,
         snapshots,
         source_time_us,
         possible_losses,
@@ -104,6 +106,7 @@ pub(super) fn encode(mut members: Map<String, Value>, metadata: Metadata) -> Dra
         (names::LOST_ROOTS, lost_roots),
         (names::WORK, snapshots.work),
         (names::KNOWN, snapshots.known),
+        (names::HIDDEN_NAMES, hidden_names),
     ] {
         if let Some(text) = text {
             draft.share(name, text);

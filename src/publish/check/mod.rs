@@ -6,7 +6,6 @@ pub(crate) mod repetition;
 use std::sync::Arc;
 
 use super::ownership;
-use super::record_warnings::unguarded_columns_warning;
 use super::startup::probes::{late_tables_of, plan_with_probes};
 use super::startup::table_wait::{are_stored_tables_dropped, table_problem};
 use super::table_findings::TableFindings;
@@ -21,6 +20,7 @@ use crate::offset::OffsetStore;
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits, probe_transport, producer_options};
 use crate::records::{route_table, verify_hidden};
+use crate::source::tables::Review;
 use crate::source::{
     Catalog, Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot,
@@ -248,9 +248,19 @@ fn check_hidden_columns(
     for column in &findings.exposed_columns {
         checks.warn(Subject::Records, column.text.clone());
     }
-    if let Some(warning) = unguarded_columns_warning(connector) {
-        checks.warn(Subject::Records, warning);
-    }
+}
+
+/// Fails if a start would stop at a name that nobody has decided on.
+pub(crate) async fn verify_names(
+    session: &Session,
+    connector: &SourceConnector,
+    earlier: &LastListing,
+) -> Result<(), Failure> {
+    let review = Review::read(Catalog::new(session), connector, route_table, earlier);
+    let stop = Box::pin(review)
+        .await?
+        .and_then(|it| it.stop_at_start(connector));
+    stop.map_or(Ok(()), Err)
 }
 
 async fn check_names(session: &Session, connector: &SourceConnector, checks: &mut Checks) {
@@ -278,8 +288,17 @@ async fn check_objects(
     checks: &mut Checks,
 ) {
     let kafka_answers = !checks.has_failed(Subject::Kafka);
+    let undecided = verify_names(session, connector, earlier).await.err();
+    let remedy = undecided.as_ref().map(|it| it.diagnostic().page);
     for outcome in Preflight::outcomes(session, connector, route_table, earlier).await {
-        add_preflight_outcome(checks, outcome);
+        // The failure says the same as the warnings that refer to its page.
+        if !matches!(&outcome, Outcome::Warning(it) if it.page.is_some() && Some(&it.page) == remedy.as_ref())
+        {
+            add_preflight_outcome(checks, outcome);
+        }
+    }
+    if let Some(failure) = undecided {
+        checks.add(Subject::Records, Outcome::Failed(failure));
     }
     check_names(session, connector, checks).await;
     match TableFindings::read(Catalog::new(session), connector).await {

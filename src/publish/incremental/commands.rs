@@ -19,7 +19,7 @@ use crate::common::error::Failure;
 use crate::common::log::warn;
 use crate::common::xid::Xid;
 use crate::observability::{ConcernKind, SnapshotPhase};
-use crate::offset::PossibleLoss;
+use crate::offset::{HiddenNames, PossibleLoss};
 use crate::publish::possible_loss;
 use crate::records::{delete_refusal, shares_keys};
 use crate::source::incremental::{
@@ -206,9 +206,16 @@ impl IncrementalSnapshots {
             .map(|(request, _)| request);
         let requests = requests.chain(&self.queue.work.signals[..signals]);
         let requested = wholly_requested(requests, tables);
-        let discovery = self.queue.discover(&self.connector, captured, &requested);
+        let names = self.store.with_hidden_names(HiddenNames::clone);
+        let discovery = self
+            .queue
+            .discover(&self.connector, names, captured, &requested);
         self.report_losses(&discovery.withheld, &discovery.losses);
-        self.catalog.new_losses = Some(discovery.losses);
+        if !self.connector.routing.columns.mismatch.fails {
+            let listed = &captured.restrictions;
+            self.store
+                .change_hidden_names(|names| listed.accept(names, &discovery.accepted));
+        }
         let stored = self.store.possible_losses().stored();
         if !discovery.unsent_partitions.is_empty() && !stored.is_some_and(|stored| stored.has_gap) {
             // The snapshot after the next start ends the concern, but has no deletes.

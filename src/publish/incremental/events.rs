@@ -120,7 +120,6 @@ impl IncrementalSnapshots {
         reader: &mut SlotReader<'_>,
         (session, to_commit): (&Session, bool),
     ) -> Result<(), Failure> {
-        self.pass_listing_to_guard(pipeline);
         if !self.is_publishing()
             && !pipeline.is_holding_record()
             && self.may_publish(&reader.source)
@@ -146,7 +145,6 @@ impl IncrementalSnapshots {
             if self.queue.known.add_streamed_causes(pipeline.take_causes()) {
                 self.store_marks();
             }
-            self.store_guarded_names(pipeline);
             // Also after a failure, which is followed by a last offset.
             self.proceed(pipeline.resume_lsn().unwrap_or(Lsn::MIN));
             return outcome;

@@ -1,4 +1,4 @@
-//! Connects the pipeline's guard of hidden columns with the listings, the chunks and the offset.
+//! Connects the pipeline's guard of hidden columns with the listings and the chunks.
 
 use std::collections::BTreeSet;
 
@@ -24,14 +24,6 @@ impl IncrementalSnapshots {
             .set_concerns(ConcernKind::GuardedTable, warnings & &guarded);
     }
 
-    pub(super) fn pass_listing_to_guard(&mut self, pipeline: &mut Pipeline) {
-        if let Some(losses) = self.catalog.new_losses.take()
-            && let Some(captured) = &self.catalog.listed
-        {
-            pipeline.hidden.follow(captured, &losses);
-        }
-    }
-
     /// Call this before a chunk advances its snapshot, which then stays queued if the connector stops.
     pub(super) fn verify_hidden_columns(&self, pipeline: &Pipeline) -> Result<(), Failure> {
         let Some(planned) = self.cycle.job.planned().filter(|it| !it.is_bound) else {
@@ -41,12 +33,5 @@ impl IncrementalSnapshots {
         pipeline
             .hidden
             .verify_chunks(plan.oid, &plan.relation, &plan.resolved)
-    }
-
-    pub(super) fn store_guarded_names(&mut self, pipeline: &mut Pipeline) {
-        if let Some(guarded) = pipeline.hidden.guard.take_unstored() {
-            self.queue.known.guarded = guarded;
-            self.store_marks();
-        }
     }
 }

@@ -59,7 +59,6 @@ use crate::offset::OffsetStore;
 use crate::producer::Producer;
 use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamCallReceiver, StreamRequest};
 use crate::records::{record_shape, route_table};
-use crate::source::LostRestriction;
 use crate::source::incremental::{Answer, ChunkReader};
 use crate::source::tables::{CapturedTable, CapturedTables};
 use checkpoints::Checkpoints;
@@ -104,8 +103,6 @@ struct CatalogWatch {
     changed: Arc<CatalogChange>,
     /// The captured tables as last listed from the catalog; `None` before the first listing.
     listed: Option<Arc<CapturedTables>>,
-    /// The losses of that listing, until the pipeline has taken it.
-    new_losses: Option<Vec<LostRestriction>>,
     listing_warning: LastWarning,
 }
 
@@ -189,7 +186,6 @@ impl IncrementalSnapshots {
             catalog: CatalogWatch {
                 changed: Arc::clone(&context.catalog_change),
                 listed: None,
-                new_losses: None,
                 listing_warning: LastWarning::default(),
             },
             calls: ClientCalls {

@@ -5,8 +5,8 @@ use crate::publish::requests::SnapshotReceipt;
 
 const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
 
-const WITHHELD: &str = "a mask or filter no longer applies to this table; to publish the hidden values, give its exact name, \
-    or set column.rule.mismatch.accept.list if the status asks for that";
+const WITHHELD: &str =
+    "a mask or filter no longer applies to this table; the connector's status has the remedy";
 
 const NO_MATCH: &str = "no table that is selected and published matches it";
 

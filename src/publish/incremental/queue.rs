@@ -19,7 +19,7 @@ use crate::common::lsn::Lsn;
 use crate::config::syntax::key_list::NamedKeys;
 use crate::config::{SnapshotRequest, SourceConnector};
 use crate::observability::{SnapshotPhase, TableSnapshot};
-use crate::offset::{Backlog, SnapshotMembers};
+use crate::offset::{Backlog, HiddenNames, SnapshotMembers};
 use crate::source::LostRestriction;
 use crate::source::incremental::{Scan, Wanted};
 use crate::source::tables::{
@@ -98,6 +98,8 @@ pub(super) struct Discovery {
     /// A warning for each table that gets no automatic snapshot because a mask or filter no longer applies to it.
     pub(super) withheld: BTreeSet<Diagnostic>,
     pub(super) losses: Vec<LostRestriction>,
+    /// The OIDs of the tables whose losses a request has accepted.
+    pub(super) accepted: HashSet<u32>,
     /// A warning for each newly attached partition whose changes Postgres 14 may not send.
     pub(super) unsent_partitions: BTreeSet<String>,
 }
@@ -183,11 +185,18 @@ impl Queue {
     pub(super) fn discover(
         &mut self,
         connector: &SourceConnector,
+        names: HiddenNames,
         captured: &CapturedTables,
         requested: &HashSet<u32>,
     ) -> Discovery {
-        let (comparison, gaps) =
-            compare_while_streaming(connector, &self.known, captured, requested, self.start);
+        let (comparison, gaps) = compare_while_streaming(
+            connector,
+            &self.known,
+            names,
+            captured,
+            requested,
+            self.start,
+        );
         log_findings(&comparison.findings);
         self.withheld = comparison.losses.iter().map(|loss| loss.sender).collect();
         let guarded = comparison.losses.iter().filter(|it| it.stops_connector());
@@ -201,6 +210,7 @@ impl Queue {
             unsent_partitions: gaps.unsent_partitions,
             migrated: comparison.findings.migrated,
             losses: comparison.losses,
+            accepted: gaps.accepted,
             ..Discovery::default()
         };
         self.fail_withheld_jobs(&gaps.tables);

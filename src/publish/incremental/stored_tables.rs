@@ -7,7 +7,7 @@ use tracing::info;
 use super::findings::log_findings;
 use crate::common::error::Failure;
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::{Offset, OffsetStore, Ownership};
+use crate::offset::{HiddenNames, Offset, OffsetStore, Ownership};
 use crate::postgres::Session;
 use crate::publish::startup::Prepared;
 use crate::records::{record_shape, route_table};
@@ -39,26 +39,12 @@ pub(in crate::publish) async fn adopt_tables(
     if connector.change_events.is_none() {
         return Ok(Vec::new());
     }
-    let keeps_list = !replaces && ready.store.snapshots().current().known.is_some();
-    if keeps_list && !connector.hides_columns() {
-        return Ok(Vec::new());
-    }
-    let stored = load(&ready.store);
-    let hidden = &mut ready.pipeline.hidden;
-    hidden.guard.restore(stored.guarded.clone());
-    // To stop before the first row, the guard needs a listing before the stream starts.
-    if keeps_list && !connector.routing.columns.mismatch.fails {
+    if !replaces && ready.store.snapshots().current().known.is_some() {
         return Ok(Vec::new());
     }
     let tables = list_tables(connector).await?;
-    let mut comparison = compare_at_start(connector, stored, &tables);
-    hidden.follow(&tables, &comparison.losses);
-    if keeps_list {
-        return Ok(Vec::new());
-    }
-    if let Some(guarded) = hidden.guard.take_unstored() {
-        comparison.known.guarded = guarded;
-    }
+    let names = ready.store.with_hidden_names(HiddenNames::clone);
+    let mut comparison = compare_at_start(connector, load(&ready.store), names, &tables);
     if replaces || !tables.tables.is_empty() || !comparison.losses.is_empty() {
         let mut known = comparison.known;
         if ready.facts.lineage.is_from_other_host {
@@ -162,9 +148,10 @@ pub(in crate::publish) fn upgrade_listing(store: &OffsetStore, ownership: &Owner
     }
 }
 
-/// Returns the published tables, and the masks and filters of each, as of the store's last offset.
+/// Returns the published tables, and what was hidden of them, as of the store's last offset.
 pub(in crate::publish) fn stored_listing(store: &OffsetStore) -> LastListing {
-    load(store).last_listing()
+    let names = store.with_hidden_names(HiddenNames::clone);
+    LastListing::new(&load(store), names, store.loaded_position().as_ref())
 }
 
 /// Returns the OIDs of the detached partitions that the lists still select, but that are no longer published.

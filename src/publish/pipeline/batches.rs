@@ -202,6 +202,8 @@ impl Pipeline {
                     );
                     let table = events.with_keepalive(table).await?;
                     self.bind(&relation, &table)?;
+                    let watched = self.hidden.bind(session, &relation, &table);
+                    events.with_keepalive(watched).await?;
                     let is_streaming = self.position.is_streaming();
                     let observed = self.observer.on_relation(&relation, session, is_streaming);
                     events.with_keepalive(observed).await?;
@@ -228,6 +230,9 @@ impl Pipeline {
         self.sender.producer.seal(batch.last);
         if batch.last.map(ResumePoint::lsn) > self.position.lsn() {
             self.position.reached = batch.last;
+        }
+        if let Some(end) = batch.last {
+            self.hidden.guard.advance(end.lsn());
         }
         self.committer
             .on_batch_sealed(&self.position, &self.sender.producer);

@@ -44,7 +44,6 @@ impl Pipeline {
         self.poison.columns.bind(relation, table);
         let before = self.record_builder.change_key(relation.oid);
         self.record_builder.bind_resolved(relation, table)?;
-        self.hidden.bind(relation, table);
         if let Some((before, now)) = before.zip(self.record_builder.change_key(relation.oid))
             && before != now
         {

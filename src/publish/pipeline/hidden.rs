@@ -1,89 +1,105 @@
 //! Applies `column.rule.mismatch.strategy` to the rows of the stream and of snapshots.
 //!
-//! A Relation message is judged when it arrives, but takes effect with its first row. Postgres also describes tables
-//! for a `TRUNCATE`, and partitions whose rows it sends under their root's name.
+//! A Relation message is judged with its first row. Postgres also describes tables for a `TRUNCATE`, and partitions
+//! whose rows it sends under their root's name.
 
 use std::sync::Arc;
 
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::record::FastMap;
+use crate::common::xid::Xid;
 use crate::config::SourceConnector;
+use crate::offset::OffsetStore;
+use crate::postgres::Session;
 use crate::publish::context::Context;
 use crate::publish::tasks::publication::TableLog;
-use crate::records::{exposed_columns, route_table, verify_hidden};
-use crate::source::row::{Event, Operation, Relation};
-use crate::source::tables::{CapturedTables, ColumnGuard, ExposedColumn, Review};
+use crate::records::{ExposedColumn, exposed_columns, route_table, verify_hidden};
+use crate::source::row::{Change, Event, Operation, Relation};
+use crate::source::tables::{NameGuard, SeenTable};
 use crate::source::{LostRestriction, ResolvedTable};
 
 pub(in crate::publish) struct HiddenColumns {
     connector: Arc<SourceConnector>,
     log: TableLog,
-    pub(in crate::publish) guard: ColumnGuard,
-    /// By OID, the tables that have had no row since they were last judged.
-    described: FastMap<u32, Verdict>,
-    /// With `fail`, the last Relation message of each table, since a listing can find a loss after it.
-    bound: FastMap<u32, (Relation, ResolvedTable)>,
+    pub(in crate::publish) guard: Arc<NameGuard>,
+    /// By OID, the tables whose next row needs a check.
+    watched: FastMap<u32, Watch>,
     /// The last event that was read has stopped the connector, and was not published.
     pub(super) has_stopped: bool,
 }
 
-struct Verdict {
-    /// The columns that have lost their rules, and those that their rules do not hide.
-    exposed: Vec<ExposedColumn>,
-    review: Option<Review>,
+enum Watch {
+    /// The table has had no row since its Relation message. A rule does not hide the exposed columns.
+    Described(SeenTable, Vec<ExposedColumn>),
+    /// The changes of earlier transactions may have been written without the table's row filter.
+    FilteredSince(SeenTable, Xid),
 }
 
 impl HiddenColumns {
-    pub(super) fn new(context: &Context) -> Self {
+    pub(super) fn new(context: &Context, store: Arc<OffsetStore>) -> Self {
+        let connector = Arc::clone(&context.connector);
         Self {
-            connector: Arc::clone(&context.connector),
+            guard: Arc::new(NameGuard::new(Arc::clone(&connector), route_table, store)),
+            connector,
             log: context.table_log.clone(),
-            guard: ColumnGuard::new(Arc::clone(&context.connector), route_table),
-            described: FastMap::default(),
-            bound: FastMap::default(),
+            watched: FastMap::default(),
             has_stopped: false,
         }
     }
 
-    pub(super) fn bind(&mut self, relation: &Relation, table: &ResolvedTable) {
-        if self.connector.hides_columns() {
-            let verdict = self.judge(relation.oid, relation, table);
-            if self.connector.routing.columns.mismatch.fails && verdict.review.is_some() {
-                self.bound
-                    .insert(relation.oid, (relation.clone(), table.clone()));
-            }
-            self.described.insert(relation.oid, verdict);
+    pub(super) async fn bind(
+        &mut self,
+        session: &Session,
+        relation: &Relation,
+        table: &ResolvedTable,
+    ) -> Result<(), Failure> {
+        self.watched.remove(&relation.oid);
+        if let Some(mut seen) = self.guard.see(relation.oid, relation, table) {
+            Box::pin(self.guard.look_up_filter(session, &mut seen)).await?;
+            let exposed = exposed_columns(&self.connector, relation, table);
+            self.watched
+                .insert(relation.oid, Watch::Described(seen, exposed));
         }
+        Ok(())
     }
 
     /// Fails if `event` is a row that must not be published.
     pub(super) fn on_event(&mut self, event: &Event<'_>) -> Result<(), Failure> {
-        if self.described.is_empty() {
+        if self.watched.is_empty() {
             return Ok(());
         }
-        let oid = match event {
+        match event {
             // The rows that a resumed transaction skips show its earlier names.
-            Event::Skipped(event) => return self.on_event(event),
+            Event::Skipped(event) => self.on_event(event),
             Event::Change(change) if !matches!(change.operation, Operation::Truncate) => {
-                change.relation.oid
+                let verified = self.verify(change);
+                self.has_stopped = verified.is_err();
+                verified
             }
-            _ => return Ok(()),
-        };
-        let Some(verdict) = self.described.remove(&oid) else {
-            return Ok(());
-        };
-        let verified = verify_hidden(&self.connector, &verdict.exposed);
-        self.has_stopped = verified.is_err();
-        verified?;
-        if let Some(review) = verdict.review {
-            for column in &review.exposed {
-                let text = format!("hidden values are being published: {}", column.text);
-                self.log.warn_once(LogCode::TableWithheld, &text);
-            }
-            self.warn_of_added(&review.added);
-            self.guard.admit(oid, review);
+            _ => Ok(()),
         }
+    }
+
+    fn verify(&mut self, change: &Change<'_>) -> Result<(), Failure> {
+        let oid = change.relation.oid;
+        let (seen, filtered_since) = match self.watched.remove(&oid) {
+            None => return Ok(()),
+            Some(Watch::FilteredSince(seen, xid)) => (seen, xid),
+            Some(Watch::Described(seen, exposed)) => {
+                self.guard.advance(change.lsn);
+                match self.admit(seen.clone(), &exposed)? {
+                    Some(xid) => (seen, xid),
+                    None => return Ok(()),
+                }
+            }
+        };
+        let xid = change.commit.map(|commit| Xid::new(commit.xid));
+        if xid.is_some_and(|xid| xid.precedes(filtered_since)) {
+            return self.report(&self.guard.unfiltered_changes(&seen, change.lsn));
+        }
+        self.watched
+            .insert(oid, Watch::FilteredSince(seen, filtered_since));
         Ok(())
     }
 
@@ -94,44 +110,27 @@ impl HiddenColumns {
         relation: &Relation,
         table: &ResolvedTable,
     ) -> Result<(), Failure> {
-        if !self.connector.hides_columns() || !self.connector.routing.columns.mismatch.fails {
+        let Some(seen) = self.guard.see(oid, relation, table) else {
             return Ok(());
-        }
-        verify_hidden(&self.connector, &self.judge(oid, relation, table).exposed)
+        };
+        let exposed = exposed_columns(&self.connector, relation, table);
+        self.admit(seen, &exposed).map(drop)
     }
 
-    pub(in crate::publish) fn follow(
-        &mut self,
-        captured: &CapturedTables,
-        losses: &[LostRestriction],
-    ) {
-        let added = self.guard.follow(captured, losses);
-        self.warn_of_added(&added);
-        self.bound.retain(|oid, _| !captured.shows_dropped(*oid));
-        for loss in losses {
-            if let Some((relation, table)) = self.bound.get(&loss.sender) {
-                let verdict = self.judge(loss.sender, relation, table);
-                if !verdict.exposed.is_empty() {
-                    self.described.insert(loss.sender, verdict);
-                }
-            }
-        }
+    /// See [`NameGuard::admit`].
+    fn admit(&self, seen: SeenTable, exposed: &[ExposedColumn]) -> Result<Option<Xid>, Failure> {
+        verify_hidden(&self.connector, exposed)?;
+        self.guard
+            .admit(seen)
+            .or_else(|loss| self.report(&loss).map(|()| None))
     }
 
-    fn judge(&self, oid: u32, relation: &Relation, table: &ResolvedTable) -> Verdict {
-        let review = self.guard.review(oid, relation, table);
-        let mut exposed = exposed_columns(&self.connector, relation, table);
-        exposed.extend(review.iter().flat_map(|it| &it.exposed).cloned());
-        Verdict { exposed, review }
-    }
-
-    fn warn_of_added(&self, paths: &[String]) {
-        for path in paths {
-            let text = format!(
-                "the new column {path} is published, and its table hides another; if it gets sensitive values, \
-                 hide it too, or use column.include.list, which leaves out every new column"
-            );
-            self.log.warn_once(LogCode::ColumnAdded, &text);
+    fn report(&self, loss: &LostRestriction) -> Result<(), Failure> {
+        if loss.stops_connector() {
+            return LostRestriction::stop(&self.connector, &[loss]).map_or(Ok(()), Err);
         }
+        self.log
+            .warn_once(LogCode::TableWithheld, loss.published_anyway());
+        Ok(())
     }
 }

@@ -175,7 +175,7 @@ impl Pipeline {
             drop_reporter: DropReporter::new(context),
             tombstones: TombstoneReporter::new(context),
             poison: PoisonHandler::new(context, &learned.plan),
-            hidden: HiddenColumns::new(context),
+            hidden: HiddenColumns::new(context, Arc::clone(&store)),
             held: None,
             sender: Sender::new(producer, context.telemetry.clone()),
             slot_guard: SlotGuard::new(&context.connector),
@@ -364,7 +364,6 @@ impl Pipeline {
 
     /// Makes `end` the resume point of the open batch.
     fn set_resume_point(&mut self, end: ResumePoint) -> Result<(), Failure> {
-        self.hidden.guard.advance(end.lsn());
         self.end_batch_at(end);
         match &mut self.poison.dead_letters {
             Some(letters) => letters.advance_to(end.lsn()),

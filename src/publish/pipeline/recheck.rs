@@ -77,7 +77,8 @@ impl Pipeline {
                     let table = source.with_keepalive(table).await?;
                     self.record_builder.bind_resolved(&relation, &table)?;
                     self.poison.columns.bind(&relation, &table);
-                    self.hidden.bind(&relation, &table);
+                    let watched = self.hidden.bind(session, &relation, &table);
+                    source.with_keepalive(watched).await?;
                 }
                 Event::Change(change) => break (Item::Change(change), details),
                 Event::Message(message) => break (Item::Message(message), details),

@@ -214,7 +214,6 @@ async fn recheck_poison_event(
     pipeline
         .verify_next_event(&mut source, &ready.session)
         .await?;
-    pipeline.hidden.guard.roll_back();
     source.stop().await
 }
 

@@ -22,6 +22,7 @@ use tracing::info;
 
 use super::attempt::open_producer;
 use super::context::{Context, Learned};
+use super::incremental::stored_listing;
 use super::observers::EventObserver;
 use super::pipeline::Pipeline;
 use super::stream::RunningStream;
@@ -35,6 +36,8 @@ use crate::common::lsn::Lsn;
 use crate::config::{NamedEntry, SourceConnector};
 use crate::offset::{ExistingRowsLoss, OffsetStore, PossibleLoss};
 use crate::postgres::{Session, identifier};
+use crate::records::route_table;
+use crate::source::tables::Review;
 use crate::source::{Catalog, CatalogListing, Foreign, Replication, SetupLock, unmatched_entries};
 use crate::start::slot_owner::OwnerWarning;
 use crate::start::{Plan, StartupFacts};
@@ -116,17 +119,25 @@ impl Prepared {
             Some(producer) => producer,
             None => open_producer(context, learned)?,
         };
-        let connector = Arc::new(look_up_names(context, learned, &opened.session).await?);
+        let listing = CatalogListing::read(&opened.session, &context.connector).await?;
+        let catalog = Catalog::listed(&opened.session, &listing);
+        let connector = Arc::new(look_up_names(context, learned, catalog).await?);
+        let earlier = stored_listing(&opened.store);
+        let review = Box::pin(Review::read(catalog, &connector, route_table, &earlier)).await?;
         claim.wait.stop_waiting();
         record_plan(context, &mut opened.store, &facts, plan);
         let store = Arc::new(opened.store);
         let late_tables = context.late_tables(&connector, facts.server.version);
         let observer = EventObserver::new(context, late_tables.clone());
+        let pipeline = Pipeline::new(context, learned, producer, Arc::clone(&store), observer);
+        if let Some(review) = review {
+            Box::pin(pipeline.hidden.guard.start(&opened.session, review)).await?;
+        }
         let preflight = opened.preflight;
         Ok(Self {
             connector,
             session: opened.session,
-            pipeline: Pipeline::new(context, learned, producer, Arc::clone(&store), observer),
+            pipeline,
             sampler: HorizonSampler::new(late_tables),
             store,
             lock: claim.lock,
@@ -156,7 +167,7 @@ impl Prepared {
 async fn look_up_names(
     context: &Context,
     learned: &mut Learned,
-    session: &Session,
+    catalog: Catalog<'_>,
 ) -> Result<SourceConnector, Failure> {
     let Context {
         connector,
@@ -165,8 +176,6 @@ async fn look_up_names(
         ..
     } = context;
     let known = ownership.all();
-    let listing = CatalogListing::read(session, connector).await?;
-    let catalog = Catalog::listed(session, &listing);
     let following =
         ownership::track_renames(catalog, connector, &known, ownership, telemetry).await?;
     if !learned.has_looked_up_names {

@@ -4,6 +4,7 @@ mod drain;
 pub(super) mod slot_reader;
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -67,6 +68,8 @@ impl RunningStream<'_> {
         let mut stop = pin!(context.control.stop.cancelled());
         let mut server_stopping = pin!(context.monitor.server_stopping());
         let mut offset_awaited = pin!(context.monitor.offset_awaited());
+        let guard = Arc::clone(&self.pipeline.hidden.guard);
+        let mut undecided = pin!(guard.stopped());
         let mut status = Timer::new();
         let mut credential_checks = interval(credentials::POLL_INTERVAL);
         credential_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -78,6 +81,7 @@ impl RunningStream<'_> {
             let waits = self.pipeline.waits_for_kafka();
             let beats = !holds && !self.pipeline.sender.producer.is_committing();
             let has_work = holds || self.has_snapshot_rows();
+            let may_stop = !has_work && !self.reader.source.in_transaction();
             tokio::select! {
                 biased;
                 () = &mut stop => return Ok(()),
@@ -91,6 +95,7 @@ impl RunningStream<'_> {
                     let failure = Failure::retriable("the server is shutting down");
                     return Err(failure.coded(LogCode::PostgresUnreachable));
                 }
+                failure = &mut undecided, if may_stop => return Err(failure),
                 () = &mut offset_awaited => offset_awaited.set(context.monitor.offset_awaited()),
                 input = IncrementalSnapshots::next_input(&mut self.snapshots), if has_snapshots => {
                     if let (Some(snapshots), Some(at)) = (&mut self.snapshots, self.pipeline.resume_lsn()) {

@@ -40,7 +40,7 @@ impl AttemptTasks {
     ) -> Self {
         let (sender, requests) = mpsc::channel(1);
         let publisher = Publisher::new(context);
-        let check = PublicationCheck::new(context, configured, &ready.session, &ready.store);
+        let check = PublicationCheck::new(context, configured, ready);
         let timeline = timeline::follow(
             context,
             ready.session.clone(),

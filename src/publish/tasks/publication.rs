@@ -30,6 +30,7 @@ use crate::publish::record_warnings::record_warnings;
 use crate::publish::startup::Prepared;
 use crate::publish::table_findings::TableFindings;
 use crate::records::route_table;
+use crate::source::tables::{NameGuard, Review};
 use crate::source::{
     Catalog, Coverage, LateTable, PublicationReport, list_catalog, merge_problems,
     prepare_publication, read_coverage, set_identities,
@@ -310,6 +311,7 @@ pub(super) struct PublicationCheck {
     credentials: Arc<CredentialSource>,
     ownership: Ownership,
     store: Arc<OffsetStore>,
+    guard: Arc<NameGuard>,
     horizon: HorizonTracker,
     log: TableLog,
     telemetry: Telemetry,
@@ -324,18 +326,18 @@ impl PublicationCheck {
     pub(super) fn new(
         context: &Context,
         connector: Arc<SourceConnector>,
-        session: &Session,
-        store: &Arc<OffsetStore>,
+        ready: &Prepared,
     ) -> Self {
         Self {
             connector,
             credentials: context.credential_source.clone(),
             ownership: context.ownership.clone(),
-            store: Arc::clone(store),
+            store: Arc::clone(&ready.store),
+            guard: Arc::clone(&ready.pipeline.hidden.guard),
             horizon: context.observers.horizon.clone(),
             log: context.table_log.clone(),
             telemetry: context.telemetry.clone(),
-            shared_session: session.clone(),
+            shared_session: ready.session.clone(),
             verified_catalog: None,
             catalog_change: Arc::clone(&context.catalog_change),
         }
@@ -410,6 +412,10 @@ impl PublicationCheck {
         }
         let listing = listing?;
         let catalog = Catalog::listed(session, &listing);
+        let review = Review::read(catalog, &connector, route_table, &earlier);
+        if let Some(review) = Box::pin(review).await? {
+            self.guard.follow(session, review).await?;
+        }
         self.log
             .report_late(catalog, &connector, &[], ownership, telemetry)
             .await?;

@@ -27,7 +27,7 @@ pub(super) use lookup::{
     sole_router,
 };
 pub(super) use message::subject;
-pub(super) use probe::hidden_columns;
+pub(super) use probe::{hidden_columns, missed_columns};
 use record::ChainRecord;
 pub(super) use record::{Raw, RawContent};
 use structs::Layout;

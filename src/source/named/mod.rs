@@ -1,5 +1,6 @@
 //! Compares what a connector's properties name with the catalog, so that a typo is not silent.
 
+mod misspelled;
 mod new_tables;
 #[cfg(test)]
 mod tests;
@@ -9,6 +10,7 @@ mod unqualified;
 use super::catalog::Catalog;
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
+pub(crate) use misspelled::{UnmatchedRule, unmatched_rules};
 use new_tables::{include_list_warning, stops_at_unlisted_tables};
 pub(crate) use unmatched::unmatched_entries;
 pub(crate) use unqualified::{UnqualifiedRule, UnqualifiedRules};
@@ -27,7 +29,7 @@ pub(crate) async fn name_warnings(
     }
     let names = catalog.names(true).await?;
     let include_list = include_list_warning(connector, &names);
-    let entries = Vec::from_iter(connector.named.iter());
+    let entries = unmatched::checked_entries(connector, |_| true);
     let unmatched = unmatched::warnings(&entries, &connector.tables, names);
     Ok((unmatched, include_list))
 }

@@ -1,7 +1,7 @@
 //! Finds out whether the table lists select new tables that `column.include.list` leaves without columns.
 
 use super::NEW_NAME;
-use crate::config::{ColumnMismatch, Pattern, SourceConnector};
+use crate::config::{Pattern, SourceConnector};
 use crate::source::catalog::CatalogNames;
 
 /// Whether a table without a column in `column.include.list` stops the connector.
@@ -16,11 +16,10 @@ pub(super) fn include_list_warning(
     catalog: &CatalogNames,
 ) -> Option<String> {
     selects_unlisted_tables(connector, catalog).then(|| {
-        format!(
+        String::from(
             "the table lists also select new tables, whose columns are not in column.include.list; the key is \
-             always published, so with {}=fail the first row of a new table stops the connector; name each \
-             table in table.include.list, or use column.exclude.list",
-            ColumnMismatch::STRATEGY
+             always published, so the first row of a new table stops the connector; name each table in \
+             table.include.list, or use column.exclude.list"
         )
     })
 }

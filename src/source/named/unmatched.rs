@@ -16,7 +16,7 @@ pub(crate) async fn unmatched_entries(
     connector: &SourceConnector,
     is_wanted: impl Fn(&NamedEntry) -> bool,
 ) -> Result<Vec<String>, Failure> {
-    let entries = Vec::from_iter(connector.named.iter().filter(|it| is_wanted(it)));
+    let entries = checked_entries(connector, is_wanted);
     if entries.is_empty() {
         return Ok(Vec::new());
     }
@@ -27,17 +27,50 @@ pub(crate) async fn unmatched_entries(
     Ok(warnings(&entries, &connector.tables, names))
 }
 
-pub(super) fn warnings(
-    entries: &[&NamedEntry],
+/// The wanted entries, without those that the file declares to be meant for a former or a future name.
+pub(super) fn checked_entries(
+    connector: &SourceConnector,
+    is_wanted: impl Fn(&NamedEntry) -> bool,
+) -> Vec<&NamedEntry> {
+    let mismatch = &connector.routing.columns.mismatch;
+    let entries = connector.named.iter().filter(|it| is_wanted(it));
+    entries
+        .filter(|it| !mismatch.may_be_absent(&it.text))
+        .collect()
+}
+
+pub(super) fn without_match<'e>(
+    mut entries: Vec<&'e NamedEntry>,
     filter: &TableFilter,
-    mut catalog: CatalogNames,
-) -> Vec<String> {
-    // The file's rules still apply to a renamed outbox under its former name.
+    catalog: CatalogNames,
+) -> Vec<&'e NamedEntry> {
+    let catalog = with_former_names(filter, catalog);
+    let mut by_object = HashMap::new();
+    entries.retain(|entry| {
+        let candidates = by_object.entry(entry.object);
+        let candidates =
+            candidates.or_insert_with(|| Candidates::new(entry.object, filter, &catalog));
+        !candidates.has_match(entry)
+    });
+    entries
+}
+
+/// The file's rules still apply to a renamed outbox under its former name.
+fn with_former_names(filter: &TableFilter, mut catalog: CatalogNames) -> CatalogNames {
     for renamed in &filter.renamed {
         let table = catalog.tables.iter().find(|it| it.0 == renamed.now);
         let former = table.map(|(_, columns)| (renamed.before.clone(), columns.clone()));
         catalog.tables.extend(former);
     }
+    catalog
+}
+
+pub(super) fn warnings(
+    entries: &[&NamedEntry],
+    filter: &TableFilter,
+    catalog: CatalogNames,
+) -> Vec<String> {
+    let catalog = with_former_names(filter, catalog);
     let mut by_object = HashMap::new();
     let mut warnings = Vec::new();
     for entry in entries {
@@ -53,7 +86,9 @@ pub(super) fn warnings(
         let what = match entry.object {
             NamedObject::Schema => "no schema",
             NamedObject::Table => "no table (as schema.table)",
-            NamedObject::Column => "no column (as schema.table.column)",
+            NamedObject::Column | NamedObject::ColumnOrTable => {
+                "no column (as schema.table.column)"
+            }
             NamedObject::OutboxColumn | NamedObject::Field => "no column of a selected table",
         };
         let mut text = format!("\"{}\" in {} matches {what}", entry.text, entry.property);
@@ -96,6 +131,11 @@ impl Candidates {
                 catalog.column_paths().collect(),
                 in_each_schema(&format!("{NEW_NAME}.{NEW_NAME}")),
             ),
+            NamedObject::ColumnOrTable => {
+                let labels = tables.map(|((schema, table), _)| format!("{schema}.{table}"));
+                let future = in_each_schema(&format!("{NEW_NAME}.{NEW_NAME}"));
+                (catalog.column_paths().chain(labels).collect(), future)
+            }
             NamedObject::OutboxColumn | NamedObject::Field => {
                 let selected = tables.filter(|((schema, table), _)| filter.takes(schema, table));
                 let columns = selected.flat_map(|(_, columns)| columns.iter().cloned());

@@ -59,12 +59,10 @@ impl UnqualifiedRules {
                 &column.name,
                 Hiding::of(rule),
             );
-            suspects.retain(|_| {
-                !connector
-                    .routing
-                    .columns
-                    .mismatch
-                    .accepts(tables, &column.name)
+            let mismatch = &connector.routing.columns.mismatch;
+            suspects.retain(|it| {
+                !mismatch.accepts_column(tables, &column.name)
+                    && !mismatch.may_be_absent(it.entry.as_str())
             });
             for suspect in suspects {
                 if !self.has_match(catalog, &suspect.entry).await? {

@@ -14,14 +14,14 @@ impl Check<'_> {
         tables: &[Table],
         publication: Option<&Publication>,
     ) -> Result<(), Failure> {
-        if self.earlier.exists() {
-            let connector = self.connector;
-            let planned = Publication::planned(connector);
-            let publication = publication.unwrap_or(&planned);
+        let connector = self.connector;
+        let planned = Publication::planned(connector);
+        let publication = publication.unwrap_or(&planned);
+        if self.earlier.concerns(connector, publication) {
             let catalog = self.catalog;
             let selected = (selection, tables);
             let now = Restrictions::of(catalog, connector, self.routing, selected, publication);
-            self.losses = now.await?.losses(&connector.routing.columns, self.earlier);
+            self.losses = now.await?.losses(connector, self.earlier);
         }
         Ok(())
     }

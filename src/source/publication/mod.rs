@@ -177,7 +177,10 @@ impl Creation {
 }
 
 /// The steps for statements that must take effect together.
-pub(super) fn in_transaction(instruction: &str, mut statements: Vec<String>) -> Vec<Step> {
+pub(in crate::source) fn in_transaction(
+    instruction: &str,
+    mut statements: Vec<String>,
+) -> Vec<Step> {
     if statements.len() > 1 {
         statements.insert(0, "BEGIN".to_owned());
         statements.push("COMMIT".to_owned());

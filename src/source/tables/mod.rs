@@ -9,7 +9,7 @@
 //! | `detached` | Tells a detached partition from a new table, for the publication, snapshots and `verify` |
 //! | `switch` | Compares both publications after a change of `publication.name`, so that an unchanged table needs no snapshot |
 //!
-//! `restrictions` has the rules for masks, filters and exclusions, which the checks of the publication use too.
+//! `restrictions` keeps hidden values hidden. It serves an outbox and the checks of the publication too.
 
 mod codec;
 mod comparison;
@@ -34,7 +34,5 @@ pub(crate) use listing::{
     CapturedTable, CapturedTables, Destination, PartitionedTable, RecordShape, ShapeOf,
     StreamTables, captured_tables, streamed_tables, usable_key,
 };
-pub(crate) use restrictions::{
-    ColumnGuard, ExposedColumn, Hiding, LastListing, LostRestriction, Review,
-};
+pub(crate) use restrictions::{Hiding, LastListing, LostRestriction, NameGuard, Review, SeenTable};
 pub(super) use restrictions::{ProbeChain, Restrictions};

@@ -69,7 +69,7 @@ use crate::offset::{ExistingRowsLoss, SnapshotState};
 use crate::postgres::Session;
 use crate::records::{record_shape, route_table};
 use crate::source::tables::{captured_tables, changed_keys};
-use crate::start::{Policy, Purpose, StartupFacts, gather, known_in};
+use crate::start::{Policy, Purpose, StartupFacts, gather, known_in, listing_in};
 
 /// How often a table is compared if its definition keeps changing.
 const MAX_ROUNDS: usize = 3;
@@ -196,7 +196,7 @@ impl<'w> Comparison<'w> {
         let facts = StartupFacts::read(self.worker, connector, &session).await?;
         let began = facts.server.wal_position;
         let known = known_in(&facts);
-        let listing = known.last_listing();
+        let listing = listing_in(&facts);
         let captured = captured_tables(&session, connector, route_table, record_shape).await?;
         let mut published = known.published.clone();
         published.update(&captured);

@@ -93,9 +93,7 @@ impl<'c> Inspection<'c> {
         registry_access: RegistryAccess,
     ) -> Self {
         Self {
-            losses: captured
-                .restrictions
-                .losses(&connector.routing.columns, listing),
+            losses: captured.restrictions.losses(connector, listing),
             connector,
             captured,
             listing,

@@ -408,7 +408,6 @@ fn properties(name: &str, tables: &[Table], schemas: &Schemas) -> Pairs {
         ("interval.handling.mode", "string"),
         ("include.unknown.datatypes", "true"),
         ("migration.strategy", "snapshot"),
-        ("column.rule.mismatch.strategy", "fail"),
         ("key.converter", JSON_CONVERTER),
         ("key.converter.schemas.enable", "false"),
         ("key.converter.replace.null.with.default", "false"),

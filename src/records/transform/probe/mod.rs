@@ -48,6 +48,33 @@ pub(in crate::records) fn hidden_columns(
     both.map(|(first, second)| first.max(second)).collect()
 }
 
+/// The columns that a transform is to mask or to remove, and that stay in the value because the record has no such
+/// field at that point. Each position has the property that names the column.
+pub(in crate::records) fn missed_columns(
+    connector: &SourceConnector,
+    relation: &Relation,
+    facts: &TableFacts,
+) -> Vec<(usize, String)> {
+    if connector.hidden_fields().next().is_none() {
+        return Vec::new();
+    }
+    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let columns = ProbeColumn::all(connector, relation, facts);
+    let trace = Trace::of(connector, probe_record(connector, &topic, &columns));
+    let hiding = hidden_columns(connector, relation, facts);
+    let mut missed = Vec::new();
+    for (index, column) in columns.iter().enumerate() {
+        let names = [&*column.field.name, &relation.columns[index].name];
+        let mut fields = trace.absent_fields.iter();
+        if hiding[index] == Hiding::Nothing
+            && let Some((property, _)) = fields.find(|(_, it)| names.contains(&it.as_str()))
+        {
+            missed.push((index, property.clone()));
+        }
+    }
+    missed
+}
+
 struct ProbeColumn {
     field: Field,
     /// One for each member of a struct, and otherwise one.
@@ -166,6 +193,8 @@ struct Trace<'a> {
     /// `None` if it was dropped.
     record: Option<Draft<'a>>,
     has_failure: bool,
+    /// The fields that a transform was to hide and did not find, each after its property.
+    absent_fields: Vec<(String, &'a String)>,
 }
 
 impl<'a> Trace<'a> {
@@ -177,6 +206,7 @@ impl<'a> Trace<'a> {
             draft: Some(probe),
         };
         let mut has_failure = false;
+        let mut absent_fields = Vec::new();
         let mut is_routed_by_row = false;
         for transform in &connector.routing.transforms {
             is_routed_by_row |= record.topic().contains(MARK);
@@ -191,6 +221,10 @@ impl<'a> Trace<'a> {
                 continue;
             }
             let unchanged = record.draft.clone();
+            let schema = unchanged.as_ref().and_then(|it| it.value.schema.as_ref());
+            let present = schema.map_or(&[][..], |it| it.fields());
+            let is_absent = |name: &str| present.iter().all(|it| *it.name != *name);
+            absent_fields.extend(transform.hidden_fields().filter(|(_, it)| is_absent(it)));
             match apply(
                 connector,
                 &transform.kind,
@@ -213,6 +247,7 @@ impl<'a> Trace<'a> {
         Self {
             record: record.draft,
             has_failure,
+            absent_fields,
         }
     }
 

@@ -3,10 +3,9 @@
 //! The text is JSON with one collection for each part of an entry. Only the types of this module are serialized, so
 //! their field names and their order must not change, while those of the working state may.
 
-mod guarded;
 mod packed;
 pub(super) mod published;
-mod restrictions;
+mod released;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +20,7 @@ use super::known::{KnownTables, ListingScope};
 use crate::common::xid::Xid;
 use packed::Migrations;
 use published::Published;
-use restrictions::EncodedRestriction;
+pub(super) use released::{GuardedTable, ReleasedNames, ReleasedRestriction, RestrictedTable};
 
 /// Each map has table OIDs as its keys.
 #[derive(Serialize, Deserialize)]
@@ -33,7 +32,7 @@ struct Encoded {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     newest_oid_at_start: Option<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    restrictions: Vec<EncodedRestriction>,
+    restrictions: Vec<ReleasedRestriction>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     unprobed: BTreeMap<u32, Option<(String, String)>>,
     /// The highest column number and the data file. Only 0.5.0 and earlier add entries.
@@ -48,7 +47,9 @@ struct Encoded {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     detached: BTreeSet<u32>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    guarded: BTreeMap<u32, guarded::EncodedNames>,
+    guarded: BTreeMap<u32, GuardedTable>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unconfirmed: BTreeSet<u32>,
 }
 
 impl KnownTables {
@@ -67,14 +68,15 @@ impl KnownTables {
             tables: tables.collect(),
             newest_oid: scope.newest_oid,
             newest_oid_at_start: scope.newest_oid_at_start,
-            restrictions: restrictions::encode(self),
+            restrictions: self.released.restrictions.clone(),
             unprobed: self.parts(|it| Some(it.unprobed.clone()?.name)).collect(),
             columns: columns.collect(),
             attached: self.parts(|it| it.attached_before).collect(),
             published: (!self.lacks_names).then(|| Published::from(&self.published)),
             migrations: Some(Migrations::of(self)),
             detached: self.detached.clone(),
-            guarded: guarded::encode(&self.guarded),
+            guarded: self.released.guarded.clone(),
+            unconfirmed: self.unconfirmed.clone(),
         };
         serde_json::to_string(&encoded).ok().map(Arc::from)
     }
@@ -93,9 +95,6 @@ impl KnownTables {
                 renamed: (Xid::new(xid), owner),
             });
         }
-        for restriction in encoded.restrictions {
-            known.add_restriction(restriction.into());
-        }
         for (oid, name) in encoded.unprobed {
             known.entry(oid).unprobed = Some(Unprobed { name });
         }
@@ -106,7 +105,11 @@ impl KnownTables {
             known.entry(oid).attached_before = Some(lsn);
         }
         known.detached = encoded.detached;
-        known.guarded = guarded::decode(encoded.guarded);
+        known.released = ReleasedNames {
+            restrictions: encoded.restrictions,
+            guarded: encoded.guarded,
+        };
+        known.unconfirmed = encoded.unconfirmed;
         match encoded.published {
             Some(published) => known.published = published.into(),
             None => known.lacks_names = true,

@@ -78,7 +78,7 @@ fn a_thousand_marked_tables_without_a_common_column_stay_small() {
     assert_eq!(unpack(&text).unwrap(), state);
 }
 
-/// Every member of the format of 0.6.0, in its order.
+/// Every member of the released formats, in its order.
 fn every_member() -> Value {
     let root = json!({ "root": [5, "s.root"] });
     json!({
@@ -113,6 +113,10 @@ fn every_member() -> Value {
             "packed": "AQcAAQkBloAEAQABDwEPgBAyAQEBAgMBAQQBAQAA",
             "last_comparison": { "timestamp_seconds": 1, "verdict": "partly_verified", "tables": 2, "all_tables": true },
         },
+        "guarded": {
+            "7": { "table": ["s", "a"], "root": 5, "root_names": ["s.t"], "columns": [[1, "id"], [null, "ssn"]] },
+        },
+        "unconfirmed": [12],
     })
 }
 
@@ -123,7 +127,7 @@ fn every_member_has_its_released_value() {
     assert_eq!(known.encode().as_deref(), Some(&*text));
     let entry = &known.entries[&OID];
     assert_eq!(entry.membership.unwrap().renamed, (Xid::new(3), 10));
-    assert_eq!(entry.restrictions.len(), 2);
+    assert_eq!(known.released.tables().count(), 3);
     assert_eq!(known.marked()[&OID].causes, [MarkCause::KeyChanged]);
 }
 

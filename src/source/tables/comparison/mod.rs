@@ -16,13 +16,14 @@ mod unsent;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use super::known::entry::{Membership, Unprobed, fingerprint, hash_of_lists};
+use super::known::entry::{Membership, fingerprint, hash_of_lists};
 use super::known::{KnownTables, ListingScope};
 use super::listing::{CapturedTable, CapturedTables};
 use super::restrictions::{LastListing, LostRestriction};
 use crate::common::lsn::Lsn;
 use crate::config::SourceConnector;
 use crate::observability::MarkKind;
+use crate::offset::HiddenNames;
 use crate::source::catalog::Renamed;
 pub(crate) use columns::Finding;
 pub(crate) use migrations::Findings;
@@ -46,21 +47,21 @@ pub(crate) struct StreamGaps<'c> {
     pub(crate) tables: Vec<(&'c CapturedTable, MissingRows)>,
     /// A warning for each newly attached partition whose changes Postgres 14 may not send.
     pub(crate) unsent_partitions: BTreeSet<String>,
+    /// The OIDs of the tables whose losses a request has accepted.
+    pub(crate) accepted: HashSet<u32>,
 }
 
 /// Compares a listing that is newer than everything in `before`, for a stream that has not started yet.
 pub(crate) fn compare_at_start(
     connector: &SourceConnector,
     mut before: KnownTables,
+    names: HiddenNames,
     captured: &CapturedTables,
 ) -> Comparison {
     before.begin_listing();
     let before = unsent::follow_detached(connector, &before, captured);
-    let earlier = earlier_restrictions(connector, &before, captured);
-    let losses = captured
-        .restrictions
-        .losses(&connector.routing.columns, &earlier);
-    compare(connector, &before, captured, &earlier, losses)
+    let losses = find_losses(connector, &before, names, captured);
+    compare(connector, &before, captured, losses)
 }
 
 /// Compares a listing during a stream that began at `start`. The tables whose OIDs are in `requested` may lose their
@@ -68,25 +69,24 @@ pub(crate) fn compare_at_start(
 pub(crate) fn compare_while_streaming<'c>(
     connector: &SourceConnector,
     before: &KnownTables,
+    names: HiddenNames,
     captured: &'c CapturedTables,
     requested: &HashSet<u32>,
     start: Lsn,
 ) -> (Comparison, StreamGaps<'c>) {
     let before = &*unsent::follow_detached(connector, before, captured);
-    let earlier = earlier_restrictions(connector, before, captured);
-    let mut losses = captured
-        .restrictions
-        .losses(&connector.routing.columns, &earlier);
-    // With `column.rule.mismatch.strategy=fail`, only the configuration can accept a column.
+    let mut losses = find_losses(connector, before, names, captured);
+    // With `column.rule.mismatch.strategy=fail`, only the configuration can accept a name.
     let accepted = losses.extract_if(.., |it| {
         requested.contains(&it.sender) && !it.stops_connector()
     });
     let accepted: HashSet<u32> = accepted.map(|it| it.sender).collect();
-    let mut comparison = compare(connector, before, captured, &earlier, losses);
+    let mut comparison = compare(connector, before, captured, losses);
     let mut gaps = StreamGaps {
         has_other_tables: true,
         tables: Vec::new(),
         unsent_partitions: BTreeSet::new(),
+        accepted,
     };
     // Debezium's offset names no tables.
     if !before.is_listed() {
@@ -110,7 +110,7 @@ pub(crate) fn compare_while_streaming<'c>(
                 was_readable: before.has(table),
             };
             gaps.tables.push((table, withheld));
-        } else if !accepted.contains(&oid)
+        } else if !gaps.accepted.contains(&oid)
             && let Some(missing) = interval.missing_rows(connector, table)
         {
             gaps.tables.push((table, missing));
@@ -127,8 +127,7 @@ pub(crate) fn changed_keys(
     captured: &CapturedTables,
 ) -> BTreeSet<u32> {
     before.begin_listing();
-    let earlier = before.last_listing();
-    let known = compare(connector, &before, captured, &earlier, Vec::new()).known;
+    let known = compare(connector, &before, captured, Vec::new()).known;
     let oids = known.entries.keys().copied();
     oids.filter(|oid| known.has_mark(*oid, MarkKind::OldKeys))
         .collect()
@@ -138,7 +137,6 @@ fn compare(
     connector: &SourceConnector,
     before: &KnownTables,
     captured: &CapturedTables,
-    earlier: &LastListing,
     losses: Vec<LostRestriction>,
 ) -> Comparison {
     let mut known = KnownTables::new(ListingScope {
@@ -146,22 +144,21 @@ fn compare(
         newest_oid: captured.newest_oid,
         newest_oid_at_start: connector.waits_for_table.then_some(captured.newest_oid),
     });
-    if connector.hides_columns() {
-        known.guarded.clone_from(&before.guarded);
-    }
     let withheld = first_losses(&losses);
     for table in &captured.tables {
         if !withheld.contains_key(&table.origin.oid) {
             add_memberships(&mut known, table);
         }
     }
-    let restrictions = &captured.restrictions;
-    for restriction in restrictions.to_remember(&connector.routing.columns, earlier, &losses) {
-        known.add_restriction(restriction);
+    // A table that is deselected for a time must not come back confirmed.
+    known.unconfirmed = before.unconfirmed();
+    let existing = &captured.restrictions.existing;
+    known.unconfirmed.retain(|oid| existing.contains(oid));
+    for table in &captured.tables {
+        known.unconfirmed.remove(&table.origin.oid);
     }
-    for (oid, name) in restrictions.still_unprobed(earlier) {
-        known.entry(oid).unprobed = Some(Unprobed { name });
-    }
+    let unconfirmed = losses.iter().filter(|it| it.is_unconfirmed());
+    known.unconfirmed.extend(unconfirmed.map(|it| it.sender));
     let findings = migrations::compare(connector, before, captured, &mut known);
     Comparison {
         known,
@@ -186,28 +183,28 @@ fn first_losses(losses: &[LostRestriction]) -> HashMap<u32, &LostRestriction> {
     losses.iter().rev().map(|it| (it.sender, it)).collect()
 }
 
-/// Returns the stored masks and filters to compare with those of `captured`. A table that may have been renamed
-/// from an unrecorded name counts as having lost a transform, because any predicate may have matched that name.
-fn earlier_restrictions(
+/// 0.5.0 and earlier did not record what transforms hide. A table that was renamed since then needs a confirmation if a
+/// hiding transform has a predicate, which may have matched its former name.
+fn find_losses(
     connector: &SourceConnector,
     before: &KnownTables,
+    names: HiddenNames,
     captured: &CapturedTables,
-) -> LastListing {
-    let mut listing = before.last_listing();
-    let transforms = &connector.routing.transforms;
-    if transforms.iter().all(|it| it.predicate.is_none()) {
-        return listing;
-    }
-    for table in captured.tables.iter().filter(|it| !it.is_outbox) {
-        let oid = table.origin.oid;
-        if listing.unprobed.get(&oid).is_some_and(Option::is_none)
-            && let Some(membership) = before.membership(oid)
-            && membership.fingerprint != fingerprint(&table.origin, table)
-        {
-            listing.add_unknown_rename(oid, &table.label);
+) -> Vec<LostRestriction> {
+    let mut earlier = LastListing::new(before, names, None);
+    let mut transforms = connector.routing.transforms.iter();
+    if transforms.any(|it| it.predicate.is_some() && it.kind.effects().can_hide) {
+        for table in captured.tables.iter().filter(|it| !it.is_outbox) {
+            let oid = table.origin.oid;
+            if let Some(entry) = before.entries.get(&oid).filter(|it| it.unprobed.is_some())
+                && let Some(membership) = entry.membership
+                && membership.fingerprint != fingerprint(&table.origin, table)
+            {
+                earlier.unconfirmed.insert(oid);
+            }
         }
     }
-    listing
+    captured.restrictions.losses(connector, &earlier)
 }
 
 /// Keeps the OID above which a table counts as newer than the connector, unless the include or exclude lists have

@@ -70,8 +70,9 @@ fn listing(tables: Vec<CapturedTable>) -> CapturedTables {
 fn apply(known: &mut KnownTables, captured: &CapturedTables, start: u64) -> Option<MissingRows> {
     let connector = SourceConnector::for_test(&[]);
     let start = Lsn::new(start).unwrap();
+    let names = HiddenNames::default();
     let (comparison, mut gaps) =
-        compare_while_streaming(&connector, known, captured, &HashSet::new(), start);
+        compare_while_streaming(&connector, known, names, captured, &HashSet::new(), start);
     *known = KnownTables::decode(&comparison.known.encode().unwrap()).unwrap();
     assert_eq!(*known, comparison.known);
     gaps.tables.pop().map(|(_, missing)| missing)
@@ -200,7 +201,12 @@ fn a_pruned_table_is_marked_only_for_a_partition_that_has_returned() {
         let connector = SourceConnector::for_test(&properties);
         let mut known = known.clone();
         known.publication.clone_from(&connector.publication.name);
-        let comparison = compare_at_start(&connector, known, &listing(vec![root]));
+        let comparison = compare_at_start(
+            &connector,
+            known,
+            HiddenNames::default(),
+            &listing(vec![root]),
+        );
         Vec::from_iter(comparison.known.causes(7))
     };
     let mut known = known_after(vec![with_partition(0)]);

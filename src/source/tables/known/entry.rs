@@ -7,10 +7,9 @@ use crate::config::SourceConnector;
 use crate::observability::MarkCause;
 use crate::source::catalog::{Renamed, TableName};
 use crate::source::tables::listing::{CapturedTable, Origin};
-use crate::source::tables::restrictions::Restriction;
 
 /// The parts of an entry have different lifetimes. For example, a table that was deselected has no membership, but
-/// keeps its restrictions and its key.
+/// keeps its key.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct TableEntry {
     /// Set if the table needs no automatic snapshot, because its rows are in Kafka, will be, or are not wanted.
@@ -18,8 +17,6 @@ pub(crate) struct TableEntry {
     /// For a newly attached partition, the LSN from which a new stream has its changes. Postgres 14 may omit those
     /// changes from a stream that starts earlier.
     pub(crate) attached_before: Option<u64>,
-    /// The table's masks and filters, including those that it has lost.
-    pub(crate) restrictions: Vec<Restriction>,
     /// A table that is no longer captured keeps its key columns, for comparison with the next table of the same name.
     pub(crate) definition: Option<StoredTable>,
     pub(crate) mark: Option<Mark>,

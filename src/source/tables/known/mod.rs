@@ -13,9 +13,8 @@ pub(super) mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::detached::KnownPartitions;
+use super::codec::{ReleasedNames, ReleasedRestriction};
 use super::listing::CapturedTable;
-use super::restrictions::{GuardedTables, LastListing, Restriction};
 use crate::config::SourceConnector;
 use crate::observability::LastComparison;
 use crate::offset::{Own, OwnTables, StoredLosses, TableWait};
@@ -45,8 +44,10 @@ pub(crate) struct KnownTables {
     pub(super) detached: BTreeSet<u32>,
     /// How many entries have a mark. The status asks after each chunk of a snapshot.
     mark_count: usize,
-    /// The exclusions, and the restrictions that wait for the next table of a name.
-    other_restrictions: Vec<Restriction>,
+    /// The OIDs of the tables whose restrictions an operator must confirm, because the offset has lost them.
+    pub(super) unconfirmed: BTreeSet<u32>,
+    /// What an earlier release has hidden, until the next listing.
+    pub(super) released: ReleasedNames,
     /// The history of names. It is no part of the entries, because a name and its topic pass from table to table.
     pub(crate) published: PublishedTables,
     /// Whether this state comes from 0.5.0 or earlier, and [`Self::upgrade`] has not added the names yet.
@@ -55,8 +56,6 @@ pub(crate) struct KnownTables {
     pub(super) enums: BTreeMap<u32, EnumFact>,
     /// The column layouts from the stream that wait for the next listing, oldest first.
     pub(super) layouts: Layouts,
-    /// Unlike the entries, these names follow the stream, and not the catalog.
-    pub(crate) guarded: GuardedTables,
     pub(crate) last_comparison: Option<LastComparison>,
 }
 
@@ -141,29 +140,15 @@ impl KnownTables {
         self.last_comparison = None;
     }
 
-    pub(super) fn add_restriction(&mut self, restriction: Restriction) {
-        match &restriction {
-            Restriction::Table(table) | Restriction::Root { root: table } if table.oid != 0 => {
-                self.entry(table.oid).restrictions.push(restriction);
-            }
-            _ => self.other_restrictions.push(restriction),
-        }
+    /// Whether there was a listing, which the offset has lost.
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_lost
     }
 
-    pub(super) fn restrictions(&self) -> impl Iterator<Item = &Restriction> {
-        let of_tables = self.entries.values().flat_map(|it| &it.restrictions);
-        self.other_restrictions.iter().chain(of_tables)
-    }
-
-    /// Returns the published tables, and the masks and filters of each.
-    pub(crate) fn last_listing(&self) -> LastListing {
-        LastListing {
-            restrictions: self.restrictions().cloned().collect(),
-            tables: self.oids(),
-            unprobed: self.parts(|it| Some(it.unprobed.clone()?.name)).collect(),
-            is_lost: self.is_lost,
-            partitions: KnownPartitions::of(self),
-        }
+    pub(super) fn unconfirmed(&self) -> BTreeSet<u32> {
+        let released = self.released.tables().filter(|it| it.is_unconfirmed());
+        let released = released.map(|it| it.oid);
+        self.unconfirmed.iter().copied().chain(released).collect()
     }
 
     /// Takes from the offset's `mark` whether a missing listing was lost, or has never existed.
@@ -173,9 +158,10 @@ impl KnownTables {
 
     /// Accepts the present restrictions in place of those of a lost listing.
     pub(crate) fn dismiss_unknown_restrictions(&mut self) {
-        for entry in self.entries.values_mut() {
-            entry.restrictions.retain(|it| !it.is_unknown());
-        }
+        self.unconfirmed.clear();
+        self.released.restrictions.retain(
+            |it| !matches!(it, ReleasedRestriction::Table(table) if table.is_unconfirmed()),
+        );
     }
 
     /// Whether the present include and exclude lists of `connector` have selected the known tables. True before the

@@ -144,7 +144,7 @@ impl DefinitionRows {
         senders: &[Table],
     ) -> Result<Vec<TableDefinition>, Failure> {
         let hidden_by_transforms = restrictions.hidden_by_transforms();
-        let hiding = restrictions.with_hidden_columns(&connector.routing.columns);
+        let hiding = restrictions.with_hidden_columns();
         let mut definitions = Vec::new();
         for sender in senders {
             let name = sender.configured_name(&connector.tables);

@@ -19,7 +19,6 @@ use super::detached::UnpublishedTable;
 use super::known::options::PublicationOptions;
 use super::restrictions::Restrictions;
 use crate::common::diagnostic::Step;
-use crate::common::lsn::Lsn;
 use crate::config::TableFilter;
 use crate::source::RuleNames;
 use crate::source::catalog::{Publication, Table, TableName};
@@ -78,8 +77,6 @@ impl CapturedTable {
 pub(in crate::source) struct Exposure {
     columns: Vec<(i16, String)>,
     roots: Vec<TableName>,
-    /// The OID of the topmost of the `roots`.
-    pub(super) root: Option<u32>,
     has_column_list: bool,
     has_row_filter: bool,
 }
@@ -90,7 +87,6 @@ impl Exposure {
         Self {
             columns: columns.map(|it| (it.number, it.name.clone())).collect(),
             roots: table.ancestor_names.clone(),
-            root: table.ancestors.last().copied(),
             has_column_list: publication.has_column_list(table),
             has_row_filter: publication.has_row_filter(table),
         }
@@ -102,8 +98,6 @@ pub(crate) struct CapturedTables {
     pub(crate) tables: Vec<CapturedTable>,
     /// The highest OID of all tables, also of those that are not captured.
     pub(crate) newest_oid: u32,
-    /// The WAL position after the listing, which is read only if the connector can hide a column.
-    pub(crate) position: Option<Lsn>,
     pub(crate) restrictions: Restrictions,
     /// By OID, the labels of their enums, oldest first.
     pub(crate) enum_labels: BTreeMap<u32, Vec<String>>,

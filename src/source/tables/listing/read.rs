@@ -25,9 +25,7 @@ use crate::source::publication::replica_identity::key_identity_steps;
 use crate::source::tables::detached::UnpublishedTable;
 use crate::source::tables::known::options::PublicationOptions;
 use crate::source::tables::restrictions::{RestrictionRows, Restrictions};
-use crate::source::{
-    Inventory, RouteTable, Server, TableRouting, follow_outboxes, is_change_table,
-};
+use crate::source::{Inventory, RouteTable, TableRouting, follow_outboxes, is_change_table};
 
 const ATTEMPT: &str = "look for new tables";
 
@@ -79,11 +77,7 @@ async fn list(
         }
     };
     rows.attached.complete(session).await?;
-    let mut listing = rows.into_listing(&connector, routing, shape_of)?;
-    if connector.hides_columns() {
-        listing.position = Some(Server::new(session).flushed_position().await?);
-    }
-    Ok(listing)
+    rows.into_listing(&connector, routing, shape_of)
 }
 
 /// The results of all queries of a listing.
@@ -137,8 +131,7 @@ impl CatalogRows {
         crate::common::pause::at("listing_has_read_names").await;
         let rows = Self {
             partitioned: PartitionedTable::read(catalog, &publication, &selected).await?,
-            restrictions: RestrictionRows::read(catalog, connector, &selected, &publication)
-                .await?,
+            restrictions: RestrictionRows::read(catalog, connector, &selected).await?,
             origins: read_origins(catalog, &publication, &senders.tables).await?,
             definitions: DefinitionRows::read(catalog, &senders.tables).await?,
             attached: AttachedPartitions::read(session, &publication, &senders.tables).await?,
@@ -161,7 +154,7 @@ impl CatalogRows {
     ) -> Result<CapturedTables, Failure> {
         let publication = &self.publication;
         let senders = &self.senders.tables;
-        let selected = (&self.selection, &self.selected[..]);
+        let selected = (&self.selection, &self.selected[..], &senders[..]);
         let restrictions = Restrictions::new(
             &self.restrictions,
             connector,
@@ -186,7 +179,6 @@ impl CatalogRows {
             unpublished_roots: self.unpublished_roots(connector),
             published_since: self.published_since(),
             newest_oid: self.newest_oid,
-            position: None,
             restrictions,
             enum_labels,
             partitioned: self.partitioned,

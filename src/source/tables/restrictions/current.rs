@@ -1,31 +1,40 @@
-//! Reads from the catalog which masks, filters and exclusions apply to the selected tables now.
+//! Reads from the catalog what would be hidden of the selected tables now.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 
-use super::exclusions::Exclusions;
-use super::hiding::{Hiding, TableProbe};
-use super::part::Part;
-use super::possible_roots::{PossibleRoots, RootCandidates};
-use super::stored::{NumberedColumn, TableRestriction};
+use super::hiding::Hiding;
+use super::seen::{Membership, Output, SeenTable};
 use crate::common::error::Failure;
-use crate::config::{ColumnRules, SourceConnector, TableFilter};
-use crate::source::catalog::{Catalog, Publication, Selection, Table, Types};
+use crate::config::SourceConnector;
+use crate::offset::{ExcludedTable, Treatment};
+use crate::postgres::LockWait;
+use crate::postgres::row::Column;
+use crate::source::catalog::{Catalog, Publication, Selection, Table, TableName, Types};
+use crate::source::named::{UnmatchedRule, unmatched_rules};
 use crate::source::resolved::RuleNames;
-use crate::source::{RouteTable, is_change_table};
+use crate::source::row::Relation;
+use crate::source::{RouteTable, TableRouting, is_change_table};
 
-/// The masks, filters and exclusions that apply to the selected tables now. Outbox tables are left out, because
-/// their events must never be withheld.
+/// The masks, filters and exclusions that apply to the selected tables now.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Restrictions {
-    pub(super) parts: Vec<Part>,
-    /// The masks and filters of the partitioned tables whose partitions are published under their own names.
-    pub(super) roots: Vec<Part>,
+    pub(super) tables: Vec<ListedTable>,
+    /// Only with change events. An outbox that is renamed stays an outbox, so its name decides nothing.
+    pub(super) excluded: Vec<ExcludedTable>,
     /// The OIDs of all tables in the database, whether or not they are selected.
-    pub(super) existing: HashSet<u32>,
-    pub(super) filter: TableFilter,
-    pub(super) exclusions: Exclusions,
-    pub(super) possible_roots: PossibleRoots,
+    pub(in crate::source::tables) existing: HashSet<u32>,
+    pub(super) unmatched: Vec<UnmatchedRule>,
+}
+
+/// A selected table or partition. The publication may lack it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ListedTable {
+    pub(super) seen: SeenTable,
+    /// The `schema.table` that the lists select: this table itself, or its partition root.
+    pub(super) selected: String,
+    pub(super) is_outbox: bool,
+    /// A partitioned table without partitions only shows which names its first partition must have.
+    pub(super) has_no_partition: bool,
 }
 
 /// What [`Restrictions`] need from the catalog, besides the selected tables and the publication.
@@ -33,7 +42,7 @@ pub(crate) struct Restrictions {
 pub(in crate::source::tables) struct RestrictionRows {
     /// The types of the columns, if there are transforms to probe.
     types: Option<Types>,
-    candidates: RootCandidates,
+    unmatched: Vec<UnmatchedRule>,
 }
 
 impl RestrictionRows {
@@ -41,26 +50,16 @@ impl RestrictionRows {
         catalog: Catalog<'_>,
         connector: &SourceConnector,
         tables: &[Table],
-        publication: &Publication,
     ) -> Result<Self, Failure> {
         let mut rows = Self::default();
-        let has_transforms =
-            connector.change_events.is_some() && !connector.routing.transforms.is_empty();
-        if has_transforms {
+        if connector.change_events.is_some() && !connector.routing.transforms.is_empty() {
             rows.types = Some(catalog.types_of(tables).await?);
         }
-        if has_transforms || has_hiding_rules(connector, publication) {
-            rows.candidates = RootCandidates::read(catalog, tables).await?;
+        if connector.routing.columns.mismatch.fails {
+            rows.unmatched = unmatched_rules(catalog, connector).await?;
         }
         Ok(rows)
     }
-}
-
-/// Whether a column rule, a column list or a row filter can hide values.
-fn has_hiding_rules(connector: &SourceConnector, publication: &Publication) -> bool {
-    let mut members = publication.tables.values();
-    connector.routing.columns.can_hide()
-        || members.any(|it| it.has_row_filter || it.column_list.is_some())
 }
 
 impl Restrictions {
@@ -71,110 +70,185 @@ impl Restrictions {
         (selection, tables): (&Selection, &[Table]),
         publication: &Publication,
     ) -> Result<Self, Failure> {
-        let rows = RestrictionRows::read(catalog, connector, tables, publication).await?;
-        Self::new(&rows, connector, routing, (selection, tables), publication)
+        let rows = RestrictionRows::read(catalog, connector, tables).await?;
+        let by_partition = tables.iter().filter(|_| !publication.via_root);
+        let partitions = by_partition.flat_map(Table::leaves).map(|it| it.oid);
+        let partitions = catalog.tables(&Vec::from_iter(partitions)).await?;
+        let selected = (selection, tables, &partitions[..]);
+        Self::new(&rows, connector, routing, selected, publication)
     }
 
+    /// `partitions` has described ones, because each numbers its columns in its own way.
     pub(in crate::source::tables) fn new(
         rows: &RestrictionRows,
         connector: &SourceConnector,
         routing: RouteTable,
-        (selection, tables): (&Selection, &[Table]),
+        (selection, tables, partitions): (&Selection, &[Table], &[Table]),
         publication: &Publication,
     ) -> Result<Self, Failure> {
         let filter = &connector.tables;
-        let mut parts = Vec::new();
-        let mut roots = Vec::new();
-        let probes = match &rows.types {
-            Some(types) => TableProbe::of_tables(connector, routing, tables, types)?,
-            None => HashMap::new(),
-        };
-        for table in tables.iter().filter(|it| it.listed_parent.is_none()) {
-            let columns = table.columns.iter().map(|it| (it.number, it.name.clone()));
-            let columns: Arc<[NumberedColumn]> = columns.collect();
-            let part_of = |sender: &Table| {
-                let mut part = Part {
-                    restriction: TableRestriction {
-                        oid: sender.oid,
-                        name: sender.label(),
-                        named_columns: None,
-                        rule_names: RuleNames::of(sender, filter).into_names(),
-                        column_list: publication.has_column_list(sender),
-                        row_filter: publication.has_row_filter(sender),
-                        transformed_as: None,
-                        is_guess: false,
-                        had_unknown_name: false,
-                        is_unknown: false,
-                    },
-                    selected_oid: table.oid,
-                    columns: Arc::clone(&columns),
-                    sender: (sender.oid, sender.label()),
-                    selected: table.label(),
-                    ancestors: sender.ancestors.clone(),
-                    probe: probes.get(&table.oid).cloned(),
-                    transformed: Vec::new(),
-                };
-                part.find_hidden(&connector.routing.columns, sender.configured_name(filter));
-                part
-            };
-            let has_change_events =
-                |it: &&Table| is_change_table(connector, routing, &it.configured_name(filter));
-            let senders = table.selected_senders(filter, publication.via_root);
-            for sender in senders.into_iter().filter(has_change_events) {
-                let sent = part_of(sender);
-                parts.extend(sender.with_partitions().map(|it| sent.for_partition(it)));
-            }
-            let partitioned = table.with_partitions();
-            let partitioned = partitioned.filter(|it| it.partitioned && !publication.via_root);
-            for root in partitioned.filter(has_change_events) {
-                let mut part = part_of(root);
-                // If the publication lists the partitions and not their root, a new one lacks their column
-                // lists and row filters.
-                let listed = table.leaves().filter(|it| it.ancestors.contains(&root.oid));
-                let listed = Vec::from_iter(listed.filter(|_| !publication.selects(root)));
-                let restriction = &mut part.restriction;
-                restriction.column_list = listed.iter().any(|it| publication.has_column_list(it));
-                restriction.row_filter = listed.iter().any(|it| publication.has_row_filter(it));
-                roots.push(part);
-            }
-        }
-        let selected = parts.iter().map(|part| part.selected.as_str());
-        let exclusions = Exclusions::new(selection.excluded.clone(), selected);
-        let can_hide = has_hiding_rules(connector, publication)
-            || parts.iter().chain(&roots).any(Part::is_transformed);
-        let possible_roots = if can_hide {
-            PossibleRoots::new(&rows.candidates, connector, publication, tables)
-        } else {
-            PossibleRoots::default()
-        };
-        Ok(Self {
-            exclusions,
-            filter: filter.clone(),
-            parts,
-            roots,
+        let described: HashMap<u32, &Table> = partitions.iter().map(|it| (it.oid, it)).collect();
+        let mut restrictions = Self {
             existing: selection.existing.clone(),
-            possible_roots,
-        })
-    }
-
-    /// Returns the OIDs of the tables whose records have a masked, truncated or excluded column.
-    pub(in crate::source) fn with_hidden_columns(&self, rules: &ColumnRules) -> HashSet<u32> {
-        let hiding = self.parts.iter().filter(|part| part.hides_columns(rules));
-        hiding.map(|part| part.sender.0).collect()
-    }
-
-    /// Returns, by the OID of each table under whose name rows are sent, the columns that the transforms hide
-    /// completely.
-    pub(in crate::source) fn hidden_by_transforms(&self) -> HashMap<u32, Vec<&str>> {
-        let mut by_sender = HashMap::new();
-        for part in &self.parts {
-            let columns = part.columns.iter().zip(&part.transformed);
-            let hidden = columns.filter(|(_, hiding)| **hiding == Hiding::All);
-            let names = hidden.map(|((_, name), _)| name.as_str());
-            by_sender
-                .entry(part.sender.0)
-                .or_insert_with(|| names.collect());
+            unmatched: rows.unmatched.clone(),
+            ..Self::default()
+        };
+        for table in tables {
+            let mut senders = table.selected_senders(filter, publication.via_root);
+            let has_no_partition = senders.is_empty();
+            if has_no_partition {
+                senders.push(table);
+            }
+            for sender in senders {
+                let name = sender.configured_name(filter);
+                let is_outbox = !is_change_table(connector, routing, &name);
+                if table.listed_parent.is_some() && !is_outbox {
+                    continue;
+                }
+                if !is_outbox
+                    && matches!(routing(connector, &name.0, &name.1), TableRouting::Filtered)
+                {
+                    restrictions.excluded.push(ExcludedTable {
+                        oid: sender.oid,
+                        name,
+                        is_partition: !sender.ancestors.is_empty(),
+                        is_dropped_by_transform: true,
+                    });
+                }
+                let mut seen = match described.get(&sender.oid) {
+                    Some(partition) => see(rows, connector, routing, partition, publication)?,
+                    None if sender.is_described => {
+                        see(rows, connector, routing, sender, publication)?
+                    }
+                    None => {
+                        let like_root = table.described_partition(sender);
+                        let mut seen = see(rows, connector, routing, &like_root, publication)?;
+                        seen.catalog.clear();
+                        seen
+                    }
+                };
+                if has_no_partition {
+                    seen.membership = None;
+                }
+                restrictions.tables.push(ListedTable {
+                    seen,
+                    selected: table.label(),
+                    is_outbox,
+                    has_no_partition,
+                });
+            }
         }
-        by_sender
+        if connector.change_events.is_some() {
+            for (oid, (name, is_partition)) in &selection.excluded {
+                restrictions.excluded.push(ExcludedTable {
+                    oid: *oid,
+                    name: name.clone(),
+                    is_partition: *is_partition,
+                    is_dropped_by_transform: false,
+                });
+            }
+        }
+        Ok(restrictions)
+    }
+
+    /// Adds the conditions of the row filters. A table that is locked keeps the condition that the offset has, because
+    /// that only serves the remedy for a lost filter.
+    pub(super) async fn read_conditions(
+        &mut self,
+        catalog: Catalog<'_>,
+        publication: &Publication,
+        tables: &[Table],
+    ) {
+        let reading = catalog.row_filters_within(LockWait::brief(), publication, tables);
+        let mut conditions = reading.await.unwrap_or_default();
+        for ListedTable { seen, .. } in &mut self.tables {
+            if let Some(membership) = &mut seen.membership
+                && let Some(filter) = &mut membership.row_filter
+            {
+                filter.condition = conditions.remove(&seen.oid);
+            }
+        }
+    }
+
+    /// The tables whose rows can reach Kafka.
+    pub(super) fn with_output(&self) -> impl Iterator<Item = &ListedTable> {
+        let tables = self.tables.iter();
+        tables.filter(|it| it.seen.output != Output::Nothing)
+    }
+
+    /// Returns the OIDs of the tables whose change events lack a column or a part of one.
+    pub(in crate::source) fn with_hidden_columns(&self) -> HashSet<u32> {
+        let hides = |seen: &&SeenTable| {
+            let mut columns = seen.columns.iter();
+            columns.any(|it| it.treatment != Some(Treatment::Published))
+        };
+        self.of_change_events()
+            .filter(hides)
+            .map(|seen| seen.oid)
+            .collect()
+    }
+
+    /// Returns, by the OID of each table, the columns that the transforms hide completely.
+    pub(in crate::source) fn hidden_by_transforms(&self) -> HashMap<u32, Vec<&str>> {
+        let mut by_table = HashMap::new();
+        for seen in self.of_change_events() {
+            let columns = seen.columns.iter();
+            let hidden = columns.filter(|it| it.by_transform == Hiding::All);
+            by_table.insert(seen.oid, hidden.map(|it| it.name.as_str()).collect());
+        }
+        by_table
+    }
+
+    fn of_change_events(&self) -> impl Iterator<Item = &SeenTable> {
+        let tables = self.tables.iter().filter(|it| !it.is_outbox);
+        tables.map(|it| &it.seen)
+    }
+}
+
+/// Describes `table` with all its columns, also those that the publication leaves out.
+fn see(
+    rows: &RestrictionRows,
+    connector: &SourceConnector,
+    routing: RouteTable,
+    table: &Table,
+    publication: &Publication,
+) -> Result<SeenTable, Failure> {
+    let relation = with_all_columns(table, table.configured_name(&connector.tables));
+    let options = connector.change_events.as_ref();
+    let facts = match &rows.types {
+        Some(types) => Some(types.description(&relation, table, options)?.facts),
+        None => None,
+    };
+    let names = RuleNames::of(table, &connector.tables);
+    let rules = names.rules(connector, &relation);
+    let names = names.into_names();
+    let mut seen = SeenTable::new(connector, routing, &relation, facts.as_ref(), &rules, names);
+    let membership = Membership::of(table, publication);
+    if let Some(listed) = &membership.column_list {
+        for column in &mut seen.columns {
+            if column.treatment.is_some() && !listed.contains(&column.name) {
+                column.treatment = Some(Treatment::Unlisted);
+            }
+        }
+    }
+    let columns = table.columns.iter();
+    seen.catalog = columns.map(|it| (it.number, it.name.clone())).collect();
+    seen.membership = Some(membership);
+    Ok(seen)
+}
+
+fn with_all_columns(table: &Table, (schema, name): TableName) -> Relation {
+    let columns = table.columns.iter().map(|column| Column {
+        name: column.name.clone(),
+        key: table.is_in_identity(table.identity, &column.name),
+        type_oid: column.type_oid,
+        type_modifier: column.type_modifier,
+    });
+    Relation {
+        oid: table.oid,
+        schema,
+        table: name,
+        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
+        columns: columns.collect(),
     }
 }

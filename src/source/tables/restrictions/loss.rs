@@ -1,307 +1,395 @@
-//! Decides whether an earlier mask, filter or exclusion no longer applies to a table, and words the warning.
+//! Why a table must not be published as it is, and how to decide on it.
 
-use std::collections::HashMap;
-
-use super::exclusions::Exclusions;
-use super::hiding::Hiding;
-use super::part::Part;
-use super::stored::{Restriction, TableRestriction};
+use super::columns::Doubt;
+use super::current::ListedTable;
+use super::seen::SeenTable;
 use crate::common::diagnostic::{Diagnostic, Step};
-use crate::config::{ColumnRules, TableFilter};
+use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
+use crate::common::lsn::Lsn;
+use crate::common::text::some_of;
+use crate::config::{ColumnMismatch, SourceConnector};
+use crate::offset::{ExcludedTable, HiddenNames, RowFilter, Treatment};
+use crate::postgres::identifier;
 use crate::source::catalog::Table;
-use crate::source::resolved::RuleNames;
+use crate::source::named::UnmatchedRule;
+use crate::source::publication::in_transaction;
 
-const PAGE: &str = "docs/hide-columns.md#a-mask-or-filter-no-longer-applies";
+const COLUMNS_PAGE: &str = "docs/hide-columns.md#stop-before-a-hidden-value";
+const TABLES_PAGE: &str = "docs/hide-columns.md#a-mask-or-filter-no-longer-applies";
 
-/// The remedy after a lost listing. The warning adds the command that confirms the rules.
-const CONFIRM_RULES: &str = "check that the table lists, column rules, transforms and publication \
-                 still hide what they should";
+/// How many columns a summary describes. The settings name all of them.
+const DESCRIBED_COLUMNS: usize = 5;
 
-/// The stored masks and filters of another partition of the same partitioned table.
-pub(super) type Sibling<'e> = Vec<&'e TableRestriction>;
-
-/// A mask, filter or exclusion that applied to a table, or to an earlier table of its name, and no longer applies.
-#[derive(Debug)]
-pub(crate) struct LostRestriction {
-    /// The OID of the table under whose name the exposed rows are published.
-    pub(crate) sender: u32,
-    /// The `schema.table` whose addition to the publication would publish the exposed rows.
-    selected: String,
-    /// The earlier mask or filter, which stays in the offset until it is restored or an operator accepts its loss.
-    pub(super) restriction: Restriction,
-    /// The part of the warning that says which mask or filter no longer applies to which table.
-    cause: String,
-    remedy: &'static str,
-    /// The columns that have certainly lost a rule or a transform.
-    pub(super) columns: Vec<UnhiddenColumn>,
-    /// If the connector stops before it publishes those columns, how to accept them instead.
-    accept_advice: Option<String>,
+#[derive(Debug, Clone)]
+pub(super) enum Cause {
+    Columns(Vec<UndecidedColumn>),
+    /// The `nearest` name is a `schema.table.column`.
+    Misspelling {
+        rule: UnmatchedRule,
+        nearest: String,
+    },
+    Exclusion(ExcludedTable),
+    RowFilter(RowFilter),
+    /// The slot has changes from a time without the row filter. They precede this LSN, if that is known.
+    UnfilteredChanges(Option<Lsn>),
+    /// The offset has lost its record of the table's restrictions.
+    Unconfirmed,
 }
 
-/// A column that is masked less, or is no longer excluded, since the column or its table got another name.
 #[derive(Debug, Clone)]
-pub(super) struct UnhiddenColumn {
-    pub(super) name: String,
-    /// The column's name for the warning, followed by its earlier name if it was renamed.
-    pub(super) label: String,
-    /// How well it was hidden.
-    pub(super) hiding: Hiding,
-    pub(super) by_transform: bool,
+pub(super) struct UndecidedColumn {
+    /// Its `schema.table.column`.
+    pub(super) path: String,
+    pub(super) doubt: Doubt,
+}
+
+/// A table that would publish what nobody has decided on.
+#[derive(Debug, Clone)]
+pub(crate) struct LostRestriction {
+    /// The OID of the table under whose name the rows are published.
+    pub(crate) sender: u32,
+    /// The `schema.table` whose addition to the publication would publish the rows.
+    selected: String,
+    pub(super) cause: Cause,
+    /// The cause, and the ways to decide.
+    problem: Diagnostic,
+    fails: bool,
+    pub(super) urgency: Urgency,
+}
+
+/// When a loss that a listing has found stops the connector, apart from the table's next change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    AtOnce,
+    /// The publication lacks the table.
+    IfAdded,
+    /// A snapshot or a recovery would read this outbox, although the publication lacks it.
+    AtStart,
+    /// A detached partition usually gets no further change, and a migration may still add a table with its filter.
+    Never,
 }
 
 impl LostRestriction {
-    /// Whether the table's next change stops the connector, instead of being published.
-    pub(crate) fn stops_connector(&self) -> bool {
-        self.accept_advice.is_some()
+    pub(super) fn new(
+        connector: &SourceConnector,
+        names: &HiddenNames,
+        seen: &SeenTable,
+        cause: Cause,
+    ) -> Self {
+        Self {
+            sender: seen.oid,
+            selected: seen.label().clone(),
+            problem: describe(connector, names, seen, &cause),
+            fails: connector.routing.columns.mismatch.fails && !matches!(cause, Cause::Unconfirmed),
+            cause,
+            urgency: Urgency::AtOnce,
+        }
     }
 
-    /// Whether adding `table` to the publication would publish the values that are no longer hidden.
+    pub(super) fn of_listed(
+        connector: &SourceConnector,
+        names: &HiddenNames,
+        table: &ListedTable,
+        cause: Cause,
+    ) -> Self {
+        let seen = &table.seen;
+        let earlier = names.earlier(seen);
+        let is_detached = seen.names.len() == 1
+            && earlier
+                .iter()
+                .any(|it| it.oid == seen.oid && !it.roots.is_empty());
+        let awaits_publication =
+            matches!(cause, Cause::RowFilter(_)) || earlier.iter().any(|it| it.has_column_list);
+        let urgency = if is_detached {
+            Urgency::Never
+        } else if seen.is_published() {
+            Urgency::AtOnce
+        } else if table.is_outbox && awaits_publication {
+            Urgency::AtStart
+        } else if awaits_publication {
+            Urgency::Never
+        } else {
+            Urgency::IfAdded
+        };
+        Self {
+            selected: table.selected.clone(),
+            urgency,
+            ..Self::new(connector, names, seen, cause)
+        }
+    }
+
+    /// Whether the table's next change stops the connector, instead of being published.
+    pub(crate) fn stops_connector(&self) -> bool {
+        self.fails
+    }
+
+    pub(in crate::source::tables) fn is_unconfirmed(&self) -> bool {
+        matches!(self.cause, Cause::Unconfirmed)
+    }
+
+    /// Whether adding `table` to the publication would publish the values.
     pub(in crate::source) fn withholds(&self, table: &Table) -> bool {
         self.sender == table.oid || self.selected == table.label()
     }
 
-    /// Returns the warning that a table is not added to the publication, because a mask or filter no longer
-    /// applies.
+    /// Returns the warning that the table is not added to the publication.
     pub(in crate::source) fn without_publication(&self) -> Diagnostic {
-        self.warning(format!(
-            "{}, so walpost does not add it to the publication",
-            self.cause
-        ))
-        .detail(
-            "You can also leave it out of the table lists, or add it to the publication yourself.",
-        )
+        self.with_effect("so walpost does not add the table to the publication")
     }
 
     /// Returns why the offset, which records the loss, must not be reset.
     pub(crate) fn without_reset(&self) -> Diagnostic {
-        self.warning(self.cause.clone()).detail(
-            "Only the stored offset records that, so after a reset the next snapshot would publish those values.",
-        )
+        self.with_effect("and after a reset of the offset, a snapshot would publish those values")
     }
 
-    /// Returns the warning that a published table gets no snapshot, because a mask or filter no longer applies.
+    /// Returns the warning that a published table gets no snapshot.
     pub(crate) fn without_snapshot(&self) -> Diagnostic {
-        if let Some(advice) = &self.accept_advice {
-            return self
-                .warning(format!(
-                    "{}, so walpost takes no snapshot of it, and stops at its next change",
-                    self.cause
-                ))
-                .detail(format!("To publish the values instead, {advice}."));
-        }
-        if self.restriction.is_unknown() {
-            // The text names no table, so that thousands of them share one warning.
-            return self.warning(
-                "the offset has lost its record of earlier masks and filters, so walpost takes no snapshot of \
-                 the tables of that time and repairs none, although their new changes are published",
+        if self.fails {
+            return self.with_effect(
+                "so walpost takes no snapshot of the table, and stops before its next change",
             );
         }
-        self.warning(format!(
-            "{}, so walpost takes no snapshot of it, although its new changes are published",
-            self.cause
-        ))
-        .detail(
-            "You can also leave it out of the table lists. A snapshot that you request by its exact name \
-             publishes all its rows.",
+        if self.is_unconfirmed() {
+            return self.with_effect(
+                "so walpost takes no snapshot of the tables of that time and repairs none, although their \
+                 new changes are published",
+            );
+        }
+        self.with_effect(
+            "so walpost takes no snapshot of the table, although its new changes are published",
         )
+        .detail("A snapshot that you request by the table's exact name publishes all its rows.")
     }
 
-    /// `summary` with the remedy that keeps the values hidden.
-    fn warning(&self, summary: impl Into<String>) -> Diagnostic {
-        let warning = Diagnostic::new(summary)
-            .detail(format!("To keep the values hidden, {}.", self.remedy))
-            .see(PAGE);
-        if !self.restriction.is_unknown() {
-            return warning;
+    /// Returns the warning that the table's changes are published under `warn`.
+    pub(crate) fn published_anyway(&self) -> Diagnostic {
+        let problem = self.problem.clone();
+        problem.within("hidden values are being published")
+    }
+
+    /// Returns the error for the first of the `losses`. If that is about columns, it names those of all tables.
+    pub(crate) fn stop(connector: &SourceConnector, losses: &[&Self]) -> Option<Failure> {
+        let first = losses.first()?;
+        let mut problem = first.problem.clone();
+        if losses.len() > 1 && matches!(first.cause, Cause::Columns(_)) {
+            let mut columns: Vec<UndecidedColumn> = Vec::new();
+            for loss in losses {
+                if let Cause::Columns(own) = &loss.cause {
+                    columns.extend_from_slice(own);
+                }
+            }
+            // Partitions share the paths of their root.
+            columns.sort_by(|one, other| one.path.cmp(&other.path));
+            columns.dedup_by(|one, other| one.path == other.path);
+            problem = of_columns(connector, &columns);
         }
-        warning.step(Step::walpost(
-            "Only after that check, confirm the rules. These tables then get automatic snapshots like newly \
-             selected ones",
-            &["verify", "--dismiss", "--table", ".*"],
-        ).manual())
+        let problem = problem.within(ColumnMismatch::STOPS);
+        Some(Failure::of(Class::Config, problem).coded(LogCode::ColumnRuleMismatch))
+    }
+
+    fn with_effect(&self, effect: &str) -> Diagnostic {
+        let mut problem = self.problem.clone();
+        problem.summary = format!("{}, {effect}", problem.summary);
+        problem
     }
 }
 
-impl Part {
-    /// Returns the loss that is assumed while the table's earlier restrictions are unknown.
-    pub(super) fn unknown_loss(&self) -> LostRestriction {
-        let now = &self.restriction;
-        let (sender, label) = &self.sender;
-        LostRestriction {
-            sender: *sender,
-            selected: self.selected.clone(),
-            restriction: Restriction::Table(TableRestriction {
-                oid: now.oid,
-                name: now.name.clone(),
-                rule_names: now.rule_names.clone(),
-                is_unknown: true,
-                ..TableRestriction::default()
-            }),
-            cause: format!(
-                "{label} may have lost a mask or filter that the offset no longer records"
-            ),
-            remedy: CONFIRM_RULES,
-            columns: Vec::new(),
-            accept_advice: None,
-        }
-    }
-
-    /// Returns a lost restriction if the transforms hide less of this new partition than of each of its `siblings`.
-    /// A predicate sees only a partition's own topic, so only the siblings show that a transform is meant for the
-    /// whole table.
-    pub(super) fn loss_beside(
-        &self,
-        rules: &ColumnRules,
-        siblings: &[Sibling<'_>],
-    ) -> Option<LostRestriction> {
-        let compare = |sibling: &&TableRestriction| {
-            let before = TableRestriction {
-                transformed_as: Some(sibling.transformed_as.clone()?),
-                named_columns: sibling.named_columns.clone(),
-                ..self.restriction.clone()
-            };
-            self.loss(rules, &before)
-        };
-        let mut losses = siblings.iter().map(|it| it.iter().find_map(compare));
-        let first = losses.next()??;
-        losses.all(|loss| loss.is_some()).then_some(first)
-    }
-
-    pub(super) fn loss(
-        &self,
-        rules: &ColumnRules,
-        before: &TableRestriction,
-    ) -> Option<LostRestriction> {
-        const RESTORE: &str = "give it one in the publication";
-        if before.is_unknown {
-            return Some(self.unknown_loss());
-        }
-        let now = &self.restriction;
-        let mut names = before.rule_names.join(" of ");
-        let mut columns = self.unhidden_columns(rules, before);
-        let (what, remedy) = if before.row_filter && !now.row_filter {
-            ("the row filter".to_owned(), RESTORE)
-        } else if before.column_list && !now.column_list {
-            ("the column list".to_owned(), RESTORE)
-        } else if before.had_unknown_name {
-            let remedy =
-                "check the predicates against its present name and then request a snapshot";
-            ("a transform with a predicate".to_owned(), remedy)
-        } else {
-            let column = columns.first()?;
-            let remedy = match &before.transformed_as {
-                Some((schema, table)) if column.by_transform => {
-                    names = format!("{schema}.{table}");
-                    "extend the transforms and their predicates to its present name"
+fn describe(
+    connector: &SourceConnector,
+    names: &HiddenNames,
+    seen: &SeenTable,
+    cause: &Cause,
+) -> Diagnostic {
+    let mismatch = &connector.routing.columns.mismatch;
+    let label = seen.label();
+    match cause {
+        Cause::Columns(columns) => {
+            let mut problem = of_columns(connector, columns);
+            // Waiting changes would still have the column, so this helps only a table that is not published yet.
+            if !seen.is_published() && names.earlier(seen).iter().any(|it| it.has_column_list) {
+                let steps = restore_steps(connector, names, seen, None);
+                if !steps.is_empty() {
+                    problem.steps = steps;
                 }
-                _ => "extend the column rules to its present name",
-            };
-            (format!("the rule for column {}", column.label), remedy)
-        };
-        let (sender, label) = &self.sender;
-        let cause = if before.is_guess {
-            format!(
-                "{label} may be a detached partition, and then has lost {what} that it had as {names}"
-            )
-        } else if before.had_unknown_name {
-            format!("{label} may have lost {what} by a rename during the upgrade of walpost")
-        } else {
-            format!("{label} has lost {what} that it or its predecessor had as {names}")
-        };
-        if before.is_guess {
-            columns.clear();
+            }
+            problem
         }
-        let paths = Vec::from_iter(columns.iter().map(|it| format!("{label}.{}", it.name)));
-        let accept_advice = (rules.mismatch.fails && !paths.is_empty()).then(|| {
-            rules
-                .mismatch
-                .accept_advice(paths.iter().map(String::as_str))
-        });
-        Some(LostRestriction {
-            sender: *sender,
-            selected: self.selected.clone(),
-            restriction: Restriction::Table(TableRestriction {
-                oid: now.oid,
-                name: now.name.clone(),
-                ..before.clone()
-            }),
-            cause,
-            remedy,
-            columns,
-            accept_advice,
-        })
+        Cause::Misspelling { rule, nearest } => rule.problem(connector, nearest).see(COLUMNS_PAGE),
+        Cause::Exclusion(excluded) => of_exclusion(connector, seen, excluded),
+        Cause::RowFilter(filter) => {
+            let mut problem = Diagnostic::new(format!("{label} has lost its row filter"));
+            let steps = restore_steps(connector, names, seen, Some(filter));
+            if steps.is_empty() {
+                let condition = filter.condition.as_deref();
+                problem = problem.detail(format!(
+                    "Give it its filter in publication \"{}\" again{}.",
+                    connector.publication.name,
+                    condition.map_or_else(String::new, |it| format!(", which was {it}"))
+                ));
+            }
+            problem = problem.steps(steps);
+            if seen.is_published() {
+                problem = with_skip(connector, problem, None);
+            }
+            let accept = mismatch.accept_advice([label.as_str()]);
+            problem
+                .detail(format!("If you have removed the filter on purpose, {accept} instead."))
+                .see(TABLES_PAGE)
+        }
+        Cause::UnfilteredChanges(before) => {
+            let summary = format!("{label} has waiting changes that may have been written without its row filter");
+            let accept = mismatch.accept_advice([label.as_str()]);
+            with_skip(connector, Diagnostic::new(summary), *before)
+                .detail(format!("If they may be published, {accept} instead."))
+                .see(TABLES_PAGE)
+        }
+        // The text names no table, so that thousands of them share one warning.
+        Cause::Unconfirmed => Diagnostic::new("the offset has lost its record of earlier masks and filters")
+            .detail("Check that the table lists, column rules, transforms and publication still hide what they should.")
+            .step(Step::walpost(
+                "Only after that check, confirm the rules. These tables then get automatic snapshots like newly \
+                 selected ones",
+                &["verify", "--dismiss", "--table", ".*"],
+            ).manual())
+            .see(TABLES_PAGE),
     }
+}
 
-    pub(super) fn lost_exclusion(
-        &self,
-        filter: &TableFilter,
-        earlier: &Exclusions,
-    ) -> Option<LostRestriction> {
-        let now = &self.restriction;
-        let is_partition = now.oid != self.selected_oid;
-        let (name, kept) = earlier.lost_by(filter, now.oid, &now.name, is_partition)?;
-        Some(LostRestriction {
-            sender: self.sender.0,
-            selected: self.selected.clone(),
-            restriction: Restriction::Exclusions(kept),
-            cause: format!("{} has lost the exclusion that it had as {name}", now.name),
-            remedy: "give it its earlier name again",
-            columns: Vec::new(),
-            accept_advice: None,
-        })
+fn of_columns(connector: &SourceConnector, columns: &[UndecidedColumn]) -> Diagnostic {
+    let describe = |UndecidedColumn { path, doubt }: &UndecidedColumn| match doubt {
+        Doubt::WasHidden => format!("column {path} is no longer hidden"),
+        Doubt::Renamed(name) => format!("column {path} was hidden as {name}"),
+        Doubt::MayBeRenamed(name) => format!("column {path} may be the hidden column {name}"),
+        Doubt::MayBeUnlisted => format!("column {path} may have been outside a column list"),
+        Doubt::New => format!("column {path} is new in a table that hides another"),
+        Doubt::HiddenElsewhere(other) => {
+            format!("column {path} has the name of the hidden {other}")
+        }
+    };
+    let paths = Vec::from_iter(columns.iter().map(|it| it.path.as_str()));
+    let summary = some_of(columns.iter().map(describe), DESCRIBED_COLUMNS);
+    let rules = &connector.routing.columns;
+    rules
+        .with_decision(Diagnostic::new(summary), &paths, &paths)
+        .see(COLUMNS_PAGE)
+}
+
+fn of_exclusion(
+    connector: &SourceConnector,
+    seen: &SeenTable,
+    excluded: &ExcludedTable,
+) -> Diagnostic {
+    let label = seen.label();
+    let (schema, table) = &excluded.name;
+    let mut problem = Diagnostic::new(if excluded.oid == seen.oid {
+        format!("{label} has lost the exclusion that it had as {schema}.{table}")
+    } else {
+        format!("{label} may be the excluded table {schema}.{table}")
+    });
+    let lists = &connector.tables.tables;
+    if lists.include.is_empty() {
+        let value = ColumnMismatch::extended(&lists.exclude, [label.as_str()]);
+        let step = Step::setting("Keep the table hidden", "table.exclude.list", &value);
+        problem = problem.step(step);
+    } else {
+        problem = problem.detail("To keep the table hidden, leave it out of table.include.list.");
     }
+    let mismatch = &connector.routing.columns.mismatch;
+    let accept = mismatch.accept_advice([label.as_str()]);
+    problem
+        .detail(format!("To publish the table, {accept} instead."))
+        .see(TABLES_PAGE)
+}
 
-    fn unhidden_columns(
-        &self,
-        rules: &ColumnRules,
-        before: &TableRestriction,
-    ) -> Vec<UnhiddenColumn> {
-        let now = &self.restriction;
-        if before.rule_names == now.rule_names
-            && before.named_columns == now.named_columns
-            && before.transformed_as == now.transformed_as
-        {
+/// The statements that give the table its column list and its row `filter` again. There are none if that is not
+/// possible, or could make Postgres reject the table's updates and deletes.
+fn restore_steps(
+    connector: &SourceConnector,
+    names: &HiddenNames,
+    seen: &SeenTable,
+    filter: Option<&RowFilter>,
+) -> Vec<Step> {
+    let Some(membership) = &seen.membership else {
+        return Vec::new();
+    };
+    let Some(table) = &membership.restrictable else {
+        return Vec::new();
+    };
+    let mut statements = Vec::new();
+    let mut member = format!("ONLY {table}");
+    let earlier = names.earlier(seen);
+    let listed = earlier.iter().find(|it| it.has_column_list).map(|earlier| {
+        let is_listed = |name: &String| {
+            let known = earlier.columns.get(name);
+            known.is_some_and(|it| it.treatment != Treatment::Unlisted)
+        };
+        let columns = seen.columns.iter();
+        let columns = columns.filter(|it| it.is_key || is_listed(&it.name));
+        Vec::from_iter(columns.map(|it| it.name.clone()))
+    });
+    if let Some(columns) = membership.column_list.clone().or(listed) {
+        if columns.is_empty() || membership.identity == Some('f') {
             return Vec::new();
         }
-        let earlier = RuleNames::from_names(before.rule_names.clone());
-        let present = RuleNames::from_names(now.rule_names.clone());
-        let named = before.named_columns.iter();
-        let named = named.filter(|it| it.of == self.selected_oid);
-        let earlier_names: HashMap<i16, &String> = named
-            .flat_map(|it| &it.columns)
-            .map(|(number, name)| (*number, name))
-            .collect();
-        // Another column may have taken an earlier name, and a row cannot have a name twice.
-        let restored = self.columns.iter().map(|(number, name)| {
-            let is_free = earlier_names.values().all(|it| *it != name);
-            let earlier_name = earlier_names.get(number).copied();
-            earlier_name.or(is_free.then_some(name)).map(String::as_str)
-        });
-        let with_earlier_names = self.probe_as(rules, before, restored);
-        let with_present_names = self.probe_as(rules, before, self.column_names());
-        let mut unhidden = Vec::new();
-        for (at, (number, name)) in self.columns.iter().enumerate() {
-            let (earlier_name, transformed) = match earlier_names.get(number) {
-                Some(earlier_name) => (*earlier_name, with_earlier_names[at]),
-                None => (name, with_present_names[at]),
-            };
-            let hiding = Hiding::of(&present.rule(rules, name)).max(self.transformed[at]);
-            let by_transform = hiding < transformed;
-            let earlier_hiding = Hiding::of(&earlier.rule(rules, earlier_name)).max(transformed);
-            if hiding < earlier_hiding && !rules.mismatch.accepts(&now.rule_names, name) {
-                let label = if earlier_name == name {
-                    name.clone()
-                } else {
-                    format!("{name} (formerly {earlier_name})")
-                };
-                unhidden.push(UnhiddenColumn {
-                    name: name.clone(),
-                    label,
-                    hiding: earlier_hiding,
-                    by_transform,
-                });
-            }
-        }
-        unhidden
+        let columns = Vec::from_iter(columns.iter().map(|it| identifier(it)));
+        member = format!("{member} ({})", columns.join(", "));
     }
+    if let Some(filter) = filter {
+        let Some(condition) = &filter.condition else {
+            return Vec::new();
+        };
+        if membership.identity.is_some() && membership.identity != filter.identity {
+            if filter.identity != Some('f') {
+                return Vec::new();
+            }
+            statements.push(format!("ALTER TABLE {table} REPLICA IDENTITY FULL"));
+        }
+        member = format!("{member} WHERE ({condition})");
+    }
+    let publication = identifier(&connector.publication.name);
+    if membership.is_named {
+        statements.push(format!(
+            "ALTER PUBLICATION {publication} DROP TABLE ONLY {table}"
+        ));
+    }
+    statements.push(format!(
+        "ALTER PUBLICATION {publication} ADD TABLE {member}"
+    ));
+    in_transaction(
+        "As the owner of the publication and the table, hide its values again",
+        statements,
+    )
+}
+
+/// Adds the steps that skip the changes before the LSN `before`, and publish what the row filter passes.
+fn with_skip(
+    connector: &SourceConnector,
+    mut problem: Diagnostic,
+    before: Option<Lsn>,
+) -> Diagnostic {
+    problem = problem.detail(
+        "Postgres does not filter waiting changes again, so the steps skip the waiting changes of all tables, \
+         and then publish the rows that still exist.",
+    );
+    let set = |instruction: &str, lsn: &str| {
+        Step::walpost_with_operands(instruction, &["offsets", "set"], &[lsn]).manual()
+    };
+    problem = match before {
+        Some(lsn) => problem.step(set("Skip the waiting changes", &lsn.to_string())),
+        None => problem
+            .step(Step::sql(
+                "Look up the server's LSN",
+                "SELECT pg_current_wal_lsn()",
+            ))
+            .step(set(
+                "Skip the waiting changes, with that value in place of LSN",
+                "LSN",
+            )),
+    };
+    problem.step(if connector.change_events.is_some() {
+        Step::walpost("Publish what was skipped", &["verify", "--repair"]).once_streaming()
+    } else {
+        Step::walpost("Publish what was skipped", &["recover"])
+    })
 }

@@ -1,37 +1,36 @@
-//! Remembers what was hidden of each table with change events, and finds the tables where that no longer applies.
+//! Keeps hidden values hidden through migrations, by one rule: no name is published that nobody has decided on.
 //!
-//! A *restriction* is anything that keeps values out of Kafka: a column rule (an exclusion or a mask), a transform,
-//! a table exclusion, or a publication's column list or row filter.
+//! A *restriction* is anything that keeps values out of Kafka: a column rule, a transform, an exclusion of a table,
+//! or a publication's column list or row filter. The offset remembers the [names](crate::offset::HiddenNames) that
+//! were hidden and published.
 //!
-//! Rules match names, and column lists and row filters belong to an OID, so a rename, a detach or a
-//! replacement can shed them. The names are remembered, and the present rules are applied to them: a rule
-//! that an operator removes from the file no longer matches the earlier name either, and so is no loss.
-//! Transforms match the names of topics and fields, and are treated in the same way.
-//!
-//! `stored` has what the offset remembers, and `current` reads the catalog into one `part` for each table or
-//! partition. `comparison` pairs the stored restrictions with the parts, and `loss` judges each pair.
-//! `guard` applies the same rules to the names in the stream.
-//!
-//! A topic predicate does not see a partition's root, so a new partition has lost a rule if the transforms hide
-//! more of every other partition. Outbox tables are never withheld.
+//! | Part | Job |
+//! |---|---|
+//! | `seen` | One table, as a Relation message, a snapshot or the catalog shows it |
+//! | `current` | All selected tables in that form |
+//! | `judge`, `columns` | The rule, without I/O |
+//! | `loss` | What the rule has found, and its remedy |
+//! | `learning` | Adds the names that have passed |
+//! | `stored`, `upgrade` | The names at a start |
+//! | `guard` | Applies all that to a running connector |
 
-mod comparison;
+mod columns;
 mod current;
-mod exclusions;
 mod guard;
 mod hiding;
+mod judge;
+mod learning;
 mod loss;
-mod part;
-mod possible_roots;
+mod seen;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 pub(super) use current::RestrictionRows;
 pub(crate) use current::Restrictions;
-pub(super) use exclusions::Exclusions;
-pub(crate) use guard::{ColumnGuard, ExposedColumn, GuardedNames, GuardedTables, Review};
+pub(crate) use guard::{NameGuard, Review};
 pub(crate) use hiding::{Hiding, ProbeChain};
 pub(crate) use loss::LostRestriction;
+pub(crate) use seen::SeenTable;
 pub(crate) use stored::LastListing;
-pub(super) use stored::{NamedColumns, Restriction, TableRestriction};

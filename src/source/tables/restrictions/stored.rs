@@ -1,97 +1,278 @@
-//! What the offset remembers of the masks, filters and exclusions of each table.
+//! What the offset says of the tables, and which names a start accepts without a decision.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashSet};
 
-use super::exclusions::Exclusions;
-use crate::source::catalog::TableName;
+use super::current::{ListedTable, Restrictions};
+use super::judge::Judge;
+use super::loss::{Cause, LostRestriction};
+use super::seen::SeenTable;
+use crate::common::error::Failure;
+use crate::config::SourceConnector;
+use crate::offset::{
+    HiddenNames, Own, StoredOffset, TableNames, Treatment, UNKNOWN_OID, is_complete,
+};
+use crate::postgres::Session;
+use crate::source::RouteTable;
+use crate::source::catalog::{Catalog, Publication};
+use crate::source::tables::codec::ReleasedNames;
 use crate::source::tables::detached::KnownPartitions;
+use crate::source::tables::known::KnownTables;
 
-/// The tables in an offset of 0.5.0 or earlier, which did not record what transforms hide. Each OID maps to the
-/// table's name at that time, if the offset had the name.
-pub(crate) type UnprobedTables = BTreeMap<u32, Option<TableName>>;
-
-/// The published tables and their masks and filters, as the offset recorded them when the catalog was last listed.
+/// The published tables and what was hidden of them. The default stands for an offset that was not read.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LastListing {
-    pub(crate) restrictions: Vec<Restriction>,
-    /// The OIDs of the published tables and partitions; `None` if the catalog has never been listed.
+    /// The OIDs of the tables and partitions with change events; `None` if the catalog has never been listed.
     pub(crate) tables: Option<BTreeSet<u32>>,
-    pub(crate) unprobed: UnprobedTables,
-    /// The offset has lost the listing, so any table may have had any restriction.
-    pub(crate) is_lost: bool,
     pub(crate) partitions: KnownPartitions,
+    pub(super) past: Past,
+    pub(super) names: HiddenNames,
+    pub(super) released: ReleasedNames,
+    /// The offset has lost its tables, so any of them may have had any restriction.
+    is_lost: bool,
+    /// The OIDs of the tables whose restrictions an operator has not confirmed since.
+    pub(in crate::source::tables) unconfirmed: BTreeSet<u32>,
+}
+
+/// Which tables the connector has published. It matters only while the offset has no names.
+#[derive(Debug, Clone, Default)]
+pub(super) enum Past {
+    #[default]
+    Unread,
+    /// This is a first start.
+    Nothing,
+    /// Debezium has stored the offset, so the publication is the best evidence.
+    Unlisted,
+    Tables {
+        oids: BTreeSet<u32>,
+        labels: HashSet<String>,
+    },
+}
+
+impl Past {
+    fn of(known: &KnownTables, stored: Option<&StoredOffset>) -> Self {
+        if let Some(oids) = known.oids() {
+            let labels = known.published.labels().into_values().collect();
+            return Self::Tables { oids, labels };
+        }
+        let Some(stored) = stored.filter(|_| !known.is_lost()) else {
+            return Self::Nothing;
+        };
+        if stored.tables.is_empty() || !is_complete(&stored.tables) {
+            return Self::Unlisted;
+        }
+        let labels = stored.tables.values().filter_map(|own| match own {
+            Own::Table(schema, table) => Some(format!("{schema}.{table}")),
+            Own::PartitionOf(_) => None,
+        });
+        Self::Tables {
+            oids: stored.tables.keys().copied().collect(),
+            labels: labels.collect(),
+        }
+    }
+
+    /// Whether the names that `seen` has now are accepted.
+    fn accepts(&self, seen: &SeenTable, judge: &Judge<'_>) -> bool {
+        match self {
+            Self::Tables { oids, labels } => {
+                let is_known = seen.names.iter().any(|it| labels.contains(it));
+                oids.contains(&seen.oid) || (is_known && seen.is_published())
+            }
+            Self::Unlisted if seen.is_published() => true,
+            Self::Unread | Self::Nothing | Self::Unlisted => judge.misspelling(seen).is_none(),
+        }
+    }
 }
 
 impl LastListing {
-    pub(crate) fn exists(&self) -> bool {
-        self.tables.is_some() || self.is_lost
+    pub(crate) fn new(
+        known: &KnownTables,
+        names: HiddenNames,
+        stored: Option<&StoredOffset>,
+    ) -> Self {
+        Self {
+            tables: known.oids(),
+            partitions: KnownPartitions::of(known),
+            past: Past::of(known, stored),
+            names,
+            released: known.released.clone(),
+            is_lost: known.is_lost(),
+            unconfirmed: known.unconfirmed(),
+        }
     }
 
-    /// Records that a table may have been renamed from an unknown name, which a transform's predicate may have
-    /// matched. The table gets no snapshot until a request gives its exact name.
-    pub(crate) fn add_unknown_rename(&mut self, oid: u32, label: &str) {
-        self.restrictions.push(Restriction::Table(TableRestriction {
-            oid,
-            name: label.to_owned(),
-            rule_names: vec![label.to_owned()],
-            had_unknown_name: true,
-            ..TableRestriction::default()
-        }));
+    /// Whether the offset has anything that can keep a table from being published.
+    pub(crate) fn has_restrictions(&self) -> bool {
+        self.names.hides_anything()
+            || !self.released.is_empty()
+            || self.is_lost
+            || !self.unconfirmed.is_empty()
     }
 
-    pub(super) fn has(&self, oid: u32) -> bool {
-        self.tables.as_ref().is_some_and(|it| it.contains(&oid))
+    /// Whether the tables must be compared with the offset, because something is or was hidden.
+    pub(in crate::source) fn concerns(
+        &self,
+        connector: &SourceConnector,
+        publication: &Publication,
+    ) -> bool {
+        let mut members = publication.tables.values();
+        !matches!(self.past, Past::Unread)
+            && (self.has_restrictions()
+                || connector.hides_columns()
+                || connector.hides_by_name()
+                || members.any(|it| it.has_row_filter || it.column_list.is_some()))
+    }
+
+    /// Reads the catalog, and returns the tables that would publish what nobody has decided on.
+    pub(crate) async fn losses(
+        &self,
+        session: &Session,
+        connector: &SourceConnector,
+        routing: RouteTable,
+    ) -> Result<Vec<LostRestriction>, Failure> {
+        let catalog = Catalog::new(session);
+        let publication = catalog.publication_of(connector).await?;
+        if !self.concerns(connector, &publication) {
+            return Ok(Vec::new());
+        }
+        let (selection, tables) = catalog.own_tables(&connector.tables).await?;
+        let selected = (&selection, &tables[..]);
+        let now = Restrictions::of(catalog, connector, routing, selected, &publication).await?;
+        Ok(now.losses(connector, self))
+    }
+
+    /// Returns the stored names, together with those of `listed` that need no decision.
+    pub(super) fn names_at_start(
+        &self,
+        connector: &SourceConnector,
+        listed: &Restrictions,
+    ) -> HiddenNames {
+        let mut names = self.names.clone();
+        let checksum = connector.recovery.routing_checksum;
+        if names.tables.is_empty() {
+            names = self.released.upgrade(connector, listed);
+            let judge = Judge::new(connector, &names, &listed.unmatched);
+            let oids: HashSet<u32> = names.tables.values().map(|it| it.oid).collect();
+            let mut accepted = names.clone();
+            for ListedTable { seen, .. } in listed.with_output() {
+                let is_new = !names.tables.contains_key(seen.label()) && !oids.contains(&seen.oid);
+                if is_new && self.past.accepts(seen, &judge) {
+                    let table = accepted.tables.entry(seen.label().clone());
+                    table.or_default().learn_listed(seen);
+                }
+            }
+            names = accepted;
+        } else if names.rules != checksum {
+            names.follow_edited_rules(connector, listed);
+        }
+        names.rules = checksum;
+        names.follow_restore(listed);
+        names.accept_plain_tables(listed);
+        names.add_excluded(listed);
+        names
     }
 }
 
-/// A mask, filter or exclusion that keeps values out of Kafka, as stored in the offset.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Restriction {
-    Table(TableRestriction),
-    /// The masks and filters that new partitions of a table are expected to have, if its partitions are published
-    /// under their own names.
-    Root {
-        root: TableRestriction,
-    },
-    Exclusions(Exclusions),
-}
+impl HiddenNames {
+    /// Taking a column out of a rule is a decision to publish it, unless that looks like a typing error.
+    fn follow_edited_rules(&mut self, connector: &SourceConnector, listed: &Restrictions) {
+        let judge = Judge::new(connector, self, &listed.unmatched);
+        let tables = listed.with_output().map(|it| &it.seen);
+        let tables = Vec::from_iter(tables.filter(|seen| judge.misspelling(seen).is_none()));
+        for seen in tables {
+            let table = self.tables.get_mut(seen.label());
+            // A rule also ceases to match if a root is renamed, or a partition is detached.
+            let Some(table) = table.filter(|it| it.roots == seen.names[1..]) else {
+                continue;
+            };
+            for (column, treatment) in seen.shown_columns() {
+                let number = seen.number_in_catalog(&column.name);
+                if let Some(known) = table.columns.get_mut(&column.name)
+                    && known.treatment != Treatment::Unlisted
+                    && (table.oid != seen.oid || known.number.is_none() || known.number == number)
+                {
+                    known.treatment = known.treatment.min(treatment);
+                }
+            }
+        }
+    }
 
-impl Restriction {
-    pub(in crate::source::tables) fn is_unknown(&self) -> bool {
-        matches!(self, Self::Table(table) if table.is_unknown)
+    /// A restored dump has new OIDs, so an excluded table that lacks its name may have been renamed before the dump.
+    fn follow_restore(&mut self, listed: &Restrictions) {
+        let mut oids = self.tables.values().map(|it| it.oid);
+        if !self.tables.is_empty() && !oids.any(|oid| listed.existing.contains(&oid)) {
+            for excluded in &mut self.excluded {
+                if !listed.existing.contains(&excluded.oid) {
+                    excluded.oid = UNKNOWN_OID;
+                }
+            }
+        }
+        let names: HashSet<_> = listed.excluded.iter().map(|it| &it.name).collect();
+        self.excluded
+            .retain(|it| it.oid != UNKNOWN_OID || !names.contains(&it.name));
+    }
+
+    /// A published table that has hidden no column so far has only new names that another table hides to answer for.
+    fn accept_plain_tables(&mut self, listed: &Restrictions) {
+        let hidden = self.tables.values().flat_map(TableNames::hidden_columns);
+        let hidden: HashSet<String> = hidden.map(|(name, _)| name.clone()).collect();
+        let hiding = self.tables.values().filter(|it| it.hides_columns());
+        let hiding: HashSet<u32> = hiding.map(|it| it.oid).collect();
+        for ListedTable { seen, .. } in listed.with_output() {
+            let table = self.tables.get_mut(seen.label());
+            let Some(table) = table.filter(|it| !it.hides_columns() && !hiding.contains(&seen.oid))
+            else {
+                continue;
+            };
+            let mut seen = seen.clone();
+            seen.columns.retain(|column| {
+                column.treatment != Some(Treatment::Published)
+                    || table.columns.contains_key(&column.name)
+                    || !hidden.contains(&column.name)
+            });
+            if table.row_filter.is_none() && seen.is_published() {
+                table.learn_listed(&seen);
+            } else {
+                table.learn_columns(&seen);
+            }
+        }
     }
 }
 
-/// The masks and filters of one table or partition, with the names by which they matched it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct TableRestriction {
-    /// The table's OID, or 0 if the entry is kept only for a future table of the same name.
-    pub(in crate::source::tables) oid: u32,
-    pub(in crate::source::tables) name: String,
-    /// The `schema.table` names by which column rules match the table: first the name under which its rows were
-    /// published, and then those of its partition roots.
-    pub(in crate::source::tables) rule_names: Vec<String>,
-    pub(in crate::source::tables) column_list: bool,
-    pub(in crate::source::tables) row_filter: bool,
-    pub(in crate::source::tables) named_columns: Option<NamedColumns>,
-    /// Whether the table is only suspected to be a detached partition, and was never seen attached to the recorded
-    /// roots.
-    pub(in crate::source::tables) is_guess: bool,
-    /// The table name under which the transforms hid a column; `None` if they hid no column.
-    pub(in crate::source::tables) transformed_as: Option<TableName>,
-    /// Whether the table may have had an unrecorded earlier name, which a transform's predicate may have matched.
-    pub(in crate::source::tables) had_unknown_name: bool,
-    /// Whether this stands for whatever restrictions the table had in a listing that was lost.
-    pub(in crate::source::tables) is_unknown: bool,
-}
+impl Restrictions {
+    /// Returns the tables that would publish what nobody has decided on.
+    pub(crate) fn losses(
+        &self,
+        connector: &SourceConnector,
+        earlier: &LastListing,
+    ) -> Vec<LostRestriction> {
+        if matches!(earlier.past, Past::Unread) {
+            return Vec::new();
+        }
+        self.losses_since(connector, earlier, &earlier.names_at_start(connector, self))
+    }
 
-/// The columns that a rule or a transform hides by their names, so that a rename would show them.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::source::tables) struct NamedColumns {
-    /// The OID of the table to which the stored column numbers refer. A partition may number its columns
-    /// differently.
-    pub(in crate::source::tables) of: u32,
-    pub(in crate::source::tables) columns: Vec<NumberedColumn>,
+    pub(super) fn losses_since(
+        &self,
+        connector: &SourceConnector,
+        earlier: &LastListing,
+        names: &HiddenNames,
+    ) -> Vec<LostRestriction> {
+        let judge = Judge::of_listing(connector, names, self);
+        let fails = connector.routing.columns.mismatch.fails;
+        let mut losses = Vec::new();
+        for table in self.with_output().filter(|it| !it.has_no_partition) {
+            let seen = &table.seen;
+            // With `warn`, the events of an outbox are never held back.
+            let cause = judge.cause(seen).filter(|_| fails || !table.is_outbox);
+            let is_unconfirmed =
+                !table.is_outbox && (earlier.is_lost || earlier.unconfirmed.contains(&seen.oid));
+            let causes = cause
+                .into_iter()
+                .chain(is_unconfirmed.then_some(Cause::Unconfirmed));
+            for cause in causes {
+                losses.push(LostRestriction::of_listed(connector, names, table, cause));
+            }
+        }
+        losses
+    }
 }
-
-pub(in crate::source::tables) type NumberedColumn = (i16, String);

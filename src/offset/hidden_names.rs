@@ -1,0 +1,275 @@
+//! The names that a connector has hidden and published. [`crate::source::tables`] judges other names by them.
+//!
+//! These types are a stored format. They go by name, so that they outlast a dump and its restore. OIDs and column
+//! numbers only add evidence within one database.
+//!
+//! The names belong to no LSN. A name that was decided on stays decided, so a replay passes with newer names.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::{Metadata, Offset, OffsetStore, StoredOffset, codec};
+use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
+
+/// Stands for the OID of a table that was last seen in another database.
+pub(crate) const UNKNOWN_OID: u32 = 0;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct HiddenNames {
+    /// The checksum of the column rules and transforms that were in effect.
+    pub(crate) rules: u32,
+    /// By `schema.table`, the tables under whose names rows were published.
+    pub(crate) tables: BTreeMap<String, TableNames>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) excluded: Vec<ExcludedTable>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TableNames {
+    /// The table to which the column numbers refer.
+    pub(crate) oid: u32,
+    /// The `schema.table` of each table that it is a partition of.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) roots: Vec<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) columns: BTreeMap<String, ColumnName>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_column_list: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) row_filter: Option<RowFilter>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ColumnName {
+    #[serde(rename = "is")]
+    pub(crate) treatment: Treatment,
+    /// Its `attnum`, if the catalog has confirmed that.
+    #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) number: Option<i16>,
+    /// The table has lost this hidden name, and no value was exposed by that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_former: bool,
+}
+
+/// What records have of a column, from the most to the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Treatment {
+    Published,
+    /// It is truncated, or a transform leaves it only in the key.
+    Partial,
+    /// By a column rule or a transform.
+    Hidden,
+    /// The publication's column list leaves it out.
+    Unlisted,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RowFilter {
+    /// The table on which the filter was seen.
+    pub(crate) oid: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) condition: Option<String>,
+    /// The `relreplident` under which Postgres accepted updates and deletes, if the publication had those.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) identity: Option<char>,
+    /// The table has been published without the filter, so the slot may have unfiltered changes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_absent: bool,
+}
+
+/// A table that an exclude list names, or whose records a transform drops.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ExcludedTable {
+    pub(crate) oid: u32,
+    pub(crate) name: (String, String),
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_partition: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_dropped_by_transform: bool,
+}
+
+impl TableNames {
+    pub(crate) fn hidden_columns(&self) -> impl Iterator<Item = (&String, &ColumnName)> {
+        let columns = self.columns.iter();
+        columns.filter(|(_, column)| column.treatment > Treatment::Published)
+    }
+
+    pub(crate) fn hides_columns(&self) -> bool {
+        self.has_column_list || self.hidden_columns().next().is_some()
+    }
+
+    pub(crate) fn hides_anything(&self) -> bool {
+        self.row_filter.is_some() || self.hides_columns()
+    }
+
+    /// Makes these the names of the table `oid`.
+    pub(crate) fn move_to(&mut self, oid: u32) {
+        if std::mem::replace(&mut self.oid, oid) != oid {
+            for column in self.columns.values_mut() {
+                column.number = None;
+            }
+        }
+    }
+}
+
+impl HiddenNames {
+    pub(crate) fn hides_anything(&self) -> bool {
+        !self.excluded.is_empty() || self.tables.values().any(TableNames::hides_anything)
+    }
+
+    /// Returns the names in an offset's `metadata`. OIDs count only if the offset `is_of_this_database`.
+    pub(super) fn of(metadata: &Metadata, is_of_this_database: bool) -> Self {
+        let Some(text) = &metadata.hidden_names else {
+            return Self::default();
+        };
+        let mut names: Self = serde_json::from_str(text).unwrap_or_else(|_| {
+            warn!(
+                LogCode::OffsetInvalid,
+                "the offset has an invalid list of hidden columns; check that the column rules and row \
+                 filters still hide what they should"
+            );
+            Self::default()
+        });
+        if !is_of_this_database {
+            for table in names.tables.values_mut() {
+                table.move_to(UNKNOWN_OID);
+            }
+            for table in &mut names.excluded {
+                table.oid = UNKNOWN_OID;
+            }
+        }
+        names
+    }
+
+    /// `None` if nothing is hidden. Of a table that hides no column, only the names that others hide are stored,
+    /// because the next start accepts its other columns anyway.
+    pub(crate) fn encode(&self) -> Option<Arc<str>> {
+        if !self.hides_anything() {
+            return None;
+        }
+        let hidden = self.tables.values().flat_map(TableNames::hidden_columns);
+        let hidden: HashSet<&String> = hidden.map(|(name, _)| name).collect();
+        let mut stored = self.clone();
+        for table in stored.tables.values_mut() {
+            if !table.hides_columns() {
+                table.columns.retain(|name, _| hidden.contains(name));
+            }
+        }
+        serde_json::to_string(&stored).ok().map(Arc::from)
+    }
+}
+
+/// The names for the next offset.
+#[derive(Debug, Default)]
+pub(super) struct CurrentNames(Mutex<EncodedNames>);
+
+#[derive(Debug, Default)]
+struct EncodedNames {
+    names: HiddenNames,
+    /// All offsets share this text until the names change.
+    text: Option<Arc<str>>,
+    is_text_current: bool,
+}
+
+impl CurrentNames {
+    pub(super) fn recalled(names: HiddenNames) -> Self {
+        Self(Mutex::new(EncodedNames {
+            names,
+            ..EncodedNames::default()
+        }))
+    }
+
+    pub(super) fn for_offset(&self) -> Option<Arc<str>> {
+        let mut state = self.0.lock();
+        if !std::mem::replace(&mut state.is_text_current, true) {
+            state.text = state.names.encode();
+        }
+        state.text.clone()
+    }
+}
+
+impl Offset {
+    /// See [`HiddenNames::of`].
+    pub(crate) fn hidden_names(&self, is_of_this_database: bool) -> HiddenNames {
+        HiddenNames::of(&self.metadata, is_of_this_database)
+    }
+}
+
+impl OffsetStore {
+    /// Lends the hidden names, from [`OffsetStore::recall`] on.
+    pub(crate) fn with_hidden_names<T>(&self, read: impl FnOnce(&HiddenNames) -> T) -> T {
+        read(&self.state.hidden_names.0.lock().names)
+    }
+
+    /// `change` returns whether it has changed the names, which are then stored even if the stream is idle.
+    pub(crate) fn change_hidden_names(&self, change: impl FnOnce(&mut HiddenNames) -> bool) {
+        let mut state = self.state.hidden_names.0.lock();
+        if change(&mut state.names) {
+            state.is_text_current = false;
+            if state.text.is_some() || state.names.hides_anything() {
+                self.state.write_requests.add();
+            }
+        }
+    }
+
+    /// Stores the loaded offset again with the present names, for a start that is about to fail.
+    pub(crate) async fn store_hidden_names(&self) -> Result<(), Failure> {
+        let Some(loaded) = self.loaded() else {
+            return Ok(());
+        };
+        let changes = Metadata {
+            hidden_names: self.state.hidden_names.for_offset(),
+            ..Metadata::default()
+        };
+        let draft = codec::encode_again(loaded, changes);
+        self.backend.write(Some(draft)).await
+    }
+
+    /// The position and the tables of the loaded offset.
+    pub(crate) fn loaded_position(&self) -> Option<StoredOffset> {
+        self.loaded()?.position_in(self.state.mode)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORED: &str = concat!(
+        r#"{"rules":9,"tables":{"s.a":{"oid":7,"roots":["s.t"],"columns":{"#,
+        r#""card":{"is":"unlisted","n":4},"id":{"is":"published","n":1},"#,
+        r#""ssn":{"is":"hidden","is_former":true},"zip":{"is":"partial","n":3}},"has_column_list":true,"#,
+        r#""row_filter":{"oid":7,"condition":"(id > 1)","identity":"d","was_absent":true}},"s.b":{"oid":8}},"#,
+        r#""excluded":[{"oid":5,"name":["s","x"],"is_partition":true,"is_dropped_by_transform":true}]}"#
+    );
+
+    fn decode(is_of_this_database: bool) -> HiddenNames {
+        let metadata = Metadata {
+            hidden_names: Some(STORED.into()),
+            ..Metadata::default()
+        };
+        HiddenNames::of(&metadata, is_of_this_database)
+    }
+
+    #[test]
+    fn the_stored_text_is_read_and_written_unchanged() {
+        assert_eq!(decode(true).encode().as_deref(), Some(STORED));
+    }
+
+    #[test]
+    fn another_database_keeps_the_names_without_their_numbers() {
+        let names = decode(false);
+        let table = &names.tables["s.a"];
+        assert_eq!((table.oid, names.excluded[0].oid), (0, 0));
+        assert_eq!(table.columns["card"].treatment, Treatment::Unlisted);
+        assert!(table.columns.values().all(|it| it.number.is_none()));
+    }
+}

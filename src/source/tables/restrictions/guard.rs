@@ -1,0 +1,301 @@
+//! Applies the rule on names to a running connector.
+//!
+//! Each Relation message is judged before its first row, because a listing of the catalog comes seconds after a
+//! migration, and never sees a name that came and went. Listings are judged too, so that an operator learns of a
+//! migration at once. They add names only after the stream has passed them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::current::Restrictions;
+use super::judge::Judge;
+use super::loss::{Cause, LostRestriction, Urgency};
+use super::seen::{Membership, Output, SeenTable};
+use super::stored::LastListing;
+use crate::common::error::Failure;
+use crate::common::lsn::Lsn;
+use crate::common::xid::Xid;
+use crate::config::SourceConnector;
+use crate::offset::{HiddenNames, OffsetStore};
+use crate::postgres::Session;
+use crate::source::catalog::Catalog;
+use crate::source::named::UnmatchedRule;
+use crate::source::resolved::ResolvedTable;
+use crate::source::row::Relation;
+use crate::source::{RouteTable, Server, read_coverage};
+
+/// The selected tables, compared with the offset.
+pub(crate) struct Review {
+    listed: Restrictions,
+    names: HiddenNames,
+    losses: Vec<LostRestriction>,
+}
+
+impl Review {
+    /// `None` if nothing is or was hidden.
+    pub(crate) async fn read(
+        catalog: Catalog<'_>,
+        connector: &SourceConnector,
+        routing: RouteTable,
+        earlier: &LastListing,
+    ) -> Result<Option<Self>, Failure> {
+        let publication = catalog.publication_of(connector).await?;
+        if !earlier.concerns(connector, &publication) {
+            return Ok(None);
+        }
+        let (selection, tables) = catalog.own_tables(&connector.tables).await?;
+        let selected = (&selection, &tables[..]);
+        let mut listed =
+            Restrictions::of(catalog, connector, routing, selected, &publication).await?;
+        listed.read_conditions(catalog, &publication, &tables).await;
+        let names = earlier.names_at_start(connector, &listed);
+        let mut losses = listed.losses_since(connector, earlier, &names);
+        losses.retain(LostRestriction::stops_connector);
+        if losses.iter().any(|it| it.urgency == Urgency::IfAdded) {
+            let coverage = Box::pin(read_coverage(catalog, connector, routing, earlier)).await?;
+            for loss in losses
+                .iter_mut()
+                .filter(|it| it.urgency == Urgency::IfAdded)
+            {
+                if coverage.withheld().contains(&loss.without_publication()) {
+                    loss.urgency = Urgency::AtOnce;
+                }
+            }
+        }
+        Ok(Some(Self {
+            listed,
+            names,
+            losses,
+        }))
+    }
+
+    /// Why a start would stop.
+    pub(crate) fn stop_at_start(&self, connector: &SourceConnector) -> Option<Failure> {
+        self.stop(connector, &[Urgency::AtOnce, Urgency::AtStart])
+    }
+
+    fn stop(&self, connector: &SourceConnector, urgencies: &[Urgency]) -> Option<Failure> {
+        let losses = self.losses.iter();
+        let urgent = Vec::from_iter(losses.filter(|it| urgencies.contains(&it.urgency)));
+        LostRestriction::stop(connector, &urgent)
+    }
+
+    /// Returns whether a table is published without its row filter, and the `names` did not know that.
+    fn note_absent_filters(&self, names: &mut HiddenNames) -> bool {
+        let mut has_changed = false;
+        for loss in &self.losses {
+            let mut tables = self.listed.tables.iter().map(|it| &it.seen);
+            if matches!(loss.cause, Cause::RowFilter(_))
+                && let Some(seen) = tables.find(|it| it.oid == loss.sender && it.is_published())
+            {
+                has_changed |= names.note_absent_filter(seen);
+            }
+        }
+        has_changed
+    }
+}
+
+/// Shared by the pipeline and the periodic check of one attempt.
+pub(crate) struct NameGuard {
+    connector: Arc<SourceConnector>,
+    routing: RouteTable,
+    store: Arc<OffsetStore>,
+    state: Mutex<GuardState>,
+    has_stop: Notify,
+}
+
+#[derive(Default)]
+struct GuardState {
+    /// The listings that the stream has not passed, each with the WAL position after it.
+    waiting: VecDeque<(Lsn, Restrictions)>,
+    /// Every transaction that committed before this LSN has been judged.
+    reached: Option<Lsn>,
+    /// The WAL position after the last listing.
+    listed_at: Option<Lsn>,
+    /// As of the last listing.
+    unmatched: Vec<UnmatchedRule>,
+    stop: Option<Failure>,
+}
+
+impl NameGuard {
+    pub(crate) fn new(
+        connector: Arc<SourceConnector>,
+        routing: RouteTable,
+        store: Arc<OffsetStore>,
+    ) -> Self {
+        Self {
+            connector,
+            routing,
+            store,
+            state: Mutex::default(),
+            has_stop: Notify::new(),
+        }
+    }
+
+    /// Fails if the start must stop. Call this before anything is published or created.
+    pub(crate) async fn start(&self, session: &Session, mut review: Review) -> Result<(), Failure> {
+        let stop = review.stop_at_start(&self.connector);
+        let mut names = std::mem::take(&mut review.names);
+        // The filter may be back by the next start, while the unfiltered changes still wait.
+        let has_absent_filter = review.note_absent_filters(&mut names);
+        self.store.change_hidden_names(|stored| {
+            let has_changed = stored.encode() != names.encode();
+            *stored = names;
+            has_changed
+        });
+        if let Some(stop) = stop {
+            if has_absent_filter {
+                self.store.store_hidden_names().await?;
+            }
+            return Err(stop);
+        }
+        self.queue(session, review.listed).await
+    }
+
+    /// Takes a listing of the running connector.
+    pub(crate) async fn follow(
+        &self,
+        session: &Session,
+        mut review: Review,
+    ) -> Result<(), Failure> {
+        let accepted = std::mem::take(&mut review.names);
+        self.store.change_hidden_names(|names| {
+            let is_first = names.tables.is_empty() && accepted != *names;
+            if is_first {
+                *names = accepted;
+            }
+            let has_exclusion = names.add_excluded(&review.listed);
+            review.note_absent_filters(names) || has_exclusion || is_first
+        });
+        self.state.lock().stop = review.stop(&self.connector, &[Urgency::AtOnce]);
+        self.has_stop.notify_one();
+        self.queue(session, review.listed).await
+    }
+
+    /// Waits until a listing stops the connector. Cancel-safe.
+    pub(crate) async fn stopped(&self) -> Failure {
+        loop {
+            self.has_stop.notified().await;
+            if let Some(stop) = self.state.lock().stop.take() {
+                return stop;
+            }
+        }
+    }
+
+    async fn queue(&self, session: &Session, listed: Restrictions) -> Result<(), Failure> {
+        let position = Server::new(session).flushed_position().await?;
+        let mut state = self.state.lock();
+        state.unmatched.clone_from(&listed.unmatched);
+        state.listed_at = Some(position);
+        // The oldest stays, so that a stream that is always behind still passes some.
+        state.waiting.truncate(1);
+        state.waiting.push_back((position, listed));
+        self.apply_passed(&mut state);
+        Ok(())
+    }
+
+    /// Call this when every transaction that committed before `at` has been judged.
+    pub(crate) fn advance(&self, at: Lsn) {
+        let mut state = self.state.lock();
+        state.reached = state.reached.max(Some(at));
+        self.apply_passed(&mut state);
+    }
+
+    fn apply_passed(&self, state: &mut GuardState) {
+        while state
+            .waiting
+            .front()
+            .is_some_and(|(at, _)| Some(*at) <= state.reached)
+            && let Some((_, listed)) = state.waiting.pop_front()
+        {
+            self.store.change_hidden_names(|names| {
+                let before = names.encode();
+                names.follow(&self.connector, &listed);
+                names.encode() != before
+            });
+        }
+    }
+
+    /// Describes the table of a Relation message or a snapshot. `None` if nothing of it can be hidden.
+    pub(crate) fn see(
+        &self,
+        oid: u32,
+        relation: &Relation,
+        table: &ResolvedTable,
+    ) -> Option<SeenTable> {
+        let connector = &self.connector;
+        if !connector.hides_columns() && !self.store.with_hidden_names(HiddenNames::hides_anything)
+        {
+            return None;
+        }
+        let seen = SeenTable::of_relation(connector, self.routing, oid, relation, table);
+        (seen.output != Output::Nothing).then_some(seen)
+    }
+
+    /// Looks up the row filter of a table that has had one, since no Relation message shows it.
+    pub(crate) async fn look_up_filter(
+        &self,
+        session: &Session,
+        seen: &mut SeenTable,
+    ) -> Result<(), Failure> {
+        let is_filtered = |names: &HiddenNames| names.row_filter_of(seen).is_some();
+        let state_has_filter = |state: &GuardState| {
+            let tables = state.waiting.iter().flat_map(|(_, it)| &it.tables);
+            let mut memberships = tables.filter_map(|it| it.seen.membership.as_ref());
+            memberships.any(|it| it.row_filter.is_some())
+        };
+        // A listing that is still waiting may be applied before the first row.
+        let may_get_filter = state_has_filter(&self.state.lock());
+        if !may_get_filter && !self.store.with_hidden_names(is_filtered) {
+            return Ok(());
+        }
+        let catalog = Catalog::new(session);
+        let oids = [seen.oid];
+        let (publication, tables) = tokio::try_join!(
+            catalog.publication_for_table(&self.connector, seen.oid),
+            catalog.tables(&oids),
+        )?;
+        let membership = tables.first().map(|it| Membership::of(it, &publication));
+        seen.membership = Some(membership.unwrap_or_default());
+        Ok(())
+    }
+
+    /// Judges the table before its first row, and remembers its names if they pass. Then returns the transaction
+    /// before which its changes may be unfiltered, if there is one.
+    pub(crate) fn admit(&self, mut seen: SeenTable) -> Result<Option<Xid>, Box<LostRestriction>> {
+        let connector = &*self.connector;
+        let state = self.state.lock();
+        let mut verdict = Ok(None);
+        self.store.change_hidden_names(|names| {
+            let judge = Judge::new(connector, names, &state.unmatched);
+            let mut cause = None;
+            // The catalog says nothing about the filter of a table that has left the publication since.
+            if seen.membership.take_if(|it| !it.is_published).is_some() {
+                let filter = judge.unaccepted_filter(&seen);
+                let is_unproven = filter.is_some_and(|it| it.was_absent || it.oid != seen.oid);
+                cause = is_unproven.then_some(Cause::UnfilteredChanges(None));
+            }
+            if let Some(cause) = cause.or_else(|| judge.cause(&seen)) {
+                let has_lost_filter = matches!(cause, Cause::RowFilter(_));
+                verdict = Err(Box::new(LostRestriction::new(
+                    connector, names, &seen, cause,
+                )));
+                return has_lost_filter && names.note_absent_filter(&seen);
+            }
+            verdict = Ok(judge.unfiltered_before(&seen));
+            names.learn(&seen, |table| table.learn_columns(&seen))
+        });
+        verdict
+    }
+
+    /// The loss for a change of `seen` that precedes the transaction that [`Self::admit`] has returned.
+    pub(crate) fn unfiltered_changes(&self, seen: &SeenTable, change: Lsn) -> LostRestriction {
+        let before = self.state.lock().listed_at.filter(|at| *at > change);
+        let cause = Cause::UnfilteredChanges(before);
+        self.store
+            .with_hidden_names(|names| LostRestriction::new(&self.connector, names, seen, cause))
+    }
+}

@@ -1,0 +1,218 @@
+//! Adds the names that have passed the rule, and forgets those that no longer matter. No I/O.
+
+use std::collections::HashSet;
+
+use super::current::{ListedTable, Restrictions};
+use super::judge::Judge;
+use super::seen::{Output, SeenTable};
+use crate::config::SourceConnector;
+use crate::offset::{ColumnName, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID};
+use crate::source::resolved::RuleNames;
+use crate::source::tables::Hiding;
+
+/// How many excluded tables are remembered. The oldest are kept, since newer ones are often staging tables.
+const EXCLUDED_MAX: usize = 5_000;
+
+/// How many names of vanished tables that hid nothing are remembered, because a table may be swapped in.
+const VANISHED_MAX: usize = 200;
+
+impl TableNames {
+    /// Takes over the columns of `seen`. A published name that it lacks stays, because a replay may have it.
+    pub(super) fn learn_columns(&mut self, seen: &SeenTable) {
+        self.move_to(seen.oid);
+        self.roots = seen.names[1..].to_vec();
+        if seen.output != Output::AnyColumn {
+            self.columns.clear();
+            return;
+        }
+        let hid_columns = self.hides_columns();
+        for (column, number) in seen.columns.iter().zip(seen.confirmed_numbers()) {
+            let earlier = self.columns.remove(&column.name);
+            if let Some(treatment) = column.treatment {
+                let learned = ColumnName {
+                    treatment,
+                    number: number.or(earlier.and_then(|it| it.number)),
+                    is_former: false,
+                };
+                self.columns.insert(column.name.clone(), learned);
+            }
+        }
+        for (name, column) in &mut self.columns {
+            let is_gone = !seen.has(name) && seen.number_in_catalog(name).is_none();
+            if is_gone && matches!(column.treatment, Treatment::Partial | Treatment::Hidden) {
+                column.is_former = true;
+                column.number = None;
+            }
+        }
+        // Nobody had to decide on the names from the time when the table hid nothing.
+        if !hid_columns && self.hides_columns() {
+            self.columns.retain(|name, _| seen.has(name));
+        }
+    }
+
+    /// Takes over all that a listing of the catalog shows of `seen`.
+    pub(super) fn learn_listed(&mut self, seen: &SeenTable) {
+        self.learn_columns(seen);
+        let Some(membership) = &seen.membership else {
+            return;
+        };
+        self.has_column_list = membership.column_list.is_some() && seen.output == Output::AnyColumn;
+        self.columns
+            .retain(|name, it| it.treatment != Treatment::Unlisted || seen.has(name));
+        let condition = self.row_filter.take().and_then(|it| it.condition);
+        self.row_filter = membership.row_filter.as_ref().map(|filter| RowFilter {
+            oid: seen.oid,
+            condition: filter.condition.clone().or(condition),
+            identity: membership.identity,
+            was_absent: false,
+        });
+    }
+
+    /// Forgets the hidden names that the table no longer has, and that the file no longer mentions.
+    fn forget_unmentioned(&mut self, connector: &SourceConnector, label: &str, exists: bool) {
+        let mut names = vec![label.to_owned()];
+        names.extend_from_slice(&self.roots);
+        let names = RuleNames::from_names(names);
+        let rules = &connector.routing.columns;
+        self.columns.retain(|name, column| {
+            let is_by_rule = matches!(column.treatment, Treatment::Partial | Treatment::Hidden);
+            if !is_by_rule || (exists && !column.is_former) {
+                return true;
+            }
+            let mut rule = names.rule(rules, name);
+            rule.is_shown |= !rules.filter.include.is_empty();
+            let mut fields = connector.hidden_fields();
+            Hiding::of(&rule) > Hiding::Nothing || fields.any(|(_, field)| field == name)
+        });
+    }
+}
+
+impl SeenTable {
+    /// For each column, its number, unless a later migration may have given its name to another column.
+    fn confirmed_numbers(&self) -> Vec<Option<i16>> {
+        let columns = self.columns.iter();
+        let numbers = Vec::from_iter(columns.map(|it| self.number_in_catalog(&it.name)));
+        if numbers.iter().all(Option::is_some) && numbers.is_sorted() {
+            return numbers;
+        }
+        let by_position = (1..).zip(numbers);
+        by_position
+            .map(|(position, number)| number.filter(|it| *it == position))
+            .collect()
+    }
+}
+
+impl HiddenNames {
+    /// Applies `learn` to the names that `seen` continues. Returns whether anything has changed.
+    pub(super) fn learn(&mut self, seen: &SeenTable, learn: impl FnOnce(&mut TableNames)) -> bool {
+        let earlier = self.earlier(seen);
+        let hiding = earlier.iter().find(|it| it.hides_anything());
+        let continued = hiding.or(earlier.first()).copied();
+        let mut names = continued.cloned().unwrap_or_default();
+        learn(&mut names);
+        let before = self.tables.get(seen.label());
+        if before == Some(&names) {
+            return false;
+        }
+        if before.is_none_or(|it| it.oid != seen.oid) {
+            // Its former name keeps its hidden columns, for the next table that takes that name.
+            for former in self.tables.values_mut().filter(|it| it.oid == seen.oid) {
+                former.move_to(UNKNOWN_OID);
+            }
+        }
+        self.tables.insert(seen.label().clone(), names);
+        true
+    }
+
+    /// Adds the tables that are excluded now. Returns whether there was a new one.
+    pub(super) fn add_excluded(&mut self, listed: &Restrictions) -> bool {
+        let known: HashSet<u32> = self.excluded.iter().map(|it| it.oid).collect();
+        let new = listed.excluded.iter().filter(|it| !known.contains(&it.oid));
+        let count = self.excluded.len();
+        let room = EXCLUDED_MAX.saturating_sub(count);
+        self.excluded.extend(new.take(room).cloned());
+        self.excluded.len() > count
+    }
+
+    /// Takes over a listing once the stream has passed it. An earlier change could still need the older names.
+    pub(super) fn follow(&mut self, connector: &SourceConnector, listed: &Restrictions) {
+        let judge = Judge::of_listing(connector, self, listed);
+        let (passed, undecided): (Vec<&ListedTable>, Vec<&ListedTable>) = listed
+            .with_output()
+            .partition(|it| judge.cause(&it.seen).is_none());
+        for ListedTable {
+            seen,
+            has_no_partition,
+            ..
+        } in passed
+        {
+            if seen.is_published() || *has_no_partition {
+                self.learn(seen, |names| {
+                    names.learn_listed(seen);
+                    names.forget_unmentioned(connector, seen.label(), true);
+                });
+            }
+        }
+        let present: HashSet<&String> = listed.with_output().map(|it| it.seen.label()).collect();
+        // An undecided table may be a vanished one under another name.
+        if undecided.is_empty() {
+            for (label, table) in &mut self.tables {
+                table.forget_unmentioned(connector, label, present.contains(label));
+            }
+            self.excluded.retain(|it| it.oid != UNKNOWN_OID);
+        }
+        let undecided: HashSet<u32> = undecided.iter().map(|it| it.seen.oid).collect();
+        self.excluded
+            .retain(|it| it.oid == UNKNOWN_OID || undecided.contains(&it.oid));
+        self.add_excluded(listed);
+        self.forget_vanished(&present, &undecided);
+    }
+
+    /// A table that hid something is remembered for the next table of its name, unless its root has other partitions.
+    fn forget_vanished(&mut self, present: &HashSet<&String>, undecided: &HashSet<u32>) {
+        let partitions = self
+            .tables
+            .iter()
+            .filter(|(name, _)| present.contains(name));
+        let roots: HashSet<String> = partitions.flat_map(|(_, it)| it.roots.clone()).collect();
+        self.tables.retain(|name, table| {
+            present.contains(name)
+                || undecided.contains(&table.oid)
+                || !table.roots.iter().any(|it| roots.contains(it))
+        });
+        let is_needed =
+            |name: &String, table: &TableNames| present.contains(name) || table.hides_anything();
+        let vanished = self.tables.iter().filter(|(name, it)| !is_needed(name, it));
+        if vanished.count() > VANISHED_MAX {
+            self.tables.retain(|name, table| is_needed(name, table));
+        }
+    }
+
+    /// Records that `seen` is published without its row filter. Returns whether that was not known.
+    pub(super) fn note_absent_filter(&mut self, seen: &SeenTable) -> bool {
+        let filter = self.row_filter_of(seen).filter(|it| !it.was_absent);
+        let Some(filter) = filter.cloned() else {
+            return false;
+        };
+        // The table's columns have not passed, so it gets no entry of its own.
+        for table in self.tables.values_mut() {
+            if let Some(own) = table.row_filter.as_mut().filter(|it| **it == filter) {
+                own.was_absent = true;
+            }
+        }
+        true
+    }
+}
+
+impl Restrictions {
+    /// Accepts what the tables with these OIDs would publish now. Returns whether the `names` have changed.
+    pub(crate) fn accept(&self, names: &mut HiddenNames, oids: &HashSet<u32>) -> bool {
+        let mut has_changed = false;
+        for ListedTable { seen, .. } in self.with_output() {
+            if oids.contains(&seen.oid) {
+                has_changed |= names.learn(seen, |it| it.learn_listed(seen));
+            }
+        }
+        has_changed
+    }
+}

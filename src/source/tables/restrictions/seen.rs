@@ -1,0 +1,208 @@
+//! One table under whose name rows are published, with what would be hidden of it.
+
+use super::hiding::{Hiding, by_transforms};
+use crate::common::xid::Xid;
+use crate::config::SourceConnector;
+use crate::offset::Treatment;
+use crate::source::catalog::{Publication, Table};
+use crate::source::resolved::{ColumnRule, ResolvedTable};
+use crate::source::row::{Relation, TableFacts};
+use crate::source::{RouteTable, TableRouting};
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SeenTable {
+    pub(super) oid: u32,
+    /// The `schema.table` names by which rules match it: its own, and then those of its roots.
+    pub(super) names: Vec<String>,
+    pub(super) output: Output,
+    pub(super) columns: Vec<SeenColumn>,
+    /// The number and the name of each column in the catalog, which may be migrations ahead of `columns`. It is empty
+    /// if the table is gone.
+    pub(super) catalog: Vec<(i16, String)>,
+    /// The generated columns that the stream lacks.
+    pub(super) unsent: Vec<String>,
+    /// `None` unless the publication was looked up.
+    pub(super) membership: Option<Membership>,
+}
+
+/// Which of a table's columns can reach Kafka.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Output {
+    /// As change events or in dead letters.
+    #[default]
+    AnyColumn,
+    /// Those that the router names.
+    RoutedColumns,
+    Nothing,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct SeenColumn {
+    pub(super) name: String,
+    /// `None` if `column.include.list` leaves it out, which says nothing about its values.
+    pub(super) treatment: Option<Treatment>,
+    pub(super) by_transform: Hiding,
+    pub(super) is_key: bool,
+    /// A list of the columns to publish has its name.
+    pub(super) is_chosen: bool,
+}
+
+/// How the publication has a table now.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Membership {
+    pub(super) is_published: bool,
+    pub(super) column_list: Option<Vec<String>>,
+    pub(super) row_filter: Option<SeenFilter>,
+    /// Its `relreplident`, if the publication has updates or deletes.
+    pub(super) identity: Option<char>,
+    /// Its quoted name, if the publication can give it a column list or a row filter.
+    pub(super) restrictable: Option<String>,
+    /// The publication names the table itself.
+    pub(super) is_named: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct SeenFilter {
+    /// The transaction that set it.
+    pub(super) since: Xid,
+    /// That transaction also created or renamed the table, so the table has never had its name without the filter.
+    pub(super) came_with_name: bool,
+    /// It is read only where it is stored, because that needs a lock.
+    pub(super) condition: Option<String>,
+}
+
+impl Membership {
+    pub(super) fn of(table: &Table, publication: &Publication) -> Self {
+        let member = publication.tables.get(&table.oid);
+        let with_list = member.filter(|_| publication.has_column_list(table));
+        let with_filter = member.filter(|_| publication.has_row_filter(table));
+        let is_restrictable = !publication.name.is_empty()
+            && !publication.all_tables
+            && publication.schemas.is_empty();
+        Self {
+            is_published: publication.has(table),
+            column_list: with_list.and_then(|it| it.column_list.clone()),
+            row_filter: with_filter.map(|member| SeenFilter {
+                since: member.xid,
+                came_with_name: member.xid == table.renamed.0,
+                condition: None,
+            }),
+            identity: publication.needs_identity.then_some(table.identity),
+            restrictable: is_restrictable.then(|| table.qualified()),
+            is_named: member.is_some(),
+        }
+    }
+}
+
+impl SeenTable {
+    /// For the `relation` of the stream or of a snapshot. That of an incremental snapshot lacks the table's `oid`.
+    pub(super) fn of_relation(
+        connector: &SourceConnector,
+        routing: RouteTable,
+        oid: u32,
+        relation: &Relation,
+        table: &ResolvedTable,
+    ) -> Self {
+        let names = table.rule_names.clone();
+        let facts = Some(&table.facts);
+        Self {
+            oid,
+            catalog: table.numbered_columns.clone(),
+            unsent: table.unsent.iter().map(|it| it.name.clone()).collect(),
+            ..Self::new(connector, routing, relation, facts, &table.rules, names)
+        }
+    }
+
+    /// `rules` has one for each column of `relation`.
+    pub(super) fn new(
+        connector: &SourceConnector,
+        routing: RouteTable,
+        relation: &Relation,
+        facts: Option<&TableFacts>,
+        rules: &[ColumnRule],
+        names: Vec<String>,
+    ) -> Self {
+        let routing = routing(connector, &relation.schema, &relation.table);
+        // A transform may give the name of an excluded column to another field.
+        let transformed = by_transforms(connector, &routing, relation, facts, |at| {
+            !rules[at].is_shown
+        });
+        let if_unnamed = if transformed.contains(&Hiding::All) {
+            by_transforms(connector, &routing, relation, facts, |_| true)
+        } else {
+            transformed.clone()
+        };
+        let lists = &connector.routing.columns.filter;
+        let mut columns = Vec::new();
+        for (at, (column, rule)) in relation.columns.iter().zip(rules).enumerate() {
+            let is_left_out = !rule.is_shown && !lists.include.is_empty();
+            let mut included = lists.include.iter();
+            columns.push(SeenColumn {
+                name: column.name.clone(),
+                treatment: match Hiding::of(rule).max(transformed[at]) {
+                    _ if is_left_out => None,
+                    Hiding::Nothing => Some(Treatment::Published),
+                    Hiding::Part => Some(Treatment::Partial),
+                    Hiding::All => Some(Treatment::Hidden),
+                },
+                by_transform: transformed[at],
+                is_key: column.key && relation.replica_identity != b'f',
+                is_chosen: if_unnamed[at] > transformed[at]
+                    || included.any(|it| it.spells_column(&names, &column.name)),
+            });
+        }
+        let is_dropped = !columns.is_empty() && transformed.iter().all(|it| *it == Hiding::All);
+        let output = match routing {
+            _ if is_dropped || connector.reads_only_signals(&relation.schema, &relation.table) => {
+                Output::Nothing
+            }
+            TableRouting::Filtered | TableRouting::Unrouted(_) => Output::Nothing,
+            TableRouting::Routed(_) if connector.errors.letters_in_use().is_none() => {
+                Output::RoutedColumns
+            }
+            TableRouting::Routed(_) | TableRouting::ChangeEvents(_) => Output::AnyColumn,
+        };
+        Self {
+            oid: relation.oid,
+            names,
+            output,
+            columns,
+            ..Self::default()
+        }
+    }
+
+    /// Its own `schema.table`.
+    pub(super) fn label(&self) -> &String {
+        &self.names[0]
+    }
+
+    /// The `schema.table.column` by which a rule matches `column` in all partitions.
+    pub(super) fn path(&self, column: &str) -> String {
+        format!("{}.{column}", self.names.last().unwrap_or(self.label()))
+    }
+
+    pub(super) fn column(&self, name: &str) -> Option<&SeenColumn> {
+        self.columns.iter().find(|it| it.name == name)
+    }
+
+    /// Whether its rows have the column `name`, or lack it only because it is generated.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.column(name).is_some() || self.unsent.iter().any(|it| it == name)
+    }
+
+    pub(super) fn number_in_catalog(&self, name: &str) -> Option<i16> {
+        let found = self.catalog.iter().find(|(_, other)| other == name);
+        found.map(|(number, _)| *number)
+    }
+
+    pub(super) fn is_published(&self) -> bool {
+        self.membership.as_ref().is_some_and(|it| it.is_published)
+    }
+
+    /// The columns of which records have all or a part.
+    pub(super) fn shown_columns(&self) -> impl Iterator<Item = (&SeenColumn, Treatment)> {
+        let columns = self.columns.iter();
+        let columns = columns.filter_map(|column| Some((column, column.treatment?)));
+        columns.filter(|(_, treatment)| *treatment < Treatment::Hidden)
+    }
+}
