@@ -92,7 +92,7 @@ pub(crate) async fn recall_tables(
     end: ReadEnd,
 ) -> Result<(SourceConnector, LastListing), Failure> {
     let Some(mut store) = OffsetStore::open_if_exists(worker, connector).await? else {
-        return Ok((connector.clone(), LastListing::default()));
+        return Ok((connector.clone(), LastListing::of_first_start()));
     };
     store.read_to(end);
     store.load().await?;

@@ -250,8 +250,19 @@ fn check_hidden_columns(
     }
 }
 
+/// Fails if the connector would stop before a hidden value, at its start or at a table's next change.
+pub(crate) async fn verify_nothing_is_exposed(
+    session: &Session,
+    connector: &SourceConnector,
+    earlier: &LastListing,
+) -> Result<(), Failure> {
+    verify_names(session, connector, earlier).await?;
+    let findings = TableFindings::read(Catalog::new(session), connector).await?;
+    verify_hidden(connector, &findings.exposed_columns)
+}
+
 /// Fails if a start would stop at a name that nobody has decided on.
-pub(crate) async fn verify_names(
+async fn verify_names(
     session: &Session,
     connector: &SourceConnector,
     earlier: &LastListing,

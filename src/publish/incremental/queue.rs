@@ -724,7 +724,12 @@ mod tests {
                 newest_oid,
                 ..CapturedTables::default()
             };
-            let discovery = queue.discover(&connector, &captured, &HashSet::new());
+            let discovery = queue.discover(
+                &connector,
+                HiddenNames::default(),
+                &captured,
+                &HashSet::new(),
+            );
             (discovery.must_be_stored, discovery.has_other_tables)
         });
         assert_eq!(found, [(true, true), (false, false), (true, false)]);
@@ -767,7 +772,13 @@ mod tests {
 
         let connector = SourceConnector::for_test(&[]);
         let texts = [(); 2].map(|()| {
-            queue.discover(&connector, &CapturedTables::default(), &HashSet::new());
+            let captured = CapturedTables::default();
+            queue.discover(
+                &connector,
+                HiddenNames::default(),
+                &captured,
+                &HashSet::new(),
+            );
             text(&mut queue)
         });
         assert!(Arc::ptr_eq(&texts[0], &texts[1]));

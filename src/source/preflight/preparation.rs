@@ -34,7 +34,6 @@ pub(crate) struct PlanRequest<'a> {
 
 pub(crate) struct PublicationPlan<'a> {
     request: PlanRequest<'a>,
-    /// The connector in the mode that allows the statements.
     connector: SourceConnector,
     /// The publication does not exist yet.
     pub(crate) is_new: bool,
@@ -150,6 +149,11 @@ impl<'a> PublicationPlan<'a> {
             guess,
             other_readers,
         })
+    }
+
+    /// The connector in the mode that allows the statements.
+    pub(crate) fn connector(&self) -> &SourceConnector {
+        &self.connector
     }
 
     /// Changes the publication, and returns the problems of the tables that Postgres has rejected. The caller makes

@@ -40,7 +40,7 @@ pub(super) enum Past {
     Unread,
     /// This is a first start.
     Nothing,
-    /// Debezium has stored the offset, so the publication is the best evidence.
+    /// The offset is Debezium's or cannot be read, so the publication is the best evidence.
     Unlisted,
     Tables {
         oids: BTreeSet<u32>,
@@ -97,6 +97,22 @@ impl LastListing {
             released: known.released.clone(),
             is_lost: known.is_lost(),
             unconfirmed: known.unconfirmed(),
+        }
+    }
+
+    /// For a connector without an offset.
+    pub(crate) fn of_first_start() -> Self {
+        Self {
+            past: Past::Nothing,
+            ..Self::default()
+        }
+    }
+
+    /// For a connector whose offset cannot be read.
+    pub(crate) fn of_publication() -> Self {
+        Self {
+            past: Past::Unlisted,
+            ..Self::default()
         }
     }
 

@@ -29,6 +29,7 @@ use crate::common::shell::{option, program};
 use crate::common::text::some_of;
 use crate::config::{Database, SourceConnector};
 use crate::kafka::ReadEnd;
+use crate::publish::check::verify_nothing_is_exposed;
 use crate::publish::ownership::recall_tables;
 use crate::records::route_table;
 use crate::source::{
@@ -108,7 +109,7 @@ impl<'a> Preparation<'a> {
         answer: impl Fn(&str) -> Result<(), Failure>,
     ) -> Result<u8, Failure> {
         let mut connector = self.at_file.connector(&self.file.source);
-        let mut earlier = LastListing::default();
+        let mut earlier = LastListing::of_first_start();
         let mut unread_offset = None;
         if self.request.start_over {
             // The next start will know no earlier names and rules, so neither does the plan.
@@ -118,7 +119,10 @@ impl<'a> Preparation<'a> {
             let session = &self.at_file.session;
             match recall_tables(session, worker, &connector, ReadEnd::HighWatermark).await {
                 Ok(recalled) => (connector, earlier) = recalled,
-                Err(failure) => unread_offset = Some(failure),
+                Err(failure) => {
+                    earlier = LastListing::of_publication();
+                    unread_offset = Some(failure);
+                }
             }
         }
         let connector = self.admin.connector(&connector);
@@ -133,6 +137,8 @@ impl<'a> Preparation<'a> {
         let plan = plan.await.map_err(unchanged)?;
         self.verify_plan(&plan, unread_offset, dialogue)
             .map_err(unchanged)?;
+        let verified = verify_nothing_is_exposed(&self.admin.session, plan.connector(), &earlier);
+        Box::pin(verified).await.map_err(unchanged)?;
         let privileges = Privileges::read(&self.admin.session, &self.file.source, &plan.published);
         let privileges = privileges.await.map_err(unchanged)?;
         let obstacle = Box::pin(running::obstacle(self, &plan, &privileges)).await;
@@ -198,7 +204,7 @@ impl<'a> Preparation<'a> {
             ))
             .detail("Solve the problems above, and repeat this command."));
         }
-        // Only change events have rules in the offset.
+        // An outbox that has lost its row filter stops the connector at once, so it needs no refusal here.
         let adds_changes = source.change_events.is_some() && !plan.added.is_empty();
         match unread_offset {
             Some(failure) if adds_changes && !plan.is_new => Err(failure

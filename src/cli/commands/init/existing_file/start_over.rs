@@ -160,13 +160,6 @@ fn consequences(
             list(&plan.added)
         ));
     }
-    // A migration may have added the table back already, so this does not depend on the plan.
-    if source.change_events.is_none() {
-        warning = warning.detail(
-            "walpost does not record an outbox's row filter or column list. If one was dropped with its table or \
-             publication, restore it before the next start, which otherwise publishes what it has hidden.",
-        );
-    }
     warning
         .detail("The topics keep their old records, also those of rows that no longer exist.")
         .see(START_OVER)
