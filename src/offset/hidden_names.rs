@@ -55,6 +55,9 @@ pub(crate) struct ColumnName {
     /// The table has lost this hidden name, and no value was exposed by that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_former: bool,
+    /// No other hidden name has taken the place of this former one, so its values may still come back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_dropped: bool,
 }
 
 /// What records have of a column, from the most to the least.

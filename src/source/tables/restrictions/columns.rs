@@ -92,6 +92,9 @@ impl<'a> ColumnComparison<'a> {
         let mut unlisted = self.present_hidden();
         self.missing().next().is_none()
             && self.moved().is_none()
+            && self
+                .better_hidden()
+                .all(|(name, it)| !it.is_dropped || exists(name))
             && unlisted.all(|(name, it)| it.treatment != Treatment::Unlisted || exists(name))
     }
 

@@ -26,6 +26,10 @@ impl TableNames {
             return;
         }
         let hid_columns = self.hides_columns();
+        let mut columns = seen.columns.iter();
+        let has_new_hidden_name = columns.any(|it| {
+            it.treatment > Some(Treatment::Published) && !self.columns.contains_key(&it.name)
+        });
         for (column, number) in seen.columns.iter().zip(seen.confirmed_numbers()) {
             let earlier = self.columns.remove(&column.name);
             if let Some(treatment) = column.treatment {
@@ -33,6 +37,7 @@ impl TableNames {
                     treatment,
                     number: number.or(earlier.and_then(|it| it.number)),
                     is_former: false,
+                    is_dropped: false,
                 };
                 self.columns.insert(column.name.clone(), learned);
             }
@@ -40,6 +45,7 @@ impl TableNames {
         for (name, column) in &mut self.columns {
             let is_gone = !seen.has(name) && seen.number_in_catalog(name).is_none();
             if is_gone && matches!(column.treatment, Treatment::Partial | Treatment::Hidden) {
+                column.is_dropped |= !column.is_former && !has_new_hidden_name;
                 column.is_former = true;
                 column.number = None;
             }

@@ -202,7 +202,10 @@ impl HiddenNames {
             };
             for (column, treatment) in seen.shown_columns() {
                 let number = seen.number_in_catalog(&column.name);
+                // A transform that still names the field may miss it because of an unrelated edit.
+                let mut fields = connector.hidden_fields();
                 if let Some(known) = table.columns.get_mut(&column.name)
+                    && !fields.any(|(_, field)| *field == column.name)
                     && known.treatment != Treatment::Unlisted
                     && (table.oid != seen.oid || known.number.is_none() || known.number == number)
                 {

@@ -233,6 +233,25 @@ fn a_pattern_counts_only_while_every_hidden_column_exists() {
 }
 
 #[test]
+fn a_pattern_counts_again_when_the_file_has_caught_up_with_a_migration() {
+    let mut stored = Stored::after(&[EXCLUDED, WILDCARD], &[ITEM]);
+    let mut renamed = stored.clone();
+    let both = [(EXCLUDED.0, "s.item.ssn,s.item.tax"), WILDCARD];
+    assert_eq!(renamed.start(&both, &[table(1, "item", "id note tax")]), "");
+    assert_eq!(
+        renamed.stop(&both, &[table(1, "item", "id note tax extra")]),
+        ""
+    );
+
+    let dropped = [table(1, "item", "id note -")];
+    let added = [table(1, "item", "id note - extra")];
+    assert_eq!(stored.start(&[EXCLUDED, WILDCARD], &dropped), "");
+    assert_ne!(stored.stop(&[EXCLUDED, WILDCARD], &added), "");
+    assert_eq!(stored.start(&[WILDCARD], &dropped), "");
+    assert_eq!(stored.stop(&[WILDCARD], &added), "");
+}
+
+#[test]
 fn dropping_a_column_or_the_rule_stops_nothing() {
     let stored = Stored::after(&[EXCLUDED], &[ITEM]);
     for columns in ["id note -", "id - ssn"] {

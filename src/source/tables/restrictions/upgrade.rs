@@ -148,5 +148,6 @@ fn column_name(treatment: Treatment, number: Option<i16>) -> ColumnName {
         treatment,
         number,
         is_former: false,
+        is_dropped: false,
     }
 }
